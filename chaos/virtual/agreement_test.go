@@ -9,9 +9,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// agreement is what nodes must agree on, whoever comes first: which state the entries up to an index lead to, by the entries themselves or
-// by a snapshot; and which entry it is that has an index and a term, committed or not. Whoever writes another one under the same term takes
-// himself for its leader, and is not.
+// agreement checks two Raft invariants by comparing each node with the first one to report. All
+// nodes must reach the same state at an index, whether from log entries or a snapshot. All entries
+// with the same index and term must be equal, committed or not; otherwise two nodes acted as leader
+// in that term.
 type agreement struct {
 	mu      sync.Mutex
 	states  map[uint64]state
@@ -33,10 +34,11 @@ func newAgreement() *agreement {
 	return &agreement{states: make(map[uint64]state), entries: make(map[[2]uint64]entry)}
 }
 
-// watch compares every state that the process comes to with those of all others.
-func (p *process) watch() {
+// watchStateDigests compares each state that the process reaches with the other nodes' state at the
+// same index.
+func (p *process) watchStateDigests() {
 	machine := p.member.Machine()
-	look := func([]fsm.Change) {
+	compareDigest := func([]fsm.Change) {
 		v, a := machine.View(), p.world.agreement
 		a.mu.Lock()
 		first, known := a.states[v.Index()]
@@ -46,15 +48,16 @@ func (p *process) watch() {
 		}
 		a.mu.Unlock()
 		if first.digest != v.Digest() {
-			p.world.history.accuse("states differ: after entry %d that of %s is %016x, and that of %s was %016x", v.Index(), p.name, v.Digest(), first.node, first.digest)
+			p.world.history.addViolation("states differ: after entry %d that of %s is %016x, and that of %s was %016x", v.Index(), p.name, v.Digest(), first.node, first.digest)
 		}
 	}
-	look(nil)
-	machine.Subscribe(look)
+	compareDigest(nil)
+	machine.Subscribe(compareDigest)
 }
 
-// stored compares entries that the process has written with those of all others.
-func (p *process) stored(logs []*raft.Log) {
+// checkStoredEntries compares the log entries that the process has stored with those of the other
+// nodes.
+func (p *process) checkStoredEntries(logs []*raft.Log) {
 	a := p.world.agreement
 	for _, log := range logs {
 		at, e := [2]uint64{log.Index, log.Term}, entry{log.Type, log.Data, p.name}
@@ -65,7 +68,7 @@ func (p *process) stored(logs []*raft.Log) {
 		}
 		a.mu.Unlock()
 		if known && (first.kind != e.kind || !bytes.Equal(first.data, e.data)) {
-			p.world.history.accuse("two leaders in term %d: entry %d of %s is not that of %s (%s, %d bytes; %s, %d bytes)",
+			p.world.history.addViolation("two leaders in term %d: entry %d of %s is not that of %s (%s, %d bytes; %s, %d bytes)",
 				log.Term, log.Index, e.node, first.node, e.kind, len(e.data), first.kind, len(first.data))
 		}
 	}

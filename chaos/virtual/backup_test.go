@@ -16,14 +16,15 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// vault is a repository outside the cluster. It stands for restic, which is a process and so cannot run in virtual time: as there, a backup is in it when
-// it is whole, and not before. Who backs up, when, and of which snapshot, and who fills a share, is the product's.
-type vault struct {
-	mu    sync.Mutex
-	saved []saved
+// fakeRepository replaces restic, which is a separate process and cannot run in virtual time. As
+// with restic, a backup appears only when it is complete. The product's code still decides which
+// node backs up or restores which snapshot, and when.
+type fakeRepository struct {
+	mu      sync.Mutex
+	backups []savedBackup
 }
 
-type saved struct {
+type savedBackup struct {
 	saver.Backup
 	share   cairn.ShareID
 	lines   string
@@ -32,145 +33,149 @@ type saved struct {
 	planned bool
 }
 
-// hourlyBackup is the plan of all shares.
+// hourlyBackup is the backup plan of all shares.
 var hourlyBackup = cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"}
 
-// readings is how many parts a backup is read in, or written in, with time between them for anything to happen.
-const readings = 5
+// transferChunks is the number of chunks in a backup, restore or import. Faults can occur between
+// chunks.
+const transferChunks = 5
 
-// backups are what a process makes of the vault. It implements saver.Copier.
-type backups struct{ *process }
+// backupCopier implements saver.Copier for one process on top of the fake repository.
+type backupCopier struct{ *process }
 
-func (p *process) visitor() *replica.Visitor {
+func (p *process) newVisitor() *replica.Visitor {
 	return &replica.Visitor{Actor: p.actor, Wake: p.runtime.Wake}
 }
 
 // Made implements saver.Copier.
-func (b backups) Made(_ context.Context, _ string, share cairn.ShareID) (made []saver.Backup, err error) {
+func (b backupCopier) Made(_ context.Context, _ string, share cairn.ShareID) (made []saver.Backup, err error) {
 	if b.dead.Load() {
 		return nil, errDead
 	}
-	for _, one := range b.world.vault.of(share) {
-		if one.planned {
-			made = append(made, one.Backup)
+	for _, backup := range b.world.repository.listBackups(share) {
+		if backup.planned {
+			made = append(made, backup.Backup)
 		}
 	}
 	return made, nil
 }
 
 // Recover implements saver.Copier.
-func (b backups) Recover(_ context.Context, job saver.Job) (cairn.BackupResult, error) {
+func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupResult, error) {
 	if b.dead.Load() {
 		return cairn.BackupResult{}, errDead
 	}
-	for _, one := range b.world.vault.of(job.Share.ID) {
-		if one.task == job.Task {
-			return cairn.BackupResult{ID: one.ID, At: one.At}, nil
+	for _, backup := range b.world.repository.listBackups(job.Share.ID) {
+		if backup.task == job.Task {
+			return cairn.BackupResult{ID: backup.ID, At: backup.At}, nil
 		}
 	}
 	return cairn.BackupResult{}, nil
 }
 
-// Save implements saver.Copier. What was acknowledged before has to be in the backup, unless a failover came in between.
-func (b backups) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
+// Save implements saver.Copier. It checks that the backup contains all earlier acknowledged writes,
+// unless a failover occurred in between.
+func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
-	id, one, epoch := job.Share.Active, saved{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
-	err = b.visitor().Read(ctx, id, func(frozen replica.Frozen) error {
-		for n := range readings {
-			time.Sleep(w.some(scale * time.Second))
-			c, err := b.pool.read(id, cairn.SnapshotID(strings.TrimPrefix(frozen.Root, "@")))
+	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
+	err = b.newVisitor().Read(ctx, id, func(frozen replica.Frozen) error {
+		for n := range transferChunks {
+			time.Sleep(w.randomDuration(scale * time.Second))
+			c, err := b.pool.readSnapshot(id, cairn.SnapshotID(strings.TrimPrefix(frozen.Root, "@")))
 			if err != nil {
 				return err
 			}
-			one.lines += c.lines[len(c.lines)*n/readings : len(c.lines)*(n+1)/readings]
+			backup.lines += c.lines[len(c.lines)*n/transferChunks : len(c.lines)*(n+1)/transferChunks]
 			epoch = c.epoch
 		}
-		one.Backup = saver.Backup{ID: w.token(), At: frozen.At.UnixNano()}
+		backup.Backup = saver.Backup{ID: w.newToken(), At: frozen.At.UnixNano()}
 		return nil
 	})
-	w.note("backup", "%s is backed up on %s: %v", share, b.name, err)
+	w.logEvent("backup", "%s is backed up on %s: %v", share, b.name, err)
 	if err != nil {
 		return result, err
 	}
-	has := strings.Split(one.lines, "\n")
-	for _, l := range w.history.acknowledged(share) {
+	has := strings.Split(backup.lines, "\n")
+	for _, l := range w.history.acknowledgedLines(share) {
 		if l.epoch == epoch && l.at.Before(began) && !slices.Contains(has, l.text) {
-			w.history.accuse("backup %s of share %s from epoch %d lacks line %s, which was acknowledged in that epoch and before it", one.ID, share, epoch, l.text)
+			w.history.addViolation("backup %s of share %s from epoch %d lacks line %s, which was acknowledged in that epoch and before it", backup.ID, share, epoch, l.text)
 		}
 	}
-	w.vault.mu.Lock()
-	defer w.vault.mu.Unlock()
+	w.repository.mu.Lock()
+	defer w.repository.mu.Unlock()
 	if b.dead.Load() {
 		return result, errDead
 	}
-	if slices.ContainsFunc(w.vault.saved, func(old saved) bool { return old.task == one.task && old.node == one.node }) {
-		w.history.accuse("node %s has created a second backup for task %s", b.name, job.Task)
+	if slices.ContainsFunc(w.repository.backups, func(old savedBackup) bool { return old.task == backup.task && old.node == backup.node }) {
+		w.history.addViolation("node %s has created a second backup for task %s", b.name, job.Task)
 	}
-	w.vault.saved = append(w.vault.saved, one)
-	return cairn.BackupResult{ID: one.ID, At: one.At}, nil
+	w.repository.backups = append(w.repository.backups, backup)
+	return cairn.BackupResult{ID: backup.ID, At: backup.At}, nil
 }
 
 // Remove implements saver.Copier.
-func (b backups) Remove(_ context.Context, _ string, made []saver.Backup) error {
-	v := &b.world.vault
+func (b backupCopier) Remove(_ context.Context, _ string, made []saver.Backup) error {
+	v := &b.world.repository
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if b.dead.Load() {
 		return errDead
 	}
-	v.saved = slices.DeleteFunc(v.saved, func(one saved) bool { return slices.Contains(made, one.Backup) })
+	v.backups = slices.DeleteFunc(v.backups, func(backup savedBackup) bool { return slices.Contains(made, backup.Backup) })
 	return nil
 }
 
-// of lists the backups of a share, or all.
-func (v *vault) of(share cairn.ShareID) (found []saved) {
+// listBackups returns the backups of a share, or all backups if share is empty.
+func (v *fakeRepository) listBackups(share cairn.ShareID) (found []savedBackup) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, one := range v.saved {
-		if share == "" || one.share == share {
-			found = append(found, one)
+	for _, backup := range v.backups {
+		if share == "" || backup.share == share {
+			found = append(found, backup)
 		}
 	}
 	return found
 }
 
-// read returns a snapshot, unless the process is dead.
-func (p *pool) read(id cairn.ReplicaID, snapshot cairn.SnapshotID) (cut, error) {
+// readSnapshot returns a snapshot, or errDead if the process has crashed.
+func (p *pool) readSnapshot(id cairn.ReplicaID, snapshot cairn.SnapshotID) (storedSnapshot, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.process.dead.Load() {
-		return cut{}, errDead
+		return storedSnapshot{}, errDead
 	}
-	if o := p.objects[id]; o != nil && o.cuts[snapshot].order > 0 {
-		return o.cuts[snapshot], nil
+	if o := p.objects[id]; o != nil && o.snapshots[snapshot].order > 0 {
+		return o.snapshots[snapshot], nil
 	}
-	return cut{}, fmt.Errorf("snapshot %s of replica %s: %w", snapshot, id, cairn.ErrNotFound)
+	return storedSnapshot{}, fmt.Errorf("snapshot %s of replica %s: %w", snapshot, id, cairn.ErrNotFound)
 }
 
-// requestBackups starts backup tasks, and cancels some. One that succeeds has its backup in the vault.
+// requestBackups starts backup tasks and cancels some. It checks that each successful task has a
+// backup in the repository.
 func (u *users) requestBackups() {
-	for u.pause(scale * 60 * time.Second) {
-		start := &fsm.StartBackup{Share: u.shares[u.pick(len(u.shares))], Task: cairn.TaskID(u.token()), Repository: "offsite"}
-		if u.insist(start) != nil {
+	for u.sleepRandom(scale * 60 * time.Second) {
+		start := &fsm.StartBackup{Share: u.shares[u.randomInt(len(u.shares))], Task: cairn.TaskID(u.newToken()), Repository: "offsite"}
+		if u.applyWithRetry(start) != nil {
 			continue
 		}
-		task := u.await(start.Share, start.Task)
-		isResult := func(one saved) bool { return one.ID == task.Result && one.task == task.ID }
-		if task.State == cairn.TaskSucceeded && !slices.ContainsFunc(u.vault.of(start.Share), isResult) {
-			u.history.accuse("task %s has succeeded, and its backup %s does not exist", task.ID, task.Result)
+		task := u.awaitOrCancelTask(start.Share, start.Task)
+		isResult := func(backup savedBackup) bool { return backup.ID == task.Result && backup.task == task.ID }
+		if task.State == cairn.TaskSucceeded && !slices.ContainsFunc(u.repository.listBackups(start.Share), isResult) {
+			u.history.addViolation("task %s has succeeded, and its backup %s does not exist", task.ID, task.Result)
 		}
 	}
 }
 
-// await returns the task when it has ended; sometimes it cancels it first.
-func (u *users) await(share cairn.ShareID, id cairn.TaskID) *cairn.Task {
-	if u.pick(5) == 0 && u.pause(scale*2*time.Second) {
-		_ = u.insist(&fsm.StopTask{Share: share, Task: id}) // it may have ended
+// awaitOrCancelTask waits for a task to end and returns it. One time in five it cancels the task
+// first.
+func (u *users) awaitOrCancelTask(share cairn.ShareID, id cairn.TaskID) *cairn.Task {
+	if u.randomInt(5) == 0 && u.sleepRandom(scale*2*time.Second) {
+		_ = u.applyWithRetry(&fsm.StopTask{Share: share, Task: id}) // The task may already have ended.
 	}
-	for u.pause(scale * time.Second) {
-		if p := u.any(); p != nil {
+	for u.sleepRandom(scale * time.Second) {
+		if p := u.randomProcess(); p != nil {
 			if task := p.member.View().TaskByID(id); task != nil && !task.Running() {
-				u.note(fmt.Sprint(task.Kind, " task ", task.State), "task %s of %s, after %d attempts: %s", id, share, task.Attempts, task.Fault.Message)
+				u.logEvent(fmt.Sprint(task.Kind, " task ", task.State), "task %s of %s, after %d attempts: %s", id, share, task.Attempts, task.Fault.Message)
 				return task
 			}
 		}
@@ -178,55 +183,57 @@ func (u *users) await(share cairn.ShareID, id cairn.TaskID) *cairn.Task {
 	return &cairn.Task{}
 }
 
-// restoreBackups creates shares from backups. One whose task succeeds is complete, whatever has died meanwhile.
+// restoreBackups restores backups into new shares. It checks that each successful restore is
+// complete, despite any crashes.
 func (u *users) restoreBackups() {
-	for n := 1; u.pause(scale * 30 * time.Second); n++ {
-		all, home := u.vault.of(""), u.any()
-		if len(all) == 0 || home == nil {
+	for n := 1; u.sleepRandom(scale * 30 * time.Second); n++ {
+		all, host := u.repository.listBackups(""), u.randomProcess()
+		if len(all) == 0 || host == nil {
 			continue
 		}
-		from, id := all[u.pick(len(all))], cairn.ShareID(fmt.Sprint("restored-", n))
-		start := &fsm.StartRestore{Task: cairn.TaskID(u.token()), Repository: "offsite", Backup: from.ID, Size: 1 << 30}
+		from, id := all[u.randomInt(len(all))], cairn.ShareID(fmt.Sprint("restored-", n))
+		start := &fsm.StartRestore{Task: cairn.TaskID(u.newToken()), Repository: "offsite", Backup: from.ID, Size: 1 << 30}
 		start.Create.Create = fsm.CreateShare{Share: cairn.Share{
 			ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30, Pinned: true,
-		}, Replicas: []fsm.Placement{{ID: copyOf(id), Pool: cairn.MakePoolID(home.self, "tank")}}}
-		if u.insist(start) != nil || u.await(id, start.Task).State != cairn.TaskSucceeded {
-			continue // checkBackups looks for what is left
+		}, Replicas: []fsm.Placement{{ID: firstReplicaID(id), Pool: cairn.MakePoolID(host.self, "tank")}}}
+		if u.applyWithRetry(start) != nil || u.awaitOrCancelTask(id, start.Task).State != cairn.TaskSucceeded {
+			continue // checkBackups detects any leftovers.
 		}
-		for u.pause(scale * time.Second) {
+		for u.sleepRandom(scale * time.Second) {
 			u.mu.Lock()
-			lines, unread := u.contents(&cairn.Replica{ID: copyOf(id), Node: home.self}, "")
+			lines, readErr := u.readContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
 			u.mu.Unlock()
-			if unread != nil {
-				continue // its node is down
+			if readErr != nil {
+				continue // The share's node is down.
 			}
 			if lines != from.lines {
-				u.history.accuse("share %s was made of backup %s, and has %d bytes of its %d", id, from.ID, len(lines), len(from.lines))
+				u.history.addViolation("share %s was made of backup %s, and has %d bytes of its %d", id, from.ID, len(lines), len(from.lines))
 			}
 			break
 		}
-		_ = u.insist(&fsm.DeleteShare{ID: id, Snapshots: true})
+		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id, Snapshots: true})
 	}
 }
 
-func copyOf(share cairn.ShareID) cairn.ReplicaID { return cairn.ReplicaID(share + "-r1") }
+func firstReplicaID(share cairn.ShareID) cairn.ReplicaID { return cairn.ReplicaID(share + "-r1") }
 
-// Restore implements saver.Copier. It appends, so that data of an earlier attempt would show.
-func (b backups) Restore(ctx context.Context, job saver.Job) ([]string, error) {
-	all := b.world.vault.of("")
-	at := slices.IndexFunc(all, func(one saved) bool { return one.ID == job.Backup })
+// Restore implements saver.Copier. It appends, so that leftover data from an earlier attempt is
+// detected.
+func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, error) {
+	all := b.world.repository.listBackups("")
+	at := slices.IndexFunc(all, func(backup savedBackup) bool { return backup.ID == job.Backup })
 	if at < 0 {
 		return nil, fmt.Errorf("backup %s: %w", job.Backup, cairn.ErrNotFound)
 	}
 	lines := all[at].lines
-	return nil, b.visitor().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
-		for n := range readings {
-			time.Sleep(b.world.some(scale * time.Second))
-			if _, isServed := b.exporter.writable(job.Share.ID); isServed {
-				b.world.history.accuse("share %s is served during its restore", job.Share.ID)
+	return nil, b.newVisitor().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
+		for n := range transferChunks {
+			time.Sleep(b.world.randomDuration(scale * time.Second))
+			if _, isServed := b.exporter.writableExport(job.Share.ID); isServed {
+				b.world.history.addViolation("share %s is served during its restore", job.Share.ID)
 			}
-			if err := b.pool.change(ctx, found.ID, found.Epoch, func(o *object) error {
-				o.lines += lines[len(lines)*n/readings : len(lines)*(n+1)/readings]
+			if err := b.pool.updateReplica(ctx, found.ID, found.Epoch, func(o *object) error {
+				o.lines += lines[len(lines)*n/transferChunks : len(lines)*(n+1)/transferChunks]
 				return nil
 			}); err != nil {
 				return err
@@ -236,11 +243,12 @@ func (b backups) Restore(ctx context.Context, job saver.Job) ([]string, error) {
 	})
 }
 
-// insist asks with a token until somebody decides.
-func (u *users) insist(c fsm.Command) error {
-	meta := u.meta()
-	for meta.Token = u.token(); u.pause(scale * 100 * time.Millisecond); {
-		p := u.any()
+// applyWithRetry submits a command to random nodes, with one idempotency token, until it gets a
+// definite result.
+func (u *users) applyWithRetry(c fsm.Command) error {
+	meta := u.newMeta()
+	for meta.Token = u.newToken(); u.sleepRandom(scale * 100 * time.Millisecond); {
+		p := u.randomProcess()
 		if p == nil {
 			continue
 		}
@@ -254,29 +262,32 @@ func (u *users) insist(c fsm.Command) error {
 	return u.ctx.Err()
 }
 
-// checkBackups: plans are followed, and no crash has left a snapshot that was there to be read, or a share that was being restored.
-func (t *trouble) checkBackups() {
-	for _, share := range slices.Concat(t.shares, t.turns) {
-		t.wait("a backup of "+string(share), scale*2*time.Minute, func() bool {
-			return slices.ContainsFunc(t.vault.of(share), func(one saved) bool { return one.planned && time.Since(time.Unix(0, one.At)) < 2*time.Hour })
+// checkBackups checks that scheduled backups run, and that crashes have left no temporary snapshots
+// or partly restored shares.
+func (t *nemesis) checkBackups() {
+	for _, share := range slices.Concat(t.shares, t.roundRobinShares) {
+		t.waitFor("a backup of "+string(share), scale*2*time.Minute, func() bool {
+			return slices.ContainsFunc(t.repository.listBackups(share), func(backup savedBackup) bool {
+				return backup.planned && time.Since(time.Unix(0, backup.At)) < 2*time.Hour
+			})
 		})
 	}
-	t.wait("nothing is left of backups", scale*5*time.Minute, func() bool {
+	t.waitFor("nothing is left of backups", scale*5*time.Minute, func() bool {
 		restored := 0
 		for s := range t.machines[0].process.member.View().Shares("") {
 			if strings.HasPrefix(string(s.ID), "restored-") {
 				restored++
 			}
 		}
-		return restored <= 1 && !slices.ContainsFunc(t.machines, (*machine).hasFrozen)
+		return restored <= 1 && !slices.ContainsFunc(t.machines, (*machine).hasTemporarySnapshot)
 	})
 }
 
-func (m *machine) hasFrozen() bool {
-	m.shelf.mu.Lock()
-	defer m.shelf.mu.Unlock()
-	for _, o := range m.shelf.objects {
-		for id := range o.cuts {
+func (m *machine) hasTemporarySnapshot() bool {
+	m.store.mu.Lock()
+	defer m.store.mu.Unlock()
+	for _, o := range m.store.objects {
+		for id := range o.snapshots {
 			if strings.HasPrefix(string(id), "frozen-") {
 				return true
 			}

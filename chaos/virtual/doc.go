@@ -1,10 +1,12 @@
-// Package virtual runs whole clusters in virtual time: real nodes with real Raft, TLS and gRPC, actors, replication, failover and
-// the ZFS driver, under testing/synctest, on a network in memory that delays, loses, reorders and partitions, with processes that
-// die, stop and start again, disks that hang or are full, and wall clocks that jump. Hours pass in seconds.
+// Package virtual runs whole clusters in virtual time under testing/synctest, so that hours pass in
+// seconds. The nodes use the real Raft, TLS, gRPC, actors, replication and failover, with in-memory
+// pools. An in-memory network delays, drops, reorders and partitions traffic. Processes crash,
+// pause and restart, disks hang or fill up, and wall clocks jump.
 //
-// A seed decides the cluster, its users and everything that happens to it. It does not decide in which order goroutines run: the
-// same seed gives the same kind of history again, not the same one. What is the same, bit for bit, is in package actors/sim.
+// A seed determines the cluster, its users and its faults, but not goroutine scheduling. The same
+// seed therefore gives a similar history, not an identical one. Package actors/sim has fully
+// deterministic simulations.
 //
-// Every timing of the product is multiplied by the same number, so ratios are those of a real cluster, and an hour here is an
-// hour of that slower cluster.
+// All timings of the product are multiplied by the same factor, which preserves their ratios. An
+// hour here is an hour of that slower cluster.
 package virtual

@@ -12,24 +12,26 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// exporter serves files as package webdav does: the guard is asked when a request comes, and again before it takes effect.
+// exporter is a fake of the WebDAV exporter. Like the real one, it consults the guard when a
+// request arrives and again before the request takes effect.
 type exporter struct {
 	process *process
 
-	mu    sync.Mutex
-	specs map[drivers.ExportID]drivers.ExportSpec
-	held  map[drivers.ExportID]int // by how many
+	mu       sync.Mutex
+	specs    map[drivers.ExportID]drivers.ExportSpec
+	quiesced map[drivers.ExportID]int // number of active Quiesce calls per export
 }
 
-// Quiesce implements drivers.Quiescer. A write is over when the lock is free; one that comes while they are held fails, and its client comes again.
+// Quiesce implements drivers.Quiescer. Taking the mutex waits for writes in flight. Later writes
+// fail until resume is called, and their clients retry.
 func (e *exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.held[id]++
+	e.quiesced[id]++
 	resume = sync.OnceFunc(func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.held[id]--
+		e.quiesced[id]--
 	})
 	context.AfterFunc(ctx, resume)
 	return resume, nil
@@ -59,14 +61,14 @@ func (e *exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 
 func (e *exporter) Fence(context.Context, cairn.ReplicaID, uint64) error { return nil }
 
-// writable finds what clients may write of a share here and now.
-func (e *exporter) writable(share cairn.ShareID) (drivers.ExportSpec, bool) {
+// writableExport returns the share's export if clients can currently write to it on this node.
+func (e *exporter) writableExport(share cairn.ShareID) (drivers.ExportSpec, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.find(share)
+	return e.writableExportLocked(share)
 }
 
-func (e *exporter) find(share cairn.ShareID) (drivers.ExportSpec, bool) {
+func (e *exporter) writableExportLocked(share cairn.ShareID) (drivers.ExportSpec, bool) {
 	for _, spec := range e.specs {
 		if spec.Share == share && spec.ID.Snapshot == "" && !spec.ReadOnly && e.process.guard.Check(spec.ID.Replica, spec.Epoch) == nil {
 			return spec, true
@@ -75,19 +77,19 @@ func (e *exporter) find(share cairn.ShareID) (drivers.ExportSpec, bool) {
 	return drivers.ExportSpec{}, false
 }
 
-// write appends a line to the one file of a share. acknowledged is called, before anything else is written here, if the line is
-// on the disk.
+// write appends a line to the share's only file. On success it calls acknowledged before any other
+// write can start on this node.
 func (e *exporter) write(share cairn.ShareID, line string, acknowledged func(drivers.ExportSpec)) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	spec, ok := e.find(share)
-	if !ok || e.held[spec.ID] > 0 || e.process.dead.Load() {
+	spec, ok := e.writableExportLocked(share)
+	if !ok || e.quiesced[spec.ID] > 0 || e.process.dead.Load() {
 		return fmt.Errorf("share %s: %w", share, cairn.ErrUnavailable)
 	}
-	shelf := e.process.shelf
-	shelf.mu.Lock()
-	defer shelf.mu.Unlock()
-	o := shelf.objects[spec.ID.Replica]
+	store := e.process.store
+	store.mu.Lock()
+	defer store.mu.Unlock()
+	o := store.objects[spec.ID.Replica]
 	if o == nil || o.Sealed {
 		return fmt.Errorf("share %s: %w", share, errFault)
 	}

@@ -7,140 +7,142 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// trouble is what goes wrong, one thing after the other, some of it at the same time.
-type trouble struct {
+// nemesis injects random faults one at a time. Their effects may overlap.
+type nemesis struct {
 	*users
 }
 
-// happen lets one thing go wrong, or end.
-func (t *trouble) happen() {
-	m := t.machines[t.pick(len(t.machines))]
-	switch t.pick(19) {
+// runRandomAction injects a fault, heals faults, or performs an operator action.
+func (t *nemesis) runRandomAction() {
+	m := t.machines[t.randomInt(len(t.machines))]
+	switch t.randomInt(19) {
 	case 0, 1:
 		t.partition(m)
 	case 2, 3, 4:
-		t.heal()
+		t.healNetworkAndDisks()
 	case 5:
-		t.crash(m)
+		t.crashMachine(m)
 	case 6, 7:
-		t.start()
+		t.startOneMachine()
 	case 8:
-		t.stop(m)
+		t.pauseMachine(m)
 	case 9:
-		t.spoilDisk(m)
+		t.breakLogDisk(m)
 	case 10:
-		skew := t.some(100*time.Second) - 50*time.Second
-		t.note("clock", "the wall clock of %s jumps by %s", m.name, skew)
+		skew := t.randomDuration(100*time.Second) - 50*time.Second
+		t.logEvent("clock", "the wall clock of %s jumps by %s", m.name, skew)
 		m.skew.Add(int64(skew))
 		m.skew.Store(min(max(m.skew.Load(), int64(-50*time.Second)), int64(50*time.Second)))
 	case 11:
-		t.network.change(func() {
-			t.network.slow, t.network.loss = 2*time.Millisecond, 0
-			if t.chance(50) {
-				t.network.slow, t.network.loss = t.some(scale*time.Second)+time.Millisecond, t.pick(30)
+		t.network.reconfigure(func() {
+			t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0
+			if t.withProbability(50) {
+				t.network.maxDelay, t.network.loss = t.randomDuration(scale*time.Second)+time.Millisecond, t.randomInt(30)
 			}
 		})
-		t.note("delay", "messages take up to %s, %d%% of packets are lost", t.network.slow, t.network.loss)
+		t.logEvent("delay", "messages take up to %s, %d%% of packets are lost", t.network.maxDelay, t.network.loss)
 	case 12:
-		t.cut(t.shares[t.pick(len(t.shares))])
+		t.createSnapshot(t.shares[t.randomInt(len(t.shares))])
 	case 13:
-		t.move()
+		t.promoteOrTransferLeadership()
 	case 14:
-		t.decay(m)
+		t.degradeLink(m)
 	case 15:
-		t.cutGroup([]cairn.GroupID{allGroup, turnGroup}[t.pick(2)])
+		t.createGroupSnapshot([]cairn.GroupID{allGroup, roundRobinGroup}[t.randomInt(2)])
 	case 16:
 		t.promoteGroup()
 	case 17:
-		t.moveCopy()
+		t.moveRandomReplica()
 	case 18:
-		t.rebalance()
+		t.startRebalance()
 	}
 }
 
-// partition cuts a machine off from some of the others, in one direction or in both.
-func (t *trouble) partition(m *machine) {
-	to, from := t.chance(80), t.chance(80)
+// partition disconnects a machine from some of the others, in one or both directions.
+func (t *nemesis) partition(m *machine) {
+	to, from := t.withProbability(80), t.withProbability(80)
 	var others []string
 	for _, other := range t.machines {
-		if other != m && t.chance(80) {
+		if other != m && t.withProbability(80) {
 			others = append(others, other.name)
 		}
 	}
-	t.note("partition", "%s is cut off: to %v %v, from them %v", m.name, others, to, from)
-	t.network.change(func() {
+	t.logEvent("partition", "%s is cut off: to %v %v, from them %v", m.name, others, to, from)
+	t.network.reconfigure(func() {
 		for _, other := range others {
-			t.network.cut[[2]string{m.name, other}] = to
-			t.network.cut[[2]string{other, m.name}] = from
+			t.network.blocked[[2]string{m.name, other}] = to
+			t.network.blocked[[2]string{other, m.name}] = from
 		}
 	})
 }
 
-// decay lets the link of a machine go bad little by little: it hears everything, and in time for Raft, but later and later; then it is not
-// heard any more, while what was sent to it before still comes in. Its newest answer is to a question that is as old as a lease may become.
-func (t *trouble) decay(m *machine) {
+// degradeLink gradually increases the latency of a machine's incoming traffic, slowly enough for
+// Raft to tolerate it. It then drops the machine's outgoing traffic, while delayed messages still
+// arrive. The newest response that the machine receives is then for a request that may be as old as
+// a lease.
+func (t *nemesis) degradeLink(m *machine) {
 	const step, lease = scale * 100 * time.Millisecond, scale * 2 * time.Second
-	most := t.some(lease)
-	t.note("decay", "%s hears later and later, by %s in the end, and then is mute", m.name, most)
-	for late := step; late < most; late += step {
-		t.network.change(func() { t.network.late[m.name] = late })
+	maxLatency := t.randomDuration(lease)
+	t.logEvent("decay", "the incoming latency of %s grows to %s, and then its outgoing traffic is dropped", m.name, maxLatency)
+	for latency := step; latency < maxLatency; latency += step {
+		t.network.reconfigure(func() { t.network.extraDelay[m.name] = latency })
 		time.Sleep(2 * step)
 	}
-	t.network.change(func() {
+	t.network.reconfigure(func() {
 		for _, other := range t.machines {
-			t.network.cut[[2]string{m.name, other.name}] = other != m
+			t.network.blocked[[2]string{m.name, other.name}] = other != m
 		}
 	})
 	time.Sleep(2 * lease)
 }
 
-func (t *trouble) heal() {
-	t.note("heal", "the network is whole")
+func (t *nemesis) healNetworkAndDisks() {
+	t.logEvent("heal", "the network is healed")
 	for _, m := range t.machines {
-		m.release()
-		m.full.Store(false)
+		m.resumeLogDisk()
+		m.logDiskFull.Store(false)
 	}
-	t.network.change(func() {
-		clear(t.network.cut)
-		clear(t.network.frozen)
-		clear(t.network.late)
+	t.network.reconfigure(func() {
+		clear(t.network.blocked)
+		clear(t.network.paused)
+		clear(t.network.extraDelay)
 	})
 }
 
-func (t *trouble) crash(m *machine) {
+func (t *nemesis) crashMachine(m *machine) {
 	if m.process == nil {
 		return
 	}
-	silently := t.chance(50)
-	t.note("crash", "%s dies, silently %v", m.name, silently)
-	t.end(m, silently)
+	silently := t.withProbability(50)
+	t.logEvent("crash", "%s dies, silently %v", m.name, silently)
+	t.killProcess(m, silently)
 }
 
-// end takes the process away from the users, then ends it.
-func (t *trouble) end(m *machine, silently bool) {
+// killProcess hides the machine's process from the users and then crashes it.
+func (t *nemesis) killProcess(m *machine, silently bool) {
 	p := m.process
 	t.users.mu.Lock()
 	p.dead.Store(true)
 	m.process = nil
 	t.users.mu.Unlock()
-	p.die(silently)
+	p.crash(silently)
 }
 
-// revive starts what has ended itself, as whoever supervises a server does.
-func (t *trouble) revive() {
-	for _, m := range t.up() {
+// restartFailed restarts processes that have stopped themselves, as a service manager would.
+func (t *nemesis) restartFailed() {
+	for _, m := range t.runningMachines() {
 		if m.process.failed.Load() {
-			t.note("failed", "%s has ended itself", m.name)
-			t.end(m, false)
-			t.start()
+			t.logEvent("failed", "%s has stopped itself", m.name)
+			t.killProcess(m, false)
+			t.startOneMachine()
 		}
 	}
 }
 
-func (t *trouble) start() {
+func (t *nemesis) startOneMachine() {
 	for _, m := range t.machines {
 		if m.process == nil {
-			t.note("start", "%s starts", m.name)
+			t.logEvent("start", "%s starts", m.name)
 			p := m.boot()
 			t.users.mu.Lock()
 			m.process = p
@@ -150,47 +152,48 @@ func (t *trouble) start() {
 	}
 }
 
-// stop is SIGSTOP, as far as others can see: nothing comes in or goes out, and the disk is not written to.
-func (t *trouble) stop(m *machine) {
-	long := t.some(scale*6*time.Second) + time.Second
-	t.note("stop", "%s is stopped for %s", m.name, long)
-	m.hang()
-	t.network.change(func() { t.network.frozen[m.name] = true })
-	time.Sleep(long)
-	m.release()
-	t.network.change(func() { delete(t.network.frozen, m.name) })
-	for range 200 { // what it was told before may come now, and is old
+// pauseMachine simulates SIGSTOP for a random time by blocking the machine's network traffic and
+// log writes.
+func (t *nemesis) pauseMachine(m *machine) {
+	duration := t.randomDuration(scale*6*time.Second) + time.Second
+	t.logEvent("stop", "%s is stopped for %s", m.name, duration)
+	m.hangLogDisk()
+	t.network.reconfigure(func() { t.network.paused[m.name] = true })
+	time.Sleep(duration)
+	m.resumeLogDisk()
+	t.network.reconfigure(func() { delete(t.network.paused, m.name) })
+	for range 200 { // Stale messages may arrive now, so check often for two writers.
 		time.Sleep(scale * 100 * time.Microsecond)
-		t.count()
+		t.checkSingleWriter()
 	}
 }
 
-// spoilDisk has the disk of a log hang, or be full.
-func (t *trouble) spoilDisk(m *machine) {
-	if t.chance(50) {
-		t.note("disk", "the disk of %s is full", m.name)
-		m.full.Store(true)
+// breakLogDisk makes the disk of a machine's Raft log hang or fill up.
+func (t *nemesis) breakLogDisk(m *machine) {
+	if t.withProbability(50) {
+		t.logEvent("disk", "the disk of %s is full", m.name)
+		m.logDiskFull.Store(true)
 		return
 	}
-	t.note("disk", "the disk of %s hangs", m.name)
-	m.hang()
+	t.logEvent("disk", "the disk of %s hangs", m.name)
+	m.hangLogDisk()
 }
 
-// move lets an operator promote a replica, or hands leadership over.
-func (t *trouble) move() {
+// promoteOrTransferLeadership promotes a random standby or transfers Raft leadership.
+func (t *nemesis) promoteOrTransferLeadership() {
 	p := t.leader()
 	if p == nil {
 		return
 	}
-	if t.chance(30) {
-		t.note("transfer", "leadership of %s goes on: %v", p.name, p.member.TransferLeadership(t.ctx, ""))
+	if t.withProbability(30) {
+		t.logEvent("transfer", "leadership transfer from %s: %v", p.name, p.member.TransferLeadership(t.ctx, ""))
 		return
 	}
-	share := t.shares[t.pick(len(t.shares))]
+	share := t.shares[t.randomInt(len(t.shares))]
 	for row := range p.member.View().ReplicasOf(share) {
-		if row.Role == cairn.RoleStandby && t.chance(60) {
-			result, err := p.member.Apply(t.ctx, t.meta(), &fsm.PromoteShare{Share: share, Replica: row.ID, Task: cairn.TaskID(t.token())})
-			t.note("promote", "%s to %s: %v %v", share, row.ID, err, result.Err)
+		if row.Role == cairn.RoleStandby && t.withProbability(60) {
+			result, err := p.member.Apply(t.ctx, t.newMeta(), &fsm.PromoteShare{Share: share, Replica: row.ID, Task: cairn.TaskID(t.newToken())})
+			t.logEvent("promote", "%s to %s: %v %v", share, row.ID, err, result.Err)
 			return
 		}
 	}

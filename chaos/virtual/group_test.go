@@ -16,20 +16,21 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Two groups: that of all replicated shares is promoted, and that of some shares with one copy each is written to in turn: there nothing is ever
-// lost, so every snapshot must have all records before any that it has.
+// allGroup contains all replicated shares and is used for group promotions. roundRobinGroup
+// contains unreplicated shares that are written in rotation. It never loses a write, so each of its
+// snapshots must contain a gapless prefix of the records.
 const (
-	allGroup  = cairn.GroupID("all")
-	turnGroup = cairn.GroupID("turn")
+	allGroup        = cairn.GroupID("all")
+	roundRobinGroup = cairn.GroupID("turn")
 )
 
-// hourly is the schedule of both groups, and of the type of the shares with one copy.
-var hourly = cairn.Schedule{When: "1h", Keep: "3"}
+// hourlySchedule is the snapshot schedule of both groups and of the unreplicated share type.
+var hourlySchedule = cairn.Schedule{When: "1h", Keep: "3"}
 
-// visits is what barriers do with the replicas of a process.
-type visits struct{ *replica.Visitor }
+// barrierStorage gives the snapshot barrier access to a process's replicas.
+type barrierStorage struct{ *replica.Visitor }
 
-func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
 	visit, err := v.Visitor.Enter(ctx, cuts)
 	if err != nil {
 		return nil, err
@@ -37,91 +38,93 @@ func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, e
 	return visit, nil
 }
 
-// team makes the groups. In half of the worlds there are no shares with one copy: their machines can be restored from an older image.
-func (w *world) team() {
-	w.must(&fsm.CreateGroup{Group: cairn.Group{ID: allGroup, Project: cairn.DefaultProject, Name: "all"}, Members: w.shares})
-	w.must(&fsm.SetSchedule{Group: allGroup, Schedule: hourly})
-	if policy := cairn.GroupFailoverSnapshot; w.chance(50) {
-		w.must(&fsm.UpdateGroup{ID: allGroup, Failover: &policy})
+// createGroups creates the share groups. Half of the runs omit the unreplicated shares, so that
+// their machines can be restored from an older image.
+func (w *world) createGroups() {
+	w.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: allGroup, Project: cairn.DefaultProject, Name: "all"}, Members: w.shares})
+	w.mustApply(&fsm.SetSchedule{Group: allGroup, Schedule: hourlySchedule})
+	if policy := cairn.GroupFailoverSnapshot; w.withProbability(50) {
+		w.mustApply(&fsm.UpdateGroup{ID: allGroup, Failover: &policy})
 	}
-	if w.chance(50) {
+	if w.withProbability(50) {
 		return
 	}
-	w.must(&fsm.CreateType{Type: cairn.ShareType{
+	w.mustApply(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "single", Format: cairn.FormatFiles, Snapshots: true, Specs: map[string]string{replica.IntervalSpec: (scale * 10 * time.Second).String()},
 	}})
-	w.must(&fsm.SetSchedule{Type: "single", Schedule: hourly})
-	for n, home := range w.order(len(w.machines)) {
+	w.mustApply(&fsm.SetSchedule{Type: "single", Schedule: hourlySchedule})
+	for n, host := range w.randomPermutation(len(w.machines)) {
 		share := cairn.ShareID(fmt.Sprint("t", n+1))
-		w.must(&fsm.CreateShare{
+		w.mustApply(&fsm.CreateShare{
 			Share: cairn.Share{
 				ID: share, Project: cairn.DefaultProject, Name: string(share), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30,
 			},
-			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(share + "-r1"), Pool: cairn.MakePoolID(w.machines[home].process.self, "tank")}},
+			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(share + "-r1"), Pool: cairn.MakePoolID(w.machines[host].process.self, "tank")}},
 		})
-		w.turns = append(w.turns, share)
+		w.roundRobinShares = append(w.roundRobinShares, share)
 	}
-	w.wait("all members are there", scale*time.Minute, w.healthy)
-	w.must(&fsm.CreateGroup{Group: cairn.Group{ID: turnGroup, Project: cairn.DefaultProject, Name: "turn"}, Members: w.turns})
-	w.must(&fsm.SetSchedule{Group: turnGroup, Schedule: hourly})
+	w.waitFor("all members are there", scale*time.Minute, w.isHealthy)
+	w.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: roundRobinGroup, Project: cairn.DefaultProject, Name: "turn"}, Members: w.roundRobinShares})
+	w.mustApply(&fsm.SetSchedule{Group: roundRobinGroup, Schedule: hourlySchedule})
 }
 
-// writeInTurn writes numbered lines to the members in turn, each only after the one before was acknowledged. When one of them is cut it hurries: if clients
-// are not held, the others get lines that this one lacks.
-func (u *users) writeInTurn() {
+// writeRoundRobin writes numbered lines to the group's members in rotation, each only after the
+// previous one was acknowledged. It writes a burst whenever a member is snapshotted. If writes are
+// not quiesced, the other members' snapshots then contain later lines.
+func (u *users) writeRoundRobin() {
 	for {
 		select {
 		case <-u.ctx.Done():
 			return
-		case <-time.After(u.some(scale * 10 * time.Second)):
-			u.writeNext()
-		case <-u.hurry:
+		case <-time.After(u.randomDuration(scale * 10 * time.Second)):
+			u.writeNextRecord()
+		case <-u.writeBurst:
 			for range 30 {
-				time.Sleep(u.some(2 * time.Millisecond))
-				u.writeNext()
+				time.Sleep(u.randomDuration(2 * time.Millisecond))
+				u.writeNextRecord()
 			}
 		}
 	}
 }
 
-func (u *users) writeNext() {
+func (u *users) writeNextRecord() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	n := u.written.Load() + 1
-	share := u.turns[int(n)%len(u.turns)]
-	if serving := u.serving(share); len(serving) > 0 {
+	share := u.roundRobinShares[int(n)%len(u.roundRobinShares)]
+	if serving := u.writableProcesses(share); len(serving) > 0 {
 		_ = serving[0].exporter.write(share, strconv.FormatInt(n, 10), func(spec drivers.ExportSpec) {
-			u.written.Store(n) // else it is written again
-			u.history.wrote(line{strconv.FormatInt(n, 10), spec.Epoch, serving[0].self, time.Now()}, share, nil)
+			u.written.Store(n) // After a failed write, the same number is retried.
+			u.history.recordAck(ackedLine{strconv.FormatInt(n, 10), spec.Epoch, serving[0].self, time.Now()}, share, nil)
 		})
 	}
 }
 
-// cutting has the writer hurry.
-func (w *world) cutting() {
+// triggerWriteBurst makes writeRoundRobin write a burst of records.
+func (w *world) triggerWriteBurst() {
 	select {
-	case w.hurry <- struct{}{}:
+	case w.writeBurst <- struct{}{}:
 	default:
 	}
 }
 
-// cutGroup asks for a snapshot of a group, as an operator does.
-func (t *trouble) cutGroup(id cairn.GroupID) cairn.GroupSnapshotID {
+// createGroupSnapshot requests a group snapshot, as an operator would.
+func (t *nemesis) createGroupSnapshot(id cairn.GroupID) cairn.GroupSnapshotID {
 	p := t.leader()
 	if p == nil {
 		return ""
 	}
-	c := &fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(t.token()), Group: id, Name: t.token()}}
+	c := &fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(t.newToken()), Group: id, Name: t.newToken()}}
 	for s := range p.member.View().Members(id) {
-		c.Members = append(c.Members, fsm.MemberSnapshot{Share: s.ID, Snapshot: cairn.SnapshotID(t.token())})
+		c.Members = append(c.Members, fsm.MemberSnapshot{Share: s.ID, Snapshot: cairn.SnapshotID(t.newToken())})
 	}
-	result, err := p.member.Apply(t.ctx, t.meta(), c)
-	t.note("group snapshot", "snapshot %s of group %s: %v %v", c.Snapshot.ID, id, err, result.Err)
+	result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+	t.logEvent("group snapshot", "snapshot %s of group %s: %v %v", c.Snapshot.ID, id, err, result.Err)
 	return c.Snapshot.ID
 }
 
-// promoteGroup makes any other replicas of all shares active, together.
-func (t *trouble) promoteGroup() {
+// promoteGroup promotes a random replica of every replicated share in one group promotion.
+func (t *nemesis) promoteGroup() {
 	p := t.leader()
 	if p == nil {
 		return
@@ -129,82 +132,83 @@ func (t *trouble) promoteGroup() {
 	v, c := p.member.View(), &fsm.PromoteGroup{Group: allGroup}
 	for s := range v.Members(allGroup) {
 		all := slices.Collect(v.ReplicasOf(s.ID))
-		c.Members = append(c.Members, fsm.MemberPromotion{Share: s.ID, Replica: all[t.pick(len(all))].ID, Task: cairn.TaskID(t.token())})
+		c.Members = append(c.Members, fsm.MemberPromotion{Share: s.ID, Replica: all[t.randomInt(len(all))].ID, Task: cairn.TaskID(t.newToken())})
 	}
-	result, err := p.member.Apply(t.ctx, t.meta(), c)
-	t.note("group promotion", "group %s: %v %v", allGroup, err, result.Err)
+	result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+	t.logEvent("group promotion", "group %s: %v %v", allGroup, err, result.Err)
 }
 
-// moveCopy moves a copy of some share to a machine that has none.
-func (t *trouble) moveCopy() {
+// moveRandomReplica moves a replica of a random share to a machine that has none.
+func (t *nemesis) moveRandomReplica() {
 	p := t.leader()
 	if p == nil {
 		return
 	}
-	v, shares := p.member.View(), append(slices.Clone(t.shares), t.turns...)
-	share := shares[t.pick(len(shares))]
+	v, shares := p.member.View(), append(slices.Clone(t.shares), t.roundRobinShares...)
+	share := shares[t.randomInt(len(shares))]
 	all := slices.Collect(v.ReplicasOf(share))
 	nodes := slices.Collect(v.Nodes())
-	for _, at := range t.order(len(nodes)) {
+	for _, at := range t.randomPermutation(len(nodes)) {
 		id := nodes[at].ID
 		if slices.ContainsFunc(all, func(r *cairn.Replica) bool { return r.Node == id }) {
 			continue
 		}
-		from := all[t.pick(len(all))]
-		result, err := p.member.Apply(t.ctx, t.meta(), &fsm.MoveShare{
-			Share: share, Task: cairn.TaskID(t.token()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(t.token()), Pool: cairn.MakePoolID(id, "tank")},
+		from := all[t.randomInt(len(all))]
+		result, err := p.member.Apply(t.ctx, t.newMeta(), &fsm.MoveShare{
+			Share: share, Task: cairn.TaskID(t.newToken()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(t.newToken()), Pool: cairn.MakePoolID(id, "tank")},
 		})
-		t.note("move", "%s of %s to %s: %v %v", from.ID, share, id, err, result.Err)
+		t.logEvent("move", "%s of %s to %s: %v %v", from.ID, share, id, err, result.Err)
 		return
 	}
 }
 
-// checkGroups: what was acknowledged in turn is there, in every snapshot of the group from the first record on; and schedules go on.
-func (t *trouble) checkGroups() {
-	if len(t.turns) == 0 {
+// checkGroups checks that the round-robin group has all acknowledged records, that a new snapshot
+// succeeds, and that every group snapshot contains a gapless prefix of the records.
+func (t *nemesis) checkGroups() {
+	if len(t.roundRobinShares) == 0 {
 		return
 	}
 	id := cairn.GroupSnapshotID("")
-	t.wait("a snapshot of a group", scale*5*time.Minute, func() bool {
+	t.waitFor("a snapshot of a group", scale*5*time.Minute, func() bool {
 		p := t.leader()
 		if p == nil {
 			return false
 		}
-		of := p.member.View().GroupSnapshot(id)
-		if of == nil || of.State == cairn.GroupSnapshotError {
-			id = t.cutGroup(turnGroup)
+		groupSnapshot := p.member.View().GroupSnapshot(id)
+		if groupSnapshot == nil || groupSnapshot.State == cairn.GroupSnapshotError {
+			id = t.createGroupSnapshot(roundRobinGroup)
 		}
-		return of != nil && of.State == cairn.GroupSnapshotAvailable
+		return groupSnapshot != nil && groupSnapshot.State == cairn.GroupSnapshotAvailable
 	})
 	v, acknowledged := t.machines[0].process.member.View(), t.written.Load()
 	var live []int64
-	for _, share := range t.turns {
-		live = append(live, t.records(v.Replica(v.Share(share).Active), "")...)
+	for _, share := range t.roundRobinShares {
+		live = append(live, t.readRecordNumbers(v.Replica(v.Share(share).Active), "")...)
 	}
 	if newest, err := validate.InOrder(live); err != nil || newest < acknowledged {
-		t.fail("group %s has the records up to %d, and %d were acknowledged: %v", turnGroup, newest, acknowledged, err)
+		t.fail("group %s has the records up to %d, and %d were acknowledged: %v", roundRobinGroup, newest, acknowledged, err)
 	}
-	for of := range v.GroupSnapshots(turnGroup) {
-		if of.State != cairn.GroupSnapshotAvailable {
+	for groupSnapshot := range v.GroupSnapshots(roundRobinGroup) {
+		if groupSnapshot.State != cairn.GroupSnapshotAvailable {
 			continue
 		}
-		var cut []int64
-		for _, id := range of.Snapshots {
-			cut = append(cut, t.records(v.Replica(v.Share(v.Snapshot(id).Share).Active), id)...)
+		var records []int64
+		for _, id := range groupSnapshot.Snapshots {
+			records = append(records, t.readRecordNumbers(v.Replica(v.Share(v.Snapshot(id).Share).Active), id)...)
 		}
-		if _, err := validate.InOrder(cut); err != nil {
-			t.fail("snapshot %s of group %s: %v", of.ID, turnGroup, err)
+		if _, err := validate.InOrder(records); err != nil {
+			t.fail("snapshot %s of group %s: %v", groupSnapshot.ID, roundRobinGroup, err)
 		}
-		t.note("group snapshot in order", "snapshot %s of group %s has %d records", of.ID, turnGroup, len(cut))
-		if !of.Scheduled && of.ID != id {
-			t.must(&fsm.DeleteGroupSnapshot{ID: of.ID})
+		t.logEvent("group snapshot in order", "snapshot %s of group %s has %d records", groupSnapshot.ID, roundRobinGroup, len(records))
+		if !groupSnapshot.Scheduled && groupSnapshot.ID != id {
+			t.mustApply(&fsm.DeleteGroupSnapshot{ID: groupSnapshot.ID})
 		}
 	}
 }
 
-// records are the numbers in a replica of a member, or in its snapshot.
-func (t *trouble) records(row *cairn.Replica, snapshot cairn.SnapshotID) (found []int64) {
-	data, err := t.contents(row, snapshot)
+// readRecordNumbers returns the record numbers in a replica, or in its snapshot if one is given.
+func (t *nemesis) readRecordNumbers(row *cairn.Replica, snapshot cairn.SnapshotID) (found []int64) {
+	data, err := t.readContents(row, snapshot)
 	if err != nil {
 		t.fail("%s: %v", row.ID, err)
 	}

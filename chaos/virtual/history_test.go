@@ -12,64 +12,67 @@ import (
 	"github.com/cairn-storage/cairn/chaos/validate"
 )
 
-// history is what users did and were told. It is judged while it grows, and at the end.
+// history records the users' operations and their results. It is checked both during and after the
+// run.
 type history struct {
 	world *world
 
-	mu        sync.Mutex
-	registers map[string][]operation
-	asked     map[string]map[int64]time.Time // when each value was first asked to be written
-	lines     map[cairn.ShareID][]line
-	cuts      map[cairn.SnapshotID]string // contents of snapshots that were acknowledged; of the judging goroutine alone
-	wrong     []string
+	mu          sync.Mutex
+	registers   map[string][]operation
+	writeStarts map[string]map[int64]time.Time // start time of each write, by register and value
+	lines       map[cairn.ShareID][]ackedLine
+	// snapshotContents has the contents of acknowledged snapshots. Only the test goroutine uses it.
+	snapshotContents map[cairn.SnapshotID]string
+	violations       []string
 }
 
-// operation is a write or a read of a register, which has one writer, and one write under way at a time.
+// operation is a write or read of a register. Each register has one writer, with one write in
+// flight at a time.
 type operation struct {
-	write      bool
-	value      int64 // of a read: what was found
-	began, end time.Time
-	known      bool // of a write: it was acknowledged
-	where      string
+	write        bool
+	value        int64 // value written or read
+	began, end   time.Time
+	acknowledged bool // whether the write was acknowledged
+	node         string
 }
 
-// line is a write to a share that was acknowledged.
-type line struct {
+// ackedLine is an acknowledged write to a share.
+type ackedLine struct {
 	text  string
 	epoch uint64
 	node  cairn.NodeID
 	at    time.Time
 }
 
-// blame notes a violation, once if it goes on.
-func (h *history) blame(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !slices.Contains(h.wrong, text) {
-		h.wrong = append(h.wrong, text)
+// addViolationLocked records a violation unless it is a duplicate. The caller must hold h.mu.
+func (h *history) addViolationLocked(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(h.violations, text) {
+		h.violations = append(h.violations, text)
 	}
 }
 
-// accuse blames somebody from outside.
-func (h *history) accuse(format string, args ...any) {
+// addViolation records a violation unless it is a duplicate.
+func (h *history) addViolation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.blame(format, args...)
+	h.addViolationLocked(format, args...)
 }
 
-// ask notes that a write begins.
-func (h *history) ask(register string, value int64) {
+// recordWriteStart records the start time of a register write.
+func (h *history) recordWriteStart(register string, value int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.asked == nil {
-		h.asked = make(map[string]map[int64]time.Time)
+	if h.writeStarts == nil {
+		h.writeStarts = make(map[string]map[int64]time.Time)
 	}
-	if h.asked[register] == nil {
-		h.asked[register] = make(map[int64]time.Time)
+	if h.writeStarts[register] == nil {
+		h.writeStarts[register] = make(map[int64]time.Time)
 	}
-	h.asked[register][value] = time.Now()
+	h.writeStarts[register][value] = time.Now()
 }
 
-// add takes an operation that has ended.
-func (h *history) add(register string, o operation) {
+// recordOperation records a finished register operation.
+func (h *history) recordOperation(register string, o operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.registers == nil {
@@ -78,69 +81,73 @@ func (h *history) add(register string, o operation) {
 	h.registers[register] = append(h.registers[register], o)
 }
 
-// wrote judges an acknowledged write to a share at the moment at which it is acknowledged: nobody else may let clients write then.
-func (h *history) wrote(l line, share cairn.ShareID, others []string) {
+// recordAck records a write to a share at the moment of its acknowledgement. Each node in others
+// also accepted writes at that moment, which is a violation.
+func (h *history) recordAck(l ackedLine, share cairn.ShareID, others []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lines == nil {
-		h.lines = make(map[cairn.ShareID][]line)
+		h.lines = make(map[cairn.ShareID][]ackedLine)
 	}
 	for _, other := range others {
-		h.blame("two writers: share %s takes writes on node %s in epoch %d, and on %s", share, l.node, l.epoch, other)
+		h.addViolationLocked("two writers: share %s takes writes on node %s in epoch %d, and on %s", share, l.node, l.epoch, other)
 	}
 	h.lines[share] = append(h.lines[share], l)
 }
 
-// twoWriters notes that a share is writable on more than one node.
-func (h *history) twoWriters(share cairn.ShareID, serving []*process) {
+// reportTwoWriters records the violation that a share is writable on more than one node.
+func (h *history) reportTwoWriters(share cairn.ShareID, serving []*process) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var names []string
 	for _, p := range serving {
 		names = append(names, p.name)
 	}
-	h.blame("two writers: share %s may be written to on %s", share, strings.Join(names, " and "))
+	h.addViolationLocked("two writers: share %s may be written to on %s", share, strings.Join(names, " and "))
 }
 
-// acknowledged lists the writes to a share that were acknowledged up to now.
-func (h *history) acknowledged(share cairn.ShareID) []line {
+// acknowledgedLines returns the writes to a share that have been acknowledged so far.
+func (h *history) acknowledgedLines(share cairn.ShareID) []ackedLine {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.lines[share])
 }
 
-// oneWriter judges all acknowledged writes by what the copies themselves said: each epoch has one node, and none comes back.
-func (h *history) oneWriter() {
+// checkOneWriter checks that each epoch's writes were acknowledged by one node, and that no older
+// epoch acknowledged writes after a newer one.
+func (h *history) checkOneWriter() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var acks []model.Ack
 	for share, lines := range h.lines {
 		for i, l := range lines {
-			at := h.clock(l.at)
+			at := h.sinceStart(l.at)
 			acks = append(acks, model.Ack{
 				Share: string(share), Path: l.text, Record: uint64(i + 1), Sum: l.text, Node: string(l.node), Epoch: l.epoch, Call: at, Return: at,
 			})
 		}
 	}
 	for _, violation := range validate.OneWriter(acks) {
-		h.blame("two writers: %s", violation)
+		h.addViolationLocked("two writers: %s", violation)
 	}
 }
 
-// linearizable judges the registers. A read must find a value whose write began before the read ended, and no value that an
-// acknowledged write, or what an earlier read has found, had replaced before the read began.
-func (h *history) linearizable() {
+// checkLinearizable checks the register histories. A read must return a value whose write started
+// before the read ended. It must not return a value older than one that was acknowledged or read
+// before the read started.
+func (h *history) checkLinearizable() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for name, operations := range h.registers {
 		slices.SortFunc(operations, func(a, b operation) int { return a.end.Compare(b.end) })
-		began := h.asked[name]
-		newest := make([]operation, len(operations)) // of those that ended up to each, the one with the highest value
+		began := h.writeStarts[name]
+		// newest[i] is the operation with the highest confirmed value among operations[:i+1].
+		newest := make([]operation, len(operations))
 		for i, o := range operations {
 			if i > 0 {
 				newest[i] = newest[i-1]
 			}
-			if (!o.write || o.known) && o.value > newest[i].value {
+			if (!o.write || o.acknowledged) && o.value > newest[i].value {
 				newest[i] = o
 			}
 		}
@@ -149,27 +156,27 @@ func (h *history) linearizable() {
 				continue
 			}
 			if read.value != 0 && (began[read.value].IsZero() || began[read.value].After(read.end)) {
-				h.blame("not linearizable: %s: a read on %s found %d, which nobody had written", name, read.where, read.value)
+				h.addViolationLocked("not linearizable: %s: a read on %s found %d, which was never written", name, read.node, read.value)
 			}
 			earlier, _ := slices.BinarySearchFunc(operations, read.began, func(o operation, t time.Time) int { return o.end.Compare(t) })
 			if earlier == 0 {
 				continue
 			}
 			if before := newest[earlier-1]; before.value > read.value {
-				h.blame("not linearizable: %s: a read on %s from %s to %s found %d, after %d was acknowledged or read on %s at %s", name, read.where,
-					h.clock(read.began), h.clock(read.end), read.value, before.value, before.where, h.clock(before.end))
+				h.addViolationLocked("not linearizable: %s: a read on %s from %s to %s found %d, after %d was acknowledged or read on %s at %s", name, read.node,
+					h.sinceStart(read.began), h.sinceStart(read.end), read.value, before.value, before.node, h.sinceStart(before.end))
 			}
 		}
 	}
 }
 
-func (h *history) clock(t time.Time) time.Duration { return t.Sub(h.world.began) }
+func (h *history) sinceStart(t time.Time) time.Duration { return t.Sub(h.world.began) }
 
-// violations empties the list of what went wrong.
-func (h *history) violations() []string {
+// takeViolations returns the recorded violations and clears the list.
+func (h *history) takeViolations() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	wrong := h.wrong
-	h.wrong = nil
-	return wrong
+	violations := h.violations
+	h.violations = nil
+	return violations
 }

@@ -17,56 +17,58 @@ const (
 	importLease  = scale * cairn.TransferLease
 )
 
-// receive implements share.ReceiveFunc. The pool has no devices, so there is nothing to flush.
-func (p *process) receive(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) ([]byte, error) {
-	return nil, p.visitor().RestoreInto(ctx, id, func(ctx context.Context, _ drivers.Object) error { return wait(ctx) })
+// receiveImport implements share.ReceiveFunc. The pool has no devices, so there is nothing to
+// flush.
+func (p *process) receiveImport(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) ([]byte, error) {
+	return nil, p.newVisitor().RestoreInto(ctx, id, func(ctx context.Context, _ drivers.Object) error { return wait(ctx) })
 }
 
-// importVolumes imports volumes, and abandons every third one. An available volume must be complete.
+// importVolumes imports volumes and abandons every third import. It checks that each available
+// volume is complete.
 func (u *users) importVolumes() {
-	if err := u.insist(&fsm.CreateType{Type: cairn.ShareType{Name: "disk", Format: cairn.FormatBlock}}); err != nil && u.ctx.Err() == nil {
-		u.history.accuse("type for imports: %v", err)
+	if err := u.applyWithRetry(&fsm.CreateType{Type: cairn.ShareType{Name: "disk", Format: cairn.FormatBlock}}); err != nil && u.ctx.Err() == nil {
+		u.history.addViolation("type for imports: %v", err)
 	}
-	for n := 1; u.pause(scale * 30 * time.Second); n++ {
-		home, id := u.any(), cairn.ShareID(fmt.Sprint(importPrefix, n))
-		if home == nil {
+	for n := 1; u.sleepRandom(scale * 30 * time.Second); n++ {
+		host, id := u.randomProcess(), cairn.ShareID(fmt.Sprint(importPrefix, n))
+		if host == nil {
 			continue
 		}
-		task := cairn.TaskID(u.token())
-		err := u.insist(&fsm.StartImport{
+		task := cairn.TaskID(u.newToken())
+		err := u.applyWithRetry(&fsm.StartImport{
 			Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 				Share: cairn.Share{
 					ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: "disk", Size: 1 << 30,
 				},
-				Replicas: []fsm.Placement{{ID: copyOf(id), Pool: cairn.MakePoolID(home.self, "tank")}},
+				Replicas: []fsm.Placement{{ID: firstReplicaID(id), Pool: cairn.MakePoolID(host.self, "tank")}},
 			}},
-			Lease: fsm.Lease{Task: task, Rule: cairn.RuleID(u.token()), Secret: cairn.HashSecret([]byte{1}, "s"), Duration: int64(importLease)},
+			Lease: fsm.Lease{Task: task, Rule: cairn.RuleID(u.newToken()), Secret: cairn.HashSecret([]byte{1}, "s"), Duration: int64(importLease)},
 		})
 		if err != nil {
-			u.note("import rejected", "import of volume %s on %s: %v", id, home.name, err)
+			u.logEvent("import rejected", "import of volume %s on %s: %v", id, host.name, err)
 			continue
 		}
 		state := u.sendImage(id, task, n%3 == 0)
-		u.note("import "+string(state), "import of volume %s on %s: %s", id, home.name, state)
+		u.logEvent("import "+string(state), "import of volume %s on %s: %s", id, host.name, state)
 		if state != cairn.TaskSucceeded {
-			continue // the cluster deletes the volume
+			continue // The cluster deletes the volume of a failed import.
 		}
 		u.mu.Lock()
-		lines, unread := u.contents(&cairn.Replica{ID: copyOf(id), Node: home.self}, "")
+		lines, readErr := u.readContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
 		u.mu.Unlock()
-		if got := strings.Count(lines, "\n"); unread == nil && got != readings {
-			u.history.accuse("volume %s was imported, and has %d of its %d lines", id, got, readings)
+		if got := strings.Count(lines, "\n"); readErr == nil && got != transferChunks {
+			u.history.addViolation("volume %s was imported, and has %d of its %d lines", id, got, transferChunks)
 		}
-		_ = u.insist(&fsm.DeleteShare{ID: id}) // checkImports looks for what is left
+		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id}) // checkImports detects any leftovers.
 	}
 }
 
-// sendImage is a client that reconnects without noticing that a restarted server has lost its
-// writes. It returns how the task ended.
+// sendImage simulates an import client that reconnects without noticing that a restarted server has
+// lost its writes. It returns the task's final state.
 func (u *users) sendImage(id cairn.ShareID, task cairn.TaskID, abandons bool) cairn.TaskState {
 	var server *process
-	for sent := 0; u.pause(scale * 3 * time.Second); {
-		p := u.any()
+	for sent := 0; u.sleepRandom(scale * 3 * time.Second); {
+		p := u.randomProcess()
 		if p == nil {
 			continue
 		}
@@ -77,41 +79,42 @@ func (u *users) sendImage(id cairn.ShareID, task cairn.TaskID, abandons bool) ca
 			continue
 		}
 		switch row := view.TaskByID(task); {
-		case row == nil: // the cluster was restored from an older backup
+		case row == nil: // The cluster was restored from an older backup.
 			return cairn.TaskFailed
 		case !row.Running():
 			return row.State
 		case abandons && sent > 1:
 			continue
-		case row.Step == cairn.StepTransferring && sent < readings && u.writeImage(id, &server):
+		case row.Step == cairn.StepTransferring && sent < transferChunks && u.writeImageChunk(id, &server):
 			sent++
 		}
-		_ = u.insist(&fsm.RenewLease{Task: task, Duration: int64(importLease), Complete: sent == readings}) // the next read shows the result
+		// The error can be ignored, because the next read shows the result.
+		_ = u.applyWithRetry(&fsm.RenewLease{Task: task, Duration: int64(importLease), Complete: sent == transferChunks})
 	}
 	return cairn.TaskRunning
 }
 
-func (u *users) writeImage(id cairn.ShareID, server **process) bool {
+func (u *users) writeImageChunk(id cairn.ShareID, server **process) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return slices.ContainsFunc(u.up(), func(m *machine) bool {
-		return m.process.disks.write(id, "data", func(spec drivers.ExportSpec) {
+	return slices.ContainsFunc(u.runningMachines(), func(m *machine) bool {
+		return m.process.volumeExporter.write(id, "data", func(spec drivers.ExportSpec) {
 			if *server != m.process {
-				*server, m.shelf.objects[spec.ID.Replica].lines = m.process, "data\n"
+				*server, m.store.objects[spec.ID.Replica].lines = m.process, "data\n"
 			}
 		}) == nil
 	})
 }
 
-// checkImports: every import ends, and a failed or abandoned one leaves no volume.
-func (t *trouble) checkImports() {
+// checkImports checks that every import ends, and that failed or abandoned imports leave no volume.
+func (t *nemesis) checkImports() {
 	var earlier []cairn.ShareID
 	for s := range t.machines[0].process.member.View().Shares("") {
 		if strings.HasPrefix(string(s.ID), importPrefix) {
 			earlier = append(earlier, s.ID)
 		}
 	}
-	t.wait("nothing is left of imports", scale*5*time.Minute, func() bool {
+	t.waitFor("nothing is left of imports", scale*5*time.Minute, func() bool {
 		view := t.machines[0].process.member.View()
 		return !slices.ContainsFunc(earlier, func(id cairn.ShareID) bool { return view.Share(id) != nil })
 	})

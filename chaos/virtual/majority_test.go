@@ -10,76 +10,79 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 )
 
-// loseMost takes all machines but one away for good. That one goes on with what it has, and new machines join.
-func (t *trouble) loseMost() {
-	t.leave()
-	for _, m := range t.machines { // or a new node may not join
+// loseMajorityAndRecover permanently destroys all machines but one, recovers the cluster from the
+// survivor, and joins new machines.
+func (t *nemesis) loseMajorityAndRecover() {
+	t.stopUsers()
+	for _, m := range t.machines { // Clock skew could prevent a new node from joining.
 		m.skew.Store(0)
 	}
-	time.Sleep(3 * scale * 10 * time.Second) // standbys lag by one interval of replication, and may lose that
-	if !t.wait("everything is well before the loss", scale*time.Minute, func() bool { t.revive(); t.operate(); return t.healthy() }) {
+	// Let the standbys catch up. They lag by one replication interval, which a failover may lose.
+	time.Sleep(3 * scale * 10 * time.Second)
+	if !t.waitFor("the cluster is healthy before the loss", scale*time.Minute, func() bool { t.restartFailed(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
 	}
-	left := t.machines[t.pick(len(t.machines))]
-	var gone []*machine
+	survivor := t.machines[t.randomInt(len(t.machines))]
+	var lostMachines []*machine
 	var names []string
 	for _, m := range t.machines {
-		if m != left {
-			gone, names = append(gone, m), append(names, m.name)
+		if m != survivor {
+			lostMachines, names = append(lostMachines, m), append(names, m.name)
 		}
 	}
-	t.note("majority", "%v are gone for good", names)
-	t.forgive(gone...)
-	v := left.process.member.View()
+	t.logEvent("majority", "%v are permanently lost", names)
+	t.forgetLostWrites(lostMachines...)
+	v := survivor.process.member.View()
 	t.shares = slices.DeleteFunc(t.shares, func(share cairn.ShareID) bool {
-		return !slices.ContainsFunc(slices.Collect(v.ReplicasOf(share)), func(r *cairn.Replica) bool { return r.Node == left.process.self })
+		return !slices.ContainsFunc(slices.Collect(v.ReplicasOf(share)), func(r *cairn.Replica) bool { return r.Node == survivor.process.self })
 	})
-	for _, m := range append(gone, left) { // the last one decides nothing that the others lack
-		t.end(m, t.chance(50))
+	// Stop the survivor last, so that it commits nothing that the others lack.
+	for _, m := range append(lostMachines, survivor) {
+		t.killProcess(m, t.withProbability(50))
 	}
-	t.agreement = newAgreement() // what the others had decided alone is lost
-	t.goOn(left, names)
-	left.process = left.boot()
-	if !t.wait("one machine serves everything", scale*5*time.Minute, func() bool { return t.servedAlone(left.process) }) {
+	t.agreement = newAgreement() // Entries that only the lost machines had are gone.
+	t.recoverFromSurvivor(survivor, names)
+	survivor.process = survivor.boot()
+	if !t.waitFor("one machine serves everything", scale*5*time.Minute, func() bool { return t.servesAllShares(survivor.process) }) {
 		return
 	}
-	for _, m := range gone {
-		t.replace(m, left.process)
+	for _, m := range lostMachines {
+		t.replaceMachine(m, survivor.process)
 	}
-	if !t.t.Failed() && t.allVote() && t.wait("everything is well on new machines", scale*time.Minute, t.healthy) {
-		t.judge()
+	if !t.t.Failed() && t.waitForVoters() && t.waitFor("the cluster is healthy on new machines", scale*time.Minute, t.isHealthy) {
+		t.reportViolations()
 		t.checkStates()
-		t.checkLines()
+		t.checkNoLostWrites()
 	}
 }
 
-func (t *trouble) goOn(left *machine, lost []string) {
-	r, err := cluster.NewRecovery(left.dir, slog.New(slog.NewTextHandler(&left.log, nil)))
-	left.must(err)
-	r.Dial = left.dial
+func (t *nemesis) recoverFromSurvivor(survivor *machine, lost []string) {
+	r, err := cluster.NewRecovery(survivor.dir, slog.New(slog.NewTextHandler(&survivor.log, nil)))
+	survivor.must(err)
+	r.Dial = survivor.dial
 	nodes, err := r.Check(t.t.Context(), lost)
-	left.must(err)
-	left.must(r.GoOn(nodes))
-	left.must(r.Close())
+	survivor.must(err)
+	survivor.must(r.GoOn(nodes))
+	survivor.must(r.Close())
 }
 
-func (t *trouble) servedAlone(p *process) bool {
+func (t *nemesis) servesAllShares(p *process) bool {
 	return p.member.IsLeader() && !slices.ContainsFunc(t.shares, func(share cairn.ShareID) bool {
-		at, served := t.servedBy(share)
+		at, served := t.findServingProcess(share)
 		return !served || at != p
 	})
 }
 
-// replace forgets a lost machine, and has an empty one of its name join.
-func (t *trouble) replace(m *machine, leader *process) {
-	result, err := leader.member.RemoveMember(t.t.Context(), t.meta(), leader.member.View().NodeByName(m.name).ID, true)
+// replaceMachine removes a lost machine from the cluster and joins an empty one with the same name.
+func (t *nemesis) replaceMachine(m *machine, leader *process) {
+	result, err := leader.member.RemoveMember(t.t.Context(), t.newMeta(), leader.member.View().NodeByName(m.name).ID, true)
 	if err != nil || result.Err != nil {
 		t.fail("%s is not removed: %v, %v", m.name, err, result.Err)
 		return
 	}
 	m.must(os.RemoveAll(m.dir))
-	m.shelf, m.image = &shelf{objects: make(map[cairn.ReplicaID]*object)}, nil
-	if t.join(m) {
+	m.store, m.image = &poolStore{objects: make(map[cairn.ReplicaID]*object)}, nil
+	if t.joinMachine(m) {
 		m.process = m.boot()
 	}
 }

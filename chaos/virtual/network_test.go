@@ -16,31 +16,32 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// silence is after how long a connection breaks on which nothing comes through, and how long a dial waits for nobody.
+// A connection breaks after it has been blocked for stallTimeout. A dial to an unreachable host
+// fails after dialTimeout.
 const (
-	silence  = 5 * scale * time.Second
-	dialWait = scale * 2 * time.Second
+	stallTimeout = 5 * scale * time.Second
+	dialTimeout  = scale * 2 * time.Second
 )
 
-// network connects hosts by name. Streams lose nothing, as TCP: what does not come through comes later, or the connection
-// breaks. Packets are lost, doubled and overtaken.
+// network is an in-memory network of named hosts. Streams behave like TCP: blocked data arrives
+// later, or the connection breaks. Gossip packets can be lost, duplicated and reordered.
 type network struct {
-	mu      sync.Mutex
-	random  *rand.Rand
-	ports   map[string]*port // by host:port
-	conns   map[*conn]bool
-	cut     map[[2]string]bool       // from, to
-	frozen  map[string]bool          // hosts that are stopped
-	slow    time.Duration            // the longest delay of a message
-	late    map[string]time.Duration // how much longer what is sent to a host takes
-	loss    int                      // percent of packets
-	packets map[string]*packets
-	sent    map[string]traffic // by host, on streams
+	mu         sync.Mutex
+	random     *rand.Rand
+	listeners  map[string]*listener // listeners by host:port
+	conns      map[*conn]bool
+	blocked    map[[2]string]bool       // blocked links, keyed by source and destination
+	paused     map[string]bool          // hosts that are paused
+	maxDelay   time.Duration            // maximum random delay of a message
+	extraDelay map[string]time.Duration // additional delay by destination host
+	loss       int                      // percentage of gossip packets lost
+	transports map[string]*gossipTransport
+	sent       map[string]traffic // stream traffic by sending host
 }
 
 type traffic struct{ messages, bytes int }
 
-// takeTraffic returns what was sent since the last call.
+// takeTraffic returns the traffic counters and resets them.
 func (n *network) takeTraffic() map[string]traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -50,49 +51,52 @@ func (n *network) takeTraffic() map[string]traffic {
 
 func newNetwork(random *rand.Rand) *network {
 	return &network{
-		random: random, sent: make(map[string]traffic), ports: make(map[string]*port), conns: make(map[*conn]bool), cut: make(map[[2]string]bool),
-		frozen: make(map[string]bool), late: make(map[string]time.Duration), packets: make(map[string]*packets), slow: 2 * time.Millisecond,
+		random: random, sent: make(map[string]traffic), listeners: make(map[string]*listener), conns: make(map[*conn]bool), blocked: make(map[[2]string]bool),
+		paused: make(map[string]bool), extraDelay: make(map[string]time.Duration), transports: make(map[string]*gossipTransport), maxDelay: 2 * time.Millisecond,
 	}
 }
 
-// open reports whether something that is sent now arrives; the caller holds the lock.
-func (n *network) open(from, to string) bool {
-	return !n.cut[[2]string{from, to}] && !n.frozen[from] && !n.frozen[to]
+// isLinkUp reports whether traffic from one host currently reaches another. The caller must hold
+// n.mu.
+func (n *network) isLinkUp(from, to string) bool {
+	return !n.blocked[[2]string{from, to}] && !n.paused[from] && !n.paused[to]
 }
 
-func (n *network) delay() time.Duration {
-	return time.Duration(n.random.Int64N(int64(n.slow))) + 100*time.Microsecond
+func (n *network) randomDelay() time.Duration {
+	return time.Duration(n.random.Int64N(int64(n.maxDelay))) + 100*time.Microsecond
 }
 
-// change changes who reaches whom, and lets what was held back go on.
-func (n *network) change(f func()) {
+// reconfigure calls f under the lock to change connectivity, and then retries the delivery of
+// blocked data.
+func (n *network) reconfigure(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
 	for c := range n.conns {
-		c.in.kick()
+		c.in.retryDelivery()
 	}
 }
 
-// kill ends the connections of a host. With it gone silently, as when power fails, the others do not hear of it.
-func (n *network) kill(host string, silently bool) {
+// killConnections breaks all connections of a host. If silently is set, peers get no reset, as
+// after a power failure.
+func (n *network) killConnections(host string, silently bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.conns {
 		switch {
 		case c.local == host:
-			c.in.fail(syscall.ECONNRESET)
+			c.in.closeWithError(syscall.ECONNRESET)
 			delete(n.conns, c)
 		case c.remote == host && !silently:
-			c.in.fail(syscall.ECONNRESET)
+			c.in.closeWithError(syscall.ECONNRESET)
 		case c.remote == host:
-			c.in.orphan()
+			c.in.markPeerDead()
 		}
 	}
 }
 
-// port is a listener.
-type port struct {
+// listener implements net.Listener on the in-memory network.
+type listener struct {
 	network *network
 	host    string
 	address string
@@ -101,15 +105,15 @@ type port struct {
 	once    sync.Once
 }
 
-func (n *network) listen(host, address string) *port {
-	p := &port{network: n, host: host, address: address, accept: make(chan net.Conn, 64), closed: make(chan struct{})}
+func (n *network) listen(host, address string) *listener {
+	p := &listener{network: n, host: host, address: address, accept: make(chan net.Conn, 64), closed: make(chan struct{})}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ports[address] = p
+	n.listeners[address] = p
 	return p
 }
 
-func (p *port) Accept() (net.Conn, error) {
+func (p *listener) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.accept:
 		return c, nil
@@ -118,33 +122,33 @@ func (p *port) Accept() (net.Conn, error) {
 	}
 }
 
-func (p *port) Close() error {
+func (p *listener) Close() error {
 	p.once.Do(func() {
 		close(p.closed)
 		p.network.mu.Lock()
 		defer p.network.mu.Unlock()
-		if p.network.ports[p.address] == p {
-			delete(p.network.ports, p.address)
+		if p.network.listeners[p.address] == p {
+			delete(p.network.listeners, p.address)
 		}
 	})
 	return nil
 }
 
-func (p *port) Addr() net.Addr { return where(p.address) }
+func (p *listener) Addr() net.Addr { return virtualAddr(p.address) }
 
-type where string
+type virtualAddr string
 
-func (where) Network() string  { return "virtual" }
-func (w where) String() string { return string(w) }
+func (virtualAddr) Network() string  { return "virtual" }
+func (w virtualAddr) String() string { return string(w) }
 
 // dial connects a host to an address.
 func (n *network) dial(ctx context.Context, from, address string) (net.Conn, error) {
-	for waited := time.Duration(0); ; waited += dialWait / 4 {
+	for waited := time.Duration(0); ; waited += dialTimeout / 4 {
 		n.mu.Lock()
-		p, delay := n.ports[address], n.delay()
-		reached := p != nil && n.open(from, p.host) && n.open(p.host, from)
+		p, delay := n.listeners[address], n.randomDelay()
+		reached := p != nil && n.isLinkUp(from, p.host) && n.isLinkUp(p.host, from)
 		n.mu.Unlock()
-		wait := dialWait / 4
+		wait := dialTimeout / 4
 		if reached || p == nil {
 			wait = 2 * delay
 		}
@@ -156,21 +160,21 @@ func (n *network) dial(ctx context.Context, from, address string) (net.Conn, err
 		switch {
 		case reached:
 			return n.connect(from, p)
-		case p == nil && !n.stopped(from):
+		case p == nil && !n.isPaused(from):
 			return nil, fmt.Errorf("dial %s: %w", address, syscall.ECONNREFUSED)
-		case waited > dialWait:
+		case waited > dialTimeout:
 			return nil, fmt.Errorf("dial %s: %w", address, os.ErrDeadlineExceeded)
 		}
 	}
 }
 
-func (n *network) stopped(host string) bool {
+func (n *network) isPaused(host string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.frozen[host]
+	return n.paused[host]
 }
 
-func (n *network) connect(from string, to *port) (net.Conn, error) {
+func (n *network) connect(from string, to *listener) (net.Conn, error) {
 	a := &conn{network: n, local: from, remote: to.host, in: newFlow(n, to.host, from)}
 	b := &conn{network: n, local: to.host, remote: from, in: newFlow(n, from, to.host)}
 	a.peer, b.peer = b, a
@@ -192,14 +196,14 @@ func (n *network) connect(from string, to *port) (net.Conn, error) {
 type conn struct {
 	network       *network
 	local, remote string
-	in            *flow // what this end reads
+	in            *flow // incoming direction of the connection
 	peer          *conn
 }
 
 func (c *conn) Read(b []byte) (int, error) { return c.in.read(b) }
 
 func (c *conn) Write(b []byte) (int, error) {
-	if err := c.in.broken(); err != nil {
+	if err := c.in.closeError(); err != nil {
 		return 0, err
 	}
 	c.peer.in.send(append([]byte(nil), b...), false)
@@ -210,18 +214,18 @@ func (c *conn) Close() error {
 	c.network.mu.Lock()
 	delete(c.network.conns, c)
 	c.network.mu.Unlock()
-	if c.in.fail(net.ErrClosed) {
+	if c.in.closeWithError(net.ErrClosed) {
 		c.peer.in.send(nil, true)
 	}
 	return nil
 }
 
-func (c *conn) LocalAddr() net.Addr  { return where(c.local) }
-func (c *conn) RemoteAddr() net.Addr { return where(c.remote) }
+func (c *conn) LocalAddr() net.Addr  { return virtualAddr(c.local) }
+func (c *conn) RemoteAddr() net.Addr { return virtualAddr(c.remote) }
 
 func (c *conn) SetDeadline(t time.Time) error     { return c.SetReadDeadline(t) }
-func (c *conn) SetWriteDeadline(time.Time) error  { return nil } // a write never waits
-func (c *conn) SetReadDeadline(t time.Time) error { c.in.deadline(t); return nil }
+func (c *conn) SetWriteDeadline(time.Time) error  { return nil } // Writes never block.
+func (c *conn) SetReadDeadline(t time.Time) error { c.in.setReadDeadline(t); return nil }
 
 // flow is one direction of a connection.
 type flow struct {
@@ -229,16 +233,16 @@ type flow struct {
 	from, to string
 	other    *flow // the other direction
 
-	mu      sync.Mutex
-	changed sync.Cond
-	pending []segment // on their way, in order
-	ready   []byte
-	ended   bool // the other end has closed, and everything has arrived
-	err     error
-	lost    bool // the other end is gone and nobody says so
-	until   time.Time
-	timer   *time.Timer
-	held    *time.Timer // breaks the connection when nothing comes through for long
+	mu           sync.Mutex
+	changed      sync.Cond
+	pending      []segment // segments in flight, in order
+	ready        []byte
+	ended        bool // the sender has closed and all data has arrived
+	err          error
+	peerDead     bool // the sender died without resetting the connection
+	readDeadline time.Time
+	timer        *time.Timer
+	stallTimer   *time.Timer // breaks the connection if it stays blocked
 }
 
 type segment struct {
@@ -257,7 +261,7 @@ func (f *flow) send(data []byte, last bool) {
 	f.network.mu.Lock()
 	sent := f.network.sent[f.from]
 	f.network.sent[f.from] = traffic{sent.messages + 1, sent.bytes + len(data)}
-	delay, open := f.network.delay()+f.network.late[f.to], f.network.open(f.from, f.to)
+	delay, open := f.network.randomDelay()+f.network.extraDelay[f.to], f.network.isLinkUp(f.from, f.to)
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -266,40 +270,41 @@ func (f *flow) send(data []byte, last bool) {
 	}
 	at := time.Now().Add(delay)
 	if n := len(f.pending); n > 0 && f.pending[n-1].at.After(at) {
-		at = f.pending[n-1].at // a stream does not overtake itself
+		at = f.pending[n-1].at // A stream never reorders data.
 	}
 	f.pending = append(f.pending, segment{at, data, last})
-	if open && !f.lost {
-		time.AfterFunc(time.Until(at), f.arrive)
+	if open && !f.peerDead {
+		time.AfterFunc(time.Until(at), f.deliverDue)
 	} else {
-		f.hold()
+		f.startStallTimer()
 	}
 }
 
-// hold gives the other end some time to be reached again; the caller holds the lock.
-func (f *flow) hold() {
-	if f.held == nil {
-		f.held = time.AfterFunc(silence, func() {
-			f.fail(syscall.ETIMEDOUT)
-			f.other.fail(syscall.ETIMEDOUT)
+// startStallTimer breaks the connection after stallTimeout unless delivery resumes. The caller must
+// hold f.mu.
+func (f *flow) startStallTimer() {
+	if f.stallTimer == nil {
+		f.stallTimer = time.AfterFunc(stallTimeout, func() {
+			f.closeWithError(syscall.ETIMEDOUT)
+			f.other.closeWithError(syscall.ETIMEDOUT)
 		})
 	}
 }
 
-// arrive delivers what is due.
-func (f *flow) arrive() {
+// deliverDue delivers the pending segments whose arrival time has passed.
+func (f *flow) deliverDue() {
 	f.network.mu.Lock()
-	open := f.network.open(f.from, f.to)
+	open := f.network.isLinkUp(f.from, f.to)
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !open || f.lost {
-		f.hold()
+	if !open || f.peerDead {
+		f.startStallTimer()
 		return
 	}
-	if f.held != nil {
-		f.held.Stop()
-		f.held = nil
+	if f.stallTimer != nil {
+		f.stallTimer.Stop()
+		f.stallTimer = nil
 	}
 	now := time.Now()
 	for len(f.pending) > 0 && !f.pending[0].at.After(now) {
@@ -310,34 +315,34 @@ func (f *flow) arrive() {
 	f.changed.Broadcast()
 }
 
-// kick is called when the network has changed.
-func (f *flow) kick() {
+// retryDelivery schedules the delivery of pending segments after a change in connectivity.
+func (f *flow) retryDelivery() {
 	f.mu.Lock()
 	waits := len(f.pending) > 0
 	f.mu.Unlock()
 	if waits {
-		time.AfterFunc(time.Millisecond, f.arrive)
+		time.AfterFunc(time.Millisecond, f.deliverDue)
 	}
 }
 
-func (f *flow) orphan() {
+func (f *flow) markPeerDead() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.lost = true
+	f.peerDead = true
 	if len(f.pending) > 0 {
-		f.hold()
+		f.startStallTimer()
 	}
-	time.AfterFunc(3*silence, func() { f.fail(syscall.ETIMEDOUT) })
+	time.AfterFunc(3*stallTimeout, func() { f.closeWithError(syscall.ETIMEDOUT) })
 }
 
-func (f *flow) fail(err error) (first bool) {
+func (f *flow) closeWithError(err error) (first bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err != nil {
 		return false
 	}
 	f.err = err
-	for _, t := range []*time.Timer{f.held, f.timer} {
+	for _, t := range []*time.Timer{f.stallTimer, f.timer} {
 		if t != nil {
 			t.Stop()
 		}
@@ -346,16 +351,16 @@ func (f *flow) fail(err error) (first bool) {
 	return true
 }
 
-func (f *flow) broken() error {
+func (f *flow) closeError() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.err
 }
 
-func (f *flow) deadline(t time.Time) {
+func (f *flow) setReadDeadline(t time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.until = t
+	f.readDeadline = t
 	if f.timer != nil {
 		f.timer.Stop()
 		f.timer = nil
@@ -383,39 +388,39 @@ func (f *flow) read(b []byte) (int, error) {
 			return n, nil
 		case f.ended:
 			return 0, io.EOF
-		case !f.until.IsZero() && !time.Now().Before(f.until):
+		case !f.readDeadline.IsZero() && !time.Now().Before(f.readDeadline):
 			return 0, os.ErrDeadlineExceeded
 		}
 		f.changed.Wait()
 	}
 }
 
-// packets is a host's port for gossip.
-type packets struct {
-	network *network
-	host    string
-	ip      net.IP
-	number  int
-	in      chan *memberlist.Packet
-	streams chan net.Conn
-	port    *port
-	serving sync.WaitGroup
+// gossipTransport implements memberlist.Transport for one host.
+type gossipTransport struct {
+	network  *network
+	host     string
+	ip       net.IP
+	port     int
+	in       chan *memberlist.Packet
+	streams  chan net.Conn
+	listener *listener
+	serving  sync.WaitGroup
 }
 
-var _ memberlist.Transport = (*packets)(nil)
+var _ memberlist.Transport = (*gossipTransport)(nil)
 
-func (n *network) gossip(host, ip string, number int) *packets {
+func (n *network) newGossipTransport(host, ip string, number int) *gossipTransport {
 	address := fmt.Sprintf("%s:%d", ip, number)
-	p := &packets{
-		network: n, host: host, ip: net.ParseIP(ip), number: number,
-		in: make(chan *memberlist.Packet, 256), streams: make(chan net.Conn, 16), port: n.listen(host, address),
+	p := &gossipTransport{
+		network: n, host: host, ip: net.ParseIP(ip), port: number,
+		in: make(chan *memberlist.Packet, 256), streams: make(chan net.Conn, 16), listener: n.listen(host, address),
 	}
 	n.mu.Lock()
-	n.packets[address] = p
+	n.transports[address] = p
 	n.mu.Unlock()
 	p.serving.Go(func() {
 		for {
-			c, err := p.port.Accept()
+			c, err := p.listener.Accept()
 			if err != nil {
 				return
 			}
@@ -429,23 +434,25 @@ func (n *network) gossip(host, ip string, number int) *packets {
 	return p
 }
 
-func (p *packets) FinalAdvertiseAddr(string, int) (net.IP, int, error) { return p.ip, p.number, nil }
+func (p *gossipTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	return p.ip, p.port, nil
+}
 
-func (p *packets) WriteTo(b []byte, address string) (time.Time, error) {
+func (p *gossipTransport) WriteTo(b []byte, address string) (time.Time, error) {
 	n, now := p.network, time.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	to := n.packets[address]
-	if to == nil || n.random.IntN(100) < n.loss || !n.open(p.host, to.host) {
+	to := n.transports[address]
+	if to == nil || n.random.IntN(100) < n.loss || !n.isLinkUp(p.host, to.host) {
 		return now, nil
 	}
-	packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: &net.UDPAddr{IP: p.ip, Port: p.number}}
+	packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: &net.UDPAddr{IP: p.ip, Port: p.port}}
 	for range 1 + n.random.IntN(50)/49 {
-		time.AfterFunc(n.delay(), func() {
-			again := *packet
-			again.Buf, again.Timestamp = append([]byte(nil), packet.Buf...), time.Now()
+		time.AfterFunc(n.randomDelay(), func() {
+			duplicate := *packet
+			duplicate.Buf, duplicate.Timestamp = append([]byte(nil), packet.Buf...), time.Now()
 			select {
-			case to.in <- &again:
+			case to.in <- &duplicate:
 			default:
 			}
 		})
@@ -453,23 +460,23 @@ func (p *packets) WriteTo(b []byte, address string) (time.Time, error) {
 	return now, nil
 }
 
-func (p *packets) PacketCh() <-chan *memberlist.Packet { return p.in }
-func (p *packets) StreamCh() <-chan net.Conn           { return p.streams }
+func (p *gossipTransport) PacketCh() <-chan *memberlist.Packet { return p.in }
+func (p *gossipTransport) StreamCh() <-chan net.Conn           { return p.streams }
 
-func (p *packets) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
+func (p *gossipTransport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	return p.network.dial(ctx, p.host, address)
 }
 
-func (p *packets) Shutdown() error {
+func (p *gossipTransport) Shutdown() error {
 	n := p.network
 	n.mu.Lock()
-	if address := fmt.Sprintf("%s:%d", p.ip, p.number); n.packets[address] == p {
-		delete(n.packets, address)
+	if address := fmt.Sprintf("%s:%d", p.ip, p.port); n.transports[address] == p {
+		delete(n.transports, address)
 	}
 	n.mu.Unlock()
-	err := p.port.Close()
+	err := p.listener.Close()
 	p.serving.Wait()
 	for {
 		select {

@@ -34,10 +34,10 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// scale is what every timing of the product is multiplied by.
+// scale is the factor by which all timings of the product are multiplied.
 const scale = 100
 
-func timing() cluster.Timing {
+func scaledClusterTiming() cluster.Timing {
 	t := cluster.DefaultTiming()
 	for _, d := range []*time.Duration{
 		&t.Raft.Heartbeat, &t.Raft.DiskLimit, &t.Raft.RPC, &t.Lease.TTL, &t.Lease.Margin, &t.Heartbeat, &t.Election, &t.Stable, &t.Pilot, &t.Checkpoint,
@@ -45,12 +45,14 @@ func timing() cluster.Timing {
 	} {
 		*d *= scale
 	}
-	t.Raft.Commit = t.Raft.Heartbeat / 3 // the only one that is longer than in proportion: it is what an idle cluster costs most by
+	// Commit is the only timing that is scaled up further, because it dominates the cost of an idle
+	// cluster.
+	t.Raft.Commit = t.Raft.Heartbeat / 3
 	t.Raft.SnapshotEvery, t.Raft.SnapshotCheck, t.Raft.TrailingLogs = 150, 5*time.Minute, 20
 	return t
 }
 
-func failoverTiming() failover.Timing {
+func scaledFailoverTiming() failover.Timing {
 	t := failover.DefaultTiming()
 	for _, d := range []*time.Duration{&t.Interval, &t.Ask, &t.Call, &t.Promotion, &t.Rest} {
 		*d *= scale
@@ -58,40 +60,43 @@ func failoverTiming() failover.Timing {
 	return t
 }
 
-// machine is a computer with a disk. What is on the disk outlives its processes.
+// machine is a simulated host. Its disks outlive its processes.
 type machine struct {
-	world   *world
-	number  int
-	name    string
-	dir     string
-	address string
-	shelf   *shelf
-	skew    atomic.Int64 // of its wall clock
-	hung    atomic.Pointer[chan struct{}]
-	full    atomic.Bool // the disk of its log
-	image   *image      // nil if there is none
-	log     tail        // what its processes said
-	process *process    // nil while none runs; replaced by the judging goroutine, under the lock of the users once there are any
+	world       *world
+	number      int
+	name        string
+	dir         string
+	address     string
+	store       *poolStore
+	skew        atomic.Int64 // offset of the wall clock, in nanoseconds
+	logDiskHung atomic.Pointer[chan struct{}]
+	logDiskFull atomic.Bool // whether the Raft log's disk is full
+	image       *image      // backup of the machine; nil if none
+	log         logTail     // recent log output of its processes
+	// process is nil while the machine is down. Only the test goroutine replaces it, holding
+	// users.mu once users are running.
+	process *process
 }
 
-// process is one life of a server: what cmd/cairn/node puts together, but for the API and WebDAV.
+// process is one run of a server. It has the components that cmd/cairn/node assembles, except the
+// API and WebDAV.
 type process struct {
 	*machine
-	dead     atomic.Bool // nothing that it still does counts
-	failed   atomic.Bool // it has ended itself
-	member   *cluster.Node
-	self     cairn.NodeID
-	pool     *pool
-	guard    *replica.Guard
-	exporter *exporter
-	disks    *exporter // of volumes
-	actor    *replica.Actor
-	runtime  *actors.Runtime
-	copies   *replication.Server
-	conns    *replication.Connections
-	grpc     *grpc.Server
-	cancel   context.CancelFunc
-	running  sync.WaitGroup
+	dead              atomic.Bool // the process has crashed, and its actions have no effect
+	failed            atomic.Bool // the process has stopped itself
+	member            *cluster.Node
+	self              cairn.NodeID
+	pool              *pool
+	guard             *replica.Guard
+	exporter          *exporter
+	volumeExporter    *exporter // exporter for volumes
+	actor             *replica.Actor
+	runtime           *actors.Runtime
+	replicationServer *replication.Server
+	conns             *replication.Connections
+	grpc              *grpc.Server
+	cancel            context.CancelFunc
+	running           sync.WaitGroup
 }
 
 var errDead = errors.New("the process is dead")
@@ -102,7 +107,8 @@ func (m *machine) dial(ctx context.Context, address string) (net.Conn, error) {
 	return m.world.network.dial(ctx, m.name, address)
 }
 
-// boot starts a process, which announces itself as soon as somebody listens. The caller makes it that of the machine.
+// boot starts a process, which announces itself as soon as the cluster is reachable. The caller
+// must assign it to m.process.
 func (m *machine) boot() *process {
 	w, logger := m.world, slog.New(slog.NewTextHandler(&m.log, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	if w.verbose {
@@ -117,9 +123,9 @@ func (m *machine) boot() *process {
 	var err error
 	p.member, err = cluster.Open(ctx, cluster.Config{
 		DataDir: m.dir, Listener: w.network.listen(m.name, m.address), Advertise: m.address, Gossip: cluster.GossipPort{Bind: ip + ":7451"},
-		Network: &cluster.Network{Dial: m.dial, Gossip: w.network.gossip(m.name, ip, 7451)},
-		Timing:  timing(), Clock: func() time.Duration { return time.Since(began) }, Now: m.now, Logger: logger,
-		Middleware: func(logs raft.LogStore) raft.LogStore { return &disk{logs, p} },
+		Network: &cluster.Network{Dial: m.dial, Gossip: w.network.newGossipTransport(m.name, ip, 7451)},
+		Timing:  scaledClusterTiming(), Clock: func() time.Duration { return time.Since(began) }, Now: m.now, Logger: logger,
+		Middleware: func(logs raft.LogStore) raft.LogStore { return &faultyLogStore{logs, p} },
 		Duties: []func(context.Context){func(ctx context.Context) {
 			select {
 			case <-assembled:
@@ -131,50 +137,51 @@ func (m *machine) boot() *process {
 	if err != nil {
 		w.t.Fatalf("%s does not start: %v", m.name, err)
 	}
-	p.watch()
+	p.watchStateDigests()
 	p.self = p.member.Identity().Node
 	id := cairn.MakePoolID(p.self, "tank")
-	p.pool = &pool{m.shelf, p}
+	p.pool = &pool{m.store, p}
 	p.guard = &replica.Guard{Node: p.self, Viewer: p.member, LeaseValid: p.member.LeaseValid}
-	p.exporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec), held: make(map[drivers.ExportID]int)}
-	p.disks = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
+	p.exporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec), quiesced: make(map[drivers.ExportID]int)}
+	p.volumeExporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
 	p.conns = &replication.Connections{Dial: p.member.Dial, Silence: scale * 10 * time.Second}
 	client, hints := replication.NewClient(p.conns.Conn, 0), new(replication.Hints)
 	gatherer := replica.NewGatherer(p.member)
 	gatherer.Timeout *= scale
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
-		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.disks},
+		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.volumeExporter},
 		Puller:    client, Asker: client, Patience: scale, Hint: hints.Publish, Now: m.now, Logger: logger, Recheck: scale * time.Minute, StepTimeout: scale * time.Minute,
 	})
 	p.runtime = actors.New(actors.Config{Logger: logger, SlotTimeout: scale * 10 * time.Second, Backoff: actors.Backoff{Min: scale * 200 * time.Millisecond, Max: scale * time.Minute}})
 	p.runtime.Handle(cairn.KindReplica, p.actor)
 	p.runtime.Handle(cairn.KindPool, &replica.Sweeper{Actor: p.actor, Wake: p.runtime.Wake})
-	visitor := visits{p.visitor()}
-	shares := &share.Actor{Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale}
+	visitor := barrierStorage{p.newVisitor()}
+	shares := &share.Actor{Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.newToken, Patience: scale}
 	p.runtime.Handle(cairn.KindShare, shares)
 	p.runtime.Handle(cairn.KindGroup, &group.Actor{
-		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale,
+		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.newToken, Patience: scale,
 		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.Reach, Patience: scale},
 	})
-	saver.Register(shares, backups{p}, nil)
-	shares.Workers[share.Import] = shares.Importer(p.receive)
+	saver.Register(shares, backupCopier{p}, nil)
+	shares.Workers[share.Import] = shares.Importer(p.receiveImport)
 	p.runtime.Handle(share.KindWork, shares.Work())
-	p.copies = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
-	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
-	decider = leader.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: failoverTiming()}, nil)
+	p.replicationServer = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
+	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wakeActor(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
+	decider = leader.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: scaledFailoverTiming()}, nil)
 	close(assembled)
 	p.grpc = grpc.NewServer(replication.ServerOption(), grpc.Creds(p.member.ServerCredentials()),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true})) // as package rpc/server has it
+		// The keepalive policy matches that of package rpc/server.
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
 	p.member.RegisterPeer(p.grpc)
-	peerv1.RegisterReplicationServiceServer(p.grpc, p.copies)
+	peerv1.RegisterReplicationServiceServer(p.grpc, p.replicationServer)
 	peerv1.RegisterBarrierServiceServer(p.grpc, &barrier.Server{Storage: visitor, Patience: scale, Admit: func(context.Context) error { return nil }})
 	p.running.Go(func() { _ = p.grpc.Serve(p.member.APIListener()) })
 	p.running.Go(func() { watcher.Run(ctx) })
 	p.running.Go(func() {
 		replica.CatchUp(ctx, p.member, scale*500*time.Millisecond)
 		(&wake.Dispatcher{
-			Node: p.self, Machine: p.member.Machine(), Wake: p.wake,
+			Node: p.self, Machine: p.member.Machine(), Wake: p.wakeActor,
 			Sources:   []wake.Source{replica.Woken, share.Woken, group.Woken},
 			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
 		}).Run(ctx)
@@ -190,12 +197,12 @@ func (m *machine) boot() *process {
 	return p
 }
 
-func (p *process) wake(key actors.Key) {
+func (p *process) wakeActor(key actors.Key) {
 	p.actor.Interrupt(p.member.View(), cairn.ReplicaID(key.ID))
 	p.runtime.Wake(key)
 }
 
-// announce tells the cluster of the node until it is heard.
+// announce registers the node and its pool with the cluster, retrying until it succeeds.
 func (p *process) announce(ctx context.Context) {
 	pool := cairn.Pool{
 		ID: cairn.MakePoolID(p.self, "tank"), Node: p.self, Name: "tank", Driver: "memory", Total: 1 << 40, OverSubscriptionPercent: 100,
@@ -216,61 +223,63 @@ func (p *process) announce(ctx context.Context) {
 	}
 }
 
-// die ends the process as a crash does: its network goes first, and nothing that it still does reaches the disk.
-func (p *process) die(silently bool) {
+// crash simulates a crash of the process. It disconnects the network first, and no later write
+// reaches the disk.
+func (p *process) crash(silently bool) {
 	p.dead.Store(true)
-	p.world.network.kill(p.name, silently)
-	p.world.network.change(func() { p.world.network.frozen[p.name] = true })
-	p.release()
+	p.world.network.killConnections(p.name, silently)
+	p.world.network.reconfigure(func() { p.world.network.paused[p.name] = true })
+	p.resumeLogDisk()
 	p.cancel()
-	p.copies.Close()
+	p.replicationServer.Close()
 	p.grpc.Stop()
-	ended, cancel := context.WithTimeout(context.Background(), time.Hour)
+	closeCtx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	err := errors.Join(p.runtime.Close(ended), p.conns.Close(), p.member.Close())
+	err := errors.Join(p.runtime.Close(closeCtx), p.conns.Close(), p.member.Close())
 	p.running.Wait()
 	if err != nil && p.world.verbose {
 		p.world.t.Logf("%s: %v", p.name, err)
 	}
-	p.world.network.change(func() { delete(p.world.network.frozen, p.name) })
+	p.world.network.reconfigure(func() { delete(p.world.network.paused, p.name) })
 }
 
-// hang makes the disk of the log answer nothing until release.
-func (m *machine) hang() {
+// hangLogDisk blocks writes to the Raft log until resumeLogDisk is called.
+func (m *machine) hangLogDisk() {
 	hung := make(chan struct{})
-	m.hung.CompareAndSwap(nil, &hung)
+	m.logDiskHung.CompareAndSwap(nil, &hung)
 }
 
-func (m *machine) release() {
-	if hung := m.hung.Swap(nil); hung != nil {
+func (m *machine) resumeLogDisk() {
+	if hung := m.logDiskHung.Swap(nil); hung != nil {
 		close(*hung)
 	}
 }
 
-// disk is the log of a process: each write takes a while, and one of a dead process does not happen, or is not heard of.
-type disk struct {
+// faultyLogStore wraps a process's Raft log with write latency and disk faults. A write of a
+// crashed process is either dropped or stored without acknowledgement.
+type faultyLogStore struct {
 	raft.LogStore
 	process *process
 }
 
-func (d *disk) StoreLog(log *raft.Log) error { return d.StoreLogs([]*raft.Log{log}) }
+func (d *faultyLogStore) StoreLog(log *raft.Log) error { return d.StoreLogs([]*raft.Log{log}) }
 
-func (d *disk) StoreLogs(logs []*raft.Log) error {
-	if hung := d.process.hung.Load(); hung != nil {
+func (d *faultyLogStore) StoreLogs(logs []*raft.Log) error {
+	if hung := d.process.logDiskHung.Load(); hung != nil {
 		<-*hung
 	}
-	<-time.After(d.process.world.some(2 * time.Millisecond))
+	<-time.After(d.process.world.randomDuration(2 * time.Millisecond))
 	if d.process.dead.Load() {
 		return errDead
 	}
-	if d.process.full.Load() {
+	if d.process.logDiskFull.Load() {
 		return syscall.ENOSPC
 	}
 	if err := d.LogStore.StoreLogs(logs); err != nil {
 		return err
 	}
-	d.process.stored(logs)
-	<-time.After(d.process.world.some(2 * time.Millisecond))
+	d.process.checkStoredEntries(logs)
+	<-time.After(d.process.world.randomDuration(2 * time.Millisecond))
 	if d.process.dead.Load() {
 		return errDead
 	}

@@ -15,65 +15,66 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// shelf is the disk of a machine under its pool. It outlives processes; every change is one step.
-type shelf struct {
+// poolStore is the in-memory disk behind a machine's pool. It outlives processes, and every change
+// is atomic.
+type poolStore struct {
 	mu      sync.Mutex
 	objects map[cairn.ReplicaID]*object
 }
 
-// object is a replica: its lines, and those of its snapshots.
+// object is a stored replica with its data and snapshots.
 type object struct {
 	drivers.Object
-	lines   string
-	cuts    map[cairn.SnapshotID]cut
-	newest  uint64
-	head    uint64 // the snapshot that the lines go on from
-	sending map[cairn.SnapshotID]int
+	lines     string
+	snapshots map[cairn.SnapshotID]storedSnapshot
+	newest    uint64
+	head      uint64 // order of the snapshot that the live data is based on
+	sending   map[cairn.SnapshotID]int
 }
 
-type cut struct {
+type storedSnapshot struct {
 	lines string
 	order uint64
 	epoch uint64
 }
 
-// pool is what a process makes of the shelf: it keeps the drivers' contract, takes its time, and does nothing once its process is
-// dead.
+// pool implements drivers.Pool for one process on top of a poolStore. It adds latency and random
+// errors, and makes no changes after the process has crashed.
 type pool struct {
-	*shelf
+	*poolStore
 	process *process
 }
 
 var errFault = errors.New("input/output error")
 
-// step makes one change, before or after which the process may have died, or the disk may have failed.
-func (p *pool) step(ctx context.Context, change func() error) error {
+// applyWithFaults applies one change. A crash or disk error may occur before or after the change.
+func (p *pool) applyWithFaults(ctx context.Context, change func() error) error {
 	w := p.process.world
-	time.Sleep(w.some(20 * time.Millisecond))
+	time.Sleep(w.randomDuration(20 * time.Millisecond))
 	switch {
 	case p.process.dead.Load():
 		return errDead
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case w.chance(1):
+	case w.withProbability(1):
 		return errFault
 	}
 	p.mu.Lock()
 	err := change()
 	p.mu.Unlock()
-	time.Sleep(w.some(20 * time.Millisecond))
+	time.Sleep(w.randomDuration(20 * time.Millisecond))
 	switch {
 	case p.process.dead.Load():
 		return errDead
-	case err == nil && w.chance(1):
-		return fmt.Errorf("it was done and is not said to be: %w", cairn.ErrTimeout)
+	case err == nil && w.withProbability(1):
+		return fmt.Errorf("the change was applied, but its response was lost: %w", cairn.ErrTimeout)
 	}
 	return err
 }
 
-// change finds the replica and admits the epoch.
-func (p *pool) change(ctx context.Context, id cairn.ReplicaID, epoch uint64, f func(*object) error) error {
-	return p.step(ctx, func() error {
+// updateReplica rejects a stale epoch, stores a newer one, and applies f to the replica.
+func (p *pool) updateReplica(ctx context.Context, id cairn.ReplicaID, epoch uint64, f func(*object) error) error {
+	return p.applyWithFaults(ctx, func() error {
 		o := p.objects[id]
 		switch {
 		case o == nil:
@@ -97,13 +98,13 @@ func (p *pool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, erro
 	if o == nil {
 		return drivers.Object{}, fmt.Errorf("replica %s: %w", id, cairn.ErrNotFound)
 	}
-	return o.found(), nil
+	return o.toDriverObject(), nil
 }
 
-func (o *object) found() drivers.Object {
+func (o *object) toDriverObject() drivers.Object {
 	found := o.Object
-	for _, id := range slices.Sorted(maps.Keys(o.cuts)) {
-		found.Snapshots = append(found.Snapshots, drivers.SnapshotObject{ID: id, Ready: true, Root: "@" + string(id), Order: o.cuts[id].order})
+	for _, id := range slices.Sorted(maps.Keys(o.snapshots)) {
+		found.Snapshots = append(found.Snapshots, drivers.SnapshotObject{ID: id, Ready: true, Root: "@" + string(id), Order: o.snapshots[id].order})
 	}
 	return found
 }
@@ -113,20 +114,21 @@ func (p *pool) List(context.Context) ([]drivers.Object, error) {
 	defer p.mu.Unlock()
 	var list []drivers.Object
 	for _, id := range slices.Sorted(maps.Keys(p.objects)) {
-		list = append(list, p.objects[id].found())
+		list = append(list, p.objects[id].toDriverObject())
 	}
 	return list, nil
 }
 
 func newObject(spec drivers.CreateSpec) *object {
 	return &object{
-		Object: drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Root: "/"}, // which is there; nobody looks below it
-		cuts:   make(map[cairn.SnapshotID]cut), sending: make(map[cairn.SnapshotID]int),
+		// Root must be an existing directory, but its contents are never read.
+		Object:    drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Root: "/"},
+		snapshots: make(map[cairn.SnapshotID]storedSnapshot), sending: make(map[cairn.SnapshotID]int),
 	}
 }
 
 func (p *pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	err := p.step(ctx, func() error {
+	err := p.applyWithFaults(ctx, func() error {
 		if p.objects[spec.ID] == nil {
 			p.objects[spec.ID] = newObject(spec)
 		}
@@ -139,8 +141,8 @@ func (p *pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Obj
 }
 
 func (p *pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return absentIsFine(p.change(ctx, id, epoch, func(o *object) error {
-		if len(o.cuts) > 0 {
+	return ignoreNotFound(p.updateReplica(ctx, id, epoch, func(o *object) error {
+		if len(o.snapshots) > 0 {
 			return fmt.Errorf("has snapshots: %w", cairn.ErrInUse)
 		}
 		delete(p.objects, id)
@@ -148,45 +150,45 @@ func (p *pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 	}))
 }
 
-func absentIsFine(err error) error {
+func ignoreNotFound(err error) error {
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil
 	}
 	return err
 }
 
-func (o *object) keep(id cairn.SnapshotID, lines string) {
+func (o *object) addSnapshot(id cairn.SnapshotID, lines string) {
 	o.newest++
-	o.cuts[id], o.head = cut{lines, o.newest, o.Epoch}, o.newest
+	o.snapshots[id], o.head = storedSnapshot{lines, o.newest, o.Epoch}, o.newest
 }
 
 func (p *pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	err := p.change(ctx, id, epoch, func(o *object) error {
-		if _, there := o.cuts[snap]; !there {
-			o.keep(snap, o.lines)
+	err := p.updateReplica(ctx, id, epoch, func(o *object) error {
+		if _, exists := o.snapshots[snap]; !exists {
+			o.addSnapshot(snap, o.lines)
 		}
 		return nil
 	})
 	if !strings.HasPrefix(string(snap), "sync-") {
-		p.process.world.cutting()
+		p.process.world.triggerWriteBurst()
 	}
 	return drivers.SnapshotObject{ID: snap, Ready: true}, err
 }
 
 func (p *pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return absentIsFine(p.change(ctx, id, epoch, func(o *object) error {
+	return ignoreNotFound(p.updateReplica(ctx, id, epoch, func(o *object) error {
 		if o.sending[snap] > 0 {
 			return fmt.Errorf("snapshot %s is being sent: %w", snap, cairn.ErrInUse)
 		}
-		delete(o.cuts, snap)
+		delete(o.snapshots, snap)
 		return nil
 	}))
 }
 
 func (p *pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return p.change(ctx, id, epoch, func(o *object) error {
-		c, there := o.cuts[snap]
-		if !there {
+	return p.updateReplica(ctx, id, epoch, func(o *object) error {
+		c, exists := o.snapshots[snap]
+		if !exists {
 			return fmt.Errorf("snapshot %s: %w", snap, cairn.ErrNotFound)
 		}
 		o.lines, o.head, o.Reverted = c.lines, c.order, snap
@@ -195,15 +197,15 @@ func (p *pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 }
 
 func (p *pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return absentIsFine(p.change(ctx, id, epoch, func(o *object) error { o.Sealed = true; return nil }))
+	return ignoreNotFound(p.updateReplica(ctx, id, epoch, func(o *object) error { o.Sealed = true; return nil }))
 }
 
 func (p *pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return p.change(ctx, id, epoch, func(o *object) error { o.Sealed = false; return nil })
+	return p.updateReplica(ctx, id, epoch, func(o *object) error { o.Sealed = false; return nil })
 }
 
-// whole is the end of a stream that nobody has cut off.
-const whole = "\x00whole"
+// streamTrailer marks the end of a complete replication stream.
+const streamTrailer = "\x00whole"
 
 func (p *pool) Send(_ context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	p.mu.Lock()
@@ -212,8 +214,8 @@ func (p *pool) Send(_ context.Context, id cairn.ReplicaID, spec drivers.SendSpec
 		p.mu.Unlock()
 		return fmt.Errorf("replica %s: %w", id, cairn.ErrNotFound)
 	}
-	c, there := o.cuts[spec.Snapshot]
-	if _, based := o.cuts[spec.Base]; !there || spec.Base != "" && !based {
+	c, exists := o.snapshots[spec.Snapshot]
+	if _, hasBase := o.snapshots[spec.Base]; !exists || spec.Base != "" && !hasBase {
 		p.mu.Unlock()
 		return fmt.Errorf("snapshot %s or base %s: %w", spec.Snapshot, spec.Base, cairn.ErrNotFound)
 	}
@@ -224,7 +226,7 @@ func (p *pool) Send(_ context.Context, id cairn.ReplicaID, spec drivers.SendSpec
 		defer p.mu.Unlock()
 		o.sending[spec.Snapshot]--
 	}()
-	_, err := io.WriteString(w, c.lines+whole)
+	_, err := io.WriteString(w, c.lines+streamTrailer)
 	return err
 }
 
@@ -239,9 +241,9 @@ func (p *pool) Changed(_ context.Context, id cairn.ReplicaID, since cairn.Snapsh
 	if o == nil {
 		return 0, fmt.Errorf("replica %s: %w", id, cairn.ErrNotFound)
 	}
-	c, there := o.cuts[since]
+	c, exists := o.snapshots[since]
 	switch {
-	case !there:
+	case !exists:
 		return 0, fmt.Errorf("snapshot %s: %w", since, cairn.ErrNotFound)
 	case c.lines == o.lines:
 		return 0, nil
@@ -251,11 +253,11 @@ func (p *pool) Changed(_ context.Context, id cairn.ReplicaID, since cairn.Snapsh
 
 func (p *pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
 	stream, err := io.ReadAll(r)
-	lines, all := strings.CutSuffix(string(stream), whole)
-	if err != nil || !all {
+	lines, complete := strings.CutSuffix(string(stream), streamTrailer)
+	if err != nil || !complete {
 		return fmt.Errorf("stream of %d bytes: %w: %w", len(stream), cairn.ErrCorrupt, err)
 	}
-	return p.step(ctx, func() error {
+	return p.applyWithFaults(ctx, func() error {
 		o := p.objects[spec.ID]
 		switch {
 		case o == nil && spec.Base != "":
@@ -266,15 +268,15 @@ func (p *pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 			p.objects[spec.ID] = o
 		case spec.Epoch < o.Epoch:
 			return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, o.Epoch, cairn.ErrStale)
-		case o.cuts[spec.Snapshot].order > 0:
+		case o.snapshots[spec.Snapshot].order > 0:
 			return nil
 		case spec.Base == "":
-			return fmt.Errorf("a stream of everything for what is there: %w", cairn.ErrExists)
-		case o.cuts[spec.Base].order == 0 || o.lines != o.cuts[spec.Base].lines || o.head != o.cuts[spec.Base].order:
+			return fmt.Errorf("full stream for an existing replica: %w", cairn.ErrExists)
+		case o.snapshots[spec.Base].order == 0 || o.lines != o.snapshots[spec.Base].lines || o.head != o.snapshots[spec.Base].order:
 			return fmt.Errorf("changed since %s: %w", spec.Base, cairn.ErrPrecondition)
 		}
 		o.Epoch, o.lines = spec.Epoch, lines
-		o.keep(spec.Snapshot, lines)
+		o.addSnapshot(spec.Snapshot, lines)
 		return nil
 	})
 }

@@ -8,34 +8,35 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// rebalance lets an operator start a rebalance of roles, if they are uneven. The pools are always even.
-func (t *trouble) rebalance() {
+// startRebalance starts a rebalance of active roles if they are uneven. Pool usage is always even
+// in this simulation.
+func (t *nemesis) startRebalance() {
 	p := t.leader()
 	if p == nil {
 		return
 	}
 	if plan := placement.Roles(p.member.View()); len(plan) > 0 {
-		c := &fsm.StartRebalance{Task: cairn.TaskID(t.token()), Roles: true, Total: int64(len(plan))}
-		result, err := p.member.Apply(t.ctx, t.meta(), c)
-		t.note("rebalance", "task %s of %d promotions: %v %v", c.Task, c.Total, err, result.Err)
+		c := &fsm.StartRebalance{Task: cairn.TaskID(t.newToken()), Roles: true, Total: int64(len(plan))}
+		result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+		t.logEvent("rebalance", "task %s of %d promotions: %v %v", c.Task, c.Total, err, result.Err)
 	}
 }
 
-// checkRebalance: a rebalance ends by itself, whichever leaders died meanwhile. Then
-// another one runs without faults.
-func (t *trouble) checkRebalance() {
+// checkRebalance checks that a running rebalance finishes despite leader changes. Sometimes it then
+// runs another one without faults.
+func (t *nemesis) checkRebalance() {
 	t.awaitRebalance()
-	if t.chance(30) {
-		t.rebalance()
+	if t.withProbability(30) {
+		t.startRebalance()
 		t.awaitRebalance()
 	}
 }
 
-func (t *trouble) awaitRebalance() {
-	t.wait("the rebalance has ended", scale*2*time.Minute, func() bool {
-		t.revive()
-		t.operate()
+func (t *nemesis) awaitRebalance() {
+	t.waitFor("the rebalance has ended", scale*2*time.Minute, func() bool {
+		t.restartFailed()
+		t.deleteBlockingDivergedSnapshots()
 		p := t.leader()
-		return p != nil && p.member.View().Rebalance() == nil && t.healthy()
+		return p != nil && p.member.View().Rebalance() == nil && t.isHealthy()
 	})
 }

@@ -11,20 +11,21 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 )
 
-// image is what a backup of a whole machine holds: the server's data directory and the pool.
+// image is a backup of a whole machine, with the server's data directory and pool.
 type image struct {
 	dir     string
 	objects map[cairn.ReplicaID]*object
 	taken   time.Time
 }
 
-// backUp takes an image of a machine while it is down, or puts back the one that was taken. It is called when everything is well: a machine that
-// is restored has lost what it had, and so must not be the last one that has it.
-func (t *trouble) backUp() {
-	if len(t.turns) > 0 {
-		return // their only copies would be lost
+// backUpOrRestoreMachine stops a machine and either takes an image of it or restores its earlier
+// image. Call it only on a healthy cluster: a restore discards newer data, so other machines must
+// have replicas of it.
+func (t *nemesis) backUpOrRestoreMachine() {
+	if len(t.roundRobinShares) > 0 {
+		return // A restore would lose the unreplicated shares.
 	}
-	m := t.machines[t.pick(len(t.machines))]
+	m := t.machines[t.randomInt(len(t.machines))]
 	for _, other := range t.machines {
 		if other.image != nil {
 			m = other
@@ -34,46 +35,46 @@ func (t *trouble) backUp() {
 	for row := range v.ReplicasOn(m.process.self) {
 		for i := range v.InstancesOn(row.ID) {
 			if v.Snapshot(i.Snapshot).Diverged {
-				return // nobody else has it
+				return // No other machine has this diverged snapshot.
 			}
 		}
 	}
-	t.end(m, false)
+	t.killProcess(m, false)
 	if m.image == nil {
-		m.image = m.copy()
-		t.note("image", "%s is backed up", m.name)
+		m.image = m.takeImage()
+		t.logEvent("image", "%s is backed up", m.name)
 	} else {
-		t.note("restore", "%s is restored, as it was at %s", m.name, t.history.clock(m.image.taken))
-		t.forgive(m)
-		m.restore()
+		t.logEvent("restore", "%s is restored, as it was at %s", m.name, t.history.sinceStart(m.image.taken))
+		t.forgetLostWrites(m)
+		m.restoreImage()
 	}
-	t.start()
+	t.startOneMachine()
 }
 
-func (m *machine) copy() *image {
+func (m *machine) takeImage() *image {
 	i := &image{dir: m.dir + ".image", taken: time.Now()}
 	m.must(os.RemoveAll(i.dir))
 	m.must(os.CopyFS(i.dir, os.DirFS(m.dir)))
-	m.shelf.mu.Lock()
-	defer m.shelf.mu.Unlock()
-	i.objects = copied(m.shelf.objects)
+	m.store.mu.Lock()
+	defer m.store.mu.Unlock()
+	i.objects = cloneObjects(m.store.objects)
 	return i
 }
 
-func (m *machine) restore() {
+func (m *machine) restoreImage() {
 	m.must(os.RemoveAll(m.dir))
 	m.must(os.Rename(m.image.dir, m.dir))
-	m.shelf.mu.Lock()
-	defer m.shelf.mu.Unlock()
-	m.shelf.objects, m.image = m.image.objects, nil
+	m.store.mu.Lock()
+	defer m.store.mu.Unlock()
+	m.store.objects, m.image = m.image.objects, nil
 }
 
-func copied(objects map[cairn.ReplicaID]*object) map[cairn.ReplicaID]*object {
+func cloneObjects(objects map[cairn.ReplicaID]*object) map[cairn.ReplicaID]*object {
 	all := make(map[cairn.ReplicaID]*object)
 	for id, o := range objects {
-		again := *o
-		again.cuts, again.sending = maps.Clone(o.cuts), make(map[cairn.SnapshotID]int)
-		all[id] = &again
+		clone := *o
+		clone.snapshots, clone.sending = maps.Clone(o.snapshots), make(map[cairn.SnapshotID]int)
+		all[id] = &clone
 	}
 	return all
 }
@@ -84,21 +85,22 @@ func (m *machine) must(err error) {
 	}
 }
 
-// forgive forgets the writes that are lost with the disks of these machines: what was acknowledged since the newest sync point that another one has.
-// A snapshot may be newer than that, but no replica becomes active from it.
-func (t *trouble) forgive(gone ...*machine) {
-	v, elsewhere := t.up()[0].process.member.View(), map[string]bool{}
+// forgetLostWrites removes from the history the writes that are lost with these machines' disks:
+// those after the newest sync point on any other machine. A user snapshot may be newer, but no
+// replica is promoted from one.
+func (t *nemesis) forgetLostWrites(lost ...*machine) {
+	v, elsewhere := t.runningMachines()[0].process.member.View(), map[string]bool{}
 	for _, other := range t.machines {
-		if slices.Contains(gone, other) {
+		if slices.Contains(lost, other) {
 			continue
 		}
-		other.shelf.mu.Lock()
-		for id, o := range other.shelf.objects {
+		other.store.mu.Lock()
+		for id, o := range other.store.objects {
 			var all []string
 			if row := v.Replica(id); row != nil && row.Role == cairn.RoleActive {
 				all = append(all, o.lines)
 			}
-			for snap, c := range o.cuts {
+			for snap, c := range o.snapshots {
 				_, synced := replica.ParseSyncPoint(snap)
 				if s := v.Snapshot(snap); synced || s != nil && s.Diverged {
 					all = append(all, c.lines)
@@ -108,12 +110,12 @@ func (t *trouble) forgive(gone ...*machine) {
 				elsewhere[text] = true
 			}
 		}
-		other.shelf.mu.Unlock()
+		other.store.mu.Unlock()
 	}
 	h := t.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for share, lines := range h.lines {
-		h.lines[share] = slices.DeleteFunc(lines, func(l line) bool { return !elsewhere[l.text] })
+		h.lines[share] = slices.DeleteFunc(lines, func(l ackedLine) bool { return !elsewhere[l.text] })
 	}
 }

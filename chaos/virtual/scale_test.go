@@ -13,48 +13,50 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestScale runs a cluster of CAIRN_VIRTUAL_NODES nodes, loses a quarter of them with the leader, and evens out the roles when they are back.
-// It logs what that costs the leader, in the time of the product.
+// TestScale runs a cluster of CAIRN_VIRTUAL_NODES nodes, crashes a quarter of them including the
+// leader, and rebalances the roles after they return. It logs the leader's load in each phase, in
+// unscaled time.
 func TestScale(t *testing.T) {
-	nodes, shares, dir := int(number(t, "CAIRN_VIRTUAL_NODES", 8)), int(number(t, "CAIRN_VIRTUAL_SHARES", 32)), scratch(t)
+	nodes, shares, dir := int(uintFromEnv(t, "CAIRN_VIRTUAL_NODES", 8)), int(uintFromEnv(t, "CAIRN_VIRTUAL_SHARES", 32)), newScratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, dir)
 		for len(w.machines) < nodes {
 			w.machines = append(w.machines, w.newMachine(len(w.machines)+1, dir))
 		}
-		defer w.end()
-		if !w.found() {
+		defer w.shutDown()
+		if !w.bootstrapCluster() {
 			return
 		}
 		t.Logf("%d nodes, %d shares with two copies", nodes, shares)
 		zone, others := w.splitOffZone()
-		w.phase("shares are created", func() { w.createAcross(others, shares) }, w.healthy)
-		w.phase("idle", func() { <-time.After(scale * 5 * time.Second) }, w.healthy)
-		w.phase("a zone fails over", func() { w.cutPower(zone) }, w.allServed)
-		w.phase("it is back in sync", func() {
+		w.measurePhase("shares are created", func() { w.createSpreadShares(others, shares) }, w.isHealthy)
+		w.measurePhase("idle", func() { <-time.After(scale * 5 * time.Second) }, w.isHealthy)
+		w.measurePhase("a zone fails over", func() { w.cutPower(zone) }, w.areAllSharesServed)
+		w.measurePhase("it is back in sync", func() {
 			for _, m := range zone {
 				m.process = m.boot()
 			}
-		}, w.healthy)
-		w.phase("roles are evened out", w.evenOut, w.healthy)
+		}, w.isHealthy)
+		w.measurePhase("roles are evened out", w.rebalanceRoles, w.isHealthy)
 		for _, m := range zone {
 			if !t.Failed() && w.leader().member.View().CountOn(m.process.self, cairn.RoleActive) == 0 {
 				t.Errorf("%s has not got its part of the shares back", m.name)
 			}
 		}
-		w.judge()
+		w.reportViolations()
 	})
 }
 
-// phase does something, waits for its result, and logs the traffic of the node that leads then.
-func (w *world) phase(name string, do func(), done func() bool) {
+// measurePhase calls do, waits until done returns true, and logs the traffic of the leader at that
+// time.
+func (w *world) measurePhase(name string, do func(), done func() bool) {
 	if w.t.Failed() {
 		return
 	}
 	began, index := time.Now(), w.leader().member.View().Index()
 	w.network.takeTraffic()
 	do()
-	if !w.wait(name, scale*time.Minute, done) {
+	if !w.waitFor(name, scale*time.Minute, done) {
 		return
 	}
 	leader, seconds := w.leader(), time.Since(began).Seconds()/scale
@@ -63,7 +65,7 @@ func (w *world) phase(name string, do func(), done func() bool) {
 		float64(sent.messages)/seconds, float64(sent.bytes)/1024/seconds)
 }
 
-// splitOffZone chooses a quarter of the machines: the leader, and others without a vote.
+// splitOffZone selects a quarter of the machines as a zone: the leader and some non-voters.
 func (w *world) splitOffZone() (zone, others []*machine) {
 	leader, votes := w.leader(), map[cairn.NodeID]bool{}
 	for _, member := range leader.member.Status().Members {
@@ -80,20 +82,21 @@ func (w *world) splitOffZone() (zone, others []*machine) {
 	return zone, others
 }
 
-// createAcross spreads active replicas over all machines, and standbys over those outside the zone.
-func (w *world) createAcross(others []*machine, shares int) {
+// createSpreadShares creates shares with active replicas on all machines and standbys only outside
+// the zone.
+func (w *world) createSpreadShares(others []*machine, shares int) {
 	w.createType()
 	var all []fsm.CreateFromSnapshot
 	for n := range shares {
 		active := w.machines[n%len(w.machines)]
 		standby := active
 		for standby == active {
-			standby = others[w.pick(len(others))]
+			standby = others[w.randomInt(len(others))]
 		}
 		all = append(all, fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *w.newShare(active, standby)}})
 	}
 	for batch := range slices.Chunk(all, fsm.MaxBatch) {
-		w.must(&fsm.CreateShares{Shares: batch})
+		w.mustApply(&fsm.CreateShares{Shares: batch})
 	}
 }
 
@@ -102,29 +105,29 @@ func (w *world) cutPower(zone []*machine) {
 	for _, m := range zone {
 		p := m.process
 		m.process = nil
-		dying.Go(func() { p.die(true) })
+		dying.Go(func() { p.crash(true) })
 	}
 	dying.Wait()
 }
 
-func (w *world) allServed() bool {
+func (w *world) areAllSharesServed() bool {
 	return w.leader() != nil && !slices.ContainsFunc(w.shares, func(id cairn.ShareID) bool {
-		_, served := w.servedBy(id)
+		_, served := w.findServingProcess(id)
 		return !served
 	})
 }
 
-// evenOut begins all promotions of the plan at once.
-func (w *world) evenOut() {
-	var asking sync.WaitGroup
+// rebalanceRoles starts all promotions of the rebalance plan concurrently.
+func (w *world) rebalanceRoles() {
+	var promotions sync.WaitGroup
 	leader := w.leader().member
-	for _, turn := range placement.Roles(leader.View()) {
-		asking.Go(func() {
-			result, err := leader.Apply(w.t.Context(), w.meta(), &fsm.PromoteShare{Share: turn.Share.ID, Replica: turn.To.ID, Task: cairn.TaskID(w.token())})
+	for _, promotion := range placement.Roles(leader.View()) {
+		promotions.Go(func() {
+			result, err := leader.Apply(w.t.Context(), w.newMeta(), &fsm.PromoteShare{Share: promotion.Share.ID, Replica: promotion.To.ID, Task: cairn.TaskID(w.newToken())})
 			if err := errors.Join(err, result.Err); err != nil {
-				w.t.Errorf("promotion of %s: %v", turn.Share.ID, err)
+				w.t.Errorf("promotion of %s: %v", promotion.Share.ID, err)
 			}
 		})
 	}
-	asking.Wait()
+	promotions.Wait()
 }

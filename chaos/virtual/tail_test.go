@@ -5,17 +5,17 @@ import (
 	"sync"
 )
 
-// tail keeps the newest lines of a log, for whoever has to find out why a history went wrong.
-type tail struct {
+// logTail retains the newest lines of a log for failure reports.
+type logTail struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-// tailLength is how many lines are kept.
+// tailLength is the number of lines that a logTail reports.
 const tailLength = 60
 
 // Write implements io.Writer; slog writes a line at a time.
-func (t *tail) Write(line []byte) (int, error) {
+func (t *logTail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.lines = append(t.lines, string(line)); len(t.lines) == 2*tailLength {
@@ -24,7 +24,7 @@ func (t *tail) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (t *tail) String() string {
+func (t *logTail) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return strings.Join(t.lines[max(0, len(t.lines)-tailLength):], "")

@@ -11,18 +11,18 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// users are those who use the cluster, each in a goroutine of its own.
+// users runs the simulated clients, each in its own goroutine.
 type users struct {
 	*world
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
-	mu   sync.Mutex // a machine's process is looked at under it, and replaced under it
-	seen []string   // what an operator has found in diverged snapshots that had to go
+	mu                  sync.Mutex // guards the process field of every machine
+	deletedDivergedData []string   // contents of diverged snapshots that the operator deleted
 }
 
-func (w *world) invite() *users {
+func (w *world) startUsers() *users {
 	u := &users{world: w}
 	u.ctx, u.stop = context.WithCancel(context.Background())
 	for i := range 2 {
@@ -35,70 +35,74 @@ func (w *world) invite() *users {
 	for _, share := range w.shares {
 		u.running.Go(func() { u.writeLines(share) })
 	}
-	if len(w.turns) > 0 {
-		u.running.Go(u.writeInTurn)
+	if len(w.roundRobinShares) > 0 {
+		u.running.Go(u.writeRoundRobin)
 		u.running.Go(u.importVolumes)
-		u.running.Go(u.restoreBackups) // into single copies, which an older image of a machine would lose
+		// Restores create unreplicated shares, so they must not run where machines are restored
+		// from images.
+		u.running.Go(u.restoreBackups)
 	}
 	u.running.Go(u.requestBackups)
-	u.running.Go(u.countWriters)
+	u.running.Go(u.monitorSingleWriter)
 	return u
 }
 
-// leave ends all of them.
-func (u *users) leave() {
+// stopUsers stops all simulated clients and waits for them.
+func (u *users) stopUsers() {
 	u.stop()
 	u.running.Wait()
 }
 
-// pause waits for a time that is pause in the mean; false at the end.
-func (u *users) pause(mean time.Duration) bool { return u.sleep(u.some(2 * mean)) }
+// sleepRandom sleeps for a random time with the given mean. It returns false if the users were
+// stopped.
+func (u *users) sleepRandom(mean time.Duration) bool { return u.sleep(u.randomDuration(2 * mean)) }
 
-func (u *users) sleep(long time.Duration) bool {
+func (u *users) sleep(duration time.Duration) bool {
 	select {
-	case <-time.After(long):
+	case <-time.After(duration):
 		return true
 	case <-u.ctx.Done():
 		return false
 	}
 }
 
-// any is the process of some machine, nil if it is down.
-func (u *users) any() *process {
+// randomProcess returns the process of a random machine, or nil if that machine is down.
+func (u *users) randomProcess() *process {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.machines[u.pick(len(u.machines))].process
+	return u.machines[u.randomInt(len(u.machines))].process
 }
 
-// writeRegister writes rising numbers. A write is repeated with the same token until somebody says that it is done.
+// writeRegister writes increasing numbers to a register. It retries each write with the same token
+// until a node acknowledges it.
 func (u *users) writeRegister(name string) {
-	for value := int64(1); u.pause(scale * 4 * time.Second); value++ {
+	for value := int64(1); u.sleepRandom(scale * 4 * time.Second); value++ {
 		o := operation{write: true, value: value, began: time.Now()}
-		u.history.ask(name, value)
-		meta := fsm.Meta{Token: u.token(), At: time.Now().UnixNano(), Actor: "user/" + name}
-		for u.ctx.Err() == nil && !o.known {
-			if p := u.any(); p != nil {
+		u.history.recordWriteStart(name, value)
+		meta := fsm.Meta{Token: u.newToken(), At: time.Now().UnixNano(), Actor: "user/" + name}
+		for u.ctx.Err() == nil && !o.acknowledged {
+			if p := u.randomProcess(); p != nil {
 				ctx, cancel := context.WithTimeout(u.ctx, scale*3*time.Second)
 				result, err := p.member.Apply(ctx, meta, &fsm.SetQuota{Quota: cairn.Quota{Project: cairn.ProjectID(name), Limits: cairn.Limits{Shares: value}}})
 				cancel()
-				o.known, o.where = err == nil && result.Err == nil && !p.dead.Load(), p.name
+				o.acknowledged, o.node = err == nil && result.Err == nil && !p.dead.Load(), p.name
 			}
-			if !o.known && !u.pause(scale*100*time.Millisecond) {
+			if !o.acknowledged && !u.sleepRandom(scale*100*time.Millisecond) {
 				break
 			}
 		}
 		o.end = time.Now()
-		u.history.add(name, o)
+		u.history.recordOperation(name, o)
 	}
 }
 
 func (u *users) readRegister(name string) {
-	for u.pause(scale * 3 * time.Second) {
-		p := u.any()
+	for u.sleepRandom(scale * 3 * time.Second) {
+		p := u.randomProcess()
 		if p == nil {
 			continue
 		}
-		o := operation{began: time.Now(), where: p.name}
+		o := operation{began: time.Now(), node: p.name}
 		ctx, cancel := context.WithTimeout(u.ctx, scale*3*time.Second)
 		view, err := p.member.ReadView(ctx)
 		cancel()
@@ -108,92 +112,95 @@ func (u *users) readRegister(name string) {
 		if row := view.Quota(cairn.ProjectID(name)); row.Limits.Shares > 0 {
 			o.value = row.Limits.Shares
 		}
-		u.history.add(name, o)
+		u.history.recordOperation(name, o)
 	}
 }
 
-// serving lists who lets clients write to a share now; the caller holds the lock.
-func (u *users) serving(share cairn.ShareID) (serving []*process) {
-	for _, m := range u.up() {
-		if _, ok := m.process.exporter.writable(share); ok && !u.network.stopped(m.name) {
+// writableProcesses returns the processes that currently accept writes to a share. The caller must
+// hold u.mu.
+func (u *users) writableProcesses(share cairn.ShareID) (serving []*process) {
+	for _, m := range u.runningMachines() {
+		if _, ok := m.process.exporter.writableExport(share); ok && !u.network.isPaused(m.name) {
 			serving = append(serving, m.process)
 		}
 	}
 	return serving
 }
 
-// countWriters looks all the time whether a share has more than one node that lets clients write, which writers find only if
-// they come just then.
-func (u *users) countWriters() {
+// monitorSingleWriter continuously checks that no share is writable on two nodes. The writers alone
+// would miss short overlaps.
+func (u *users) monitorSingleWriter() {
 	for u.sleep(scale * 50 * time.Millisecond) {
-		u.count()
+		u.checkSingleWriter()
 	}
 }
 
-func (u *users) count() {
+func (u *users) checkSingleWriter() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, share := range u.shares {
-		if serving := u.serving(share); len(serving) > 1 {
-			u.history.twoWriters(share, serving)
+		if serving := u.writableProcesses(share); len(serving) > 1 {
+			u.history.reportTwoWriters(share, serving)
 		}
 	}
 }
 
-// writeLines appends numbered lines to a share wherever it is served.
+// writeLines appends numbered lines to a share on any node that serves it.
 func (u *users) writeLines(share cairn.ShareID) {
-	for n := 1; u.pause(scale * 3 * time.Second); n++ {
+	for n := 1; u.sleepRandom(scale * 3 * time.Second); n++ {
 		u.mu.Lock()
-		if serving := u.serving(share); len(serving) > 0 {
-			p := serving[u.pick(len(serving))]
+		if serving := u.writableProcesses(share); len(serving) > 0 {
+			p := serving[u.randomInt(len(serving))]
 			text := fmt.Sprintf("%s-%d", share, n)
-			_ = p.exporter.write(share, text, func(spec drivers.ExportSpec) { // what fails is not acknowledged
+			// A failed write is not acknowledged, so its error can be ignored.
+			_ = p.exporter.write(share, text, func(spec drivers.ExportSpec) {
 				var others []string
 				for _, other := range serving {
 					if other == p {
 						continue
 					}
-					if _, ok := other.exporter.writable(share); ok {
+					if _, ok := other.exporter.writableExport(share); ok {
 						others = append(others, other.name)
 					}
 				}
-				u.history.wrote(line{text, spec.Epoch, p.self, time.Now()}, share, others)
+				u.history.recordAck(ackedLine{text, spec.Epoch, p.self, time.Now()}, share, others)
 			})
 		}
 		u.mu.Unlock()
 	}
 }
 
-// cut makes a snapshot of a share, and remembers what is in it once it is acknowledged.
-func (u *users) cut(share cairn.ShareID) {
-	id := cairn.SnapshotID(u.token())
+// createSnapshot requests a snapshot of a share. checkSnapshots later verifies its content.
+func (u *users) createSnapshot(share cairn.ShareID) {
+	id := cairn.SnapshotID(u.newToken())
 	p := u.leader()
 	if p == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(u.ctx, scale*3*time.Second)
 	defer cancel()
-	result, err := p.member.Apply(ctx, u.meta(), &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: share, Name: string(id)}})
-	u.note("snapshot", "snapshot %s of %s: %v %v", id, share, err, result.Err)
+	result, err := p.member.Apply(ctx, u.newMeta(), &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: share, Name: string(id)}})
+	u.logEvent("snapshot", "snapshot %s of %s: %v %v", id, share, err, result.Err)
 }
 
-// contents reads the lines of a replica, or of its snapshot, on the disk of its machine.
-func (w *world) contents(row *cairn.Replica, snapshot cairn.SnapshotID) (string, error) {
+// readContents returns the data of a replica, or of its snapshot if one is given, directly from the
+// machine's disk.
+func (w *world) readContents(row *cairn.Replica, snapshot cairn.SnapshotID) (string, error) {
 	for _, m := range w.machines {
 		if m.process == nil || m.process.self != row.Node {
 			continue
 		}
-		m.shelf.mu.Lock()
-		defer m.shelf.mu.Unlock()
-		o := m.shelf.objects[row.ID]
+		m.store.mu.Lock()
+		defer m.store.mu.Unlock()
+		o := m.store.objects[row.ID]
 		switch {
 		case o == nil:
 			return "", fmt.Errorf("replica %s on %s: %w", row.ID, m.name, cairn.ErrNotFound)
 		case snapshot == "":
 			return o.lines, nil
 		}
-		c, there := o.cuts[snapshot]
-		if !there {
+		c, exists := o.snapshots[snapshot]
+		if !exists {
 			return "", fmt.Errorf("snapshot %s on %s: %w", snapshot, m.name, cairn.ErrNotFound)
 		}
 		return c.lines, nil

@@ -1,4 +1,4 @@
-// A third of what a handshake costs is the part that quantum computers are to fail at.
+// Disable the post-quantum key exchange, which accounts for a third of the cost of a TLS handshake.
 //
 //go:debug tlsmlkem=0
 package virtual
@@ -21,10 +21,11 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestClusters runs clusters side by side until they have lived CAIRN_VIRTUAL_HOURS hours together, from CAIRN_VIRTUAL_SEED on.
+// TestClusters runs clusters in parallel for a total of CAIRN_VIRTUAL_HOURS virtual hours, with
+// consecutive seeds starting at CAIRN_VIRTUAL_SEED.
 func TestClusters(t *testing.T) {
-	hours, seed := number(t, "CAIRN_VIRTUAL_HOURS", 4), number(t, "CAIRN_VIRTUAL_SEED", 1)
-	life := min(hours, number(t, "CAIRN_VIRTUAL_LIFE", 20)) // of one cluster
+	hours, seed := uintFromEnv(t, "CAIRN_VIRTUAL_HOURS", 4), uintFromEnv(t, "CAIRN_VIRTUAL_SEED", 1)
+	life := min(hours, uintFromEnv(t, "CAIRN_VIRTUAL_LIFE", 20)) // hours per cluster
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	t.Logf("seed %d, %d cluster-hours, timings of the product times %d", seed, hours, scale)
 	var mu sync.Mutex
@@ -35,17 +36,17 @@ func TestClusters(t *testing.T) {
 			t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
 				t.Parallel()
 				if failed.Load() {
-					t.Skip("another cluster has found something")
+					t.Skip("another cluster has found a violation")
 				}
 				defer func() { failed.Store(failed.Load() || t.Failed()) }()
-				dir := scratch(t)
+				dir := newScratchDir(t)
 				synctest.Test(t, func(t *testing.T) {
 					w := newWorld(t, seed+i, dir)
-					w.live(time.Duration(life) * time.Hour)
+					w.simulate(time.Duration(life) * time.Hour)
 					mu.Lock()
 					defer mu.Unlock()
 					lived += time.Since(w.began)
-					for kind, n := range w.done {
+					for kind, n := range w.eventCounts {
 						total[kind] += n
 					}
 				})
@@ -63,10 +64,10 @@ func TestClusters(t *testing.T) {
 		time.Duration(used.Utime.Nano()+used.Stime.Nano()).Seconds()/max(lived.Hours(), 1), strings.Join(kinds, ", "))
 }
 
-func number(t *testing.T, name string, otherwise uint64) uint64 {
+func uintFromEnv(t *testing.T, name string, fallback uint64) uint64 {
 	text := os.Getenv(name)
 	if text == "" {
-		return otherwise
+		return fallback
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
@@ -75,8 +76,8 @@ func number(t *testing.T, name string, otherwise uint64) uint64 {
 	return n
 }
 
-// scratch is a directory in memory if the machine has one.
-func scratch(t *testing.T) string {
+// newScratchDir returns a temporary directory, in memory if the machine supports it.
+func newScratchDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "cairn-virtual-")
 	if err != nil {
 		return t.TempDir()
@@ -85,85 +86,88 @@ func scratch(t *testing.T) string {
 	return dir
 }
 
-// live lets a cluster live for so long, then heals it and judges everything.
-func (w *world) live(long time.Duration) {
-	t := &trouble{}
+// simulate runs the cluster for the given duration in rounds. Each round injects faults, heals
+// them, and checks all invariants.
+func (w *world) simulate(duration time.Duration) {
+	t := &nemesis{}
 	defer func() {
 		if t.users != nil {
-			t.leave()
+			t.stopUsers()
 		}
-		w.end()
+		w.shutDown()
 		if w.t.Failed() {
-			w.t.Logf("again: CAIRN_VIRTUAL_SEED=%d CAIRN_VIRTUAL_HOURS=%.0f", w.seed, long.Hours())
+			w.t.Logf("to reproduce: CAIRN_VIRTUAL_SEED=%d CAIRN_VIRTUAL_HOURS=%.0f", w.seed, duration.Hours())
 		}
 	}()
-	if !w.found() || !w.populate() {
+	if !w.bootstrapCluster() || !w.createShares() {
 		return
 	}
-	t.users = w.invite()
-	for time.Since(w.began) < long && !w.t.Failed() {
-		for range 5 + w.pick(20) {
-			time.Sleep(w.some(scale * 8 * time.Second))
-			t.revive()
-			t.happen()
-			w.judge()
+	t.users = w.startUsers()
+	for time.Since(w.began) < duration && !w.t.Failed() {
+		for range 5 + w.randomInt(20) {
+			time.Sleep(w.randomDuration(scale * 8 * time.Second))
+			t.restartFailed()
+			t.runRandomAction()
+			w.reportViolations()
 			if w.t.Failed() {
 				return
 			}
 		}
-		t.recover()
+		t.healAndCheck()
 		if w.t.Failed() {
 			return
 		}
 	}
-	if len(t.turns) == 0 { // whose only copies would be lost
-		t.loseMost()
+	if len(t.roundRobinShares) == 0 { // Unreplicated shares would not survive the loss.
+		t.loseMajorityAndRecover()
 	}
 }
 
-func (w *world) end() {
+func (w *world) shutDown() {
 	for _, m := range w.machines {
 		if m.process != nil {
-			m.process.die(false)
+			m.process.crash(false)
 		}
 	}
-	time.Sleep(10 * time.Minute) // what has a deadline comes to its end
+	time.Sleep(10 * time.Minute) // Let all pending deadlines expire.
 }
 
-// judge reports what the history has found so far.
-func (w *world) judge() {
-	for _, wrong := range w.history.violations() {
-		w.fail("%s", wrong)
+// reportViolations fails the test for each violation recorded so far.
+func (w *world) reportViolations() {
+	for _, violation := range w.history.takeViolations() {
+		w.fail("%s", violation)
 	}
 }
 
-// recover ends all trouble. Everything must be well soon, and nothing may be lost.
-func (t *trouble) recover() {
-	t.heal()
+// healAndCheck heals all faults, waits for the cluster to become healthy, and checks all
+// invariants.
+func (t *nemesis) healAndCheck() {
+	t.healNetworkAndDisks()
 	for range t.machines {
-		t.start()
+		t.startOneMachine()
 	}
-	t.network.change(func() { t.network.slow, t.network.loss = 2*time.Millisecond, 0 })
-	if !t.wait("everything is well again", scale*time.Minute, func() bool { t.revive(); t.operate(); return t.healthy() }) {
+	t.network.reconfigure(func() { t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0 })
+	if !t.waitFor("everything is well again", scale*time.Minute, func() bool { t.restartFailed(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
 	}
 	t.checkRebalance()
-	t.history.oneWriter()
-	t.history.linearizable()
-	t.judge()
+	t.history.checkOneWriter()
+	t.history.checkLinearizable()
+	t.reportViolations()
 	t.checkStates()
-	t.checkLines()
+	t.checkNoLostWrites()
 	t.checkSnapshots()
 	t.checkImports()
 	t.checkGroups()
 	t.checkBackups()
-	if t.chance(50) && !t.t.Failed() {
-		t.backUp()
+	if t.withProbability(50) && !t.t.Failed() {
+		t.backUpOrRestoreMachine()
 	}
 }
 
-// operate deletes the diverged snapshot of a replica that cannot be brought back, or taken away, before somebody has looked at it.
-func (t *trouble) operate() {
+// deleteBlockingDivergedSnapshots acts as the operator. It saves the content of each diverged
+// snapshot that blocks the resync or removal of a replica, and then deletes the snapshot.
+func (t *nemesis) deleteBlockingDivergedSnapshots() {
 	p := t.leader()
 	if p == nil {
 		return
@@ -180,21 +184,21 @@ func (t *trouble) operate() {
 				if !v.Snapshot(i.Snapshot).Diverged || v.Snapshot(i.Snapshot).Status == cairn.StatusDeleting {
 					continue
 				}
-				data, err := t.contents(row, i.Snapshot)
+				data, err := t.readContents(row, i.Snapshot)
 				if err != nil {
 					continue
 				}
-				t.seen = append(t.seen, data)
-				t.note("operator", "snapshot %s on %s is looked at and deleted", i.Snapshot, row.ID)
-				_, _ = p.member.Apply(t.t.Context(), t.meta(), &fsm.DeleteSnapshot{ID: i.Snapshot})
+				t.deletedDivergedData = append(t.deletedDivergedData, data)
+				t.logEvent("operator", "diverged snapshot %s on %s is inspected and deleted", i.Snapshot, row.ID)
+				_, _ = p.member.Apply(t.t.Context(), t.newMeta(), &fsm.DeleteSnapshot{ID: i.Snapshot})
 			}
 		}
 	}
 }
 
-// checkStates: all nodes hold the same state, and events have no gaps.
-func (t *trouble) checkStates() {
-	t.wait("all states are equal", scale*10*time.Second, func() bool {
+// checkStates checks that all nodes have the same state and that the events have no gaps.
+func (t *nemesis) checkStates() {
+	t.waitFor("all states are equal", scale*10*time.Second, func() bool {
 		want := t.machines[0].process.member.View()
 		for _, m := range t.machines {
 			if v := m.process.member.View(); v.Index() != want.Index() || v.Digest() != want.Digest() {
@@ -223,15 +227,17 @@ func (t *trouble) checkStates() {
 	}
 }
 
-// checkLines: a line that was acknowledged is in the share, or was left behind by a failover and is kept.
-func (t *trouble) checkLines() {
-	v := t.machines[0].process.member.View() // all are equal; there may be no leader just now
+// checkNoLostWrites checks that every acknowledged line is in its share or, after a failover, in a
+// diverged snapshot.
+func (t *nemesis) checkNoLostWrites() {
+	v := t.machines[0].process.member.View() // Any node's view will do; there may be no leader right now.
 	for _, share := range t.shares {
-		acknowledged := t.history.acknowledged(share) // before the copies are read: users go on writing
-		kept := strings.Join(t.seen, "")
+		// Fetch the acknowledged lines before reading the replicas, because users keep writing.
+		acknowledged := t.history.acknowledgedLines(share)
+		kept := strings.Join(t.deletedDivergedData, "")
 		for row := range v.ReplicasOf(share) {
 			if row.Role == cairn.RoleActive {
-				data, err := t.contents(row, "")
+				data, err := t.readContents(row, "")
 				if err != nil {
 					t.fail("%s: %v", row.ID, err)
 				}
@@ -239,7 +245,7 @@ func (t *trouble) checkLines() {
 			}
 			for i := range v.InstancesOn(row.ID) {
 				if v.Snapshot(i.Snapshot).Diverged {
-					data, err := t.contents(row, i.Snapshot)
+					data, err := t.readContents(row, i.Snapshot)
 					if err != nil {
 						t.fail("%s: %v", row.ID, err)
 					}
@@ -247,39 +253,39 @@ func (t *trouble) checkLines() {
 				}
 			}
 		}
-		there := map[string]bool{}
+		present := map[string]bool{}
 		for _, text := range strings.Split(kept, "\n") {
-			there[text] = true
+			present[text] = true
 		}
 		for _, l := range acknowledged {
-			if !there[l.text] {
-				t.fail("lost: line %s of share %s was acknowledged on node %s in epoch %d at %s, and is nowhere", l.text, share, l.node, l.epoch, t.history.clock(l.at))
+			if !present[l.text] {
+				t.fail("lost: line %s of share %s was acknowledged on node %s in epoch %d at %s, and is nowhere", l.text, share, l.node, l.epoch, t.history.sinceStart(l.at))
 				break
 			}
 		}
 	}
 }
 
-// checkSnapshots: a snapshot is the same on every replica in sync, and stays what it was.
-func (t *trouble) checkSnapshots() {
+// checkSnapshots checks that each snapshot is identical on all in-sync replicas and never changes.
+func (t *nemesis) checkSnapshots() {
 	v := t.machines[0].process.member.View()
-	if t.history.cuts == nil {
-		t.history.cuts = make(map[cairn.SnapshotID]string)
+	if t.history.snapshotContents == nil {
+		t.history.snapshotContents = make(map[cairn.SnapshotID]string)
 	}
 	for snap := range v.Snapshots("") {
 		if snap.Status != cairn.StatusAvailable || snap.Diverged {
 			continue
 		}
 		for i := range v.InstancesOf(snap.ID) {
-			data, err := t.contents(v.Replica(i.Replica), snap.ID)
-			known, had := t.history.cuts[snap.ID]
+			data, err := t.readContents(v.Replica(i.Replica), snap.ID)
+			known, had := t.history.snapshotContents[snap.ID]
 			switch {
 			case err != nil:
 				t.fail("snapshot %s on %s: %v", snap.ID, i.Replica, err)
 			case had && data != known:
 				t.fail("snapshot %s differs on %s: it has %d bytes, and was known with %d", snap.ID, i.Replica, len(data), len(known))
 			}
-			t.history.cuts[snap.ID] = data
+			t.history.snapshotContents[snap.ID] = data
 		}
 	}
 }

@@ -20,22 +20,22 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// world is one cluster with its users, in one bubble.
+// world is one simulated cluster with its users, in one synctest bubble.
 type world struct {
-	t         *testing.T
-	seed      uint64
-	verbose   bool
-	network   *network
-	machines  []*machine
-	shares    []cairn.ShareID // replicated
-	turns     []cairn.ShareID // with one copy each, written to in turn; none in half of the worlds
-	written   atomic.Int64    // records that were acknowledged there
-	hurry     chan struct{}   // wakes their writer
-	vault     vault
-	history   *history
-	agreement *agreement
-	began     time.Time
-	done      map[string]int // what has happened, for the report
+	t                *testing.T
+	seed             uint64
+	verbose          bool
+	network          *network
+	machines         []*machine
+	shares           []cairn.ShareID // replicated shares
+	roundRobinShares []cairn.ShareID // unreplicated shares, written in rotation; empty in half of the runs
+	written          atomic.Int64    // number of acknowledged round-robin records
+	writeBurst       chan struct{}   // triggers a burst of round-robin writes
+	repository       fakeRepository
+	history          *history
+	agreement        *agreement
+	began            time.Time
+	eventCounts      map[string]int // number of events by kind, for the summary
 
 	mu     sync.Mutex
 	random *rand.Rand
@@ -43,15 +43,15 @@ type world struct {
 	trace  []string
 }
 
-// newWorld makes a cluster of 3 to 5 machines with 1 to 3 replicated shares, as the seed says.
+// newWorld returns an unstarted cluster of 3 or 5 machines, depending on the seed.
 func newWorld(t *testing.T, seed uint64, dir string) *world {
 	w := &world{
 		t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), network: newNetwork(rand.New(rand.NewPCG(seed, 2))),
-		began: time.Now(), hurry: make(chan struct{}, 1), done: make(map[string]int), verbose: os.Getenv("CAIRN_VIRTUAL_VERBOSE") != "",
+		began: time.Now(), writeBurst: make(chan struct{}, 1), eventCounts: make(map[string]int), verbose: os.Getenv("CAIRN_VIRTUAL_VERBOSE") != "",
 	}
 	w.history = &history{world: w}
 	w.agreement = newAgreement()
-	for i := range []int{3, 3, 3, 5}[w.pick(4)] {
+	for i := range []int{3, 3, 3, 5}[w.randomInt(4)] {
 		w.machines = append(w.machines, w.newMachine(i+1, dir))
 	}
 	return w
@@ -60,37 +60,37 @@ func newWorld(t *testing.T, seed uint64, dir string) *world {
 func (w *world) newMachine(number int, dir string) *machine {
 	name := fmt.Sprintf("n%d", number)
 	m := &machine{world: w, number: number, name: name, dir: filepath.Join(dir, name), address: fmt.Sprintf("10.0.0.%d:7450", number)}
-	m.shelf = &shelf{objects: make(map[cairn.ReplicaID]*object)}
+	m.store = &poolStore{objects: make(map[cairn.ReplicaID]*object)}
 	return m
 }
 
-func (w *world) pick(n int) int {
+func (w *world) randomInt(n int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.random.IntN(n)
 }
 
-func (w *world) chance(percent int) bool { return w.pick(100) < percent }
+func (w *world) withProbability(percent int) bool { return w.randomInt(100) < percent }
 
-// some is a time up to most.
-func (w *world) some(most time.Duration) time.Duration {
+// randomDuration returns a random duration below limit.
+func (w *world) randomDuration(limit time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Duration(w.random.Int64N(int64(most)))
+	return time.Duration(w.random.Int64N(int64(limit)))
 }
 
-func (w *world) token() string {
+func (w *world) newToken() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.tokens++
 	return fmt.Sprint("token-", w.tokens)
 }
 
-// note remembers what has happened, for whoever has to find out why it went wrong.
-func (w *world) note(kind, format string, args ...any) {
+// logEvent adds an event to the trace that is printed on failure.
+func (w *world) logEvent(kind, format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.done[kind]++
+	w.eventCounts[kind]++
 	text := fmt.Sprintf("%12s %s", time.Since(w.began).Round(time.Millisecond), fmt.Sprintf(format, args...))
 	if w.trace = append(w.trace, text); len(w.trace) > 400 {
 		w.trace = w.trace[100:]
@@ -100,20 +100,21 @@ func (w *world) note(kind, format string, args ...any) {
 	}
 }
 
-// fail ends the run with a violation. It must be called on the goroutine of the test.
+// fail fails the test and prints the cluster's state, trace and logs. It must be called on the test
+// goroutine.
 func (w *world) fail(format string, args ...any) {
 	w.t.Helper()
 	w.mu.Lock()
 	trace := strings.Join(w.trace, "\n")
 	w.mu.Unlock()
-	var said strings.Builder
+	var logs strings.Builder
 	for _, m := range w.machines {
-		fmt.Fprintf(&said, "%s said:\n%s", m.name, &m.log)
+		fmt.Fprintf(&logs, "log of %s:\n%s", m.name, &m.log)
 	}
-	w.t.Errorf("seed %d: %s\n%s\nhistory:\n%s\n%s", w.seed, fmt.Sprintf(format, args...), w.describe(), trace, &said)
+	w.t.Errorf("seed %d: %s\n%s\nhistory:\n%s\n%s", w.seed, fmt.Sprintf(format, args...), w.describeNodes(), trace, &logs)
 }
 
-func (w *world) describe() string {
+func (w *world) describeNodes() string {
 	var b strings.Builder
 	for _, m := range w.machines {
 		p := m.process
@@ -131,19 +132,19 @@ func (w *world) describe() string {
 	return b.String()
 }
 
-// up lists the machines with a process that nobody has stopped.
-func (w *world) up() (up []*machine) {
+// runningMachines returns the machines that have a process.
+func (w *world) runningMachines() (running []*machine) {
 	for _, m := range w.machines {
 		if m.process != nil {
-			up = append(up, m)
+			running = append(running, m)
 		}
 	}
-	return up
+	return running
 }
 
-// leader is who believes to lead, or nil.
+// leader returns a process that considers itself the leader, or nil.
 func (w *world) leader() *process {
-	for _, m := range w.up() {
+	for _, m := range w.runningMachines() {
 		if m.process.member.IsLeader() {
 			return m.process
 		}
@@ -151,12 +152,12 @@ func (w *world) leader() *process {
 	return nil
 }
 
-// wait lets time pass until the condition holds.
-func (w *world) wait(what string, most time.Duration, holds func() bool) bool {
+// waitFor polls until condition is true. After timeout it fails the test and returns false.
+func (w *world) waitFor(what string, timeout time.Duration, condition func() bool) bool {
 	w.t.Helper()
-	for begin := time.Now(); !holds(); {
-		if time.Since(begin) > most {
-			w.fail("not within %s: %s", most, what)
+	for begin := time.Now(); !condition(); {
+		if time.Since(begin) > timeout {
+			w.fail("not within %s: %s", timeout, what)
 			return false
 		}
 		time.Sleep(scale * 100 * time.Millisecond)
@@ -164,32 +165,33 @@ func (w *world) wait(what string, most time.Duration, holds func() bool) bool {
 	return true
 }
 
-// found makes the cluster: every machine joins with a token, as in life.
-func (w *world) found() bool {
+// bootstrapCluster initializes the cluster on the first machine and joins the others with tokens,
+// as an operator would.
+func (w *world) bootstrapCluster() bool {
 	first := w.machines[0]
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: first.dir, NodeName: first.name, ClusterName: "virtual", Hosts: []string{"10.0.0.1"}}); err != nil {
 		w.t.Fatal(err)
 	}
 	first.process = first.boot()
 	for _, m := range w.machines[1:] {
-		if !w.join(m) {
+		if !w.joinMachine(m) {
 			return false
 		}
 		m.process = m.boot()
 	}
-	return w.allVote()
+	return w.waitForVoters()
 }
 
-// join makes a machine a member, which then can start.
-func (w *world) join(m *machine) bool {
-	return w.wait("a node joins", scale*time.Minute, func() bool {
+// joinMachine joins a machine to the cluster without starting it.
+func (w *world) joinMachine(m *machine) bool {
+	return w.waitFor("a node joins", scale*time.Minute, func() bool {
 		p := w.leader()
 		if p == nil {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(w.t.Context(), scale*time.Minute)
 		defer cancel()
-		token, _, err := p.member.CreateToken(ctx, w.meta(), m.name, 0)
+		token, _, err := p.member.CreateToken(ctx, w.newMeta(), m.name, 0)
 		if err != nil {
 			return false
 		}
@@ -201,8 +203,8 @@ func (w *world) join(m *machine) bool {
 	})
 }
 
-func (w *world) allVote() bool {
-	return w.wait("all vote", scale*time.Minute, func() bool {
+func (w *world) waitForVoters() bool {
+	return w.waitFor("all vote", scale*time.Minute, func() bool {
 		p := w.leader()
 		if p == nil {
 			return false
@@ -217,62 +219,65 @@ func (w *world) allVote() bool {
 	})
 }
 
-func (w *world) meta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
+func (w *world) newMeta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
 
 func (w *world) createType() {
-	w.must(&fsm.CreateType{Type: cairn.ShareType{
+	w.mustApply(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,
 		Snapshots: true, Revert: true, Specs: map[string]string{replica.IntervalSpec: (scale * 10 * time.Second).String()},
 	}})
 }
 
-// newShare names one more share, and returns the command that creates it on the machines.
-func (w *world) newShare(homes ...*machine) *fsm.CreateShare {
+// newShare allocates a share name and returns the command that creates the share with replicas on
+// the given machines.
+func (w *world) newShare(hosts ...*machine) *fsm.CreateShare {
 	share := cairn.ShareID(fmt.Sprint("s", len(w.shares)+1))
 	create := &fsm.CreateShare{Share: cairn.Share{
 		ID: share, Project: cairn.DefaultProject, Name: string(share), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "ha", Size: 1 << 30,
 	}}
-	for i, home := range homes {
+	for i, host := range hosts {
 		create.Replicas = append(create.Replicas, fsm.Placement{
-			ID: cairn.ReplicaID(fmt.Sprintf("%s-r%d", share, i+1)), Pool: cairn.MakePoolID(home.process.self, "tank"),
+			ID: cairn.ReplicaID(fmt.Sprintf("%s-r%d", share, i+1)), Pool: cairn.MakePoolID(host.process.self, "tank"),
 		})
 	}
 	w.shares = append(w.shares, share)
 	return create
 }
 
-// populate makes the shares, each with replicas on two or three nodes.
-func (w *world) populate() bool {
+// createShares creates one to three shares with two or three replicas each, and their groups and
+// backup plans.
+func (w *world) createShares() bool {
 	w.createType()
-	for range 1 + w.pick(3) {
-		var homes []*machine
-		for _, i := range w.order(len(w.machines))[:2+w.pick(2)] {
-			homes = append(homes, w.machines[i])
+	for range 1 + w.randomInt(3) {
+		var hosts []*machine
+		for _, i := range w.randomPermutation(len(w.machines))[:2+w.randomInt(2)] {
+			hosts = append(hosts, w.machines[i])
 		}
-		w.must(w.newShare(homes...))
+		w.mustApply(w.newShare(hosts...))
 	}
-	w.team()
-	for _, share := range slices.Concat(w.shares, w.turns) {
-		w.must(&fsm.PlanBackups{Share: share, Plan: hourlyBackup})
+	w.createGroups()
+	for _, share := range slices.Concat(w.shares, w.roundRobinShares) {
+		w.mustApply(&fsm.PlanBackups{Share: share, Plan: hourlyBackup})
 	}
-	return w.wait("all shares are in sync", scale*time.Minute, w.healthy)
+	return w.waitFor("all shares are in sync", scale*time.Minute, w.isHealthy)
 }
 
-func (w *world) order(n int) []int {
+func (w *world) randomPermutation(n int) []int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.random.Perm(n)
 }
 
-// must has a command decided; it may be decided twice.
-func (w *world) must(c fsm.Command) {
+// mustApply applies a command through the leader and fails the test if it is rejected. Retries may
+// apply the command twice.
+func (w *world) mustApply(c fsm.Command) {
 	w.t.Helper()
-	w.wait(fmt.Sprintf("%T", c), scale*time.Minute, func() bool {
+	w.waitFor(fmt.Sprintf("%T", c), scale*time.Minute, func() bool {
 		p := w.leader()
 		if p == nil {
 			return false
 		}
-		result, err := p.member.Apply(w.t.Context(), w.meta(), c)
+		result, err := p.member.Apply(w.t.Context(), w.newMeta(), c)
 		if err == nil && result.Err != nil && !errors.Is(result.Err, cairn.ErrUnavailable) {
 			w.t.Fatalf("%T: %v", c, result.Err)
 		}
@@ -280,14 +285,15 @@ func (w *world) must(c fsm.Command) {
 	})
 }
 
-// healthy: every share is served by one, and all others are in sync with it.
-func (w *world) healthy() bool {
+// isHealthy reports whether every share is served, all standbys are in sync, and every machine has
+// a valid lease.
+func (w *world) isHealthy() bool {
 	p := w.leader()
 	if p == nil {
 		return false
 	}
 	v := p.member.View()
-	for _, share := range slices.Concat(w.shares, w.turns) {
+	for _, share := range slices.Concat(w.shares, w.roundRobinShares) {
 		row := v.Share(share)
 		if row == nil || row.Status != cairn.StatusAvailable || v.Task(share).Running() || v.Move(share).Running() || !row.Fault.Healthy() {
 			return false
@@ -297,16 +303,16 @@ func (w *world) healthy() bool {
 				return false
 			}
 		}
-		if _, served := w.servedBy(share); !served {
+		if _, served := w.findServingProcess(share); !served {
 			return false
 		}
 	}
 	return !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.process == nil || !m.process.member.LeaseValid() })
 }
 
-func (w *world) servedBy(share cairn.ShareID) (*process, bool) {
-	for _, m := range w.up() {
-		if _, ok := m.process.exporter.writable(share); ok {
+func (w *world) findServingProcess(share cairn.ShareID) (*process, bool) {
+	for _, m := range w.runningMachines() {
+		if _, ok := m.process.exporter.writableExport(share); ok {
 			return m.process, true
 		}
 	}
