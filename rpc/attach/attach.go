@@ -1,8 +1,8 @@
-// Package attach makes an attached volume a block device of this machine, over NBD or iSCSI. It
-// needs root.
+// Package attach exposes an attached volume as a local block device, over NBD or iSCSI. It requires
+// root.
 //
 // The caller creates the attachment with VolumeService.AttachVolume, and removes it after
-// Disconnect. The package prints nothing and knows no command line.
+// Disconnect. The package prints nothing and is independent of the CLI.
 package attach
 
 import (
@@ -35,16 +35,16 @@ func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string)
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("disk of this machine: %w", err)
+		return "", fmt.Errorf("local block device: %w", err)
 	}
 	if err := os.MkdirAll(disk.Dir, 0o755); err != nil {
-		return "", fmt.Errorf("disk of this machine: %w", err)
+		return "", fmt.Errorf("local block device: %w", err)
 	}
 	log, err := os.OpenFile(filepath.Join(disk.Dir, "volume-"+attachment.GetVolume()+".log"), os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_RDWR, 0o600)
 	if err != nil {
-		return "", fmt.Errorf("disk of this machine: %w", err)
+		return "", fmt.Errorf("local block device: %w", err)
 	}
-	defer func() { _ = log.Close() }() // the relay has its own descriptor
+	defer func() { _ = log.Close() }() // The relay has its own file descriptor.
 	if device, err = tool.Leave(ctx, self, relayArgs, log); err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("%w: %w", ErrRelay, err)
 	}

@@ -26,37 +26,37 @@ const (
 
 // Relay serves the kernel's requests for an NBD volume, and follows the volume to other nodes.
 type Relay struct {
-	Volume, Attachment string // IDs
+	Volume, Attachment string // IDs of the volume and its attachment
 	// Config returns the client configuration. It is called again when the volume is unreachable,
 	// because the CA may have been rotated.
 	Config func() (client.Config, error)
-	// Ready receives the device as soon as it can be used.
+	// Ready is called with the device path as soon as the device is usable.
 	Ready func(device string) error
 
 	cluster atomic.Pointer[client.Client]
 	config  client.Config
 	ca      *x509.CertPool
-	url     string       // the last one that worked
-	size    atomic.Int64 // as the server reported it
+	url     string       // most recently known URL of the volume
+	size    atomic.Int64 // volume size from the last NBD handshake
 }
 
 // Serve creates the device or resumes the existing one. It returns nil when the device is
 // disconnected, and cairn.ErrNotFound when the attachment has been removed.
 func (r *Relay) Serve(ctx context.Context) error {
-	if err := r.reload(); err != nil {
+	if err := r.reloadConfig(); err != nil {
 		return err
 	}
 	defer func() { _ = r.cluster.Load().Close() }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return disk.Serve(ctx, disk.Host{
-		Volume: r.Volume, Open: r.open, Ready: r.Ready,
+		Volume: r.Volume, Open: r.dialVolume, Ready: r.Ready,
 		Attached: func(relay *disk.Relay) { go r.watchSize(ctx, relay) },
 	})
 }
 
-// reload connects to the cluster again if the configuration has changed.
-func (r *Relay) reload() error {
+// reloadConfig reconnects to the cluster if the client configuration has changed.
+func (r *Relay) reloadConfig() error {
 	config, err := r.Config()
 	if err != nil || r.ca != nil && bytes.Equal(config.TOML(), r.config.TOML()) {
 		return err
@@ -66,27 +66,27 @@ func (r *Relay) reload() error {
 		return err
 	}
 	r.config, r.ca = config, x509.NewCertPool()
-	r.ca.AppendCertsFromPEM(config.CA) // Dial has checked it
+	r.ca.AppendCertsFromPEM(config.CA) // client.Dial has already validated the CA.
 	if old := r.cluster.Swap(next); old != nil {
-		_ = old.Close() // an interrupted size query is repeated
+		_ = old.Close() // watchSize retries a query that this interrupts.
 	}
 	return nil
 }
 
-// open connects to the last known address of the volume, or to the one that the cluster reports.
-// It retries until it succeeds or the attachment is removed.
-func (r *Relay) open(ctx context.Context) (*nbd.Client, error) {
+// dialVolume connects to the last known address of the volume, or to the one that the cluster
+// reports. It retries until it succeeds or the attachment is removed.
+func (r *Relay) dialVolume(ctx context.Context) (*nbd.Client, error) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	for pause := shortest; ; pause = min(2*pause, longest) {
 		if r.url != "" {
 			if server, err := nbd.Dial(ctx, r.url, r.ca, attemptTimeout); err == nil {
-				server = r.preferDirect(ctx, server)
+				server = r.switchToDirectConnection(ctx, server)
 				r.size.Store(server.Size)
 				return server, nil
 			}
 		}
-		_ = r.reload() // the previous configuration stays in use while the new one is invalid
-		if err := r.locate(ctx); errors.Is(err, cairn.ErrNotFound) {
+		_ = r.reloadConfig() // the previous configuration stays in use while the new one is invalid
+		if err := r.refreshURL(ctx); errors.Is(err, cairn.ErrNotFound) {
 			return nil, err
 		}
 		select {
@@ -97,15 +97,16 @@ func (r *Relay) open(ctx context.Context) (*nbd.Client, error) {
 	}
 }
 
-// preferDirect replaces a forwarded connection with one to the volume's node, if it can.
-func (r *Relay) preferDirect(ctx context.Context, server *nbd.Client) *nbd.Client {
+// switchToDirectConnection replaces a forwarded connection with a direct one to the volume's node,
+// if that node is reachable.
+func (r *Relay) switchToDirectConnection(ctx context.Context, server *nbd.Client) *nbd.Client {
 	if !server.State.IsForwarded {
 		return server
 	}
 	forwarder := r.url
-	if r.locate(ctx) == nil {
+	if r.refreshURL(ctx) == nil {
 		if direct, err := nbd.Dial(ctx, r.url, r.ca, attemptTimeout); err == nil {
-			_ = server.Close() // it has had no requests
+			_ = server.Close() // No request was sent on this connection.
 			return direct
 		}
 	}
@@ -113,8 +114,8 @@ func (r *Relay) preferDirect(ctx context.Context, server *nbd.Client) *nbd.Clien
 	return server
 }
 
-// locate queries the URL of the attachment. Only cairn.ErrNotFound is a final error.
-func (r *Relay) locate(ctx context.Context) error {
+// refreshURL refreshes r.url from the cluster. All errors except cairn.ErrNotFound are retryable.
+func (r *Relay) refreshURL(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	response, err := r.cluster.Load().Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: r.Volume})
