@@ -1,6 +1,6 @@
-// Package client talks to a Cairn cluster: one connection over any of several nodes, mutual TLS, errors that wrap the sentinels of
-// package cairn, idempotency tokens, and retries that cannot do anything twice. It knows the API and nothing of what is
-// behind it.
+// Package client is the Go client of the Cairn API. It balances calls over several nodes with
+// mutual TLS, adds idempotency tokens so that retries are safe, and returns errors that wrap the
+// sentinels of package cairn. It depends only on the API, not on the server's internals.
 package client
 
 import (
@@ -23,28 +23,31 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Client is a connection to a cluster; it is safe for concurrent use. Its methods return the clients of the services, whose
-// calls behave like this:
+// Client is a connection to a cluster. It is safe for concurrent use. Its methods return service
+// clients, whose calls behave as follows:
 //
-//   - Errors wrap a sentinel of package cairn where the cluster's answer is one, and have its text.
-//   - A request that changes something gets an idempotency token unless it has one.
-//   - A request that names no project is about the one of Config.
-//   - A call that is answered with cairn.ErrUnavailable or cairn.ErrUnknownOutcome is sent again, to another node if there
-//     is one, with the same token, until the context's deadline, 15 seconds if it has none. Nothing else is sent again.
+//   - Errors have the server's text, and wrap the matching sentinel of package cairn, if any.
+//   - A mutating request gets an idempotency token unless it has one.
+//   - A request that names no project uses Config.Project.
+//   - A call that fails with cairn.ErrUnavailable or cairn.ErrUnknownOutcome is retried with the
+//     same token, on another node if there is one. Retries end at the context's deadline (by
+//     default 15 seconds), or after 3 seconds if no attempt can have had an effect. Other errors
+//     are not retried.
 type Client struct {
 	conn *grpc.ClientConn
 }
 
-// window is fixed, or gRPC would send a ping after each answer to find the best size.
+// window is the HTTP/2 flow-control window. It is static because gRPC would otherwise send a ping
+// after each response to estimate the best size.
 const window = 1 << 20
 
-// Dial prepares the connection. It fails only if the configuration is wrong: nodes that cannot be reached show at the
-// first call.
+// Dial returns a client that connects lazily. It fails only if the configuration is invalid. The
+// first call reports unreachable nodes.
 func Dial(cfg Config) (*Client, error) {
-	if err := cfg.check(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	tlsConfig, err := tlsConfig(cfg)
+	tlsConfig, err := newTLSConfig(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -54,10 +57,10 @@ func Dial(cfg Config) (*Client, error) {
 		state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: []resolver.Address{{Addr: address}}})
 	}
 	nodes.InitialState(state)
-	calls := calls{project: cfg.Project}
+	interceptors := interceptor{project: cfg.Project}
 	conn, err := grpc.NewClient("cairn:///cluster",
 		grpc.WithResolvers(nodes),
-		grpc.WithNoProxy(), // HTTPS_PROXY is meant for the internet, and NO_PROXY could not exempt a node
+		grpc.WithNoProxy(), // HTTPS_PROXY is for the internet, and NO_PROXY cannot exempt a node.
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`),
 		grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -66,8 +69,8 @@ func Dial(cfg Config) (*Client, error) {
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
-		grpc.WithChainUnaryInterceptor(calls.unary),
-		grpc.WithChainStreamInterceptor(calls.stream),
+		grpc.WithChainUnaryInterceptor(interceptors.interceptUnary),
+		grpc.WithChainStreamInterceptor(interceptors.interceptStream),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("client: %v: %w", err, cairn.ErrInvalid)
@@ -75,30 +78,32 @@ func Dial(cfg Config) (*Client, error) {
 	return &Client{conn}, nil
 }
 
-// tlsConfig presents the user's certificate and accepts nodes of the cluster. A server is taken for a node if its certificate was
-// signed by the cluster's CA and names a node (cairn://node/…): the CA signs such certificates for members only, and every
-// member may answer for the cluster, so the address that it was reached by proves nothing more. That is why a node behind a
-// forwarded port or a new name needs no new certificate. A user's certificate does not pass for a node's.
-func tlsConfig(cfg Config) (*tls.Config, error) {
+// newTLSConfig returns a configuration that presents the user's certificate and accepts any node of
+// the cluster. A server counts as a node if the cluster's CA signed its certificate and the
+// certificate names a node (cairn://node/…). A user's certificate is rejected.
+//
+// The host name is not checked: the CA issues node certificates only to members, and any member may
+// serve the API. So a node behind a forwarded port or a new DNS name needs no new certificate.
+func newTLSConfig(cfg Config) (*tls.Config, error) {
 	certificate, err := tls.X509KeyPair(cfg.Certificate, cfg.Key)
 	if err != nil {
 		return nil, fmt.Errorf("client certificate and key: %v: %w", err, cairn.ErrInvalid)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(cfg.CA) {
-		return nil, fmt.Errorf("client: ca holds no certificate: %w", cairn.ErrInvalid)
+		return nil, fmt.Errorf("client: ca contains no certificate: %w", cairn.ErrInvalid)
 	}
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{certificate},
 		NextProtos:   []string{"h2"},
-		// Only the check of the host name is skipped; VerifyConnection does the rest.
+		// Only the host name check is skipped. VerifyConnection verifies the chain.
 		InsecureSkipVerify: true,
-		VerifyConnection:   func(state tls.ConnectionState) error { return verifyNode(state, roots) },
+		VerifyConnection:   func(state tls.ConnectionState) error { return verifyNodeCertificate(state, roots) },
 	}, nil
 }
 
-func verifyNode(state tls.ConnectionState, roots *x509.CertPool) error {
+func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool) error {
 	if len(state.PeerCertificates) == 0 {
 		return fmt.Errorf("server: has no certificate: %w", cairn.ErrUnauthenticated)
 	}
@@ -119,55 +124,55 @@ func verifyNode(state tls.ConnectionState, roots *x509.CertPool) error {
 	return fmt.Errorf("server: its certificate is not that of a node: %w", cairn.ErrUnauthenticated)
 }
 
-// Close ends the connection and every call on it.
+// Close closes the connection and cancels all calls in progress.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Shares is the client of ShareService.
+// Shares returns a ShareService client.
 func (c *Client) Shares() pb.ShareServiceClient { return pb.NewShareServiceClient(c.conn) }
 
-// Replicas is the client of ReplicaService.
+// Replicas returns a ReplicaService client.
 func (c *Client) Replicas() pb.ReplicaServiceClient { return pb.NewReplicaServiceClient(c.conn) }
 
-// Snapshots is the client of SnapshotService.
+// Snapshots returns a SnapshotService client.
 func (c *Client) Snapshots() pb.SnapshotServiceClient { return pb.NewSnapshotServiceClient(c.conn) }
 
-// Groups is the client of GroupService.
+// Groups returns a GroupService client.
 func (c *Client) Groups() pb.GroupServiceClient { return pb.NewGroupServiceClient(c.conn) }
 
-// Backups is the client of BackupService.
+// Backups returns a BackupService client.
 func (c *Client) Backups() pb.BackupServiceClient { return pb.NewBackupServiceClient(c.conn) }
 
-// Volumes is the client of VolumeService.
+// Volumes returns a VolumeService client.
 func (c *Client) Volumes() pb.VolumeServiceClient { return pb.NewVolumeServiceClient(c.conn) }
 
-// Access is the client of AccessService.
+// Access returns an AccessService client.
 func (c *Client) Access() pb.AccessServiceClient { return pb.NewAccessServiceClient(c.conn) }
 
-// Types is the client of TypeService.
+// Types returns a TypeService client.
 func (c *Client) Types() pb.TypeServiceClient { return pb.NewTypeServiceClient(c.conn) }
 
-// Quotas is the client of QuotaService.
+// Quotas returns a QuotaService client.
 func (c *Client) Quotas() pb.QuotaServiceClient { return pb.NewQuotaServiceClient(c.conn) }
 
-// Tasks is the client of TaskService.
+// Tasks returns a TaskService client.
 func (c *Client) Tasks() pb.TaskServiceClient { return pb.NewTaskServiceClient(c.conn) }
 
-// Users is the client of UserService.
+// Users returns a UserService client.
 func (c *Client) Users() pb.UserServiceClient { return pb.NewUserServiceClient(c.conn) }
 
-// Events is the client of EventService.
+// Events returns an EventService client.
 func (c *Client) Events() pb.EventServiceClient { return pb.NewEventServiceClient(c.conn) }
 
-// Cluster is the client of ClusterService.
+// Cluster returns a ClusterService client.
 func (c *Client) Cluster() pb.ClusterServiceClient { return pb.NewClusterServiceClient(c.conn) }
 
-// Nodes is the client of NodeService.
+// Nodes returns a NodeService client.
 func (c *Client) Nodes() pb.NodeServiceClient { return pb.NewNodeServiceClient(c.conn) }
 
-// Pools is the client of PoolService.
+// Pools returns a PoolService client.
 func (c *Client) Pools() pb.PoolServiceClient { return pb.NewPoolServiceClient(c.conn) }
 
-// checkAddress accepts host:port.
+// checkAddress returns an error unless address has the form host:port.
 func checkAddress(address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" || port == "" || strings.ContainsAny(address, " \t\n") {
@@ -176,10 +181,10 @@ func checkAddress(address string) error {
 	return nil
 }
 
-// callTimeout is for calls whose context has no deadline.
+// callTimeout applies to calls whose context has no deadline.
 const callTimeout = 15 * time.Second
 
-func withDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+func withDefaultDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}

@@ -32,49 +32,49 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// script is a server that answers as it is told and remembers what it was asked. Only how the client behaves is tested here; with the
-// real server it is tested there.
-type script struct {
+// fakeServer returns scripted results and records the requests. These tests cover only the client.
+// Package server tests it against the real server.
+type fakeServer struct {
 	pb.UnimplementedShareServiceServer
 	pb.UnimplementedAccessServiceServer
 	mu      sync.Mutex
-	answers []error // one after the other; the last one stays
+	results []error // returned in order; the last one repeats
 	tokens  []string
 	targets []*pb.AccessTarget
 	names   []string
 }
 
-func (s *script) next() error {
-	err := s.answers[0]
-	if len(s.answers) > 1 {
-		s.answers = s.answers[1:]
+func (s *fakeServer) nextResult() error {
+	err := s.results[0]
+	if len(s.results) > 1 {
+		s.results = s.results[1:]
 	}
 	return errs.ToStatus(err)
 }
 
-func (s *script) CreateShare(_ context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
+func (s *fakeServer) CreateShare(_ context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tokens = append(s.tokens, req.GetMutation().GetToken())
 	s.names = append(s.names, req.GetProject()+"/"+req.GetName())
-	return &pb.CreateShareResponse{}, s.next()
+	return &pb.CreateShareResponse{}, s.nextResult()
 }
 
-func (s *script) GetShare(_ context.Context, req *pb.GetShareRequest) (*pb.GetShareResponse, error) {
+func (s *fakeServer) GetShare(_ context.Context, req *pb.GetShareRequest) (*pb.GetShareResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.names = append(s.names, req.GetProject()+"/"+req.GetShare())
-	return &pb.GetShareResponse{}, s.next()
+	return &pb.GetShareResponse{}, s.nextResult()
 }
 
-func (s *script) ListAccess(_ context.Context, req *pb.ListAccessRequest) (*pb.ListAccessResponse, error) {
+func (s *fakeServer) ListAccess(_ context.Context, req *pb.ListAccessRequest) (*pb.ListAccessResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.targets = append(s.targets, req.GetTarget())
 	return &pb.ListAccessResponse{}, nil
 }
 
-// ca makes certificates.
+// ca is a certificate authority for tests.
 type ca struct {
 	t    *testing.T
 	cert *x509.Certificate
@@ -84,12 +84,12 @@ type ca struct {
 
 func newCA(t *testing.T) *ca {
 	c := &ca{t: t}
-	c.cert, c.key, c.pem, _ = c.make("")
+	c.cert, c.key, c.pem, _ = c.issue("")
 	return c
 }
 
-// make signs a certificate for the URI; with "" it makes the CA itself.
-func (c *ca) make(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []byte) {
+// issue signs a certificate for uri. With an empty uri it creates the self-signed CA certificate.
+func (c *ca) issue(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []byte) {
 	c.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -125,10 +125,10 @@ func (c *ca) make(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []b
 	return cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 }
 
-// serve starts a server with a certificate for the URI, and returns its address.
-func (c *ca) serve(uri string, s *script) string {
+// startServer starts a gRPC server with a certificate for uri, and returns its address.
+func (c *ca) startServer(uri string, s *fakeServer) string {
 	c.t.Helper()
-	_, _, certPEM, keyPEM := c.make(uri)
+	_, _, certPEM, keyPEM := c.issue(uri)
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
 		c.t.Fatal(err)
@@ -151,7 +151,7 @@ func (c *ca) serve(uri string, s *script) string {
 
 func (c *ca) dial(project string, addresses ...string) *client.Client {
 	c.t.Helper()
-	_, _, certPEM, keyPEM := c.make("cairn://user/ann")
+	_, _, certPEM, keyPEM := c.issue("cairn://user/ann")
 	api, err := client.Dial(client.Config{Addresses: addresses, Project: project, CA: c.pem, Certificate: certPEM, Key: keyPEM})
 	if err != nil {
 		c.t.Fatal(err)
@@ -160,8 +160,8 @@ func (c *ca) dial(project string, addresses ...string) *client.Client {
 	return api
 }
 
-// within is a context that ends after d.
-func within(t *testing.T, d time.Duration) context.Context {
+// contextWithTimeout returns a test context that expires after d.
+func contextWithTimeout(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
@@ -173,7 +173,7 @@ func TestRetries(t *testing.T) {
 	for name, test := range map[string]struct {
 		answers  []error
 		want     error
-		attempts int // 0: as many as fit
+		attempts int // 0 means retries until the deadline
 	}{
 		"ok":                           {[]error{nil}, nil, 1},
 		"election":                     {[]error{unavailable, unavailable, nil}, nil, 3},
@@ -187,14 +187,14 @@ func TestRetries(t *testing.T) {
 		"the unexpected is not either": {[]error{errors.New("a bug")}, nil, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, ca := &script{answers: test.answers}, newCA(t)
-			api := ca.dial("", ca.serve("cairn://node/1", s))
+			s, ca := &fakeServer{results: test.answers}, newCA(t)
+			api := ca.dial("", ca.startServer("cairn://node/1", s))
 			req := &pb.CreateShareRequest{Name: "a"}
-			patience := 30 * time.Second
+			timeout := 30 * time.Second
 			if test.attempts == 0 {
-				patience = 2 * time.Second
+				timeout = 2 * time.Second
 			}
-			_, err := api.Shares().CreateShare(within(t, patience), req)
+			_, err := api.Shares().CreateShare(contextWithTimeout(t, timeout), req)
 			if test.want != nil && !errors.Is(err, test.want) || test.want == nil && name != "the unexpected is not either" && err != nil {
 				t.Errorf("got %v, want %v", err, test.want)
 			}
@@ -220,9 +220,9 @@ func TestRetries(t *testing.T) {
 	}
 }
 
-func TestTwoRequestsHaveTwoTokens(t *testing.T) {
-	s, ca := &script{answers: []error{nil}}, newCA(t)
-	api := ca.dial("", ca.serve("cairn://node/1", s))
+func TestEachRequestGetsNewIdempotencyToken(t *testing.T) {
+	s, ca := &fakeServer{results: []error{nil}}, newCA(t)
+	api := ca.dial("", ca.startServer("cairn://node/1", s))
 	for _, m := range []*pb.Mutation{nil, nil, {Token: "mine"}} {
 		if _, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Mutation: m}); err != nil {
 			t.Fatal(err)
@@ -233,9 +233,9 @@ func TestTwoRequestsHaveTwoTokens(t *testing.T) {
 	}
 }
 
-func TestProjectIsFilledIn(t *testing.T) {
-	s, ca := &script{answers: []error{nil}}, newCA(t)
-	api := ca.dial("team-a", ca.serve("cairn://node/1", s))
+func TestDefaultProjectIsApplied(t *testing.T) {
+	s, ca := &fakeServer{results: []error{nil}}, newCA(t)
+	api := ca.dial("team-a", ca.startServer("cairn://node/1", s))
 	for _, project := range []string{"", "other", "*"} {
 		if _, err := api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "a", Project: project}); err != nil {
 			t.Fatal(err)
@@ -252,44 +252,44 @@ func TestProjectIsFilledIn(t *testing.T) {
 	}
 }
 
-// TestAnyNodeWillDo: a dead address does not stop a client that knows a living one.
-func TestAnyNodeWillDo(t *testing.T) {
-	s, ca := &script{answers: []error{nil}}, newCA(t)
+// An unreachable address must not affect a client that also has a reachable one.
+func TestUnreachableAddressIsSkipped(t *testing.T) {
+	s, ca := &fakeServer{results: []error{nil}}, newCA(t)
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	dead.Close()
-	api := ca.dial("", dead.Addr().String(), ca.serve("cairn://node/1", s))
+	api := ca.dial("", dead.Addr().String(), ca.startServer("cairn://node/1", s))
 	for range 5 {
 		if _, err := api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "a"}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	alone := ca.dial("", dead.Addr().String())
-	if _, err := alone.Shares().CreateShare(within(t, 300*time.Millisecond), &pb.CreateShareRequest{}); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("nobody listens: %v, want unavailable, because nothing was sent", err)
+	if _, err := alone.Shares().CreateShare(contextWithTimeout(t, 300*time.Millisecond), &pb.CreateShareRequest{}); !errors.Is(err, cairn.ErrUnavailable) {
+		t.Errorf("no listener: %v, want unavailable, because nothing was sent", err)
 	}
 }
 
-// TestOnlyNodesAreTrusted: whoever else has a certificate, even of the same CA, is not talked to.
+// The client must reject every server certificate that is not a node's, even one from the same CA.
 func TestOnlyNodesAreTrusted(t *testing.T) {
 	mine, other := newCA(t), newCA(t)
-	s := &script{answers: []error{nil}}
+	s := &fakeServer{results: []error{nil}}
 	for name, test := range map[string]struct {
 		address string
 		ok      bool
 	}{
-		"node":                {mine.serve("cairn://node/1", s), true},
-		"user who listens":    {mine.serve("cairn://user/ann", s), false},
-		"something else":      {mine.serve("https://node/1", s), false},
-		"node of another one": {other.serve("cairn://node/1", s), false},
+		"node":                {mine.startServer("cairn://node/1", s), true},
+		"user who listens":    {mine.startServer("cairn://user/ann", s), false},
+		"something else":      {mine.startServer("https://node/1", s), false},
+		"node of another one": {other.startServer("cairn://node/1", s), false},
 	} {
-		patience := 500 * time.Millisecond // nobody answers
+		timeout := 500 * time.Millisecond // A rejected server is retried until the deadline.
 		if test.ok {
-			patience = 30 * time.Second
+			timeout = 30 * time.Second
 		}
-		_, err := mine.dial("", test.address).Shares().GetShare(within(t, patience), &pb.GetShareRequest{})
+		_, err := mine.dial("", test.address).Shares().GetShare(contextWithTimeout(t, timeout), &pb.GetShareRequest{})
 		if test.ok != (err == nil) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -299,9 +299,9 @@ func TestOnlyNodesAreTrusted(t *testing.T) {
 	}
 }
 
-func TestConfig(t *testing.T) {
+func TestConfigParsingAndValidation(t *testing.T) {
 	ca := newCA(t)
-	_, _, certPEM, keyPEM := ca.make("cairn://user/ann")
+	_, _, certPEM, keyPEM := ca.issue("cairn://user/ann")
 	want := client.Config{Addresses: []string{"n1:7450", "[::1]:7450"}, Project: "team-a", CA: ca.pem, Certificate: certPEM, Key: keyPEM}
 	path := filepath.Join(t.TempDir(), "config.toml")
 	if err := os.WriteFile(path, want.TOML(), 0o600); err != nil {
@@ -336,7 +336,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-func TestKeyAndRequestBelongTogether(t *testing.T) {
+func TestCSRMatchesPrivateKey(t *testing.T) {
 	key, der, err := client.NewKeyAndCSR("ann")
 	if err != nil {
 		t.Fatal(err)

@@ -22,18 +22,19 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Config is how a client finds a cluster, and who it is there.
+// Config holds the addresses of a cluster and the client's credentials.
 type Config struct {
-	// Addresses are nodes of the cluster (host:port); any of them will do.
+	// Addresses lists nodes of the cluster as host:port. One reachable node is enough.
 	Addresses []string
-	// Project is that of requests which name none; "" leaves it to the server.
+	// Project is the default for requests that name none. If it is empty, the server chooses.
 	Project string
-	// CA is the cluster's certificate; Certificate and Key are the user's. PEM.
+	// CA is the cluster's CA certificate. Certificate and Key belong to the user. All are
+	// PEM-encoded.
 	CA, Certificate, Key []byte
 }
 
-// file is Config as a TOML file.
-type file struct {
+// configFile is the TOML form of Config.
+type configFile struct {
 	Addresses   []string `toml:"addresses"`
 	Project     string   `toml:"project"`
 	CA          string   `toml:"ca"`
@@ -41,8 +42,8 @@ type file struct {
 	Key         string   `toml:"key"`
 }
 
-// LoadConfig reads a client configuration (TOML). Unknown keys are errors with a line number; a file that is not there is
-// fs.ErrNotExist.
+// LoadConfig reads a client configuration from a TOML file. An unknown key is an error that
+// includes the line number. A missing file is fs.ErrNotExist.
 func LoadConfig(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -55,20 +56,21 @@ func LoadConfig(path string) (Config, error) {
 	return cfg, nil
 }
 
-// ParseConfig reads what TOML writes.
+// ParseConfig parses a configuration in the format that Config.TOML writes.
 func ParseConfig(data []byte) (Config, error) {
 	text, err := DecodeText(data)
 	if err != nil {
 		return Config{}, err
 	}
-	var f file
+	var f configFile
 	if err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(&f); err != nil {
-		return Config{}, tomlError(err)
+		return Config{}, formatTOMLError(err)
 	}
 	return Config{Addresses: f.Addresses, Project: f.Project, CA: []byte(f.CA), Certificate: []byte(f.Certificate), Key: []byte(f.Key)}, nil
 }
 
-// DecodeText returns text in UTF-8 of what an editor saved: Windows puts a byte-order mark before it, and may write UTF-16.
+// DecodeText converts the contents of a text file to UTF-8. Windows editors add a byte-order mark
+// and may write UTF-16.
 func DecodeText(data []byte) ([]byte, error) {
 	text, _, err := transform.Bytes(unicode.BOMOverride(encoding.Nop.NewDecoder()), data)
 	if err != nil {
@@ -77,27 +79,28 @@ func DecodeText(data []byte) ([]byte, error) {
 	return text, nil
 }
 
-// tomlError makes one line with a line number of what the decoder says.
-func tomlError(err error) error {
+// formatTOMLError converts a decoder error to a single line with the line number.
+func formatTOMLError(err error) error {
 	var unknown *toml.StrictMissingError
 	if errors.As(err, &unknown) && len(unknown.Errors) > 0 {
 		row, _ := unknown.Errors[0].Position()
 		return fmt.Errorf("line %d: unknown key %q: %w", row, strings.Join(unknown.Errors[0].Key(), "."), cairn.ErrInvalid)
 	}
-	var wrong *toml.DecodeError
-	if errors.As(err, &wrong) {
-		row, _ := wrong.Position()
-		if key := strings.Join(wrong.Key(), "."); key == "addresses" {
+	var decodeErr *toml.DecodeError
+	if errors.As(err, &decodeErr) {
+		row, _ := decodeErr.Position()
+		if key := strings.Join(decodeErr.Key(), "."); key == "addresses" {
 			return fmt.Errorf("line %d: addresses: want a list in quotes, such as [\"10.0.0.1:7450\"]: %w", row, cairn.ErrInvalid)
-		} else if key != "" && strings.HasPrefix(wrong.Error(), "toml: cannot ") {
+		} else if key != "" && strings.HasPrefix(decodeErr.Error(), "toml: cannot ") {
 			return fmt.Errorf("line %d: %s: want text in quotes: %w", row, key, cairn.ErrInvalid)
 		}
-		return fmt.Errorf("line %d: %s: %w", row, strings.TrimPrefix(wrong.Error(), "toml: "), cairn.ErrInvalid)
+		return fmt.Errorf("line %d: %s: %w", row, strings.TrimPrefix(decodeErr.Error(), "toml: "), cairn.ErrInvalid)
 	}
 	return fmt.Errorf("%s: %w", strings.Join(strings.Fields(err.Error()), " "), cairn.ErrInvalid)
 }
 
-// TOML renders the configuration as the file that LoadConfig reads. It holds a private key: write it for its owner only.
+// TOML returns the configuration in the format that LoadConfig reads. The result contains a private
+// key, so only its owner should be able to read the file.
 func (c Config) TOML() []byte {
 	var b strings.Builder
 	quoted := make([]string, len(c.Addresses))
@@ -117,7 +120,7 @@ func (c Config) TOML() []byte {
 	return []byte(b.String())
 }
 
-func (c Config) check() error {
+func (c Config) validate() error {
 	if len(c.Addresses) == 0 {
 		return fmt.Errorf("client: no addresses; name at least one node of the cluster: %w", cairn.ErrInvalid)
 	}
@@ -129,8 +132,8 @@ func (c Config) check() error {
 	return nil
 }
 
-// NewKeyAndCSR makes the private key (PEM) of a new user, which never leaves the machine, and the certificate signing request
-// (DER) for UserService.CreateUser.
+// NewKeyAndCSR generates a user's private key (PEM) and a certificate signing request (DER) for
+// UserService.CreateUser. The key never leaves this machine.
 func NewKeyAndCSR(name string) (keyPEM, csrDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// connect uses the file that `cairn user create --out` writes.
+// connect dials the cluster with the configuration file that `cairn user create --out` writes.
 func connect() *client.Client {
 	config, err := client.LoadConfig("client.toml")
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// FuzzConfig: a client's configuration is taken or refused in one line, and what was taken is written as something that is taken,
-// too.
+// FuzzConfig checks that parse errors are one line, and that an accepted configuration survives a
+// round trip.
 func FuzzConfig(f *testing.F) {
 	f.Add([]byte("addresses = [\"n1:7450\"]\n"))
 	f.Add(client.Config{Addresses: []string{"a:1", "b:2"}, CA: []byte("ca"), Certificate: []byte("c"), Key: []byte("k")}.TOML())
@@ -21,9 +21,9 @@ func FuzzConfig(f *testing.F) {
 			}
 			return
 		}
-		again, err := client.ParseConfig(cfg.TOML())
-		if err != nil || !bytes.Equal(again.TOML(), cfg.TOML()) {
-			t.Errorf("%s\nis read as\n%s\n%v", cfg.TOML(), again.TOML(), err)
+		reparsed, err := client.ParseConfig(cfg.TOML())
+		if err != nil || !bytes.Equal(reparsed.TOML(), cfg.TOML()) {
+			t.Errorf("%s\nis read as\n%s\n%v", cfg.TOML(), reparsed.TOML(), err)
 		}
 	})
 }

@@ -2,8 +2,8 @@ package client
 
 import pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 
-// Tokens is the client of TokenService.
+// Tokens returns a TokenService client.
 func (c *Client) Tokens() pb.TokenServiceClient { return pb.NewTokenServiceClient(c.conn) }
 
-// Roles is the client of RoleService.
+// Roles returns a RoleService client.
 func (c *Client) Roles() pb.RoleServiceClient { return pb.NewRoleServiceClient(c.conn) }

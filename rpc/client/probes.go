@@ -12,20 +12,21 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Until every node has command version 8, responses have no task. This file derives one from the
-// resource, with calls that every release has. Calls that are newer than that need nothing here.
+// Responses carry no task until every node supports command version 8. This file derives a task by
+// polling the resource, using only calls that every release has. Calls added with or after version
+// 8 need no probe.
 
 // probe returns the current state of a task.
 type probe func(context.Context) (*pb.Task, error)
 
 var errSuperseded = fmt.Errorf("another task started before the result of this one was known: %w", cairn.ErrUnknownOutcome)
 
-// paced polls with a backoff.
-func (p probe) paced() probe {
-	var backoff pause
+// withBackoff returns a probe that sleeps with exponential backoff before each call but the first.
+func (p probe) withBackoff() probe {
+	var backoff retryDelay
 	first := true
 	return func(ctx context.Context) (*pb.Task, error) {
-		if backoff = min(backoff, pause(progressPoll/4)); !first && !backoff.sleep(ctx) {
+		if backoff = min(backoff, retryDelay(progressPoll/4)); !first && !backoff.sleep(ctx) {
 			return nil, ctx.Err()
 		}
 		first = false
@@ -33,8 +34,8 @@ func (p probe) paced() probe {
 	}
 }
 
-// probes returns what to wait for, one after the other, for a response without a task.
-func (c *Client) probes(request, response proto.Message) (all []probe) {
+// fallbackProbes returns the probes to wait for, in order, when a response carries no task.
+func (c *Client) fallbackProbes(request, response proto.Message) (all []probe) {
 	switch r := response.(type) {
 	case *pb.CreateShareResponse:
 		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskCreate)}
@@ -43,7 +44,7 @@ func (c *Client) probes(request, response proto.Message) (all []probe) {
 	case *pb.RestoreShareResponse:
 		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskUndelete)}
 	case *pb.DeleteShareResponse, *pb.UnmanageShareResponse, *pb.DeletePoolObjectResponse:
-		return []probe{c.probeShare(field(r, "id"), cairn.TaskDelete)}
+		return []probe{c.probeShare(stringField(r, "id"), cairn.TaskDelete)}
 	case *pb.ResizeShareResponse, *pb.RevertShareResponse, *pb.PromoteShareResponse:
 		share := r.(interface{ GetShare() *pb.Share }).GetShare()
 		if promote, ok := request.(*pb.PromoteShareRequest); ok && promote.GetForce() {
@@ -57,13 +58,13 @@ func (c *Client) probes(request, response proto.Message) (all []probe) {
 	case *pb.CreateSnapshotResponse, *pb.ManageSnapshotResponse:
 		return []probe{c.probeSnapshot(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
 	case *pb.DeleteSnapshotResponse, *pb.UnmanageSnapshotResponse:
-		return []probe{c.probeSnapshot(field(r, "id"), cairn.TaskDeleteSnapshot)}
+		return []probe{c.probeSnapshot(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
 	case *pb.AllowAccessResponse:
 		return []probe{c.probeRules(request, r.GetRule().GetId(), cairn.TaskAllow)}
 	case *pb.AttachVolumeResponse:
 		return []probe{c.probeRules(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
 	case *pb.DenyAccessResponse, *pb.DetachVolumeResponse:
-		return []probe{c.probeRules(request, field(r, "id"), cairn.TaskDeny)}
+		return []probe{c.probeRules(request, stringField(r, "id"), cairn.TaskDeny)}
 	case *pb.SetAccessResponse:
 		return []probe{c.probeRules(request, "", cairn.TaskSetAccess)}
 	case *pb.AddReplicaResponse:
@@ -78,7 +79,7 @@ func (c *Client) probes(request, response proto.Message) (all []probe) {
 		}
 	case *pb.CreateGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
-			if field(request, "source_snapshot") != "" {
+			if stringField(request, "source_snapshot") != "" {
 				all = append(all, c.probeShare(member.GetShare(), cairn.TaskClone))
 			}
 		}
@@ -102,8 +103,8 @@ func (c *Client) probes(request, response proto.Message) (all []probe) {
 	return all
 }
 
-// field returns a string field of a message; "" if it has none.
-func field(m proto.Message, name string) string {
+// stringField returns the named string field of m, or "" if m has no such field.
+func stringField(m proto.Message, name string) string {
 	if m == nil {
 		return ""
 	}
@@ -114,14 +115,15 @@ func field(m proto.Message, name string) string {
 	return m.ProtoReflect().Get(f).String()
 }
 
-func derived(kind cairn.TaskKind, done bool, step string, fault *pb.Fault) *pb.Task {
+// syntheticTask returns a running or succeeded task for a server that reports no tasks.
+func syntheticTask(kind cairn.TaskKind, done bool, step string, fault *pb.Fault) *pb.Task {
 	if done {
 		return &pb.Task{Kind: string(kind), State: string(cairn.TaskSucceeded)}
 	}
 	return &pb.Task{Kind: string(kind), State: string(cairn.TaskRunning), Step: step, Fault: fault}
 }
 
-func failed(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.Task {
+func failedTask(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.Task {
 	return &pb.Task{Kind: string(kind), State: string(cairn.TaskFailed), Fault: &pb.Fault{Code: string(code), Message: message}}
 }
 
@@ -129,23 +131,24 @@ func (c *Client) probeShare(id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if kind == cairn.TaskDelete && errors.Is(err, cairn.ErrNotFound) {
-			return derived(kind, true, "", nil), nil
+			return syntheticTask(kind, true, "", nil), nil
 		}
 		s := response.GetShare()
 		switch kind {
 		case cairn.TaskDelete:
-			return derived(kind, false, s.GetManilaStatus(), s.GetFault()), err
+			return syntheticTask(kind, false, s.GetManilaStatus(), s.GetFault()), err
 		case cairn.TaskUndelete, cairn.TaskFailover:
 			served := s.GetFault() == nil && len(s.GetReplicas()) > 0 && s.GetReplicas()[0].GetSettled()
-			return derived(kind, served, s.GetManilaStatus(), s.GetFault()), err
+			return syntheticTask(kind, served, s.GetManilaStatus(), s.GetFault()), err
 		}
-		task := derived(kind, s.GetStatus() == string(cairn.StatusAvailable), s.GetManilaStatus(), s.GetFault())
+		task := syntheticTask(kind, s.GetStatus() == string(cairn.StatusAvailable), s.GetManilaStatus(), s.GetFault())
 		task.Share, task.Blocked = id, cairn.FaultCode(task.GetFault().GetCode()).IsPermanent()
 		return task, err
 	}
 }
 
-// probeTask follows the task or move that a share shows. Without an ID it is the newest task of that kind.
+// probeTask returns a probe for the task or move recorded on a share. With an empty id, it follows
+// the newest task of the given kind.
 func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share})
@@ -153,7 +156,7 @@ func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
 		task, move := s.GetTask(), s.GetMove()
 		switch {
 		case kind == cairn.TaskUnmanage && errors.Is(err, cairn.ErrNotFound):
-			return derived(kind, true, "", nil), nil
+			return syntheticTask(kind, true, "", nil), nil
 		case err != nil:
 			return nil, err
 		case move != nil && move.GetId() == id:
@@ -177,14 +180,14 @@ func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
 func (c *Client) probeSnapshot(id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
-		s, gone := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
+		s, isDeleted := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
 		switch {
-		case kind == cairn.TaskSnapshot && (gone || s.GetStatus() == string(cairn.StatusDeleting)):
-			return failed(kind, cairn.FaultMissing, "was deleted before it was complete"), nil
-		case gone:
-			return derived(kind, true, "", nil), nil
+		case kind == cairn.TaskSnapshot && (isDeleted || s.GetStatus() == string(cairn.StatusDeleting)):
+			return failedTask(kind, cairn.FaultMissing, "was deleted before it was complete"), nil
+		case isDeleted:
+			return syntheticTask(kind, true, "", nil), nil
 		}
-		return derived(kind, kind == cairn.TaskSnapshot && s.GetStatus() == string(cairn.StatusAvailable), s.GetStatus(), s.GetFault()), err
+		return syntheticTask(kind, kind == cairn.TaskSnapshot && s.GetStatus() == string(cairn.StatusAvailable), s.GetStatus(), s.GetFault()), err
 	}
 }
 
@@ -193,61 +196,63 @@ func (c *Client) probeGroupSnapshot(id string) probe {
 		response, err := c.Groups().GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: id})
 		s := response.GetSnapshot()
 		if s.GetStatus() == string(cairn.GroupSnapshotError) {
-			return failed(cairn.TaskGroupSnapshot, cairn.FaultCode(s.GetFault().GetCode()), s.GetFault().GetMessage()), nil
+			return failedTask(cairn.TaskGroupSnapshot, cairn.FaultCode(s.GetFault().GetCode()), s.GetFault().GetMessage()), nil
 		}
-		return derived(cairn.TaskGroupSnapshot, s.GetStatus() == string(cairn.GroupSnapshotAvailable), s.GetStatus(), nil), err
+		return syntheticTask(cairn.TaskGroupSnapshot, s.GetStatus() == string(cairn.GroupSnapshotAvailable), s.GetStatus(), nil), err
 	}
 }
 
 func (c *Client) probeReplica(request proto.Message, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
-		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: field(request, "share"), Project: field(request, "project")})
+		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: stringField(request, "share"), Project: stringField(request, "project")})
 		for _, s := range response.GetReplicas() {
 			if r := s.GetReplica(); r.GetId() == id {
-				task := derived(kind, kind == cairn.TaskAddReplica && r.GetState() != string(cairn.ReplicaOutOfSync), r.GetState(), r.GetFault())
+				task := syntheticTask(kind, kind == cairn.TaskAddReplica && r.GetState() != string(cairn.ReplicaOutOfSync), r.GetState(), r.GetFault())
 				task.Received, task.Total = s.GetReceived(), s.GetTotal()
 				return task, nil
 			}
 		}
 		if kind == cairn.TaskAddReplica {
-			return failed(kind, cairn.FaultMissing, "the replica was removed meanwhile"), err
+			return failedTask(kind, cairn.FaultMissing, "the replica was removed meanwhile"), err
 		}
-		return derived(kind, true, "", nil), err
+		return syntheticTask(kind, true, "", nil), err
 	}
 }
 
-// probeRules follows the rule or attachment with that ID, or without one all rules of the target.
+// probeRules returns a probe for the access rule or attachment with the given ID. With an empty id,
+// it follows all rules of the request's target.
 func (c *Client) probeRules(request proto.Message, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
-		rules, err := c.rules(ctx, request)
+		rules, err := c.listRules(ctx, request)
 		if err != nil {
 			return nil, err
 		}
 		rules = slices.DeleteFunc(rules, func(r *pb.AccessRule) bool { return id != "" && r.GetId() != id })
 		if kind == cairn.TaskAllow && len(rules) == 0 {
-			return failed(kind, cairn.FaultMissing, "the rule or attachment was removed meanwhile"), nil
+			return failedTask(kind, cairn.FaultMissing, "the rule or attachment was removed meanwhile"), nil
 		}
 		done := true
 		for _, r := range rules {
 			if kind != cairn.TaskDeny && r.GetState() == string(cairn.RuleError) {
-				return failed(kind, cairn.FaultExport, fmt.Sprintf("the rule for %s %s cannot be applied", r.GetKind(), r.GetWho())), nil
+				return failedTask(kind, cairn.FaultExport, fmt.Sprintf("the rule for %s %s cannot be applied", r.GetKind(), r.GetWho())), nil
 			}
 			done = done && kind != cairn.TaskDeny && r.GetState() == string(cairn.RuleActive)
 		}
-		return derived(kind, done, "rules are being applied", nil), nil
+		return syntheticTask(kind, done, "rules are being applied", nil), nil
 	}
 }
 
-// rules lists the rules of a request's target, or the attachments of its volume as rules.
-func (c *Client) rules(ctx context.Context, request proto.Message) (rules []*pb.AccessRule, _ error) {
+// listRules lists the access rules of the request's target. For a volume, it returns the
+// attachments converted to rules.
+func (c *Client) listRules(ctx context.Context, request proto.Message) (rules []*pb.AccessRule, _ error) {
 	if r, ok := request.(interface{ GetTarget() *pb.AccessTarget }); ok {
 		response, err := c.Access().ListAccess(ctx, &pb.ListAccessRequest{Target: r.GetTarget()})
 		return response.GetRules(), err
 	}
-	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: field(request, "volume"), Project: field(request, "project")})
+	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: stringField(request, "volume"), Project: stringField(request, "project")})
 	for _, a := range response.GetAttachments() {
 		rule := &pb.AccessRule{Id: a.GetId(), Kind: string(cairn.AccessHost), Who: a.GetHost(), State: a.GetState()}
-		if rule.GetState() == string(cairn.RuleActive) && len(a.GetUrls()) == 0 { // not served yet
+		if rule.GetState() == string(cairn.RuleActive) && len(a.GetUrls()) == 0 { // The volume is not exported yet.
 			rule.State = string(cairn.RuleApplying)
 		}
 		rules = append(rules, rule)

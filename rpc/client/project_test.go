@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// TestFillEveryRequest: fill finds fields by name, so it must cope with every message of the API
-// whichever field is set.
-func TestFillEveryRequest(t *testing.T) {
+// withDefaults finds fields by name, so it must handle every request type of the API, whichever
+// field is set.
+func TestDefaultProjectOnEveryRequestType(t *testing.T) {
 	checked := 0
 	protoregistry.GlobalTypes.RangeMessages(func(typ protoreflect.MessageType) bool {
 		if typ.Descriptor().ParentFile().Package() != "cairn.v1" || !strings.HasSuffix(string(typ.Descriptor().Name()), "Request") {
@@ -25,7 +25,7 @@ func TestFillEveryRequest(t *testing.T) {
 			} else {
 				request.Set(field, request.NewField(field))
 			}
-			filled, _ := calls{project: "web"}.fill(request.Interface())
+			filled, _ := interceptor{project: "web"}.withDefaults(request.Interface())
 			if project := fields.ByName("project"); project != nil && field.Name() != "id" {
 				if checked++; filled.(proto.Message).ProtoReflect().Get(project).String() != "web" {
 					t.Errorf("with %s set, the request has no project", field.FullName())

@@ -12,14 +12,15 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// How long one call of WaitTask blocks. Progress in bytes is only sent when a call returns.
+// Timeouts of one WaitTask RPC. The server reports byte progress only when a call returns, so a
+// caller that shows progress uses the shorter one.
 const (
 	longPoll     = 10 * time.Second
 	progressPoll = time.Second
 )
 
-// TaskError is a task that failed, was cancelled, or is blocked by a fault. It wraps the sentinel of
-// package cairn that corresponds to the fault.
+// TaskError is a task that failed, was cancelled, or is blocked by a fault. It wraps the sentinel
+// of package cairn that corresponds to the fault.
 type TaskError struct{ Task *pb.Task }
 
 func (e *TaskError) Error() string {
@@ -33,12 +34,12 @@ func (e *TaskError) Error() string {
 	return fmt.Sprintf("%s task: %s", e.Task.GetKind(), state)
 }
 
-// Unwrap returns the sentinel.
+// Unwrap returns the sentinel that corresponds to the task's fault.
 func (e *TaskError) Unwrap() error {
 	kind, code := cairn.TaskKind(e.Task.GetKind()), cairn.FaultCode(e.Task.GetFault().GetCode())
 	isExpired := code == cairn.FaultTimeout && (kind == cairn.TaskImport || kind == cairn.TaskExport)
 	if isExpired || kind == cairn.TaskSnapshot || kind == cairn.TaskGroupSnapshot {
-		return cairn.ErrPrecondition // the outcome is known: nothing is left, and the request can be repeated
+		return cairn.ErrPrecondition // The task left nothing behind, so a retry is safe.
 	}
 	switch code {
 	case cairn.FaultMissing:
@@ -63,7 +64,8 @@ func (e *TaskError) Unwrap() error {
 
 // WaitFor waits until the operation that a request started is done: see WaitTask. It returns nil
 // immediately for a dry run, and for a call that is complete when it returns. It also works with
-// clusters of earlier versions, whose responses have no task: the task that it returns has no ID then.
+// clusters of earlier versions, whose responses have no task: the task that it returns has no ID
+// then.
 func (c *Client) WaitFor(ctx context.Context, request, response proto.Message, progress func(*pb.Task)) (*pb.Task, error) {
 	if r, ok := request.(interface{ GetMutation() *pb.Mutation }); ok && r.GetMutation().GetDryRun() {
 		return nil, nil
@@ -72,9 +74,9 @@ func (c *Client) WaitFor(ctx context.Context, request, response proto.Message, p
 		return c.WaitTask(ctx, r.GetTask(), progress)
 	}
 	var task *pb.Task
-	for _, p := range c.probes(request, response) {
+	for _, p := range c.fallbackProbes(request, response) {
 		var err error
-		if task, err = follow(ctx, nil, p.paced(), progress); err != nil {
+		if task, err = pollTask(ctx, nil, p.withBackoff(), progress); err != nil {
 			return task, err
 		}
 	}
@@ -85,8 +87,8 @@ func (c *Client) WaitFor(ctx context.Context, request, response proto.Message, p
 // task's ID is required. progress may be nil; otherwise it is called with each state, about once a
 // second.
 //
-// The error is a *TaskError if the task failed, was cancelled, or is blocked by a fault. A move that
-// waits for its cut-over is returned without an error. WaitTask outlives restarts of nodes and
+// The error is a *TaskError if the task failed, was cancelled, or is blocked by a fault. A move
+// that waits for its cut-over is returned without an error. WaitTask outlives restarts of nodes and
 // changes of leader, so ctx should have a deadline. When ctx ends, the error is cairn.ErrTimeout or
 // context.Canceled, and the task continues.
 func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.Task)) (*pb.Task, error) {
@@ -94,10 +96,10 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	if progress != nil {
 		request.TimeoutMs = progressPoll.Milliseconds()
 	}
-	fallback := c.probeTask(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).paced()
-	return follow(ctx, task, func(ctx context.Context) (*pb.Task, error) {
+	fallback := c.probeTask(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
+	return pollTask(ctx, task, func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Tasks().WaitTask(ctx, request)
-		// An earlier version lacks the call, and retains no task beyond its share.
+		// Before command version 8, servers lack WaitTask and drop a task with its share.
 		if task.GetShare() != "" && (errors.Is(err, cairn.ErrNotSupported) || errors.Is(err, cairn.ErrNotFound) && task.GetKind() == string(cairn.TaskUnmanage)) {
 			return fallback(ctx)
 		}
@@ -108,9 +110,9 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	}, progress)
 }
 
-// follow calls next until the task has ended or is blocked. task is the state so far, if it is known.
-func follow(ctx context.Context, task *pb.Task, next probe, progress func(*pb.Task)) (*pb.Task, error) {
-	var backoff pause
+// pollTask calls next until the task has ended or is blocked. task is the last known state, or nil.
+func pollTask(ctx context.Context, task *pb.Task, next probe, progress func(*pb.Task)) (*pb.Task, error) {
+	var backoff retryDelay
 	for {
 		if state := cairn.TaskState(task.GetState()); state != "" {
 			if progress != nil {
@@ -127,10 +129,10 @@ func follow(ctx context.Context, task *pb.Task, next probe, progress func(*pb.Ta
 		switch {
 		case err == nil:
 			task, backoff = now, 0
-		case ctx.Err() == nil && (errors.Is(err, errSuperseded) || !again(err) && !errors.Is(err, cairn.ErrTimeout)):
+		case ctx.Err() == nil && (errors.Is(err, errSuperseded) || !isRetryable(err) && !errors.Is(err, cairn.ErrTimeout)):
 			return task, err
 		case !backoff.sleep(ctx):
-			return task, ended(ctx, "the task")
+			return task, waitError(ctx, "the task")
 		}
 	}
 }

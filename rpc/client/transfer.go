@@ -23,17 +23,19 @@ const (
 	abortTimeout = 30 * time.Second
 )
 
-// Transfer is the client's part of the task that ImportVolume or ExportVolume returned. It calls
-// copyData with the task's attachment, renews the lease meanwhile, and waits for the task to end.
+// Transfer performs the client's part of a task that ImportVolume or ExportVolume returned. It
+// calls copyData with the task's attachment, renews the task's lease meanwhile, and waits for the
+// task to end.
 //
-// If copyData fails, the task fails; if ctx ends, it is cancelled. Transfer then waits until the
-// request can be repeated. If the process dies, the task fails when its lease expires.
+// If copyData fails, the task fails. If ctx ends, the task is cancelled. In both cases Transfer
+// waits until the request can be retried. If the process dies, the task fails when its lease
+// expires.
 func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
 	var running sync.WaitGroup
 	work, stop := context.WithCancelCause(ctx)
 	attached, ended := make(chan struct{}), make(chan error, 1)
 	signal := sync.OnceFunc(func() { close(attached) })
-	running.Go(func() { c.renewLease(work, task.GetId()) })
+	running.Go(func() { c.renewLeaseLoop(work, task.GetId()) })
 	running.Go(func() {
 		_, err := c.WaitTask(work, task, func(now *pb.Task) {
 			if now.GetStep() == cairn.StepTransferring {
@@ -67,7 +69,7 @@ func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(cont
 	return c.abortTransfer(ctx, task, err)
 }
 
-func (c *Client) renewLease(ctx context.Context, id string) {
+func (c *Client) renewLeaseLoop(ctx context.Context, id string) {
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
 	for {
@@ -77,13 +79,13 @@ func (c *Client) renewLease(ctx context.Context, id string) {
 		case <-ticker.C:
 		}
 		attempt, cancel := context.WithTimeout(ctx, 2*renewInterval)
-		_, _ = c.Volumes().RenewLease(attempt, &pb.RenewLeaseRequest{Id: id}) // the task reports an expired lease
+		_, _ = c.Volumes().RenewLease(attempt, &pb.RenewLeaseRequest{Id: id}) // WaitTask reports an expired lease.
 		cancel()
 	}
 }
 
 func (c *Client) copyAndComplete(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
-	attachment, err := c.attachmentOf(ctx, task)
+	attachment, err := c.findAttachment(ctx, task)
 	if err != nil {
 		return err
 	}
@@ -97,8 +99,8 @@ func (c *Client) copyAndComplete(ctx context.Context, task *pb.Task, copyData fu
 	return err
 }
 
-// attachmentOf returns the attachment of an import or export, or nil if it has been removed.
-func (c *Client) attachmentOf(ctx context.Context, task *pb.Task) (*pb.Attachment, error) {
+// findAttachment returns the attachment of an import or export, or nil if it has been removed.
+func (c *Client) findAttachment(ctx context.Context, task *pb.Task) (*pb.Attachment, error) {
 	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: task.GetShare()})
 	all := response.GetAttachments()
 	if at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == task.GetSubject() }); at >= 0 {
@@ -107,7 +109,8 @@ func (c *Client) attachmentOf(ctx context.Context, task *pb.Task) (*pb.Attachmen
 	return nil, err
 }
 
-// abortTransfer ends the task, and returns cause unless the task has an outcome of its own.
+// abortTransfer cancels or fails the task. It returns cause, or the task's own result if the task
+// had already ended.
 func (c *Client) abortTransfer(ctx context.Context, task *pb.Task, cause error) error {
 	isInterrupted := ctx.Err() != nil
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
@@ -118,20 +121,20 @@ func (c *Client) abortTransfer(ctx context.Context, task *pb.Task, cause error) 
 	} else {
 		_, err = c.Volumes().RenewLease(ctx, &pb.RenewLeaseRequest{Id: task.GetId(), Failure: cairn.FaultOf(cause).Message})
 	}
-	if errors.Is(err, cairn.ErrPrecondition) { // it has ended
+	if errors.Is(err, cairn.ErrPrecondition) { // The task has already ended.
 		if _, cause = c.WaitTask(ctx, task, nil); cause == nil {
 			return nil
 		}
 	} else if err != nil {
 		return fmt.Errorf("%w; task %s could not be ended, and expires by itself", cause, task.GetId())
 	}
-	// The cluster completes the removal also if this wait fails.
+	// Wait for the cleanup. The cluster completes it even if this wait fails.
 	_ = c.Wait(ctx, task.GetShare(), 0, func(ctx context.Context) (bool, error) {
 		found, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: task.GetShare()})
 		if err != nil || found.GetShare().GetFault().GetCode() != "" {
 			return true, nil
 		}
-		attachment, err := c.attachmentOf(ctx, task)
+		attachment, err := c.findAttachment(ctx, task)
 		return attachment == nil && task.GetKind() == string(cairn.TaskExport), err
 	})
 	return cause

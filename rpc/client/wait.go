@@ -10,50 +10,54 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Wait calls look until it says that it is done or returns an error: at once, and again after every event of the resource with
-// this ID that is newer than the sequence number after, as answers to requests carry it. Nothing is polled. Wait outlives
-// restarts of nodes and changes of leader; what ends it besides is the context, which should have a deadline: then
-// the error is cairn.ErrTimeout or context.Canceled.
-func (c *Client) Wait(ctx context.Context, id string, after uint64, look func(context.Context) (done bool, err error)) error {
-	f := &following{client: c, id: id, after: after, look: look}
+// Wait calls check until it reports done or returns an error. It calls check immediately, and again
+// after each event of resource id with a sequence number greater than after. Mutation responses
+// carry such a number. Wait does not poll.
+//
+// Wait survives node restarts and leader changes, so ctx should have a deadline. When ctx ends, the
+// error is cairn.ErrTimeout or context.Canceled.
+func (c *Client) Wait(ctx context.Context, id string, after uint64, check func(context.Context) (done bool, err error)) error {
+	f := &waiter{client: c, id: id, after: after, check: check}
 	for {
-		err := f.once(ctx)
+		err := f.followStream(ctx)
 		switch {
 		case err == nil:
 			return nil
 		case ctx.Err() != nil:
-			return ended(ctx, id)
+			return waitError(ctx, id)
 		case errors.Is(err, cairn.ErrStale):
-			err = f.skip(ctx)
+			err = f.skipToNewest(ctx)
 		}
-		if err != nil && !again(err) {
+		if err != nil && !isRetryable(err) {
 			return err
 		}
-		if !f.pause.sleep(ctx) {
-			return ended(ctx, id)
+		if !f.delay.sleep(ctx) {
+			return waitError(ctx, id)
 		}
 	}
 }
 
-// ended says why waiting ended before it was done.
-func ended(ctx context.Context, id string) error {
+// waitError returns the error for a wait whose context ended first.
+func waitError(ctx context.Context, id string) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("wait for %s: %w", id, cairn.ErrTimeout)
 	}
 	return fmt.Errorf("wait for %s: %w", id, ctx.Err())
 }
 
-type following struct {
+// waiter holds the state of one Client.Wait call.
+type waiter struct {
 	client *Client
 	id     string
 	after  uint64
-	look   func(context.Context) (bool, error)
-	pause  pause
+	check  func(context.Context) (bool, error)
+	delay  retryDelay
 }
 
-// once looks, and follows one stream until the end of either. It returns nil if look is done.
-func (f *following) once(ctx context.Context) error {
-	if done, err := f.look(ctx); err != nil || done {
+// followStream calls check, then calls it again for each message of one event stream. It returns
+// nil when check reports done, and an error when check or the stream fails.
+func (f *waiter) followStream(ctx context.Context) error {
+	if done, err := f.check(ctx); err != nil || done {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -70,19 +74,20 @@ func (f *following) once(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		f.after, f.pause = max(f.after, message.GetSeq()), 0
-		// A sign of life says as well that there may be something new: not everything that changes is an event.
-		if done, err := f.look(ctx); err != nil || done {
+		f.after, f.delay = max(f.after, message.GetSeq()), 0
+		// Check on heartbeats too, because not every change produces an event.
+		if done, err := f.check(ctx); err != nil || done {
 			return err
 		}
 	}
 }
 
-// skip goes on from now, where the events in between are not kept any more: the next look sees what they led to.
-func (f *following) skip(ctx context.Context) error {
-	answer, err := f.client.Events().ListEvents(ctx, &pb.ListEventsRequest{Id: f.id, PageSize: 1})
+// skipToNewest moves the cursor to the newest event when the events in between have been pruned.
+// The next check observes their effect.
+func (f *waiter) skipToNewest(ctx context.Context) error {
+	response, err := f.client.Events().ListEvents(ctx, &pb.ListEventsRequest{Id: f.id, PageSize: 1})
 	if err == nil {
-		f.after = answer.GetNewest()
+		f.after = response.GetNewest()
 	}
 	return err
 }

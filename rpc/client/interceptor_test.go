@@ -17,8 +17,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestTimeIsOver: if the time ends before a request can be sent again, the error is what the servers have said, and not that none answers.
-func TestTimeIsOver(t *testing.T) {
+// If the deadline passes before a retry is sent, the call must return the server's last error, not
+// ErrNoServer.
+func TestDeadlineBeforeRetryReturnsServerError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answered := false
 		invoke := func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, opts ...grpc.CallOption) error {
@@ -36,7 +37,7 @@ func TestTimeIsOver(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err := calls{}.unary(ctx, pb.ShareService_CreateShare_FullMethodName, &pb.CreateShareRequest{}, &pb.CreateShareResponse{}, nil, invoke)
+		err := interceptor{}.interceptUnary(ctx, pb.ShareService_CreateShare_FullMethodName, &pb.CreateShareRequest{}, &pb.CreateShareResponse{}, nil, invoke)
 		if err == nil || !strings.Contains(err.Error(), "no leader") {
 			t.Errorf("the error is: %v", err)
 		}
