@@ -1,5 +1,6 @@
-// Package errs carries Cairn's errors over gRPC: one table turns each sentinel of package cairn into a status code with an
-// ErrorInfo reason, and back into the same sentinel. It knows gRPC and the sentinels, and nothing of what failed.
+// Package errs carries Cairn's errors over gRPC. One table maps each sentinel of package cairn to a
+// status code and an ErrorInfo reason, and back. The package depends only on gRPC and the
+// sentinels.
 package errs
 
 import (
@@ -19,17 +20,19 @@ import (
 // Domain is the ErrorInfo domain of Cairn's reasons.
 const Domain = "cairn"
 
-// The reasons of errors without a sentinel.
+// ErrorInfo reasons for errors that wrap no sentinel.
 const (
-	canceled = "CANCELED"
-	internal = "INTERNAL"
+	reasonCanceled = "CANCELED"
+	reasonInternal = "INTERNAL"
 )
 
-// causeKey is the key of a cairn.Cause in the metadata of an ErrorInfo. The other keys are its arguments.
+// causeKey is the key of a cairn.Cause in the metadata of an ErrorInfo. The other keys are its
+// arguments.
 const causeKey = "cause"
 
-// table is the one place that says how a sentinel travels. Several sentinels share a code; the reason tells them apart.
-var table = []struct {
+// statusTable maps each sentinel to its gRPC code and reason. Several sentinels share a code, and
+// the reason distinguishes them.
+var statusTable = []struct {
 	sentinel error
 	code     codes.Code
 	reason   string
@@ -55,56 +58,59 @@ var table = []struct {
 	{cairn.ErrCorrupt, codes.DataLoss, "CORRUPT"},
 }
 
-// foreign says what a status without a reason of ours means: it was made by gRPC itself, on either side.
-var foreign = map[codes.Code]error{
+// transportErrors maps the code of a status without a Cairn reason to a sentinel. gRPC itself
+// generates such statuses, on the client or the server.
+var transportErrors = map[codes.Code]error{
 	codes.Canceled:          context.Canceled,
 	codes.DeadlineExceeded:  cairn.ErrTimeout,
 	codes.Unavailable:       cairn.ErrUnavailable,
 	codes.Unimplemented:     cairn.ErrNotSupported,
 	codes.InvalidArgument:   cairn.ErrInvalid,
-	codes.ResourceExhausted: cairn.ErrInvalid, // a message that is larger than the limit
+	codes.ResourceExhausted: cairn.ErrInvalid, // The message exceeds the size limit.
 	codes.Unauthenticated:   cairn.ErrUnauthenticated,
 	codes.PermissionDenied:  cairn.ErrDenied,
 }
 
-// ToStatus returns the error as a gRPC status error with one line of text and an ErrorInfo. A status that has one, such as the
-// answer to a forwarded request, stays as it is; an error that wraps no sentinel becomes codes.Internal.
+// ToStatus converts err to a gRPC status error with a one-line message and an ErrorInfo. A status
+// that already has an ErrorInfo, such as the response to a forwarded request, is returned
+// unchanged. An error that wraps no sentinel becomes codes.Internal.
 func ToStatus(err error) error {
 	if err == nil {
 		return nil
 	}
 	st, isStatus := status.FromError(err)
-	if isStatus && infoOf(st) != nil {
+	if isStatus && findErrorInfo(st) != nil {
 		return st.Err()
 	}
-	if code, reason := classify(err); reason != internal || !isStatus {
-		return withInfo(status.New(code, oneLine(err.Error())), reason, err)
+	if code, reason := codeAndReason(err); reason != reasonInternal || !isStatus {
+		return withErrorInfo(status.New(code, toSingleLine(err.Error())), reason, err)
 	}
 	if st.Code() == codes.Unavailable {
-		return st.Err() // a broken connection: a reason would promise that nothing was changed
+		return st.Err() // The connection broke. A reason would promise that nothing changed.
 	}
-	_, reason := classify(foreign[st.Code()])
-	return withInfo(st, reason, err)
+	_, reason := codeAndReason(transportErrors[st.Code()])
+	return withErrorInfo(st, reason, err)
 }
 
-// classify returns the code and the reason of an error.
-func classify(err error) (codes.Code, string) {
-	for _, row := range table {
+// codeAndReason returns the gRPC code and ErrorInfo reason for err.
+func codeAndReason(err error) (codes.Code, string) {
+	for _, row := range statusTable {
 		if errors.Is(err, row.sentinel) {
 			return row.code, row.reason
 		}
 	}
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return classify(cairn.ErrTimeout)
+		return codeAndReason(cairn.ErrTimeout)
 	case errors.Is(err, context.Canceled):
-		return codes.Canceled, canceled
+		return codes.Canceled, reasonCanceled
 	}
-	return codes.Internal, internal
+	return codes.Internal, reasonInternal
 }
 
-// withInfo puts the cause into the metadata: released clients accept only the reasons of the table.
-func withInfo(st *status.Status, reason string, err error) error {
+// withErrorInfo attaches an ErrorInfo to st. The cause goes into the metadata, because released
+// clients accept only the reasons in statusTable.
+func withErrorInfo(st *status.Status, reason string, err error) error {
 	info := &errdetails.ErrorInfo{Domain: Domain, Reason: reason}
 	if cause, args := cairn.CauseOf(err); cause != "" {
 		info.Metadata = map[string]string{causeKey: string(cause)}
@@ -112,20 +118,21 @@ func withInfo(st *status.Status, reason string, err error) error {
 	}
 	detailed, err := st.WithDetails(info)
 	if err != nil {
-		return st.Err() // the code alone still tells most of it
+		return st.Err() // Without details, the client falls back to the code.
 	}
 	return detailed.Err()
 }
 
-// FromStatus turns the error of a call into one with the same text, sentinel and cause. An error that is no status
-// is returned as it is; a status that says nothing known wraps no sentinel, so nobody retries it.
+// FromStatus converts a gRPC status error back to an error with the same text, sentinel and cause.
+// Other errors are returned unchanged. An unrecognized status wraps no sentinel, so callers do not
+// retry it.
 func FromStatus(err error) error {
 	st, ok := status.FromError(err)
 	if err == nil || !ok {
 		return err
 	}
-	info, r := infoOf(st), &remote{status: st, sentinel: foreign[st.Code()]}
-	for _, row := range table {
+	info, r := findErrorInfo(st), &remoteError{status: st, sentinel: transportErrors[st.Code()]}
+	for _, row := range statusTable {
 		if row.reason == info.GetReason() {
 			r.sentinel = row.sentinel
 		}
@@ -137,42 +144,44 @@ func FromStatus(err error) error {
 	return r
 }
 
-// FromCall is FromStatus for a call of which it is known whether it reached a server, and whether it changes something. A
-// connection that broke after a change was sent leaves the outcome open, where FromStatus would say that nothing was changed;
-// a deadline that passed before any server was reached is no server's fault, and nothing was changed.
-func FromCall(err error, reached, changes bool) error {
+// FromCall is like FromStatus, but takes into account whether the call reached a server and whether
+// it is a mutation. If the connection broke after a mutation was sent, it returns
+// cairn.ErrUnknownOutcome, where FromStatus would claim that nothing changed. If the call reached
+// no server, even before its deadline, nothing changed and it returns ErrNoServer.
+func FromCall(err error, reached, isMutation bool) error {
 	st, ok := status.FromError(err)
-	if err == nil || !ok || infoOf(st) != nil {
+	if err == nil || !ok || findErrorInfo(st) != nil {
 		return FromStatus(err)
 	}
 	switch code := st.Code(); {
-	case reached && changes && code == codes.Unavailable:
-		return fmt.Errorf("%s: %w", oneLine(st.Message()), cairn.ErrUnknownOutcome)
+	case reached && isMutation && code == codes.Unavailable:
+		return fmt.Errorf("%s: %w", toSingleLine(st.Message()), cairn.ErrUnknownOutcome)
 	case !reached && (code == codes.DeadlineExceeded || code == codes.Unavailable):
-		return fmt.Errorf("no server answers: %s: %w", dialing(oneLine(st.Message())), noServer{cairn.ErrUnavailable})
+		return fmt.Errorf("no server answers: %s: %w", trimDialError(toSingleLine(st.Message())), noServerError{cairn.ErrUnavailable})
 	}
 	return FromStatus(err)
 }
 
-// ErrNoServer is cairn.ErrUnavailable of a call that reached no server at all, so that asking the same ones again tells nothing.
+// ErrNoServer marks a cairn.ErrUnavailable from a call that reached no server. Further queries to
+// the same servers are pointless.
 var ErrNoServer = errors.New("no server answers")
 
-type noServer struct{ error }
+type noServerError struct{ error }
 
-func (e noServer) Unwrap() error { return e.error }
+func (e noServerError) Unwrap() error { return e.error }
 
-func (noServer) Is(target error) bool { return target == ErrNoServer }
+func (noServerError) Is(target error) bool { return target == ErrNoServer }
 
-// dialing is what the network said, without what gRPC wraps around it.
-func dialing(text string) string {
-	if _, said, ok := strings.Cut(text, "Error while dialing: "); ok {
-		return strings.TrimSuffix(said, `"`)
+// trimDialError returns the network error in text without gRPC's wrapping.
+func trimDialError(text string) string {
+	if _, cause, ok := strings.Cut(text, "Error while dialing: "); ok {
+		return strings.TrimSuffix(cause, `"`)
 	}
 	return text
 }
 
-// infoOf returns the ErrorInfo of a status that Cairn created, and nil for any other.
-func infoOf(st *status.Status) *errdetails.ErrorInfo {
+// findErrorInfo returns the ErrorInfo of a status that Cairn created, or nil for any other status.
+func findErrorInfo(st *status.Status) *errdetails.ErrorInfo {
 	for _, detail := range st.Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == Domain {
 			return info
@@ -181,32 +190,34 @@ func infoOf(st *status.Status) *errdetails.ErrorInfo {
 	return nil
 }
 
-// remote is an error that came over the wire.
-type remote struct {
+// remoteError is an error received over gRPC.
+type remoteError struct {
 	status   *status.Status
-	sentinel error             // nil if unknown
+	sentinel error             // nil if the status matches no sentinel
 	cause    *cairn.CauseError // nil if the error has none
 }
 
-// Error is the text that the server wrote.
-func (r *remote) Error() string {
-	text := oneLine(r.status.Message())
+// Error returns the server's message, with the sentinel's text appended if it is missing.
+func (r *remoteError) Error() string {
+	text := toSingleLine(r.status.Message())
 	if r.sentinel != nil && !strings.Contains(text, r.sentinel.Error()) {
 		return text + ": " + r.sentinel.Error()
 	}
 	return text
 }
 
-// Unwrap is the sentinel.
-func (r *remote) Unwrap() error { return r.sentinel }
+// Unwrap returns the sentinel.
+func (r *remoteError) Unwrap() error { return r.sentinel }
 
-// As returns the cause to cairn.CauseOf.
-func (r *remote) As(target any) bool { return r.cause != nil && errors.As(r.cause, target) }
+// As exposes the cause to cairn.CauseOf.
+func (r *remoteError) As(target any) bool { return r.cause != nil && errors.As(r.cause, target) }
 
-// GRPCStatus lets a server hand on an answer that it got from another one.
-func (r *remote) GRPCStatus() *status.Status { return r.status }
+// GRPCStatus returns the original status, so that a server can relay another server's error.
+func (r *remoteError) GRPCStatus() *status.Status { return r.status }
 
-// oneLine keeps an error readable in a log and on a terminal, whatever a library put into it.
-func oneLine(text string) string {
-	return strings.ToValidUTF8(strings.Join(strings.Fields(text), " "), "?") // it may name files, which can be called anything
+// toSingleLine collapses whitespace and replaces invalid UTF-8, so that an error stays readable in
+// logs and terminals.
+func toSingleLine(text string) string {
+	// The text may contain file names, which can be arbitrary bytes.
+	return strings.ToValidUTF8(strings.Join(strings.Fields(text), " "), "?")
 }

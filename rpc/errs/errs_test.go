@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// wire sends an error as gRPC does: only code, message and details survive.
-func wire(t *testing.T, err error) error {
+// sendOverWire simulates sending err over gRPC: only the code, message and details survive.
+func sendOverWire(t *testing.T, err error) error {
 	t.Helper()
 	st, ok := status.FromError(errs.ToStatus(err))
 	if !ok {
@@ -27,12 +27,12 @@ func wire(t *testing.T, err error) error {
 	return status.FromProto(st.Proto()).Err()
 }
 
-func TestEverySentinelComesBack(t *testing.T) {
+func TestEverySentinelRoundTrips(t *testing.T) {
 	codesSeen := map[error]codes.Code{}
 	for _, sentinel := range cairn.Sentinels() {
 		sent := fmt.Errorf("share %q: a reason: %w", "backups", sentinel)
-		over := wire(t, sent)
-		got := errs.FromStatus(over)
+		received := sendOverWire(t, sent)
+		got := errs.FromStatus(received)
 		if got.Error() != sent.Error() {
 			t.Errorf("%v: text is %q, want %q", sentinel, got, sent)
 		}
@@ -41,17 +41,18 @@ func TestEverySentinelComesBack(t *testing.T) {
 				t.Errorf("%v came back; errors.Is(%v) is %v", sentinel, other, is)
 			}
 		}
-		codesSeen[sentinel] = status.Code(over)
+		codesSeen[sentinel] = status.Code(received)
 		if c := codesSeen[sentinel]; c == codes.OK || c == codes.Internal {
 			t.Errorf("%v has code %v: it is missing in the table", sentinel, c)
 		}
-		if again := wire(t, got); status.Code(again) != status.Code(over) || !errors.Is(errs.FromStatus(again), sentinel) {
-			t.Errorf("%v was handed on as %v", sentinel, again)
+		if again := sendOverWire(t, got); status.Code(again) != status.Code(received) || !errors.Is(errs.FromStatus(again), sentinel) {
+			t.Errorf("%v was relayed as %v", sentinel, again)
 		}
 	}
 }
 
-// TestErrorInfo pins what clients in other languages and released clients read.
+// TestErrorInfo pins the ErrorInfo fields that released clients and clients in other languages
+// read.
 func TestErrorInfo(t *testing.T) {
 	inGroup := fmt.Errorf("delete: %w", cairn.CauseInGroup.Wrap(cairn.ErrInUse, "share/docs", "shop", "w\xffb"))
 	args := map[string]string{"cause": "IN_GROUP", "resource": "share/docs", "group": "shop", "project": "w?b"}
@@ -61,15 +62,15 @@ func TestErrorInfo(t *testing.T) {
 		metadata map[string]string
 	}{
 		"cause":          {inGroup, "IN_USE", args},
-		"forwarded":      {fmt.Errorf("leader: %w", errs.FromStatus(wire(t, inGroup))), "IN_USE", args},
+		"forwarded":      {fmt.Errorf("leader: %w", errs.FromStatus(sendOverWire(t, inGroup))), "IN_USE", args},
 		"no cause":       {cairn.ErrBusy, "BUSY", nil},
 		"no sentinel":    {errors.New("a surprise"), "INTERNAL", nil},
 		"canceled":       {context.Canceled, "CANCELED", nil},
 		"status of gRPC": {status.Error(codes.ResourceExhausted, "too large"), "INVALID", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			over := wire(t, test.err)
-			details := status.Convert(over).Details()
+			received := sendOverWire(t, test.err)
+			details := status.Convert(received).Details()
 			if len(details) != 1 {
 				t.Fatalf("details: %v", details)
 			}
@@ -77,7 +78,7 @@ func TestErrorInfo(t *testing.T) {
 			if info.GetDomain() != "cairn" || info.GetReason() != test.reason || !maps.Equal(info.GetMetadata(), test.metadata) {
 				t.Errorf("got %v", info)
 			}
-			cause, got := cairn.CauseOf(errs.FromStatus(over))
+			cause, got := cairn.CauseOf(errs.FromStatus(received))
 			if wantCause, want := cairn.CauseOf(test.err); cause != wantCause || !maps.Equal(got, want) {
 				t.Errorf("the client sees %q with %v", cause, got)
 			}
@@ -99,17 +100,17 @@ func TestReasonsAreDocumented(t *testing.T) {
 	}
 }
 
-func TestTextIsOneLine(t *testing.T) {
-	got := errs.FromStatus(wire(t, fmt.Errorf("tool said:\n\tno\n: %w", cairn.ErrNoSpace))).Error()
+func TestErrorTextIsOneLine(t *testing.T) {
+	got := errs.FromStatus(sendOverWire(t, fmt.Errorf("tool said:\n\tno\n: %w", cairn.ErrNoSpace))).Error()
 	if strings.ContainsAny(got, "\n\t") {
 		t.Errorf("text is %q", got)
 	}
 }
 
-func TestUnknownErrorsWrapNothing(t *testing.T) {
+func TestUnknownErrorsWrapNoSentinel(t *testing.T) {
 	for _, err := range []error{errors.New("a surprise"), status.Error(codes.Internal, "x"), status.Error(codes.DataLoss, "x"),
 		status.Error(codes.NotFound, "not ours"), status.Error(codes.Unknown, "x")} {
-		got := errs.FromStatus(wire(t, err))
+		got := errs.FromStatus(sendOverWire(t, err))
 		for _, sentinel := range cairn.Sentinels() {
 			if errors.Is(got, sentinel) {
 				t.Errorf("%v came back as %v", err, sentinel)
@@ -118,7 +119,7 @@ func TestUnknownErrorsWrapNothing(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheTransport(t *testing.T) {
+func TestTransportErrorsMapToSentinels(t *testing.T) {
 	for name, test := range map[string]struct {
 		err  error
 		want error
@@ -132,14 +133,14 @@ func TestErrorsOfTheTransport(t *testing.T) {
 		"message too long": {status.Error(codes.ResourceExhausted, "x"), cairn.ErrInvalid},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := errs.FromStatus(wire(t, test.err)); !errors.Is(got, test.want) {
+			if got := errs.FromStatus(sendOverWire(t, test.err)); !errors.Is(got, test.want) {
 				t.Errorf("got %v, want it to wrap %v", got, test.want)
 			}
 		})
 	}
 }
 
-func TestBrokenConnectionLeavesOutcomeOpen(t *testing.T) {
+func TestBrokenConnectionMeansUnknownOutcome(t *testing.T) {
 	broken := status.Error(codes.Unavailable, "error reading from server: EOF")
 	if got := errs.FromCall(broken, true, true); !errors.Is(got, cairn.ErrUnknownOutcome) || errors.Is(got, cairn.ErrUnavailable) {
 		t.Errorf("sent: %v", got)
@@ -152,16 +153,16 @@ func TestBrokenConnectionLeavesOutcomeOpen(t *testing.T) {
 	}
 	late := status.Error(codes.DeadlineExceeded, "context deadline exceeded")
 	if got := errs.FromCall(late, false, true); !errors.Is(got, cairn.ErrUnavailable) || errors.Is(got, cairn.ErrTimeout) {
-		t.Errorf("never reached anybody: %v", got)
+		t.Errorf("no server reached: %v", got)
 	}
 	if got := errs.FromCall(late, true, true); !errors.Is(got, cairn.ErrTimeout) {
-		t.Errorf("reached somebody who did not answer: %v", got)
+		t.Errorf("server reached, but no response: %v", got)
 	}
 	dial := status.Error(codes.Unavailable, `connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`)
 	if got := errs.FromCall(dial, false, true).Error(); got != "no server answers: dial tcp 127.0.0.1:1: connect: connection refused: unavailable" {
 		t.Errorf("text: %q", got)
 	}
-	refused := wire(t, fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
+	refused := sendOverWire(t, fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
 	if got := errs.FromCall(refused, true, true); !errors.Is(got, cairn.ErrUnavailable) || errors.Is(got, cairn.ErrUnknownOutcome) {
 		t.Errorf("the server itself said that nothing changed: %v", got)
 	}
