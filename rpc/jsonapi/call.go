@@ -30,11 +30,11 @@ const (
 	// maxJSONTokens bounds the memory of a decoded request. It is above what the API's own limit on
 	// values allows, which can be checked only after decoding.
 	maxJSONTokens = 4 * 16384
-	// transferTimeout is for reading one request, and for writing one response.
+	// transferTimeout limits reading one request, and writing one response.
 	transferTimeout = 10 * time.Second
 )
 
-// call is one HTTP request for a method.
+// call holds the state of one HTTP request to an API method.
 type call struct {
 	*Handler
 	route     route
@@ -43,12 +43,13 @@ type call struct {
 	principal server.Principal
 }
 
-// run returns an error unless it has started the response.
+// run authenticates and executes the call. It returns an error only if it has not started the
+// response.
 func (c *call) run() (err error) {
 	if c.principal, err = c.authenticate(c.r, c.route.fullMethod); err != nil {
 		return err
 	}
-	if c.r.URL.RawQuery != "" { // ignoring ?dryRun=true would be dangerous
+	if c.r.URL.RawQuery != "" { // Silently ignoring ?dryRun=true would be dangerous.
 		return fmt.Errorf("URL: has a query; send all fields in the JSON body: %w", cairn.ErrInvalid)
 	}
 	c.w.reserve = func(bytes int64) (func(), error) { return c.config.Reserve(c.principal.User, bytes) }
@@ -67,7 +68,7 @@ func (c *call) run() (err error) {
 		return err
 	}
 	if c.route.IsStreamingServer() {
-		return c.stream(ctx, request)
+		return c.serveStream(ctx, request)
 	}
 	response, err := c.config.API.Invoke(ctx, c.principal, c.route.fullMethod, request)
 	if err == nil {
@@ -76,8 +77,8 @@ func (c *call) run() (err error) {
 	return err
 }
 
-// stream handles a method that returns a stream. The response has one message per line.
-func (c *call) stream(ctx context.Context, request proto.Message) error {
+// serveStream handles a server-streaming method. The response has one message per line.
+func (c *call) serveStream(ctx context.Context, request proto.Message) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(c.closing, func() {
@@ -103,11 +104,11 @@ func (c *call) stream(ctx context.Context, request proto.Message) error {
 	return nil
 }
 
-// readBody reads the request. An empty body is an empty request.
+// readBody reads and decodes the request message. An empty body is an empty message.
 func (c *call) readBody() (proto.Message, error) {
 	size := c.r.ContentLength
 	if size > maxMessageBytes {
-		return nil, tooLarge()
+		return nil, requestTooLargeError()
 	} else if size < 0 {
 		size = maxMessageBytes
 	}
@@ -117,25 +118,27 @@ func (c *call) readBody() (proto.Message, error) {
 	}
 	defer release()
 	control := http.NewResponseController(c.w)
-	_ = control.SetReadDeadline(time.Now().Add(transferTimeout)) // reading reports a closed connection
+	// This fails only on a closed connection, which the read reports.
+	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxMessageBytes))
 	switch _, isTooLarge := errors.AsType[*http.MaxBytesError](err); {
 	case isTooLarge:
-		return nil, tooLarge()
+		return nil, requestTooLargeError()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return nil, withStatus(http.StatusRequestTimeout, fmt.Errorf("request: did not arrive within %s: %w", transferTimeout, cairn.ErrInvalid))
+		return nil, withHTTPStatus(http.StatusRequestTimeout, fmt.Errorf("request: did not arrive within %s: %w", transferTimeout, cairn.ErrInvalid))
 	case err != nil:
 		return nil, fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
 	}
-	_ = control.SetReadDeadline(time.Time{}) // or it would cancel the request's context
+	_ = control.SetReadDeadline(time.Time{}) // A leftover deadline would cancel the request's context.
 	return c.decode(body)
 }
 
-func tooLarge() error {
-	return withStatus(http.StatusRequestEntityTooLarge, fmt.Errorf("request: is larger than %s: %w", cairn.FormatSize(maxMessageBytes), cairn.ErrInvalid))
+func requestTooLargeError() error {
+	return withHTTPStatus(http.StatusRequestEntityTooLarge, fmt.Errorf("request: is larger than %s: %w", cairn.FormatSize(maxMessageBytes), cairn.ErrInvalid))
 }
 
-// decode rejects unknown fields: a misspelt dryRun must not run the request.
+// decode parses the JSON request. It rejects unknown fields, so that a misspelt dryRun cannot
+// execute the request.
 func (c *call) decode(text []byte) (proto.Message, error) {
 	request := c.route.request.New()
 	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\uFEFF"))); len(text) > 0 {
@@ -153,7 +156,8 @@ func (c *call) decode(text []byte) (proto.Message, error) {
 	return request.Interface(), nil
 }
 
-// hasTooManyTokens stops at a syntax error, which the decoder then reports.
+// hasTooManyTokens reports whether text has maxJSONTokens tokens or more. It returns false on a
+// syntax error, which the decoder then reports.
 func hasTooManyTokens(text []byte) bool {
 	if len(text) <= maxJSONTokens {
 		return false
@@ -168,13 +172,14 @@ func hasTooManyTokens(text []byte) bool {
 	return true
 }
 
-// setIdempotencyKey ignores the key of a read, which is idempotent anyway.
+// setIdempotencyKey stores key as the request's mutation token. It ignores the key on reads, which
+// are idempotent anyway.
 func setIdempotencyKey(request protoreflect.Message, key string) error {
 	field := request.Descriptor().Fields().ByName("mutation")
 	if field == nil {
 		return nil
 	}
-	key = strings.Trim(key, `"`) // a structured header field quotes its strings
+	key = strings.Trim(key, `"`) // Structured header fields quote their strings.
 	if !utf8.ValidString(key) {
 		return fmt.Errorf("header %s: is not UTF-8: %w", keyHeader, cairn.ErrInvalid)
 	}
@@ -186,17 +191,18 @@ func setIdempotencyKey(request protoreflect.Message, key string) error {
 	return nil
 }
 
-// responseWriter bounds the time and the memory of a client that does not read.
+// responseWriter limits the time and memory that a client can tie up by not reading the response.
 type responseWriter struct {
 	http.ResponseWriter
 	reserve func(bytes int64) (release func(), err error) // nil until the client is authenticated
 }
 
-// unreservedBytes may always be written, so that a user over the budget still gets errors.
+// unreservedBytes is the largest write that needs no reservation, so that a user who is over the
+// memory budget still receives errors.
 const unreservedBytes = 16 << 10
 
-// Write closes the connection of a user who exceeds the budget. An error instead of the response
-// would claim that the call failed.
+// Write aborts the connection if the user exceeds the memory budget. Sending an error response
+// instead would wrongly claim that the call failed.
 func (w *responseWriter) Write(data []byte) (int, error) {
 	if w.reserve != nil && len(data) > unreservedBytes {
 		release, err := w.reserve(int64(len(data)))
@@ -205,7 +211,8 @@ func (w *responseWriter) Write(data []byte) (int, error) {
 		}
 		defer release()
 	}
-	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(transferTimeout)) // Write reports a closed connection
+	// This fails only on a closed connection, which Write reports.
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(transferTimeout))
 	return w.ResponseWriter.Write(data)
 }
 
@@ -220,5 +227,5 @@ func (w *responseWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying writer, for http.ResponseController.
 func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -1,6 +1,6 @@
 // Package jsonapi serves every method of the API as JSON over HTTPS: POST /v1/SERVICE/METHOD. It
-// derives routes, messages and the OpenAPI document from the proto descriptors, so it knows no
-// single method. It authenticates the client, and leaves everything else to server.Invoke.
+// derives routes, messages and the OpenAPI document from the proto descriptors, so it has no
+// per-method code. It authenticates the client, and leaves everything else to server.Invoke.
 package jsonapi
 
 import (
@@ -29,7 +29,8 @@ import (
 const (
 	// Path is the prefix of all URLs of this package.
 	Path = "/v1/"
-	// documentPath needs no credential: the document is the same for every cluster of a version.
+	// documentPath is the URL of the OpenAPI document. It needs no credential, because the document
+	// is the same for all clusters of a version.
 	documentPath = Path + "openapi.json"
 
 	keyHeader     = "Idempotency-Key"
@@ -37,19 +38,19 @@ const (
 	maxTimeout    = 7 * 24 * time.Hour
 )
 
-// API is the entry point of a server.Server.
+// API is the subset of server.Server that the handler calls.
 type API interface {
 	Authenticate(ctx context.Context, secret, frontEnd, address, method string) (server.Principal, error)
 	Invoke(ctx context.Context, p server.Principal, method string, request proto.Message) (proto.Message, error)
 	InvokeStream(ctx context.Context, p server.Principal, method string) (grpc.ClientStream, error)
 }
 
-// Config is what a Handler needs. All fields are required.
+// Config configures a Handler. All fields are required.
 type Config struct {
 	API API
 	// Certificate returns the user and serial of the request's client certificate, if it is valid.
 	Certificate func(*http.Request) (user, serial string, ok bool)
-	// Reserve counts a buffer against the budget of a user.
+	// Reserve charges a buffer to the user's memory budget.
 	Reserve func(user string, bytes int64) (release func(), err error)
 }
 
@@ -67,20 +68,21 @@ type Handler struct {
 func New(config Config) (*Handler, error) {
 	h := &Handler{
 		config: config, document: sync.OnceValues(OpenAPI),
-		json: &runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{EmitDefaultValues: true}}, // as the command line prints
+		// Emit default values, as the CLI's JSON output does.
+		json: &runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{EmitDefaultValues: true}},
 	}
 	h.closing, h.close = context.WithCancel(context.Background())
-	h.mux = runtime.NewServeMux(runtime.WithRoutingErrorHandler(h.notRouted), runtime.WithDisablePathLengthFallback())
+	h.mux = runtime.NewServeMux(runtime.WithRoutingErrorHandler(h.handleRoutingError), runtime.WithDisablePathLengthFallback())
 	for _, method := range apiMethods() {
 		r, err := newRoute(method)
 		if err == nil {
-			err = h.mux.HandlePath(http.MethodPost, urlOf(method), func(w http.ResponseWriter, req *http.Request, _ map[string]string) { h.serve(w, req, r) })
+			err = h.mux.HandlePath(http.MethodPost, methodPath(method), func(w http.ResponseWriter, req *http.Request, _ map[string]string) { h.serveCall(w, req, r) })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("method %s: %w", method.FullName(), err)
 		}
 	}
-	return h, h.mux.HandlePath(http.MethodGet, documentPath, h.serveDocument)
+	return h, h.mux.HandlePath(http.MethodGet, documentPath, h.serveOpenAPI)
 }
 
 // ServeHTTP implements http.Handler.
@@ -110,7 +112,7 @@ func apiMethods() (all []protoreflect.MethodDescriptor) {
 	return all
 }
 
-func urlOf(m protoreflect.MethodDescriptor) string {
+func methodPath(m protoreflect.MethodDescriptor) string {
 	return Path + string(m.Parent().Name()) + "/" + string(m.Name())
 }
 
@@ -133,42 +135,43 @@ func newRoute(m protoreflect.MethodDescriptor) (r route, err error) {
 	return r, err
 }
 
-func (h *Handler) serveDocument(w http.ResponseWriter, r *http.Request, _ map[string]string) {
+func (h *Handler) serveOpenAPI(w http.ResponseWriter, r *http.Request, _ map[string]string) {
 	document, err := h.document()
 	if err != nil {
 		h.writeError(w, r, err)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(document) // the client is gone
+	_, _ = w.Write(document) // A failed write means that the client has disconnected.
 }
 
-func (h *Handler) notRouted(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, status int) {
+func (h *Handler) handleRoutingError(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, status int) {
 	if status == http.StatusMethodNotAllowed {
 		w.Header().Set("Allow", http.MethodPost)
 		if r.URL.Path == documentPath {
 			w.Header().Set("Allow", http.MethodGet)
 		}
 	}
-	h.writeError(w, r, withStatus(status, fmt.Errorf("%.20s %.100q: want POST %sSERVICE/METHOD; GET %s lists them: %w", r.Method, r.URL.Path, Path, documentPath, cairn.ErrNotSupported)))
+	h.writeError(w, r, withHTTPStatus(status, fmt.Errorf("%.20s %.100q: want POST %sSERVICE/METHOD; GET %s lists them: %w", r.Method, r.URL.Path, Path, documentPath, cairn.ErrNotSupported)))
 }
 
-// serve handles one call.
-func (h *Handler) serve(w http.ResponseWriter, r *http.Request, route route) {
-	c := &call{Handler: h, route: route, w: w.(*responseWriter), r: r} // from ServeHTTP
+// serveCall handles one request to an API method.
+func (h *Handler) serveCall(w http.ResponseWriter, r *http.Request, route route) {
+	c := &call{Handler: h, route: route, w: w.(*responseWriter), r: r} // ServeHTTP wrapped w.
 	if err := c.run(); err != nil {
 		h.writeError(w, r, err)
 	}
 }
 
-// authenticate prefers a bearer token to a client certificate.
+// authenticate identifies the client. A bearer token takes precedence over a client certificate.
 func (h *Handler) authenticate(r *http.Request, method string) (server.Principal, error) {
-	address, _, _ := net.SplitHostPort(r.RemoteAddr) // an error leaves it empty
+	address, _, _ := net.SplitHostPort(r.RemoteAddr) // On error the address stays empty.
 	if r.TLS == nil && !net.ParseIP(address).IsLoopback() {
 		return server.Principal{}, fmt.Errorf("connection: is not encrypted; use HTTPS, and replace any token that was sent: %w", cairn.ErrDenied)
 	}
 	header := r.Header.Get("Authorization")
-	// A browser adds its certificate to the requests of any page, and always marks a POST with Origin.
+	// Ignore the certificate on browser requests (CSRF): a browser sends it for any page, but
+	// always marks a POST with Origin.
 	if header == "" && r.Header.Get("Origin") == "" && r.Header.Get("Sec-Fetch-Site") == "" {
 		if user, serial, ok := h.config.Certificate(r); ok {
 			return server.Principal{User: user, Serial: serial, FrontEnd: cairn.ViaJSON, Address: address}, nil
@@ -189,7 +192,7 @@ func (h *Handler) writeError(w http.ResponseWriter, r *http.Request, err error) 
 	runtime.HTTPError(r.Context(), h.mux, h.json, w, r, err)
 }
 
-// withStatus overrides the HTTP status that follows from the error's code.
-func withStatus(status int, err error) error {
+// withHTTPStatus overrides the HTTP status that would be derived from the error's gRPC code.
+func withHTTPStatus(status int, err error) error {
 	return &runtime.HTTPStatusError{HTTPStatus: status, Err: errs.ToStatus(err)}
 }

@@ -21,35 +21,35 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// leader is a cluster of one node without Raft.
-type leader struct {
+// fakeLeader is a single-node cluster without Raft.
+type fakeLeader struct {
 	server.Leadership
 	machine *fsm.Machine
 	mu      sync.Mutex
 }
 
-func (l *leader) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+func (l *fakeLeader) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.machine.Apply(l.View().Index()+1, fsm.Encode(meta, c)), nil
 }
 
-func (l *leader) ReadView(context.Context) (*fsm.View, error) { return l.View(), nil }
-func (l *leader) View() *fsm.View                             { return l.machine.View() }
-func (l *leader) Machine() *fsm.Machine                       { return l.machine }
-func (*leader) IsLeader() bool                                { return true }
+func (l *fakeLeader) ReadView(context.Context) (*fsm.View, error) { return l.View(), nil }
+func (l *fakeLeader) View() *fsm.View                             { return l.machine.View() }
+func (l *fakeLeader) Machine() *fsm.Machine                       { return l.machine }
+func (*fakeLeader) IsLeader() bool                                { return true }
 
 type fixture struct {
 	t       *testing.T
 	handler *Handler
 	server  *httptest.Server
 	secret  string
-	isFull  atomic.Bool // the user's budget is used up, except for small buffers
+	isFull  atomic.Bool // simulates an exhausted memory budget: only small buffers fit
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f, node := &fixture{t: t}, &leader{machine: fsm.New()}
+	f, node := &fixture{t: t}, &fakeLeader{machine: fsm.New()}
 	for _, c := range []fsm.Command{
 		&fsm.InitCluster{
 			Cluster: cairn.Cluster{ID: "c1", Name: "lab"},
@@ -89,24 +89,25 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// send makes a request with the token. The line has a method and a path; headers are keys and values.
-func (f *fixture) send(line string, body io.Reader, headers ...string) (*http.Response, error) {
+// sendRequest sends a request with the bearer token. line is "METHOD path", and headers alternates
+// keys and values.
+func (f *fixture) sendRequest(line string, body io.Reader, headers ...string) (*http.Response, error) {
 	method, path, _ := strings.Cut(line, " ")
 	request, err := http.NewRequestWithContext(f.t.Context(), method, f.server.URL+Path+path, body)
 	if err != nil {
 		return nil, err
 	}
 	request.Header.Set("Authorization", "Bearer "+f.secret)
-	request.Header.Set("Content-Type", "application/x-www-form-urlencoded") // the default of curl -d
+	request.Header.Set("Content-Type", "application/x-www-form-urlencoded") // curl -d sends this type by default.
 	for i := 0; i < len(headers); i += 2 {
 		request.Header.Set(headers[i], headers[i+1])
 	}
 	return f.server.Client().Do(request)
 }
 
-func (f *fixture) call(line, body string, headers ...string) (status int, response string) {
+func (f *fixture) callJSON(line, body string, headers ...string) (status int, response string) {
 	f.t.Helper()
-	reply, err := f.send(line, strings.NewReader(body), headers...)
+	reply, err := f.sendRequest(line, strings.NewReader(body), headers...)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -117,7 +118,7 @@ func (f *fixture) call(line, body string, headers ...string) (status int, respon
 	return reply.StatusCode, string(text)
 }
 
-func TestRequests(t *testing.T) {
+func TestRequestValidationAndStatusCodes(t *testing.T) {
 	f := newFixture(t)
 	const list, create = "POST TypeService/ListTypes", "POST GroupService/CreateGroup"
 	for name, test := range map[string]struct {
@@ -149,11 +150,11 @@ func TestRequests(t *testing.T) {
 		"a stream that cannot open": {"POST EventService/FollowEvents", `{"resource":"x"}`, nil, 400, `"INVALID"`},
 		"the document":              {"GET openapi.json", "", []string{"Authorization", ""}, 200, `"3.1.0"`},
 	} {
-		if status, response := f.call(test.line, test.body, test.headers...); status != test.status || !strings.Contains(response, test.want) {
+		if status, response := f.callJSON(test.line, test.body, test.headers...); status != test.status || !strings.Contains(response, test.want) {
 			t.Errorf("%s: got %d %.300s, want %d with %s", name, status, response, test.status, test.want)
 		}
 	}
-	if _, response := f.call("POST GroupService/ListGroups", ""); strings.Contains(response, `"g"`) {
+	if _, response := f.callJSON("POST GroupService/ListGroups", ""); strings.Contains(response, `"g"`) {
 		t.Errorf("a rejected request has created a group: %s", response)
 	}
 }
@@ -161,11 +162,11 @@ func TestRequests(t *testing.T) {
 func TestIdempotencyKey(t *testing.T) {
 	f := newFixture(t)
 	const create, body = "POST TokenService/CreateToken", `{"token":{"name":"ci"}}`
-	_, first := f.call(create, body, keyHeader, "one")
-	if status, again := f.call(create, body, keyHeader, `"one"`); status != 200 || again != first {
+	_, first := f.callJSON(create, body, keyHeader, "one")
+	if status, again := f.callJSON(create, body, keyHeader, `"one"`); status != 200 || again != first {
 		t.Errorf("the same key: %d %s, want %s", status, again, first)
 	}
-	if status, other := f.call(create, body, keyHeader, "two"); status != 409 {
+	if status, other := f.callJSON(create, body, keyHeader, "two"); status != 409 {
 		t.Errorf("another key: %d %s", status, other)
 	}
 }
@@ -182,28 +183,28 @@ func TestPlainHTTPIsForLoopbackOnly(t *testing.T) {
 	}
 }
 
-func TestBuffersAreReserved(t *testing.T) {
+func TestBuffersCountAgainstMemoryBudget(t *testing.T) {
 	f := newFixture(t)
 	metadata := make(map[string]string)
 	for _, key := range strings.Split("abcdefghijklmnopqrstuvwxyz", "") {
 		metadata[key] = strings.Repeat("x", 1000)
 	}
 	body, err := json.Marshal(map[string]any{"name": "g", "metadata": metadata})
-	if status, response := f.call("POST GroupService/CreateGroup", string(body)); err != nil || status != 200 {
+	if status, response := f.callJSON("POST GroupService/CreateGroup", string(body)); err != nil || status != 200 {
 		t.Fatal(err, response)
 	}
 	f.isFull.Store(true)
-	if status, response := f.call("POST GroupService/CreateGroup", string(body)); status != 503 {
+	if status, response := f.callJSON("POST GroupService/CreateGroup", string(body)); status != 503 {
 		t.Errorf("a large request: %d %s", status, response)
 	}
-	if response, err := f.send("POST GroupService/ListGroups", nil); err == nil {
+	if response, err := f.sendRequest("POST GroupService/ListGroups", nil); err == nil {
 		t.Errorf("a large response: %s, %v; want a closed connection", response.Status, response.Body.Close())
 	}
 }
 
 func TestEventStream(t *testing.T) {
 	f := newFixture(t)
-	response, err := f.send("POST EventService/FollowEvents", strings.NewReader(`{"project":"*"}`))
+	response, err := f.sendRequest("POST EventService/FollowEvents", strings.NewReader(`{"project":"*"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,13 +220,13 @@ func TestEventStream(t *testing.T) {
 		t.Fatalf("the stream ended without %s: %v", text, lines.Err())
 	}
 	await("apitoken.created")
-	f.call("POST GroupService/CreateGroup", `{"name":"g"}`)
+	f.callJSON("POST GroupService/CreateGroup", `{"name":"g"}`)
 	await("group.created")
 	f.handler.Close()
 	await(`"UNAVAILABLE"`)
 }
 
-// TestOpenAPI: every method is served and described, and every reference resolves.
+// TestOpenAPI checks that every method is served and described, and that every reference resolves.
 func TestOpenAPI(t *testing.T) {
 	text, err := OpenAPI()
 	if err != nil {
@@ -244,10 +245,10 @@ func TestOpenAPI(t *testing.T) {
 	}
 	f := newFixture(t)
 	for _, method := range apiMethods() {
-		if document.Paths[urlOf(method)].Post.Description == "" {
+		if document.Paths[methodPath(method)].Post.Description == "" {
 			t.Errorf("%s has no description", method.FullName())
 		}
-		if status, _ := f.call("POST "+strings.TrimPrefix(urlOf(method), Path), "", "Authorization", ""); status != 401 {
+		if status, _ := f.callJSON("POST "+strings.TrimPrefix(methodPath(method), Path), "", "Authorization", ""); status != 401 {
 			t.Errorf("%s without a token: %d", method.FullName(), status)
 		}
 	}

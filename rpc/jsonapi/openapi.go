@@ -22,7 +22,7 @@ func OpenAPI() ([]byte, error) {
 	}
 	paths, tags := object{}, []object{}
 	for _, method := range apiMethods() {
-		paths[urlOf(method)] = object{"post": g.operation(method)}
+		paths[methodPath(method)] = object{"post": g.describeOperation(method)}
 		if service := method.Parent(); len(tags) == 0 || tags[len(tags)-1]["name"] != service.Name() {
 			tags = append(tags, object{"name": service.Name(), "description": g.comments[service.FullName()]})
 		}
@@ -37,29 +37,32 @@ func OpenAPI() ([]byte, error) {
 			"schemas":         g.schemas,
 			"securitySchemes": object{"token": object{"type": "http", "scheme": "bearer"}, "certificate": object{"type": "mutualTLS"}},
 			"parameters": object{
-				keyHeader:     header(keyHeader, "A request that is repeated with the same key has no second effect. Up to 128 characters."),
-				timeoutHeader: header(timeoutHeader, "Deadline of the call, such as 90s or 2h. The default is 30s, and none for streams."),
+				keyHeader:     headerParameter(keyHeader, "A request that is repeated with the same key has no second effect. Up to 128 characters."),
+				timeoutHeader: headerParameter(timeoutHeader, "Deadline of the call, such as 90s or 2h. The default is 30s, and none for streams."),
 			},
 		},
 	}, "", " ")
 }
 
-func header(name, description string) object {
+func headerParameter(name, description string) object {
 	return object{"name": name, "in": "header", "description": description, "schema": object{"type": "string"}}
 }
 
-func reference(kind, name string) object { return object{"$ref": "#/components/" + kind + "/" + name} }
+func componentRef(kind, name string) object {
+	return object{"$ref": "#/components/" + kind + "/" + name}
+}
 
-func content(schema object) object { return object{"application/json": object{"schema": schema}} }
+func jsonContent(schema object) object { return object{"application/json": object{"schema": schema}} }
 
-// errorSchemas describe google.rpc.Status, whose details have the type google.protobuf.Any.
+// errorSchemas returns hand-written schemas for google.rpc.Status, whose details have the type
+// google.protobuf.Any.
 func errorSchemas() object {
 	text := object{"type": "string"}
 	return object{
 		"google.rpc.Status": object{"type": "object", "properties": object{
 			"code":    object{"type": "integer", "format": "int32", "description": "gRPC status code."},
 			"message": text,
-			"details": object{"type": "array", "items": reference("schemas", "google.rpc.ErrorInfo")},
+			"details": object{"type": "array", "items": componentRef("schemas", "google.rpc.ErrorInfo")},
 		}},
 		"google.rpc.ErrorInfo": object{"type": "object", "properties": object{
 			"@type": text, "reason": text, "domain": text, "metadata": object{"type": "object", "additionalProperties": text},
@@ -72,59 +75,60 @@ type generator struct {
 	schemas  object
 }
 
-func (g generator) operation(m protoreflect.MethodDescriptor) object {
-	parameters := []object{reference("parameters", timeoutHeader)}
+func (g generator) describeOperation(m protoreflect.MethodDescriptor) object {
+	parameters := []object{componentRef("parameters", timeoutHeader)}
 	if m.Input().Fields().ByName("mutation") != nil {
-		parameters = append(parameters, reference("parameters", keyHeader))
+		parameters = append(parameters, componentRef("parameters", keyHeader))
 	}
-	failure := reference("schemas", "google.rpc.Status")
-	request := object{"content": content(g.message(m.Input()))}
-	success := object{"description": "Success.", "content": content(g.message(m.Output()))}
+	failure := componentRef("schemas", "google.rpc.Status")
+	request := object{"content": jsonContent(g.messageSchema(m.Input()))}
+	success := object{"description": "Success.", "content": jsonContent(g.messageSchema(m.Output()))}
 	if m.IsStreamingServer() {
-		line := object{"type": "object", "properties": object{"result": g.message(m.Output()), "error": failure}}
-		success, failure = object{"description": "A stream: one object per line. An error is the last one.", "content": content(line)}, object{
+		line := object{"type": "object", "properties": object{"result": g.messageSchema(m.Output()), "error": failure}}
+		success, failure = object{"description": "A stream: one object per line. An error is the last one.", "content": jsonContent(line)}, object{
 			"anyOf": []object{failure, line},
 		}
 	}
 	return object{
 		"operationId": m.Parent().Name() + "_" + m.Name(), "tags": []protoreflect.Name{m.Parent().Name()}, "description": g.comments[m.FullName()],
 		"parameters": parameters, "requestBody": request,
-		"responses": object{"200": success, "default": object{"description": "Failure.", "content": content(failure)}},
+		"responses": object{"200": success, "default": object{"description": "Failure.", "content": jsonContent(failure)}},
 	}
 }
 
-// message adds the schema of a message, and returns a reference to it.
-func (g generator) message(m protoreflect.MessageDescriptor) object {
+// messageSchema registers the schema of a message, and returns a reference to it.
+func (g generator) messageSchema(m protoreflect.MessageDescriptor) object {
 	name := strings.TrimPrefix(string(m.FullName()), "cairn.v1.")
 	if g.schemas[name] == nil {
 		properties := object{}
 		g.schemas[name] = object{"type": "object", "description": g.comments[m.FullName()], "properties": properties}
 		for i := range m.Fields().Len() {
 			field := m.Fields().Get(i)
-			properties[field.JSONName()] = g.field(field)
+			properties[field.JSONName()] = g.fieldSchema(field)
 		}
 	}
-	return reference("schemas", name)
+	return componentRef("schemas", name)
 }
 
-func (g generator) field(f protoreflect.FieldDescriptor) (schema object) {
+func (g generator) fieldSchema(f protoreflect.FieldDescriptor) (schema object) {
 	switch {
 	case f.IsMap():
-		schema = object{"type": "object", "additionalProperties": g.value(f.MapValue())}
+		schema = object{"type": "object", "additionalProperties": g.valueSchema(f.MapValue())}
 	case f.IsList():
-		schema = object{"type": "array", "items": g.value(f)}
+		schema = object{"type": "array", "items": g.valueSchema(f)}
 	default:
-		schema = g.value(f)
+		schema = g.valueSchema(f)
 	}
 	schema["description"] = g.comments[f.FullName()]
 	return schema
 }
 
-// value follows the JSON mapping of proto3, in which 64-bit integers are strings.
-func (g generator) value(f protoreflect.FieldDescriptor) object {
+// valueSchema returns the schema of one field value. It follows the proto3 JSON mapping, in which
+// 64-bit integers are strings.
+func (g generator) valueSchema(f protoreflect.FieldDescriptor) object {
 	switch kind := f.Kind(); kind {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
-		return g.message(f.Message())
+		return g.messageSchema(f.Message())
 	case protoreflect.BoolKind:
 		return object{"type": "boolean"}
 	case protoreflect.StringKind, protoreflect.EnumKind:
@@ -144,8 +148,8 @@ func (g generator) value(f protoreflect.FieldDescriptor) object {
 	}
 }
 
-// readComments finds the comment before each service, method, message and field. It relies on the
-// layout of buf format, which is enough for a line-by-line scan.
+// readComments collects the comment before each service, method, message and field. It scans line
+// by line, which relies on the layout that buf format produces.
 func (g generator) readComments() error {
 	const dir = "cairn/v1"
 	files, err := pb.Sources.ReadDir(dir)
