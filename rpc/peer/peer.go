@@ -1,5 +1,5 @@
-// Package peer connects the API server with the parts of any node: its disks, its actors and its
-// standbys. It implements the services that other nodes call for that.
+// Package peer gives the API server access to the disks, actors and standbys of any node. It also
+// implements the gRPC services that other nodes call for that purpose.
 package peer
 
 import (

@@ -15,7 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// Storage serves the requests that only the node with the disks can answer.
+// Storage serves the requests that need access to this node's disks.
 type Storage struct {
 	peerv1.UnimplementedStorageServiceServer
 	Pools   pools.Set
@@ -24,10 +24,10 @@ type Storage struct {
 	History *history.Recorder
 }
 
-// Routes returns the functions by which the API reaches the disks of any node.
+// Routes returns the functions through which the API server reaches the disks of any node.
 func (s *Storage) Routes(peers Dialer, self cairn.NodeID) server.Storage {
-	replace := localOrRemote(peers, self, s.replace, peerv1.StorageServiceClient.ReplaceStorage)
-	survey := localOrRemote(peers, self, s.survey, peerv1.StorageServiceClient.SurveyStorage)
+	replace := localOrRemote(peers, self, s.replacePool, peerv1.StorageServiceClient.ReplaceStorage)
+	survey := localOrRemote(peers, self, s.listUnmanaged, peerv1.StorageServiceClient.SurveyStorage)
 	return server.Storage{
 		ReplacePool: func(ctx context.Context, id cairn.PoolID, dry bool) error {
 			node, _ := id.Split()
@@ -45,14 +45,14 @@ func (s *Storage) Routes(peers Dialer, self cairn.NodeID) server.Storage {
 
 // ReplaceStorage implements peerv1.StorageServiceServer.
 func (s *Storage) ReplaceStorage(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
-	response, err := s.replace(ctx, request)
+	response, err := s.replacePool(ctx, request)
 	if err != nil {
 		return nil, errs.ToStatus(err)
 	}
 	return response, nil
 }
 
-func (s *Storage) replace(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
+func (s *Storage) replacePool(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
 	pool := s.Pools.Find(cairn.PoolID(request.GetPool()))
 	if pool == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node; add it there and restart the server: %w", cairn.ErrPrecondition)
@@ -62,26 +62,26 @@ func (s *Storage) replace(ctx context.Context, request *peerv1.ReplaceStorageReq
 
 // ReadUsage implements peerv1.StorageServiceServer.
 func (s *Storage) ReadUsage(_ context.Context, request *peerv1.ReadUsageRequest) (*peerv1.ReadUsageResponse, error) {
-	answer := &peerv1.ReadUsageResponse{}
+	response := &peerv1.ReadUsageResponse{}
 	for _, place := range request.GetPlaces() {
 		at := usage.Place{Replica: cairn.ReplicaID(place.GetReplica()), Snapshot: cairn.SnapshotID(place.GetSnapshot())}
 		reading, known := s.Meter.Read(cairn.PoolID(place.GetPool()), at)
-		answer.Readings = append(answer.Readings, &peerv1.UsageReading{
+		response.Readings = append(response.Readings, &peerv1.UsageReading{
 			Known: known, Bytes: reading.Bytes, Exclusive: reading.Exclusive, AgeMs: time.Since(reading.At).Milliseconds(),
 		})
 	}
-	return answer, nil
+	return response, nil
 }
 
 // ReadHistory implements peerv1.StorageServiceServer.
 func (s *Storage) ReadHistory(_ context.Context, request *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error) {
-	answer := &peerv1.ReadHistoryResponse{}
+	response := &peerv1.ReadHistoryResponse{}
 	for _, name := range request.GetNames() {
 		one := &peerv1.HistorySeries{}
 		if series, known := s.History.Read(name, time.Now()); known {
 			one = &peerv1.HistorySeries{Began: series.Began.UnixNano(), Step: int64(history.Step), Values: series.Values}
 		}
-		answer.Series = append(answer.Series, one)
+		response.Series = append(response.Series, one)
 	}
-	return answer, nil
+	return response, nil
 }

@@ -16,14 +16,14 @@ import (
 
 // SurveyStorage implements peerv1.StorageServiceServer.
 func (s *Storage) SurveyStorage(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-	answer, err := s.survey(ctx, request)
+	response, err := s.listUnmanaged(ctx, request)
 	if err != nil {
 		return nil, errs.ToStatus(err)
 	}
-	return answer, nil
+	return response, nil
 }
 
-func (s *Storage) survey(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
+func (s *Storage) listUnmanaged(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
 	local := s.Pools.Find(cairn.PoolID(request.GetPool()))
 	if local == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node: %w", cairn.ErrPrecondition)
@@ -37,7 +37,7 @@ func (s *Storage) survey(ctx context.Context, request *peerv1.SurveyStorageReque
 		if err != nil {
 			return nil, err
 		}
-		return &peerv1.SurveyStorageResponse{Objects: []*peerv1.ForeignObject{orphanPB(object)}}, nil
+		return &peerv1.SurveyStorageResponse{Objects: []*peerv1.ForeignObject{orphanToPB(object)}}, nil
 	}
 	surveyor, ok := pool.(drivers.Surveyor)
 	if !ok {
@@ -47,29 +47,30 @@ func (s *Storage) survey(ctx context.Context, request *peerv1.SurveyStorageReque
 	if err != nil {
 		return nil, err
 	}
-	answer := &peerv1.SurveyStorageResponse{More: more}
+	response := &peerv1.SurveyStorageResponse{More: more}
 	for _, f := range found {
-		answer.Objects = append(answer.Objects, &peerv1.ForeignObject{
+		response.Objects = append(response.Objects, &peerv1.ForeignObject{
 			Key: f.Key(), Name: f.Name, Replica: string(f.Replica), Format: string(f.Format), Size: f.Size, Unfit: f.Unfit,
 		})
 	}
 	orphans, err := replica.FindOrphans(ctx, pool, s.Viewer)
-	if err != nil { // one replica that cannot be read does not hide the rest
-		answer.OrphansFault = err.Error()
+	if err != nil { // An unreadable replica must not hide the other objects.
+		response.OrphansFault = err.Error()
 	}
-	addOrphans(answer, orphans, request)
-	return answer, nil
+	mergeOrphans(response, orphans, request)
+	return response, nil
 }
 
-// addOrphans puts the orphans of a page among its other objects. A page that is not the last one ends with the last of those.
-func addOrphans(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, request *peerv1.SurveyStorageRequest) {
+// mergeOrphans merges the orphans that fall in the page's key range into the page. If more pages
+// follow, the range ends at the page's last object.
+func mergeOrphans(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, request *peerv1.SurveyStorageRequest) {
 	end := ""
 	if n := len(page.GetObjects()); page.GetMore() && n > 0 {
 		end = page.GetObjects()[n-1].GetKey()
 	}
 	for _, o := range orphans {
 		if key := string(o.ID); key > request.GetAfter() && (end == "" || key < end) {
-			page.Objects = append(page.Objects, orphanPB(o))
+			page.Objects = append(page.Objects, orphanToPB(o))
 		}
 	}
 	slices.SortFunc(page.Objects, func(a, b *peerv1.ForeignObject) int { return strings.Compare(a.GetKey(), b.GetKey()) })
@@ -78,7 +79,7 @@ func addOrphans(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, re
 	}
 }
 
-func orphanPB(o drivers.Object) *peerv1.ForeignObject {
+func orphanToPB(o drivers.Object) *peerv1.ForeignObject {
 	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: o.Label, Sealed: o.Sealed, CreatedAt: replica.MadeAt(string(o.ID))}
 	slices.SortFunc(o.Snapshots, func(a, b drivers.SnapshotObject) int { return cmp.Compare(a.Order, b.Order) })
 	for _, snap := range o.Snapshots {
