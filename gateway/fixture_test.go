@@ -25,24 +25,25 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// patience is how long a condition may take on a machine that does much else.
-const patience = 30 * time.Second
+// testTimeout is generous enough for a heavily loaded machine.
+const testTimeout = 30 * time.Second
 
-// rig is three nodes n1, n2, n3 with real certificates, HTTPS servers and exporters, and one state that all of them see. Share
-// s1 has its active replica on n1 and a standby on n2; s2 has its only one on n1.
-type rig struct {
+// testCluster has three nodes n1, n2 and n3 with real certificates, HTTPS servers and exporters,
+// and one shared state machine. Share s1 has its active replica on n1 and a standby on n2. Share s2
+// has its only replica on n1.
+type testCluster struct {
 	*testing.T
 	machine *fsm.Machine
 	founder *identity.Identity
-	nodes   map[cairn.NodeID]*door
+	nodes   map[cairn.NodeID]*testNode
 
 	mu    sync.Mutex
 	index uint64
 }
 
-// door is one node.
-type door struct {
-	rig     *rig
+// testNode is one node of a testCluster.
+type testNode struct {
+	cluster *testCluster
 	self    cairn.NodeID
 	id      *identity.Identity
 	files   *webdav.Exporter
@@ -51,38 +52,38 @@ type door struct {
 	address string
 
 	mu sync.Mutex
-	// local stands before the exporter; nil lets everything through.
-	local func(w http.ResponseWriter, r *http.Request, files http.Handler)
+	// middleware wraps the exporter. If it is nil, requests go directly to the exporter.
+	middleware func(w http.ResponseWriter, r *http.Request, files http.Handler)
 }
 
-// open is a guard that lets everything pass.
-type open struct{}
+// allowAllGuard is a guard that accepts every replica and epoch.
+type allowAllGuard struct{}
 
-func (open) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-func newRig(t *testing.T, wait time.Duration) *rig {
+func newTestCluster(t *testing.T, wait time.Duration) *testCluster {
 	t.Helper()
-	r := &rig{T: t, machine: fsm.New(), founder: identitytest.Found(t), nodes: make(map[cairn.NodeID]*door)}
+	r := &testCluster{T: t, machine: fsm.New(), founder: identitytest.Found(t), nodes: make(map[cairn.NodeID]*testNode)}
 	r.apply(&fsm.InitCluster{Cluster: r.founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
 	r.apply(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,
 	}})
 	for _, node := range []cairn.NodeID{"n1", "n2", "n3"} {
-		r.nodes[node] = r.serve(node, wait)
+		r.nodes[node] = r.startNode(node, wait)
 	}
-	r.share("s1", "n1", "n2")
-	r.share("s2", "n1")
+	r.createShare("s1", "n1", "n2")
+	r.createShare("s2", "n1")
 	return r
 }
 
-// serve starts a node and makes its rows.
-func (r *rig) serve(node cairn.NodeID, wait time.Duration) *door {
+// startNode starts a node and registers it and its pool in the state.
+func (r *testCluster) startNode(node cairn.NodeID, wait time.Duration) *testNode {
 	r.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	r.must(err)
-	d := &door{rig: r, self: node, id: identitytest.Member(r, r.founder, node), address: listener.Addr().String()}
+	d := &testNode{cluster: r, self: node, id: identitytest.Member(r, r.founder, node), address: listener.Addr().String()}
 	logger := slog.New(slog.DiscardHandler)
-	d.files = webdav.New(webdav.Config{BaseURL: "https://" + d.address, Guard: open{}, Logger: logger})
+	d.files = webdav.New(webdav.Config{BaseURL: "https://" + d.address, Guard: allowAllGuard{}, Logger: logger})
 	d.gateway = New(Config{
 		Self: node, State: r.machine, Local: d, Unchanged: webdav.Unchanged, Dial: d.dial, Roots: d.id.Roots, Wait: wait, Logger: logger,
 		Node: func(state tls.ConnectionState) (cairn.NodeID, error) {
@@ -116,39 +117,39 @@ func (r *rig) serve(node cairn.NodeID, wait time.Duration) *door {
 	return d
 }
 
-// dial reaches other nodes as the server's own dialer does.
-func (d *door) dial(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error) {
+// dial connects to another node with mutual TLS, like the production dialer.
+func (d *testNode) dial(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error) {
 	dialer := tls.Dialer{Config: d.id.ClientConfig("http/1.1", node)}
 	return dialer.DialContext(ctx, "tcp", address)
 }
 
-// ServeHTTP is what the gateway takes for this node's exporter.
-func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP is the gateway's local handler: the exporter behind the optional middleware.
+func (d *testNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
-	local := d.local
+	middleware := d.middleware
 	d.mu.Unlock()
-	if local == nil {
+	if middleware == nil {
 		d.files.ServeHTTP(w, r)
 		return
 	}
-	local(w, r, d.files)
+	middleware(w, r, d.files)
 }
 
-// before has requests pass through local at this node.
-func (d *door) before(local func(w http.ResponseWriter, r *http.Request, files http.Handler)) {
+// setMiddleware installs a handler in front of this node's exporter.
+func (d *testNode) setMiddleware(middleware func(w http.ResponseWriter, r *http.Request, files http.Handler)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.local = local
+	d.middleware = middleware
 }
 
-func (r *rig) must(err error) {
+func (r *testCluster) must(err error) {
 	r.Helper()
 	if err != nil {
 		r.Fatal(err)
 	}
 }
 
-func (r *rig) apply(command fsm.Command) {
+func (r *testCluster) apply(command fsm.Command) {
 	r.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	r.mu.Lock()
@@ -158,34 +159,35 @@ func (r *rig) apply(command fsm.Command) {
 	r.must(errors.Join(append(result.Each, result.Err)...))
 }
 
-func copyOf(share cairn.ShareID, node cairn.NodeID) cairn.ReplicaID {
+func replicaID(share cairn.ShareID, node cairn.NodeID) cairn.ReplicaID {
 	return cairn.ReplicaID(fmt.Sprintf("%s-%s", share, node))
 }
 
-// share makes a share with its replicas, the first one active and exported to everybody on 127.0.0.1.
-func (r *rig) share(id cairn.ShareID, nodes ...cairn.NodeID) {
+// createShare creates a share with a replica on each node. The first replica is active and exported
+// to 127.0.0.1.
+func (r *testCluster) createShare(id cairn.ShareID, nodes ...cairn.NodeID) {
 	r.Helper()
 	command := &fsm.CreateShare{Share: cairn.Share{
 		ID: id, Project: "p", Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "twin", Size: 1 << 30,
 	}}
 	for _, node := range nodes {
-		command.Replicas = append(command.Replicas, fsm.Placement{ID: copyOf(id, node), Pool: cairn.MakePoolID(node, "p")})
+		command.Replicas = append(command.Replicas, fsm.Placement{ID: replicaID(id, node), Pool: cairn.MakePoolID(node, "p")})
 	}
 	r.apply(command)
-	r.export(id, nodes[0], rule(cairn.AccessIP, "127.0.0.1"))
+	r.exportReplica(id, nodes[0], newAccessRule(cairn.AccessIP, "127.0.0.1"))
 	for _, node := range nodes[1:] {
-		r.report(id, node, func(h *cairn.ReplicaHave) { h.InSync = true })
+		r.reportReplica(id, node, func(h *cairn.ReplicaHave) { h.InSync = true })
 	}
 }
 
-func rule(kind cairn.AccessKind, who string) cairn.AccessRule {
+func newAccessRule(kind cairn.AccessKind, who string) cairn.AccessRule {
 	return cairn.AccessRule{ID: "r", Kind: kind, Who: who, Level: cairn.AccessRW, State: cairn.RuleActive}
 }
 
-// export has a node serve its replica, and say so.
-func (r *rig) export(id cairn.ShareID, node cairn.NodeID, rules ...cairn.AccessRule) {
+// exportReplica exports the share's replica on node, and reports the export to the state machine.
+func (r *testCluster) exportReplica(id cairn.ShareID, node cairn.NodeID, rules ...cairn.AccessRule) {
 	r.Helper()
-	row := r.machine.View().Replica(copyOf(id, node))
+	row := r.machine.View().Replica(replicaID(id, node))
 	base := r.TempDir()
 	spec := drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: row.ID}, Share: id, Epoch: row.Epoch, Size: 1 << 30, Rules: rules,
@@ -194,39 +196,44 @@ func (r *rig) export(id cairn.ShareID, node cairn.NodeID, rules ...cairn.AccessR
 	r.must(errors.Join(os.Mkdir(spec.Root, 0o700), os.Mkdir(spec.Staging, 0o700)))
 	locations, err := r.nodes[node].files.Export(r.Context(), spec)
 	r.must(err)
-	r.report(id, node, func(h *cairn.ReplicaHave) { h.Locations = locations })
+	r.reportReplica(id, node, func(h *cairn.ReplicaHave) { h.Locations = locations })
 }
 
-func (r *rig) report(id cairn.ShareID, node cairn.NodeID, edit func(*cairn.ReplicaHave)) {
+func (r *testCluster) reportReplica(id cairn.ShareID, node cairn.NodeID, edit func(*cairn.ReplicaHave)) {
 	r.Helper()
-	row := r.machine.View().Replica(copyOf(id, node))
+	row := r.machine.View().Replica(replicaID(id, node))
 	have := cairn.ReplicaHave{Presence: cairn.Present, Size: row.Want.Size}
 	edit(&have)
 	r.apply(&fsm.ReportReplica{Node: node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch, Have: have})
 }
 
-// down commits that a node is down.
-func (r *rig) down(node cairn.NodeID) { r.apply(&fsm.SetNodeState{Node: node, State: cairn.NodeDown}) }
-
-// failOver makes the replica on n2 the active one of s1. It is not served before it is exported.
-func (r *rig) failOver() {
-	r.Helper()
-	row := r.machine.View().Replica(copyOf("s1", "n1"))
-	r.apply(&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: "s1", Replica: copyOf("s1", "n2"), Epoch: row.Epoch, Snapshot: "point", Keep: "kept"}}})
+// markDown marks a node as down in the state.
+func (r *testCluster) markDown(node cairn.NodeID) {
+	r.apply(&fsm.SetNodeState{Node: node, State: cairn.NodeDown})
 }
 
-// client reaches HTTPS servers from an address of the loopback network, with a certificate if one is given.
-func (r *rig) client(from string, certificates ...tls.Certificate) *http.Client {
+// failOver makes the replica of s1 on n2 active. The share stays unavailable until exportReplica is
+// called.
+func (r *testCluster) failOver() {
+	r.Helper()
+	row := r.machine.View().Replica(replicaID("s1", "n1"))
+	r.apply(&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: "s1", Replica: replicaID("s1", "n2"), Epoch: row.Epoch, Snapshot: "point", Keep: "kept"}}})
+}
+
+// newClient returns an HTTPS client that connects from the given loopback address, with optional
+// client certificates.
+func (r *testCluster) newClient(from string, certificates ...tls.Certificate) *http.Client {
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	transport := &http.Transport{
-		DialContext: dialer.DialContext, DisableKeepAlives: true, // or it would repeat requests itself
+		// With keep-alives, the transport would retry requests itself.
+		DialContext: dialer.DialContext, DisableKeepAlives: true,
 		TLSClientConfig: &tls.Config{RootCAs: r.founder.Roots(), Certificates: certificates}, ExpectContinueTimeout: time.Second,
 	}
 	r.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, Timeout: patience}
+	return &http.Client{Transport: transport, Timeout: testTimeout}
 }
 
-// reply is an answer with all of its body.
+// reply is an HTTP response with its complete body.
 type reply struct {
 	status int
 	header http.Header
@@ -234,8 +241,8 @@ type reply struct {
 	err    error
 }
 
-// ask sends a request for a path in s1, or for a whole path.
-func (d *door) ask(client *http.Client, method, path, body string, header ...string) reply {
+// sendRequest sends a request to this node. A relative path is resolved within share s1.
+func (d *testNode) sendRequest(client *http.Client, method, path, body string, header ...string) reply {
 	if !strings.HasPrefix(path, "/") {
 		path = "/shares/s1/" + path
 	}
@@ -260,20 +267,20 @@ func (d *door) ask(client *http.Client, method, path, body string, header ...str
 	return reply{response.StatusCode, response.Header, text.String(), err}
 }
 
-// expect fails the test unless the answer has the status, and the text in it.
-func (r *rig) expect(what string, got reply, status int, text string) {
+// expectReply fails the test unless the response has the given status and contains text.
+func (r *testCluster) expectReply(what string, got reply, status int, text string) {
 	r.Helper()
 	if got.err != nil || got.status != status || !strings.Contains(got.text, text) {
 		r.Errorf("%s: %d %q (%v), want %d %q", what, got.status, got.text, got.err, status, text)
 	}
 }
 
-// await waits for a condition.
-func (r *rig) await(what string, holds func() bool) {
+// waitUntil polls condition and fails the test after testTimeout.
+func (r *testCluster) waitUntil(what string, condition func() bool) {
 	r.Helper()
-	for deadline := time.Now().Add(patience); !holds(); {
+	for deadline := time.Now().Add(testTimeout); !condition(); {
 		if time.Now().After(deadline) {
-			r.Fatalf("waited in vain: %s", what)
+			r.Fatalf("timed out waiting for: %s", what)
 		}
 		select {
 		case <-time.After(time.Millisecond):

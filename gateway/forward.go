@@ -18,28 +18,29 @@ import (
 )
 
 const (
-	// bodyPatience is how long a body waits for the other node's word that it wants it. It is held back so that a request
-	// which is refused can still be sent elsewhere; a node that says nothing gets it after this.
-	bodyPatience = 5 * time.Second
-	// idleTimeout and idlePerNode are of connections that nothing is sent on. Nodes keep them for two minutes.
-	idleTimeout = 30 * time.Second
-	idlePerNode = 64
-	copyBuffer  = 64 << 10
+	// continueTimeout is how long the gateway waits for "100 Continue" before it sends the body
+	// anyway. Withholding the body allows a rejected request to be retried on another node.
+	continueTimeout = 5 * time.Second
+	// idleTimeout and maxIdlePerNode limit idle connections. The remote node closes them after two
+	// minutes.
+	idleTimeout    = 30 * time.Second
+	maxIdlePerNode = 64
+	copyBufferSize = 64 << 10
 )
 
 func (g *Gateway) newTransport() *http.Transport {
 	return &http.Transport{
 		DialTLSContext:        g.dial,
 		DisableCompression:    true,
-		ExpectContinueTimeout: bodyPatience,
+		ExpectContinueTimeout: continueTimeout,
 		IdleConnTimeout:       idleTimeout,
-		MaxIdleConnsPerHost:   idlePerNode,
-		WriteBufferSize:       copyBuffer,
-		ReadBufferSize:        copyBuffer,
+		MaxIdleConnsPerHost:   maxIdlePerNode,
+		WriteBufferSize:       copyBufferSize,
+		ReadBufferSize:        copyBufferSize,
 	}
 }
 
-// dial connects to a node, which is the host of the URLs that forward makes.
+// dial connects to a node. The host part of address is the node ID, as set by rewriteRequest.
 func (g *Gateway) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	id, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -52,52 +53,52 @@ func (g *Gateway) dial(ctx context.Context, _, address string) (net.Conn, error)
 	return g.config.Dial(ctx, row.ID, row.HTTPAddress)
 }
 
-// attempt is one request at another node.
+// attempt is one try at forwarding a request to another node.
 type attempt struct {
 	path   string
 	to     cairn.NodeID
-	recall context.CancelFunc
+	cancel context.CancelFunc
 
-	sent atomic.Bool // there was a connection: something of the request may have arrived
-	err  error       // why there is no answer
+	sent atomic.Bool // a connection was obtained, so the node may have received the request
+	err  error       // why no response was received
 }
 
-// errUnchanged is an answer by which the other node says that it has done nothing.
+// errUnchanged reports that the other node rejected the request without any effect.
 var errUnchanged = errors.New("node does not serve the share")
 
-// there has another node serve the request.
-func (g *Gateway) there(w http.ResponseWriter, r *http.Request, p place) outcome {
-	ctx, recall := context.WithCancel(r.Context())
-	defer recall()
-	a := &attempt{path: r.URL.Path, to: p.row.ID, recall: recall}
-	g.register(a)
-	defer g.forget(a)
+// forward proxies the request to the node of route p.
+func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, p route) outcome {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	a := &attempt{path: r.URL.Path, to: p.node.ID, cancel: cancel}
+	g.registerAttempt(a)
+	defer g.unregisterAttempt(a)
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { a.sent.Store(true) }})
 	proxy := &httputil.ReverseProxy{
-		Rewrite:        func(p *httputil.ProxyRequest) { a.rewrite(p) },
+		Rewrite:        func(p *httputil.ProxyRequest) { a.rewriteRequest(p) },
 		Transport:      g.transport,
 		BufferPool:     &g.buffers,
-		FlushInterval:  10 * time.Millisecond, // what has come is passed on soon, and a small answer in one write
-		ModifyResponse: g.judge,
+		FlushInterval:  10 * time.Millisecond, // Flush promptly, but send a small response in one write.
+		ModifyResponse: g.checkResponse,
 		ErrorHandler:   func(_ http.ResponseWriter, _ *http.Request, err error) { a.err = err },
-		ErrorLog:       log.New(io.Discard, "", 0), // an answer that breaks off is seen by the client
+		ErrorLog:       log.New(io.Discard, "", 0), // The client notices a truncated response itself.
 	}
-	proxy.ServeHTTP(&patient{w, http.NewResponseController(w), !r.ProtoAtLeast(1, 1)}, r.WithContext(ctx))
+	proxy.ServeHTTP(&deadlineWriter{w, http.NewResponseController(w), !r.ProtoAtLeast(1, 1)}, r.WithContext(ctx))
 	switch {
 	case a.err == nil:
 		g.counters.forwarded.Add(1)
-		return answered
+		return outcomeResponded
 	case !a.sent.Load(), errors.Is(a.err, errUnchanged):
-		return unchanged
+		return outcomeUnchanged
 	}
-	g.config.Logger.Warn("gateway: no answer", "node", p.row.Name, "method", r.Method, "path", r.URL.Path, "error", a.err)
-	return unknown
+	g.config.Logger.Warn("gateway: no response to forwarded request", "node", p.node.Name, "method", r.Method, "path", r.URL.Path, "error", a.err)
+	return outcomeUnknown
 }
 
-func (a *attempt) rewrite(p *httputil.ProxyRequest) {
+func (a *attempt) rewriteRequest(p *httputil.ProxyRequest) {
 	p.Out.URL.Scheme, p.Out.URL.Host = "https", string(a.to)
-	wrap(p.Out, p.In)
-	// With one of these the transport would take any request for one that may be repeated.
+	setClientHeaders(p.Out, p.In)
+	// With either header, http.Transport would treat the request as idempotent and retry it.
 	p.Out.Header.Del("Idempotency-Key")
 	p.Out.Header.Del("X-Idempotency-Key")
 	p.Out.Header.Del("Expect")
@@ -106,36 +107,37 @@ func (a *attempt) rewrite(p *httputil.ProxyRequest) {
 	}
 }
 
-// judge lets all answers through but one.
-func (g *Gateway) judge(answer *http.Response) error {
+// checkResponse returns errUnchanged for a 503 with the Unchanged header, and nil for any other
+// response.
+func (g *Gateway) checkResponse(answer *http.Response) error {
 	if answer.StatusCode == http.StatusServiceUnavailable && answer.Header.Get(g.config.Unchanged) != "" {
 		return errUnchanged
 	}
 	return nil
 }
 
-func (g *Gateway) register(a *attempt) {
+func (g *Gateway) registerAttempt(a *attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.sent[a] = true
+	g.inFlight[a] = true
 }
 
-func (g *Gateway) forget(a *attempt) {
+func (g *Gateway) unregisterAttempt(a *attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.sent, a)
+	delete(g.inFlight, a)
 }
 
-// bufferPool is what answers are copied through.
+// bufferPool recycles the buffers for copying responses.
 type bufferPool struct{ pool sync.Pool }
 
 // Get implements httputil.BufferPool.
 func (b *bufferPool) Get() []byte {
-	if p, ok := b.pool.Get().(*[copyBuffer]byte); ok {
+	if p, ok := b.pool.Get().(*[copyBufferSize]byte); ok {
 		return p[:]
 	}
-	return make([]byte, copyBuffer)
+	return make([]byte, copyBufferSize)
 }
 
 // Put implements httputil.BufferPool.
-func (b *bufferPool) Put(p []byte) { b.pool.Put((*[copyBuffer]byte)(p)) }
+func (b *bufferPool) Put(p []byte) { b.pool.Put((*[copyBufferSize]byte)(p)) }

@@ -1,15 +1,17 @@
-// Package gateway makes every node a door to every file share that is served over HTTP: a request for a share whose active
-// replica is on another node goes there and back, in both directions as a stream. So the URL of any node stays good when the
-// share moves. While nobody serves a share, because it is being promoted or its node has died, requests wait for a while.
+// Package gateway lets every node serve every HTTP file share. It proxies a request to the node of
+// the share's active replica, streaming in both directions, so the URL of any node stays valid when
+// the share moves. While a share is unavailable during a promotion or failover, requests wait for a
+// limited time.
 //
-// What may have been carried out is never sent twice. A request is repeated only if no connection was had, if the other node
-// says that it has changed nothing, or if it lacked the body without which it has no effect.
+// A request that may have taken effect is never sent twice. It is retried only if no connection was
+// established, if the other node reports that it changed nothing, or if it is a PUT whose body was
+// never read.
 //
 // Index serves the folders above the shares.
 //
-// Forwarding does not know what WebDAV is, how access rules are judged, or what a lease is: all of that is decided by the node that
-// serves the share. Nor does it know where a request is to be sent to but by the state as this node has it, which may be old:
-// a node that does not serve a share says so.
+// The node that serves the share handles WebDAV, access rules and leases. The gateway only routes,
+// using this node's possibly stale state. That is safe because a node rejects requests for shares
+// that it does not serve.
 package gateway
 
 import (
@@ -31,75 +33,79 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// DefaultWait is how long a request waits for a share that nobody serves: a failover with the default lease takes a third of it.
+// DefaultWait is how long a request waits for an unavailable share. A failover with the default
+// lease takes a third of that.
 const DefaultWait = 15 * time.Second
 
-// look is how often a request that waits looks again although nothing has changed.
-const look = 100 * time.Millisecond
+// retryInterval is how often a waiting request is retried when the state has not changed.
+const retryInterval = 100 * time.Millisecond
 
-// State is the replicated state as this node knows it.
+// State is this node's copy of the replicated state.
 type State interface {
 	View() *fsm.View
-	// Subscribe has notify called on every change, with nil if everything may have changed. It must not block.
+	// Subscribe calls notify on every change, with nil if anything may have changed. notify must
+	// not block.
 	Subscribe(notify func([]fsm.Change)) (cancel func())
 }
 
-// Config is what a gateway needs; everything but Wait is required.
+// Config configures a Gateway. All fields except Wait are required.
 type Config struct {
 	Self  cairn.NodeID
 	State State
-	// Local serves what this node serves.
+	// Local handles requests for the shares that this node exports.
 	Local http.Handler
-	// Unchanged is the header by which Local, on any node, says with a 503 that the request has changed nothing.
+	// Unchanged names the header that Local, on any node, adds to a 503 response if the request had
+	// no effect.
 	Unchanged string
-	// Dial connects to the HTTP port of a node, as this node, and has proven who answers.
+	// Dial opens a mutually authenticated connection to the HTTP port of a node.
 	Dial func(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error)
-	// Node returns the member of the cluster whose certificate the peer of a connection has proven to have.
+	// Node returns the ID of the node that the peer's verified certificate names.
 	Node func(tls.ConnectionState) (cairn.NodeID, error)
-	// Roots verify the certificates of users that other nodes pass on.
+	// Roots returns the CAs for verifying forwarded user certificates.
 	Roots func() *x509.CertPool
-	// Wait is how long a request waits; 0 is not at all.
+	// Wait is how long a request waits for an unavailable share. 0 disables waiting.
 	Wait   time.Duration
 	Logger *slog.Logger
 }
 
-// Gateway is an http.Handler. Run has to run beside it.
+// Gateway is an http.Handler that routes each request to the node that serves the share. Run must
+// be running while it serves.
 type Gateway struct {
 	config    Config
 	transport *http.Transport
 	buffers   bufferPool
 	counters  counters
 
-	mu      sync.Mutex
-	changed chan struct{} // closed at the next change of the state
-	sent    map[*attempt]bool
+	mu       sync.Mutex
+	changed  chan struct{} // closed on the next state change
+	inFlight map[*attempt]bool
 }
 
-// Counters are totals since the gateway was made.
+// Counters holds request totals since the gateway was created.
 type Counters struct {
-	Forwarded int64 // answered by other nodes
-	Waited    int64 // had to wait, however it ended
-	Refused   int64 // 503, because nobody served the share in time
-	Lost      int64 // 502, because a connection broke after the request had gone out on it
+	Forwarded int64 // requests that another node responded to
+	Waited    int64 // requests that had to wait, whatever their outcome
+	Refused   int64 // 503 responses: the share did not become available in time
+	Lost      int64 // 502 responses: the connection broke after the request was sent
 }
 
 type counters struct{ forwarded, waited, refused, lost atomic.Int64 }
 
-// New returns a gateway that has no connections yet.
+// New returns a gateway. It connects to other nodes on demand.
 func New(config Config) *Gateway {
-	g := &Gateway{config: config, changed: make(chan struct{}), sent: make(map[*attempt]bool)}
+	g := &Gateway{config: config, changed: make(chan struct{}), inFlight: make(map[*attempt]bool)}
 	g.transport = g.newTransport()
 	return g
 }
 
-// Counters returns the totals now.
+// Counters returns the current totals.
 func (g *Gateway) Counters() Counters {
 	c := &g.counters
 	return Counters{c.forwarded.Load(), c.waited.Load(), c.refused.Load(), c.lost.Load()}
 }
 
-// Run tells requests of changes of the state, until the context ends: those that wait look again, and those that are at a node
-// which has lost its part in the share come back.
+// Run watches the state until ctx ends. On each change it wakes waiting requests, and cancels
+// requests forwarded to a node that no longer has the active replica.
 func (g *Gateway) Run(ctx context.Context) {
 	signal := make(chan struct{}, 1)
 	defer g.config.State.Subscribe(func([]fsm.Change) {
@@ -114,19 +120,19 @@ func (g *Gateway) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-signal:
-			g.tell()
+			g.handleStateChange()
 		}
 	}
 }
 
-func (g *Gateway) tell() {
+func (g *Gateway) handleStateChange() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	close(g.changed)
 	g.changed = make(chan struct{})
-	for a := range g.sent {
-		if p := g.locate(a.path); p.row == nil || p.row.ID != a.to {
-			a.recall()
+	for a := range g.inFlight {
+		if p := g.findRoute(a.path); p.node == nil || p.node.ID != a.to {
+			a.cancel()
 		}
 	}
 }
@@ -137,57 +143,57 @@ func (g *Gateway) nextChange() <-chan struct{} {
 	return g.changed
 }
 
-// ServeHTTP serves a request here, or where the share is. One that another node has sent is served here or not at all, so that
-// none goes in circles.
+// ServeHTTP serves a request locally or forwards it to the share's node. A forwarded request is
+// never forwarded again, which prevents loops.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	sent := &upload{ReadCloser: r.Body}
 	r = r.WithContext(r.Context())
 	r.Body = sent
-	g.answer(w, r)
-	sent.linger(http.NewResponseController(w))
+	g.dispatchRequest(w, r)
+	sent.drain(http.NewResponseController(w))
 }
 
-func (g *Gateway) answer(w http.ResponseWriter, r *http.Request) {
-	passed, err := g.unwrap(r)
+func (g *Gateway) dispatchRequest(w http.ResponseWriter, r *http.Request) {
+	forwarded, err := g.unwrapForwarded(r)
 	switch {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case passed != nil:
-		g.config.Local.ServeHTTP(w, passed)
+	case forwarded != nil:
+		g.config.Local.ServeHTTP(w, forwarded)
 	default:
-		g.serve(w, r)
+		g.routeWithRetries(w, r)
 	}
 }
 
-func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
+func (g *Gateway) routeWithRetries(w http.ResponseWriter, r *http.Request) {
 	deadline := time.Now().Add(g.config.Wait)
 	original, waited := r.Body, false
 	for {
-		changed := g.nextChange() // before looking: what changes meanwhile is seen
-		p := g.locate(r.URL.Path)
-		body := newBody(original, http.NewResponseController(w))
+		changed := g.nextChange() // Subscribe before the lookup, so that no change is missed.
+		p := g.findRoute(r.URL.Path)
+		body := newAttemptBody(original, http.NewResponseController(w))
 		r.Body = body
-		end := unchanged
+		end := outcomeUnchanged
 		switch {
-		case p.row == nil:
-			g.config.Local.ServeHTTP(w, r) // it says best what is wrong
+		case p.node == nil:
+			g.config.Local.ServeHTTP(w, r) // The local exporter writes the most precise error.
 			return
-		case p.row.ID == g.config.Self:
-			end = g.here(w, r)
-		case p.served:
-			end = g.there(w, r, p)
+		case p.node.ID == g.config.Self:
+			end = g.serveLocally(w, r)
+		case p.isExported:
+			end = g.forward(w, r, p)
 		}
 		untouched := body.detach()
 		switch {
-		case end == answered:
+		case end == outcomeResponded:
 			return
-		case end == unknown && !(untouched && needsBody(r)):
-			g.lose(w, p)
+		case end == outcomeUnknown && !(untouched && needsBody(r)):
+			g.writeUnknownOutcome(w, p)
 			return
 		}
 		left := time.Until(deadline)
-		if !untouched || p.hopeless() || left <= 0 || !rest(r.Context(), changed, min(left, look)) {
-			g.refuse(w, p)
+		if !untouched || p.cannotFailOver() || left <= 0 || !waitForChange(r.Context(), changed, min(left, retryInterval)) {
+			g.writeUnavailable(w, p)
 			return
 		}
 		if !waited {
@@ -197,20 +203,20 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// outcome is how an attempt ended.
+// outcome is the result of one attempt to serve a request.
 type outcome int
 
 const (
-	answered  outcome = iota // the client has the answer, or half of it and no connection
-	unchanged                // certainly nothing was carried out
-	unknown                  // something may have been carried out
+	outcomeResponded outcome = iota // the client got a response, or part of one and a closed connection
+	outcomeUnchanged                // the request certainly had no effect
+	outcomeUnknown                  // the request may have taken effect
 )
 
 // needsBody reports whether the request has no effect before its body has arrived.
 func needsBody(r *http.Request) bool { return r.Method == http.MethodPut && r.ContentLength != 0 }
 
-// rest returns after d or when something has changed; false if the context has ended.
-func rest(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
+// waitForChange waits until changed is closed or d has passed. It returns false if ctx has ended.
+func waitForChange(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -221,131 +227,134 @@ func rest(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// here has this node serve the request.
-func (g *Gateway) here(w http.ResponseWriter, r *http.Request) outcome {
-	held := &holder{ResponseWriter: w, unchanged: g.config.Unchanged, before: w.Header().Clone()}
-	g.config.Local.ServeHTTP(held, r)
-	if held.held {
-		return unchanged
+// serveLocally passes the request to this node's exporter.
+func (g *Gateway) serveLocally(w http.ResponseWriter, r *http.Request) outcome {
+	filter := &unchangedFilter{ResponseWriter: w, unchanged: g.config.Unchanged, savedHeader: w.Header().Clone()}
+	g.config.Local.ServeHTTP(filter, r)
+	if filter.suppressed {
+		return outcomeUnchanged
 	}
-	return answered
+	return outcomeResponded
 }
 
-// place is where a request has to go.
-type place struct {
-	row    *cairn.Node // nil if no node has the active replica of anything by that path
-	served bool        // by what the node has reported
-	copies int         // of the share
-	what   string
+// route is the destination of a request.
+type route struct {
+	node       *cairn.Node // node that has the data; nil if the path names no available share or snapshot
+	isExported bool        // whether the node has reported an export
+	replicas   int         // number of replicas that could serve the path
+	kind       string
 }
 
-// hopeless reports whether waiting cannot help: no other node can take over.
-func (p place) hopeless() bool { return p.row.State != cairn.NodeUp && p.copies < 2 }
+// cannotFailOver reports whether waiting is pointless, because the node with the only replica is
+// not up.
+func (p route) cannotFailOver() bool { return p.node.State != cairn.NodeUp && p.replicas < 2 }
 
-func (p place) why() string {
+func (p route) unavailableReason() string {
 	switch {
-	case p.hopeless():
-		return fmt.Sprintf("node %s with the only replica of this %s is %s", p.row.Name, p.what, p.row.State)
-	case p.row.State != cairn.NodeUp:
-		return fmt.Sprintf("node %s with the active replica of this %s is %s, and no other replica has taken over; ask an operator", p.row.Name, p.what, p.row.State)
+	case p.cannotFailOver():
+		return fmt.Sprintf("node %s with the only replica of this %s is %s", p.node.Name, p.kind, p.node.State)
+	case p.node.State != cairn.NodeUp:
+		return fmt.Sprintf("node %s with the active replica of this %s is %s, and no other replica has taken over; ask an operator", p.node.Name, p.kind, p.node.State)
 	}
-	return fmt.Sprintf("node %s with the active replica of this %s does not serve it now", p.row.Name, p.what)
+	return fmt.Sprintf("node %s with the active replica of this %s does not serve it now", p.node.Name, p.kind)
 }
 
-// locate finds the node that serves a path /shares/<share id>/…, /files/<project>/<name>/… or /snapshots/<snapshot id>/….
-func (g *Gateway) locate(path string) place {
+// findRoute finds the node that serves a path /shares/<share id>/…, /files/<project>/<name>/… or
+// /snapshots/<snapshot id>/….
+func (g *Gateway) findRoute(path string) route {
 	parts := strings.SplitN(path, "/", 5)
 	if len(parts) < 3 || parts[0] != "" {
-		return place{}
+		return route{}
 	}
 	v := g.config.State.View()
 	switch parts[1] {
 	case "files":
 		if len(parts) < 4 {
-			return place{}
+			return route{}
 		}
 		share := v.ShareByName(cairn.ProjectID(parts[2]), cairn.FormatFiles, parts[3])
 		if share == nil {
-			return place{}
+			return route{}
 		}
-		p := locateShare(v, share.ID)
-		p.served = p.served && p.row.CommandVersion >= fsm.FilesPathVersion
+		p := routeToShare(v, share.ID)
+		p.isExported = p.isExported && p.node.CommandVersion >= fsm.FilesPathVersion
 		return p
 	case "shares":
-		return locateShare(v, cairn.ShareID(parts[2]))
+		return routeToShare(v, cairn.ShareID(parts[2]))
 	case "snapshots":
-		return locateSnapshot(v, cairn.SnapshotID(parts[2]))
+		return routeToSnapshot(v, cairn.SnapshotID(parts[2]))
 	}
-	return place{}
+	return route{}
 }
 
-func locateShare(v *fsm.View, id cairn.ShareID) place {
+func routeToShare(v *fsm.View, id cairn.ShareID) route {
 	share := v.Share(id)
 	if share == nil || share.Deleted() || share.Status != cairn.StatusAvailable || !share.Protocol.Traits().Relayed {
-		return place{}
+		return route{}
 	}
 	active := v.Replica(share.Active)
 	if active == nil {
-		return place{}
+		return route{}
 	}
-	return place{row: v.Node(active.Node), served: writable(active), copies: copiesOf(v, id), what: "share"}
+	return route{node: v.Node(active.Node), isExported: hasWritableExport(active), replicas: countReplicas(v, id), kind: "share"}
 }
 
-// writable reports whether a replica serves the share by what its node has reported. What it reported before it became active is where
-// it was read.
-func writable(r *cairn.Replica) bool {
+// hasWritableExport reports whether the replica's node has reported a writable export. Read-only
+// locations date from when the replica was a standby.
+func hasWritableExport(r *cairn.Replica) bool {
 	return slices.ContainsFunc(r.Have.Locations, func(l cairn.ExportLocation) bool { return !l.ReadOnly })
 }
 
-// locateSnapshot prefers the instance of the active replica. A diverged snapshot has one instance only.
-func locateSnapshot(v *fsm.View, id cairn.SnapshotID) place {
+// routeToSnapshot routes to the snapshot's instance on the active replica. A diverged snapshot has
+// only one instance, which may be on any replica.
+func routeToSnapshot(v *fsm.View, id cairn.SnapshotID) route {
 	snapshot := v.Snapshot(id)
 	if snapshot == nil || snapshot.Status != cairn.StatusAvailable {
-		return place{}
+		return route{}
 	}
 	share := v.Share(snapshot.Share)
 	if share == nil || share.Deleted() || !share.Protocol.Traits().Relayed {
-		return place{}
+		return route{}
 	}
 	for instance := range v.InstancesOf(id) {
 		replica := v.Replica(instance.Replica)
 		if replica == nil || !snapshot.Diverged && share.Active != replica.ID {
 			continue
 		}
-		copies := 1
+		replicas := 1
 		if !snapshot.Diverged {
-			copies = copiesOf(v, share.ID)
+			replicas = countReplicas(v, share.ID)
 		}
-		return place{row: v.Node(replica.Node), served: len(instance.Locations) > 0, copies: copies, what: "snapshot"}
+		return route{node: v.Node(replica.Node), isExported: len(instance.Locations) > 0, replicas: replicas, kind: "snapshot"}
 	}
-	return place{}
+	return route{}
 }
 
-func copiesOf(v *fsm.View, id cairn.ShareID) (n int) {
+func countReplicas(v *fsm.View, id cairn.ShareID) (n int) {
 	for range v.ReplicasOf(id) {
 		n++
 	}
 	return n
 }
 
-// refuse answers what nobody has served in time.
-func (g *Gateway) refuse(w http.ResponseWriter, p place) {
+// writeUnavailable responds with 503 when the share did not become available in time.
+func (g *Gateway) writeUnavailable(w http.ResponseWriter, p route) {
 	g.counters.refused.Add(1)
 	w.Header().Set("Retry-After", "2")
-	say(w, http.StatusServiceUnavailable, p.why()+"; nothing was changed, try again")
+	writeTextResponse(w, http.StatusServiceUnavailable, p.unavailableReason()+"; nothing was changed, try again")
 }
 
-// lose answers what may or may not have been carried out.
-func (g *Gateway) lose(w http.ResponseWriter, p place) {
+// writeUnknownOutcome responds with 502 when the request may or may not have taken effect.
+func (g *Gateway) writeUnknownOutcome(w http.ResponseWriter, p route) {
 	g.counters.lost.Add(1)
-	say(w, http.StatusBadGateway, fmt.Sprintf("the connection to node %s was lost, so it is not known whether the request was carried out; check before you repeat it", p.row.Name))
+	writeTextResponse(w, http.StatusBadGateway, fmt.Sprintf("the connection to node %s was lost, so it is not known whether the request was carried out; check before you repeat it", p.node.Name))
 }
 
-// say answers with one line.
-func say(w http.ResponseWriter, status int, line string) {
+// writeTextResponse writes a one-line plain-text response.
+func writeTextResponse(w http.ResponseWriter, status int, line string) {
 	header := w.Header()
 	header.Set("Content-Type", "text/plain; charset=utf-8")
 	header.Set("Content-Length", strconv.Itoa(len(line)+1))
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintln(w, line) // a client that is gone needs no answer
+	_, _ = fmt.Fprintln(w, line) // A failed write means that the client has disconnected.
 }

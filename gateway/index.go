@@ -16,17 +16,18 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// FilesPath has a folder for each project, with its shares by name. Clients such as Windows look at every folder above a share before they open it, and
-// people find their shares there.
+// FilesPath is the URL prefix that has one folder per project, with the project's shares by name.
+// Users browse it, and clients such as Windows query every parent folder before they open a share.
 const FilesPath = "/files/"
 
-// IsFolder reports whether a path is above all shares.
+// IsIndexPath reports whether path is a folder above the shares, which Index serves.
 func IsFolder(path string) bool {
 	path = strings.TrimSuffix(path, "/")
 	return path == "" || path == "/shares" || path == "/files" || strings.HasPrefix(path, FilesPath) && strings.Count(path, "/") == 2
 }
 
-// Named returns a function that finds shares by the names in their paths.
+// ShareResolver returns a function that resolves a project and share name to the share's ID, or to
+// "" if there is no such share.
 func Named(state Viewer) func(project, name string) cairn.ShareID {
 	return func(project, name string) cairn.ShareID {
 		if share := state.View().ShareByName(cairn.ProjectID(project), cairn.FormatFiles, name); share != nil {
@@ -42,7 +43,7 @@ type Viewer interface{ View() *fsm.View }
 // Index serves the folders above the shares. Each client sees the shares that it may read.
 type Index struct {
 	State Viewer
-	Home  string // where a browser that requests / is redirected to
+	Home  string // redirect target for a browser that requests /
 	// MayRead reports whether the rules of a share admit the client.
 	MayRead func([]cairn.AccessRule, *http.Request) bool
 	// CheckPropfind validates the request, and writes the error response if it returns false.
@@ -53,7 +54,7 @@ type Index struct {
 func (f Index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.Method == http.MethodGet && r.URL.Path == "/":
-		http.Redirect(w, r, f.Home, http.StatusFound) // a user has typed the node's address
+		http.Redirect(w, r, f.Home, http.StatusFound) // A user has typed the node's address into a browser.
 		return
 	case r.Method != http.MethodOptions && r.Method != "PROPFIND":
 		w.Header().Set("Allow", "OPTIONS, PROPFIND")
@@ -62,7 +63,7 @@ func (f Index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	seen := listing{}
 	if r.Method == "PROPFIND" {
-		if seen = f.visible(r); len(seen) == 0 {
+		if seen = f.listReadableShares(r); len(seen) == 0 {
 			w.Header().Set("WWW-Authenticate", `Basic realm="cairn", charset="UTF-8"`)
 			http.Error(w, "no share allows this client without a password, or the password is wrong", http.StatusUnauthorized)
 			return
@@ -71,22 +72,22 @@ func (f Index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !f.CheckPropfind(w, r) {
 		return
 	}
-	seen.add("/files", time.Time{})
-	seen.add("/shares", time.Time{})
+	seen.addFolder("/files", time.Time{})
+	seen.addFolder("/shares", time.Time{})
 	handler := dav.Handler{FileSystem: seen, LockSystem: dav.NewMemLS()}
 	handler.ServeHTTP(w, r)
 }
 
-// visible is what the client may read, with the folders above.
-func (f Index) visible(r *http.Request) listing {
+// listReadableShares returns the shares that the client may read, with their parent folders.
+func (f Index) listReadableShares(r *http.Request) listing {
 	view, seen := f.State.View(), listing{}
 	for share := range view.Shares("") {
 		if share.Deleted() || !share.Protocol.Traits().Relayed || !f.MayRead(RulesOf(view, share.ID), r) {
 			continue
 		}
 		created := time.Unix(0, share.CreatedAt)
-		seen.add("/shares/"+string(share.ID), created)
-		seen.add(FilesPath+string(share.Project)+"/"+share.Name, created)
+		seen.addFolder("/shares/"+string(share.ID), created)
+		seen.addFolder(FilesPath+string(share.Project)+"/"+share.Name, created)
 	}
 	return seen
 }
@@ -99,29 +100,29 @@ func RulesOf(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
 	return rules
 }
 
-// listing is a file system of folders alone, by path, with the folders in each.
+// listing is a read-only file system that contains only folders, keyed by path.
 type listing map[string]*folder
 
 type folder struct {
-	name    string
-	created time.Time
-	inside  []fs.FileInfo
+	name     string
+	created  time.Time
+	children []fs.FileInfo
 }
 
-func (l listing) add(at string, created time.Time) *folder {
+func (l listing) addFolder(at string, created time.Time) *folder {
 	if known := l[at]; known != nil {
 		return known
 	}
 	one := &folder{name: path.Base(at), created: created}
 	l[at] = one
 	if at != "/" {
-		above := l.add(path.Dir(at), time.Time{})
-		above.inside = append(above.inside, one)
+		parent := l.addFolder(path.Dir(at), time.Time{})
+		parent.children = append(parent.children, one)
 	}
 	return one
 }
 
-// Stat implements webdav.FileSystem, whose other methods change something.
+// Stat implements webdav.FileSystem.
 func (l listing) Stat(_ context.Context, name string) (os.FileInfo, error) {
 	if one := l[path.Clean("/"+name)]; one != nil {
 		return one, nil
@@ -148,7 +149,7 @@ func (f *folder) ModTime() time.Time                 { return f.created }
 func (f *folder) IsDir() bool                        { return true }
 func (f *folder) Sys() any                           { return nil }
 func (f *folder) Stat() (fs.FileInfo, error)         { return f, nil }
-func (f *folder) Readdir(int) ([]fs.FileInfo, error) { return f.inside, nil }
+func (f *folder) Readdir(int) ([]fs.FileInfo, error) { return f.children, nil }
 func (f *folder) Close() error                       { return nil }
 func (f *folder) Read([]byte) (int, error)           { return 0, errors.ErrUnsupported }
 func (f *folder) Write([]byte) (int, error)          { return 0, errors.ErrUnsupported }

@@ -9,24 +9,26 @@ import (
 	"time"
 )
 
-// stall ends a transfer that moves no byte; nodes have the same limit for what they serve themselves.
-const stall = 2 * time.Minute
+// stallTimeout aborts a transfer that makes no progress. The local exporter uses the same limit.
+const stallTimeout = 2 * time.Minute
 
-// lingering is for how long a client may go on sending after its answer; nginx takes as long (lingering_timeout).
-const lingering = 5 * time.Second
+// lingerTimeout is how long a client may keep sending after the response. It matches nginx's
+// lingering_timeout.
+const lingerTimeout = 5 * time.Second
 
-// upload is the body of a client's request. Its end is the end whenever it is looked for: http.Transport does that twice, and gives up
-// the connection if it finds anything else. The server closes the body as soon as the answer begins, which would be something else.
+// upload wraps a client's request body and makes io.EOF sticky. http.Transport reads again after
+// EOF, and drops the connection on any other result. The server closes the body when the response
+// starts, so that second read could otherwise fail.
 type upload struct {
 	io.ReadCloser
-	begun, ended atomic.Bool
+	started, ended atomic.Bool
 }
 
 func (u *upload) Read(p []byte) (int, error) {
 	if u.ended.Load() {
 		return 0, io.EOF
 	}
-	u.begun.Store(true)
+	u.started.Store(true)
 	n, err := u.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
 		u.ended.Store(true)
@@ -34,23 +36,25 @@ func (u *upload) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// linger throws away what comes after the answer. A connection that is closed while data arrives is reset, and then clients have an
-// error instead of the reason why their upload was refused half way. One that has not begun is not waited for: nobody asked for it.
-func (u *upload) linger(control *http.ResponseController) {
-	if !u.begun.Load() || u.ended.Load() || control.Flush() != nil {
+// drain discards the rest of the body after the response. Closing a connection while data arrives
+// resets it, and the client would see a network error instead of the reason for the rejection. A
+// body that was never read is not drained, because the client was never asked to send it.
+func (u *upload) drain(control *http.ResponseController) {
+	if !u.started.Load() || u.ended.Load() || control.Flush() != nil {
 		return
 	}
-	_ = control.SetReadDeadline(time.Now().Add(lingering)) // see body.Read
-	_, _ = io.Copy(io.Discard, u)                          // the answer is given, whatever comes
+	_ = control.SetReadDeadline(time.Now().Add(lingerTimeout)) // Best effort, as in attemptBody.Read.
+	_, _ = io.Copy(io.Discard, u)                              // The response is already sent, so errors do not matter.
 	_ = control.SetReadDeadline(time.Time{})
 }
 
-// errDetached is read from a body whose request has gone elsewhere.
-var errDetached = errors.New("request body: was taken away")
+// errDetached is returned by reads of an attemptBody after its attempt has ended.
+var errDetached = errors.New("request body: the attempt has ended")
 
-// body is the request's body in one attempt. It knows whether any of it was read, and after the attempt nobody reads it any
-// more: the next one may begin with its first byte.
-type body struct {
+// attemptBody is one attempt's view of the request body. It records whether the body was read, and
+// rejects reads after the attempt has ended. So the next attempt can start at the first byte of an
+// unread body.
+type attemptBody struct {
 	inner   io.ReadCloser
 	control *http.ResponseController
 
@@ -59,12 +63,12 @@ type body struct {
 	detached bool
 }
 
-func newBody(inner io.ReadCloser, control *http.ResponseController) *body {
-	return &body{inner: inner, control: control}
+func newAttemptBody(inner io.ReadCloser, control *http.ResponseController) *attemptBody {
+	return &attemptBody{inner: inner, control: control}
 }
 
-// Read reads from the client.
-func (b *body) Read(p []byte) (int, error) {
+// Read reads from the client, with a stall timeout.
+func (b *attemptBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	if b.detached {
 		b.mu.Unlock()
@@ -72,75 +76,76 @@ func (b *body) Read(p []byte) (int, error) {
 	}
 	b.touched = true
 	b.mu.Unlock()
-	_ = b.control.SetReadDeadline(time.Now().Add(stall)) // what has no deadline cannot stall either
+	_ = b.control.SetReadDeadline(time.Now().Add(stallTimeout)) // Best effort: not every writer has deadlines.
 	n, err := b.inner.Read(p)
 	if err != nil {
-		_ = b.control.SetReadDeadline(time.Time{}) // past the body the server watches the connection for its end
+		_ = b.control.SetReadDeadline(time.Time{}) // After the body, the server reads to detect a disconnect.
 	}
 	return n, err
 }
 
-// Close leaves the client's body as it is; the server closes it at the end of the request.
-func (b *body) Close() error { return nil }
+// Close does nothing. The server closes the client's body at the end of the request.
+func (b *attemptBody) Close() error { return nil }
 
-// detach ends the attempt's hold on the body, and reports whether it was left as it was.
-func (b *body) detach() (untouched bool) {
+// detach rejects all further reads, and reports whether the body is still unread.
+func (b *attemptBody) detach() (untouched bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.detached = true
 	return !b.touched
 }
 
-// patient ends an answer that the client does not take.
-type patient struct {
+// deadlineWriter aborts a response that the client stops reading.
+type deadlineWriter struct {
 	http.ResponseWriter
-	control *http.ResponseController
-	old     bool // HTTP/1.0, which has no interim answers: a client would take one for the answer
+	control  *http.ResponseController
+	isHTTP10 bool // HTTP/1.0 clients would mistake a 1xx response for the final one
 }
 
 // WriteHeader implements http.ResponseWriter.
-func (p *patient) WriteHeader(status int) {
-	if status >= http.StatusOK || !p.old {
+func (p *deadlineWriter) WriteHeader(status int) {
+	if status >= http.StatusOK || !p.isHTTP10 {
 		p.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (p *patient) Write(data []byte) (int, error) {
-	_ = p.control.SetWriteDeadline(time.Now().Add(stall)) // see body.Read
+func (p *deadlineWriter) Write(data []byte) (int, error) {
+	_ = p.control.SetWriteDeadline(time.Now().Add(stallTimeout)) // Best effort, as in attemptBody.Read.
 	return p.ResponseWriter.Write(data)
 }
 
-// Unwrap is for http.ResponseController.
-func (p *patient) Unwrap() http.ResponseWriter { return p.ResponseWriter }
+// Unwrap returns the underlying writer, for http.ResponseController.
+func (p *deadlineWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
-// holder keeps back one answer: that nothing was changed because the share is not served here.
-type holder struct {
+// unchangedFilter suppresses the local exporter's 503 response with the Unchanged header, so that
+// the request can be retried.
+type unchangedFilter struct {
 	http.ResponseWriter
-	unchanged string
-	before    http.Header
-	held      bool
+	unchanged   string
+	savedHeader http.Header
+	suppressed  bool
 }
 
 // WriteHeader implements http.ResponseWriter.
-func (h *holder) WriteHeader(status int) {
+func (h *unchangedFilter) WriteHeader(status int) {
 	if status != http.StatusServiceUnavailable || h.Header().Get(h.unchanged) == "" {
 		h.ResponseWriter.WriteHeader(status)
 		return
 	}
-	h.held = true
+	h.suppressed = true
 	header := h.Header()
 	clear(header)
-	for name, values := range h.before {
+	for name, values := range h.savedHeader {
 		header[name] = values
 	}
 }
 
-func (h *holder) Write(data []byte) (int, error) {
-	if h.held {
+func (h *unchangedFilter) Write(data []byte) (int, error) {
+	if h.suppressed {
 		return len(data), nil
 	}
 	return h.ResponseWriter.Write(data)
 }
 
-// Unwrap is for http.ResponseController.
-func (h *holder) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+// Unwrap returns the underlying writer, for http.ResponseController.
+func (h *unchangedFilter) Unwrap() http.ResponseWriter { return h.ResponseWriter }

@@ -9,49 +9,51 @@ import (
 	"net/netip"
 )
 
-// What one node tells another of the client whose request it passes on. From anybody but a node of the cluster, which has
-// proven by its certificate that it is one, these headers are removed before anything is done with the request.
+// Headers that identify the original client of a forwarded request. They are removed from every
+// request before it is processed, and trusted only if the sender's certificate belongs to a cluster
+// node.
 const (
-	headerClient      = "Cairn-Gateway-Client"      // address and port
-	headerCertificate = "Cairn-Gateway-Certificate" // that the client has shown, and proven to have: base64 of its DER
+	headerClient      = "Cairn-Gateway-Client"      // the client's address and port
+	headerCertificate = "Cairn-Gateway-Certificate" // the client's verified certificate, as base64 DER
 )
 
-// unwrap returns the request as the client has made it if another node has passed it on, and nil if it comes from a client.
-func (g *Gateway) unwrap(r *http.Request) (*http.Request, error) {
+// unwrapForwarded returns a forwarded request with the original client's address and certificate
+// restored. It returns nil if the request came directly from a client.
+func (g *Gateway) unwrapForwarded(r *http.Request) (*http.Request, error) {
 	client, certificate := r.Header[headerClient], r.Header[headerCertificate]
 	delete(r.Header, headerClient)
 	delete(r.Header, headerCertificate)
-	if len(client) == 0 || !g.fromNode(r) {
+	if len(client) == 0 || !g.isFromNode(r) {
 		return nil, nil
 	}
 	if _, err := netip.ParseAddrPort(client[0]); len(client) != 1 || err != nil {
 		return nil, fmt.Errorf("header %s: is not an address", headerClient)
 	}
-	passed := r.Clone(r.Context())
-	passed.RemoteAddr = client[0]
+	forwarded := r.Clone(r.Context())
+	forwarded.RemoteAddr = client[0]
 	state := *r.TLS
 	state.PeerCertificates, state.VerifiedChains = nil, nil
 	if len(certificate) > 0 {
-		if err := g.verify(&state, certificate[0]); err != nil {
+		if err := g.setForwardedCertificate(&state, certificate[0]); err != nil {
 			return nil, fmt.Errorf("header %s: %w", headerCertificate, err)
 		}
 	}
-	passed.TLS = &state
-	return passed, nil
+	forwarded.TLS = &state
+	return forwarded, nil
 }
 
 // ClientAddress returns the IP address of a request's client, also if another node forwarded it.
 func (g *Gateway) ClientAddress(r *http.Request) string {
 	address := r.RemoteAddr
-	if forwarded := r.Header.Get(headerClient); forwarded != "" && g.fromNode(r) {
+	if forwarded := r.Header.Get(headerClient); forwarded != "" && g.isFromNode(r) {
 		address = forwarded
 	}
-	client, _ := netip.ParseAddrPort(address) // invalid addresses count as one client
+	client, _ := netip.ParseAddrPort(address) // All invalid addresses count as one client.
 	return client.Addr().Unmap().String()
 }
 
-// fromNode reports whether a node of the cluster is at the other end of the request's connection.
-func (g *Gateway) fromNode(r *http.Request) bool {
+// isFromNode reports whether the TLS peer of the request is a node of the cluster.
+func (g *Gateway) isFromNode(r *http.Request) bool {
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
 		return false
 	}
@@ -59,8 +61,9 @@ func (g *Gateway) fromNode(r *http.Request) bool {
 	return err == nil && g.config.State.View().Node(id) != nil
 }
 
-// verify makes state what the handshake with the client has made it at the other node.
-func (g *Gateway) verify(state *tls.ConnectionState, text string) error {
+// setForwardedCertificate verifies a forwarded client certificate and stores it in state, as if the
+// client had connected directly.
+func (g *Gateway) setForwardedCertificate(state *tls.ConnectionState, text string) error {
 	der, err := base64.StdEncoding.DecodeString(text)
 	if err != nil {
 		return err
@@ -77,8 +80,8 @@ func (g *Gateway) verify(state *tls.ConnectionState, text string) error {
 	return nil
 }
 
-// wrap adds to out who the client is.
-func wrap(out *http.Request, in *http.Request) {
+// setClientHeaders adds the address and certificate of in's client to out.
+func setClientHeaders(out *http.Request, in *http.Request) {
 	out.Header.Set(headerClient, in.RemoteAddr)
 	if in.TLS != nil && len(in.TLS.VerifiedChains) > 0 {
 		out.Header.Set(headerCertificate, base64.StdEncoding.EncodeToString(in.TLS.VerifiedChains[0][0].Raw))
