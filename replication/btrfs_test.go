@@ -13,27 +13,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers/btrfs"
 )
 
-// BenchmarkBtrfs is a snapshot's whole way from one btrfs to another, beside `btrfs send | btrfs receive`.
+// BenchmarkBtrfs measures the replication of a snapshot between two btrfs file systems, against
+// `btrfs send | btrfs receive`.
 func BenchmarkBtrfs(b *testing.B) {
-	if !inMounts(b) {
+	if !enterMountNamespace(b) {
 		return
 	}
-	from, _ := newBtrfs(b, "from")
-	to, toDir := newBtrfs(b, "to")
-	d := disks{
+	from, _ := newBtrfsPool(b, "from")
+	to, toDir := newBtrfsPool(b, "to")
+	d := poolPair{
 		from: from, to: to,
 		pipe: func(root string) string {
 			return fmt.Sprintf("btrfs -q send %q | btrfs -q receive %q && btrfs filesystem sync %q", filepath.Dir(root), toDir, toDir)
 		},
-		tidy: func(root string) string {
+		cleanup: func(root string) string {
 			return fmt.Sprintf("btrfs subvolume delete %q && btrfs filesystem sync %q", filepath.Join(toDir, filepath.Base(filepath.Dir(root))), toDir)
 		},
 	}
-	d.compare(b, 256<<20)
+	d.benchmarkTransfer(b, 256<<20)
 }
 
-// inMounts starts this benchmark once more as root, with a mount namespace of its own, and reports whether it is there.
-func inMounts(b *testing.B) bool {
+// enterMountNamespace reruns the benchmark in a child process with a private mount namespace. It
+// returns true in the child and false in the parent.
+func enterMountNamespace(b *testing.B) bool {
 	b.Helper()
 	const inside = "CAIRN_TEST_MOUNT"
 	if os.Getenv(inside) != "" {
@@ -54,8 +56,8 @@ func inMounts(b *testing.B) bool {
 	return false
 }
 
-// newBtrfs makes a file system of 2 GiB in memory with a pool in it.
-func newBtrfs(b *testing.B, name string) (pool *btrfs.Pool, path string) {
+// newBtrfsPool creates a pool on a 2 GiB btrfs file system in memory.
+func newBtrfsPool(b *testing.B, name string) (pool *btrfs.Pool, path string) {
 	b.Helper()
 	parent, err := os.MkdirTemp("/dev/shm", "cairn-replication-")
 	must(b, err)
@@ -65,7 +67,7 @@ func newBtrfs(b *testing.B, name string) (pool *btrfs.Pool, path string) {
 	must(b, os.WriteFile(image, nil, 0o600))
 	must(b, os.Truncate(image, 2<<30))
 	for _, command := range [][]string{{"mkfs.btrfs", "-q", image}, {"mount", "-o", "loop", image, path}} {
-		if err := run(command...); err != nil {
+		if err := runCommand(command...); err != nil {
 			b.Skip(err)
 		}
 	}

@@ -17,45 +17,52 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Dial returns the connection to a node, which the callee keeps.
+// Dial returns a connection to a node. The implementation owns the connection, so callers must not
+// close it.
 type Dial func(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
 
-// Client pulls for the standbys of this node. It implements replica.Puller.
+// Client pulls snapshots for this node's standbys. It implements replica.Puller.
 type Client struct {
-	conn     Dial
-	stall    time.Duration
-	inflater *zstd.Decoder
+	conn         Dial
+	stall        time.Duration
+	decompressor *zstd.Decoder
 }
 
-// NewClient returns a client. A stream, or an answer, that makes no progress for stall is given up; 0 is 30 seconds.
+// NewClient returns a client that aborts a stream or call after it has made no progress for stall.
+// 0 means 30 seconds.
 func NewClient(conn Dial, stall time.Duration) *Client {
 	if stall == 0 {
 		stall = 30 * time.Second
 	}
-	return &Client{conn: conn, stall: stall, inflater: newInflater()}
+	return &Client{conn: conn, stall: stall, decompressor: newDecompressor()}
 }
 
 // Pull implements replica.Puller.
 //
-// Before the offer, errors are what the active replica's node answered: cairn.ErrStale if it is not that node or the epoch
-// is another one, cairn.ErrNotFound if the source cannot start from the base, and so on. After it they say only what is
-// wrong with the stream, because what ails the sender says nothing of the standby: cairn.ErrUnavailable if it broke off,
-// ErrTimeout if it stalled, ErrCorrupt if it is damaged. A stream that broke is why take failed, and is returned in its place.
+// Errors before the offer come from the active replica's node. For example, cairn.ErrStale means
+// that the node is not active or has another epoch, and cairn.ErrNotFound that the source cannot
+// send from the base snapshot.
 //
-// If take succeeds without reading, the stream is not wanted. If it reads, it must have read all: success before the end
-// was verified is cairn.ErrCorrupt. A Read that is in progress when take returns ends with the call.
-func (c *Client) Pull(ctx context.Context, node cairn.NodeID, request replica.PullRequest, take func(replica.Offer, io.Reader) error) (replica.Offer, error) {
+// Errors after the offer describe only the stream, because the sender's failure must not be
+// attributed to the standby: cairn.ErrUnavailable if the stream was interrupted, ErrTimeout if it
+// stalled, and ErrCorrupt if it is damaged. A stream error replaces the error of receive, since it
+// is the cause.
+//
+// receive may decline the stream by returning nil without reading. If it reads at all, it must read
+// to the end: success before the trailer is verified becomes cairn.ErrCorrupt. A Read that is in
+// progress when receive returns is cancelled.
+func (c *Client) Pull(ctx context.Context, node cairn.NodeID, request replica.PullRequest, receive func(replica.Offer, io.Reader) error) (replica.Offer, error) {
 	conn, err := c.conn(ctx, node)
 	if err != nil {
 		return replica.Offer{}, err
 	}
-	calling, cancel := context.WithCancelCause(ctx)
+	callCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	asked := requestMessage(request)
-	asked.Zstd, asked.Xxh64 = true, true
-	in := &incoming{ctx: calling, cancel: cancel, stall: c.stall, inflater: c.inflater}
-	offer, err := in.open(func() (receiver, error) {
-		return peerv1.NewReplicationServiceClient(conn).Pull(calling, asked, grpc.ForceCodecV2(newCodec()))
+	message := pullRequestToPB(request)
+	message.Zstd, message.Xxh64 = true, true
+	in := &streamReader{ctx: callCtx, cancel: cancel, stall: c.stall, decompressor: c.decompressor}
+	offer, err := in.readOffer(func() (receiver, error) {
+		return peerv1.NewReplicationServiceClient(conn).Pull(callCtx, message, grpc.ForceCodecV2(newCodec()))
 	})
 	if err != nil {
 		return replica.Offer{}, fmt.Errorf("pull from node %s: %w", node, err)
@@ -63,10 +70,11 @@ func (c *Client) Pull(ctx context.Context, node cairn.NodeID, request replica.Pu
 	if offer.Snapshot == "" {
 		return offer, nil
 	}
-	return offer, in.deliver(offer, take)
+	return offer, in.deliverToConsumer(offer, receive)
 }
 
-// SyncStates asks a node how far its standbys are; nil asks for all of them.
+// SyncStates queries a node for the replication progress of the given standbys, or of all its
+// standbys if the list is nil.
 func (c *Client) SyncStates(ctx context.Context, node cairn.NodeID, standbys []cairn.ReplicaID) ([]replica.SyncState, error) {
 	conn, err := c.conn(ctx, node)
 	if err != nil {
@@ -74,25 +82,27 @@ func (c *Client) SyncStates(ctx context.Context, node cairn.NodeID, standbys []c
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.stall)
 	defer cancel()
-	asked := time.Now() // ages count back from before the question
-	answer, err := peerv1.NewReplicationServiceClient(conn).GetSyncStates(ctx, &peerv1.GetSyncStatesRequest{Standbys: untyped(standbys)})
+	sentAt := time.Now() // Reported ages are subtracted from this time, so they are never underestimated.
+	response, err := peerv1.NewReplicationServiceClient(conn).GetSyncStates(ctx, &peerv1.GetSyncStatesRequest{Standbys: idsToStrings(standbys)})
 	if err != nil {
-		return nil, fmt.Errorf("node %s: %w", node, failure(ctx, err))
+		return nil, fmt.Errorf("node %s: %w", node, callError(ctx, err))
 	}
 	var states []replica.SyncState
-	for _, state := range answer.GetStates() {
-		states = append(states, syncState(state, asked))
+	for _, state := range response.GetStates() {
+		states = append(states, syncStateFromPB(state, sentAt))
 	}
 	return states, nil
 }
 
-// failure is what a call failed with. If the other side ended it without a reason, this side's context is not the reason.
-func failure(ctx context.Context, err error) error {
+// callError converts the error of a gRPC call. It returns the context's cause if ctx has ended. A
+// cancellation by the remote side becomes cairn.ErrUnavailable, so that it is not mistaken for a
+// local one.
+func callError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	if status.Code(err) == codes.Canceled {
-		return fmt.Errorf("call: was ended by the other side: %w", cairn.ErrUnavailable)
+		return fmt.Errorf("call: cancelled by the remote node: %w", cairn.ErrUnavailable)
 	}
 	return errs.FromStatus(err)
 }

@@ -12,25 +12,28 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// ServerOption is what a gRPC server needs that a Server is registered with.
+// ServerOption returns the option that a gRPC server needs in order to host a Server.
 func ServerOption() grpc.ServerOption { return grpc.ForceServerCodecV2(ServerCodec()) }
 
-// ServerCodec is the codec of ServerOption, for a server that wraps it.
+// ServerCodec returns the codec that ServerOption installs, for a server that wraps it.
 func ServerCodec() encoding.CodecV2 { return newCodec() }
 
-// codec is gRPC's own for all messages but those of a stream. Their bytes are the same, but protobuf copies a chunk twice on its
-// way, into memory that is cleared before. That is a fifth of what a stream costs.
+// codec is gRPC's protobuf codec with a zero-copy path for stream chunks. The wire format is
+// identical. Protobuf would copy each chunk twice into zeroed memory, which is a fifth of a
+// stream's cost.
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
 
-// chunk is sent in the place of a PullResponse with a chunk. Its buffer belongs to gRPC from then on.
+// chunk is sent instead of a PullResponse that contains a chunk. Sending it passes ownership of the
+// buffer to gRPC.
 type chunk struct{ mem.Buffer }
 
-// part is received in the place of a PullResponse.
-type part struct {
-	message *peerv1.PullResponse // nil if it is a chunk
-	chunk   *mem.Reader          // whose buffers are used again when they are read
+// streamMessage is received instead of a PullResponse. It holds either a decoded message or chunk
+// data.
+type streamMessage struct {
+	message *peerv1.PullResponse // nil if the message is a chunk
+	chunk   *mem.Reader          // chunk data; its buffers are recycled as they are read
 }
 
 // Marshal implements encoding.CodecV2.
@@ -44,16 +47,16 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(head), data.Buffer}, nil
 }
 
-// chunkField is the number of the field in a PullResponse.
+// chunkField is the field number of the chunk in a PullResponse.
 const chunkField = 2
 
 // Unmarshal implements encoding.CodecV2.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	p, ok := v.(*part)
+	p, ok := v.(*streamMessage)
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	if p.chunk = chunkOf(data); p.chunk != nil {
+	if p.chunk = parseChunk(data); p.chunk != nil {
 		p.message = nil
 		return nil
 	}
@@ -61,14 +64,15 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if err := c.CodecV2.Unmarshal(data, p.message); err != nil {
 		return err
 	}
-	if in, ok := p.message.GetPart().(*peerv1.PullResponse_Chunk); ok { // and something that this version does not know
-		p.message, p.chunk = nil, readerOf(in.Chunk)
+	if in, ok := p.message.GetPart().(*peerv1.PullResponse_Chunk); ok { // The message has a chunk and unknown fields.
+		p.message, p.chunk = nil, newBytesReader(in.Chunk)
 	}
 	return nil
 }
 
-// chunkOf returns what follows the head of a message that is a chunk and nothing else, nil if it is not.
-func chunkOf(data mem.BufferSlice) *mem.Reader {
+// parseChunk returns the payload of a message that contains only a chunk, or nil for any other
+// message.
+func parseChunk(data mem.BufferSlice) *mem.Reader {
 	var head [16]byte
 	known := head[:data.CopyTo(head[:])]
 	field, kind, tag := protowire.ConsumeTag(known)
@@ -80,17 +84,18 @@ func chunkOf(data mem.BufferSlice) *mem.Reader {
 		return nil
 	}
 	r := data.Reader()
-	_, _ = r.Discard(tag + length) // which are there
+	_, _ = r.Discard(tag + length) // The header was just parsed, so Discard cannot fail.
 	return r
 }
 
-func readerOf(data []byte) *mem.Reader { return mem.BufferSlice{mem.SliceBuffer(data)}.Reader() }
+func newBytesReader(data []byte) *mem.Reader { return mem.BufferSlice{mem.SliceBuffer(data)}.Reader() }
 
-// buffers are those of chunks that are sent. gRPC's own pool would clear them before each use.
-type buffers struct{ pool sync.Pool }
+// bufferPool recycles the buffers of outgoing chunks. gRPC's own pool would zero them before each
+// use.
+type bufferPool struct{ pool sync.Pool }
 
-// Get implements mem.BufferPool, for no more than chunkBytes.
-func (b *buffers) Get(n int) *[]byte {
+// Get implements mem.BufferPool. n must not exceed chunkBytes.
+func (b *bufferPool) Get(n int) *[]byte {
 	if data, ok := b.pool.Get().(*[]byte); ok {
 		*data = (*data)[:n]
 		return data
@@ -100,4 +105,4 @@ func (b *buffers) Get(n int) *[]byte {
 }
 
 // Put implements mem.BufferPool.
-func (b *buffers) Put(data *[]byte) { b.pool.Put(data) }
+func (b *bufferPool) Put(data *[]byte) { b.pool.Put(data) }

@@ -4,34 +4,37 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Compression is what a node does to the streams that it sends, where the other side can undo it.
+// Compression is the algorithm that a node applies to outgoing streams, if the receiver supports
+// it.
 type Compression string
 
-// Kinds of compression; the zero value is none.
+// Compression algorithms. The zero value means no compression.
 const (
 	CompressNone Compression = "none"
 	CompressZstd Compression = "zstd"
 )
 
-// Every chunk is compressed for itself. That costs a few percent of what one stream of zstd would save, and for that nothing waits
-// for more to come, a chunk is either whole or not, and nobody keeps a window: beyond the chunks on their way a stream needs twice
-// maxInflated at most, whatever is sent.
-const maxInflated = 4 << 20
+// maxDecompressedBytes limits the decompressed size of a chunk. Each chunk is compressed
+// independently, which saves a few percent less than a single zstd stream. In return, no data waits
+// in the compressor, each chunk can be verified alone, and neither side retains a window. Apart
+// from the chunks in flight, a stream needs at most twice this much memory, whatever the sender
+// sends.
+const maxDecompressedBytes = 4 << 20
 
-// newDeflater returns what compresses chunks, of many streams at once.
-func newDeflater() *zstd.Encoder {
+// newCompressor returns an encoder that concurrent streams can share.
+func newCompressor() *zstd.Encoder {
 	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(chunkBytes))
 	if err != nil {
-		panic(err) // the options are these
+		panic(err) // The options are constant, so this cannot fail.
 	}
 	return encoder
 }
 
-// newInflater returns what decompresses them. A chunk that becomes larger than maxInflated is an error.
-func newInflater() *zstd.Decoder {
-	decoder, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxInflated), zstd.WithDecoderLowmem(true))
+// newDecompressor returns a decoder that rejects chunks larger than maxDecompressedBytes.
+func newDecompressor() *zstd.Decoder {
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxDecompressedBytes), zstd.WithDecoderLowmem(true))
 	if err != nil {
-		panic(err) // the options are these
+		panic(err) // The options are constant, so this cannot fail.
 	}
 	return decoder
 }

@@ -16,54 +16,56 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// TestCompression: what comes out is what went in, and what can be compressed takes less of the connection if the sender is told so.
+// Data must arrive unchanged, and compressible data must use fewer bytes on the wire if compression
+// is enabled.
 func TestCompression(t *testing.T) {
-	l := newLab(t)
+	l := newTestCluster(t)
 	same := bytes.Repeat([]byte("what is written here is written often; "), 100_000)
 	for name, c := range map[string]struct {
 		compression Compression
 		data        []byte
-		most        int // of the bytes on the wire, percent of data
-		least       int
+		maxPercent  int // bounds on the wire bytes, as a percentage of the data
+		minPercent  int
 	}{
 		"none":            {CompressNone, same, 110, 100},
 		"by default none": {"", same, 110, 100},
 		"zstd":            {CompressZstd, same, 10, 0},
-		"noise":           {CompressZstd, noise(len(same)), 110, 100},
+		"noise":           {CompressZstd, randomBytes(len(same)), 110, 100},
 		"little":          {CompressZstd, []byte("x"), 1 << 30, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
-			h := l.serveOn(listener, "n1", sendingBytes(c.data), ServerConfig{Compression: c.compression})
+			h := l.startServerOn(listener, "n1", newBytesSource(c.data), ServerConfig{Compression: c.compression})
 			var left atomic.Int64
 			left.Store(1 << 40)
-			counted := &host{dial: func(ctx context.Context) (net.Conn, error) {
+			counted := &testServer{dial: func(ctx context.Context) (net.Conn, error) {
 				conn, err := h.dial(ctx)
-				return &cutter{conn, &left}, err
+				return &limitedConn{conn, &left}, err
 			}}
-			var got taken
-			_, err = l.client("n2", "n1", counted).Pull(t.Context(), "n1", request(), got.take)
-			if must(t, err); !got.whole || !bytes.Equal(got.data, c.data) {
-				t.Errorf("whole %t, %d of %d bytes", got.whole, len(got.data), len(c.data))
+			var got streamRecorder
+			_, err = l.newClient("n2", "n1", counted).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
+			if must(t, err); !got.complete || !bytes.Equal(got.data, c.data) {
+				t.Errorf("whole %t, %d of %d bytes", got.complete, len(got.data), len(c.data))
 			}
 			used := int(1<<40 - left.Load())
-			if used > c.most*len(c.data)/100 || used < c.least*len(c.data)/100 {
+			if used > c.maxPercent*len(c.data)/100 || used < c.minPercent*len(c.data)/100 {
 				t.Errorf("%d bytes on the wire for %d", used, len(c.data))
 			}
 		})
 	}
 }
 
-// TestOlderNode: who does not say that it can decompress need not, and the sum is the one that everybody knows.
-func TestOlderNode(t *testing.T) {
-	l := newLab(t)
+// A client that announces neither zstd nor XXH64 must get uncompressed chunks and a SHA-256
+// checksum.
+func TestOlderNodeGetsUncompressedStreamWithSHA256(t *testing.T) {
+	l := newTestCluster(t)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	h := l.serveOn(listener, "n1", sendingBytes([]byte("plain")), ServerConfig{Compression: CompressZstd})
-	conn, err := l.dialer("n2", map[cairn.NodeID]*host{"n1": h})(t.Context(), "n1")
+	h := l.startServerOn(listener, "n1", newBytesSource([]byte("plain")), ServerConfig{Compression: CompressZstd})
+	conn, err := l.newDialer("n2", map[cairn.NodeID]*testServer{"n1": h})(t.Context(), "n1")
 	must(t, err)
-	stream, err := peerv1.NewReplicationServiceClient(conn).Pull(t.Context(), requestMessage(request()))
+	stream, err := peerv1.NewReplicationServiceClient(conn).Pull(t.Context(), pullRequestToPB(defaultPullRequest()))
 	must(t, err)
 	offer, err := stream.Recv()
 	must(t, err)
@@ -77,27 +79,27 @@ func TestOlderNode(t *testing.T) {
 	}
 }
 
-// TestDamagedCompression: no chunk that is not what a sender makes is taken for data, or for more memory than a chunk may have.
-func TestDamagedCompression(t *testing.T) {
-	deflater := newDeflater()
-	good := deflater.EncodeAll([]byte("good"), nil)
+// A malformed compressed chunk, or one that expands beyond the limit, must be rejected as corrupt.
+func TestCorruptCompressedChunkIsRejected(t *testing.T) {
+	compressor := newCompressor()
+	good := compressor.EncodeAll([]byte("good"), nil)
 	for name, chunk := range map[string][]byte{
 		"not zstd": []byte("good"),
 		"cut":      good[:len(good)-1],
-		"nothing":  deflater.EncodeAll(nil, nil),
+		"nothing":  compressor.EncodeAll(nil, nil),
 		"empty":    {},
-		"bomb":     deflater.EncodeAll(make([]byte, 64<<20), nil),
+		"bomb":     compressor.EncodeAll(make([]byte, 64<<20), nil),
 	} {
-		messages := streamOf("good", "good")
+		messages := xxh64Stream("good", "good")
 		messages[0].GetOffer().Zstd = true
 		messages[1], messages[2] = chunkMessage(good), chunkMessage(chunk)
-		in := &incoming{cancel: func(error) {}, stall: NewClient(nil, 0).stall, inflater: newInflater()}
+		in := &streamReader{cancel: func(error) {}, stall: NewClient(nil, 0).stall, decompressor: newDecompressor()}
 		var cancel context.CancelFunc
 		in.ctx, cancel = context.WithCancel(t.Context())
 		defer cancel()
-		offer, err := in.open(func() (receiver, error) { return &script{ctx: in.ctx, messages: messages}, nil })
+		offer, err := in.readOffer(func() (receiver, error) { return &fakeStream{ctx: in.ctx, messages: messages}, nil })
 		must(t, err)
-		err = in.deliver(offer, func(_ replica.Offer, r io.Reader) error {
+		err = in.deliverToConsumer(offer, func(_ replica.Offer, r io.Reader) error {
 			_, err := io.Copy(io.Discard, r)
 			return err
 		})
@@ -107,14 +109,15 @@ func TestDamagedCompression(t *testing.T) {
 	}
 }
 
-// TestMemoryOfAStream holds a compressed stream in its middle, where both sides have all that they need.
-func TestMemoryOfAStream(t *testing.T) {
+// This test measures the heap in the middle of a compressed stream, when both sides have allocated
+// all their buffers.
+func TestCompressedStreamMemoryIsBounded(t *testing.T) {
 	const limit, all = 64 << 20, 256 << 20
-	l := newLab(t)
-	block := noise(chunkBytes) // the same again and again: each chunk for itself does not get smaller
+	l := newTestCluster(t)
+	block := randomBytes(chunkBytes) // Chunks are compressed independently, so repeating it saves nothing.
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	h := l.serveOn(listener, "n1", sending(func(_ context.Context, w io.Writer) error {
+	h := l.startServerOn(listener, "n1", newFuncSource(func(_ context.Context, w io.Writer) error {
 		for range all / len(block) {
 			if _, err := w.Write(block); err != nil {
 				return err
@@ -129,7 +132,7 @@ func TestMemoryOfAStream(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	before := heap()
-	_, err = l.client("n2", "n1", h).Pull(t.Context(), "n1", request(), func(_ replica.Offer, r io.Reader) error {
+	_, err = l.newClient("n2", "n1", h).Pull(t.Context(), "n1", defaultPullRequest(), func(_ replica.Offer, r io.Reader) error {
 		if _, err := io.CopyN(io.Discard, r, all/2); err != nil {
 			return err
 		}

@@ -14,20 +14,21 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// window is how much of a stream may be on its way: enough for 10 Gbit/s over 3 ms. It bounds what a slow standby keeps in
-// memory; a connection holds at most connectionWindow for all its streams.
+// Flow-control windows. window is enough for 10 Gbit/s at 3 ms round-trip time, and limits the
+// memory that one stream of a slow standby uses. connectionWindow is the limit for all streams of a
+// connection.
 const (
 	window           = 4 << 20
 	connectionWindow = 16 << 20
 )
 
-// Connections are this node's own connections for replication, one to each node. The connection that package cluster keeps
-// carries heartbeats and requests, which would wait behind the data of a stream.
+// Connections holds one dedicated replication connection per node. The connection of package
+// cluster is not used, because its heartbeats and requests would queue behind stream data.
 type Connections struct {
-	// Dial makes a connection with those options besides what reaches and proves the node.
+	// Dial creates a connection with the given options, adding the node's address and credentials.
 	Dial func(node cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error)
-	// Silence is how long a connection may bring nothing before the other node is asked whether it is there; it then has half as
-	// long to answer. 0 is 10 s.
+	// Silence is how long a connection may be idle before a keepalive ping is sent. The peer must
+	// respond within half that time. 0 means 10 s.
 	Silence time.Duration
 
 	mu     sync.Mutex
@@ -35,7 +36,8 @@ type Connections struct {
 	closed bool
 }
 
-// Conn is a Dial. The connection stands when it is first used, and is made again when it breaks.
+// Conn returns the connection to a node, and can be used as a Dial. The connection is established
+// on first use, and re-established when it breaks.
 func (c *Connections) Conn(_ context.Context, node cairn.NodeID) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -45,7 +47,7 @@ func (c *Connections) Conn(_ context.Context, node cairn.NodeID) (*grpc.ClientCo
 	if conn := c.conns[node]; conn != nil {
 		return conn, nil
 	}
-	conn, err := c.Dial(node, options(cmp.Or(c.Silence, 10*time.Second))...)
+	conn, err := c.Dial(node, dialOptions(cmp.Or(c.Silence, 10*time.Second))...)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +58,7 @@ func (c *Connections) Conn(_ context.Context, node cairn.NodeID) (*grpc.ClientCo
 	return conn, nil
 }
 
-// Close closes all of them. What uses them ends with an error.
+// Close closes all connections. Calls in progress fail.
 func (c *Connections) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,12 +71,12 @@ func (c *Connections) Close() error {
 	return errors.Join(failed...)
 }
 
-func options(silence time.Duration) []grpc.DialOption {
+func dialOptions(silence time.Duration) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithInitialWindowSize(window),
 		grpc.WithInitialConnWindowSize(connectionWindow),
 		grpc.WithReadBufferSize(chunkBytes),
-		// A watch sends nothing, so it would never notice that the other machine was unplugged.
+		// A watch sends nothing, so only keepalives detect that the peer has lost its network.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: silence, Timeout: silence / 2}),
 	}
 }

@@ -1,11 +1,14 @@
-// Package replication moves snapshots between nodes: a standby's node pulls from the active replica's node, over gRPC and
-// mutual TLS. Server is the active's side, Client and Watcher are the standby's.
+// Package replication transfers snapshots between nodes. A standby's node pulls from the active
+// replica's node, over gRPC with mutual TLS. Server runs on the active side, and Client and Watcher
+// on the standby side.
 //
-// A stream is an offer, chunks, and an end with the length and a sum of all chunks, before their compression if there is any.
-// TLS protects it on the way; the sum protects it from everything else, and from being cut: a stream without its end is never
-// taken as whole. What is in the chunks is the drivers' affair. Nothing here has a total deadline, and everything has one
-// without progress.
+// A stream consists of an offer (the header), chunks, and a trailer with the length and checksum of
+// the uncompressed data. TLS protects the data in transit. The checksum detects any other
+// corruption, and a stream without a trailer is never accepted as complete. The drivers define the
+// contents of the chunks. Operations have no overall deadline, but all time out when they make no
+// progress.
 //
-// The package does not know what a replica lacks, when it is asked for, or what becomes of it: that is package replica. It
-// knows no lease and moves no role. The replicated state tells it only who may ask for what.
+// Package replica decides which snapshots to pull, when to pull them and how to apply them. This
+// package handles neither leases nor role changes, and reads the replicated state only to authorize
+// requests.
 package replication

@@ -22,35 +22,36 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// patience is how long a condition may take on a machine that does much else.
-const patience = 20 * time.Second
+// testTimeout is generous enough for a heavily loaded machine.
+const testTimeout = 20 * time.Second
 
-// lab is three nodes with real certificates, and one state that all of them see. Share s1 has its active replica on n1, and
-// standbys on n2 and n3; s2 has its active replica on n3, and a standby on n2. A fourth node has a certificate and is in no row.
-type lab struct {
+// testCluster has three nodes with real certificates, and one shared state machine. Share s1 is
+// active on n1, with standbys on n2 and n3. Share s2 is active on n3, with a standby on n2. Node n4
+// has a certificate but is not a member.
+type testCluster struct {
 	t       testing.TB
 	machine *fsm.Machine
 	nodes   map[cairn.NodeID]*identity.Identity
 }
 
-func newLab(t testing.TB) *lab {
+func newTestCluster(t testing.TB) *testCluster {
 	t.Helper()
 	founder := identitytest.Found(t)
-	l := &lab{t: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*identity.Identity)}
+	l := &testCluster{t: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*identity.Identity)}
 	l.apply(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
 	l.apply(&fsm.CreateType{Type: cairn.ShareType{Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Snapshots: true, Clone: true}})
 	for _, node := range []cairn.NodeID{"n1", "n2", "n3"} {
 		l.nodes[node] = identitytest.Member(t, founder, node)
-		l.register(node)
+		l.registerNode(node)
 	}
 	l.nodes["n4"] = identitytest.Member(t, founder, "n4")
-	l.share("s1", "n1", "n2", "n3")
-	l.share("s2", "n3", "n2")
+	l.createShare("s1", "n1", "n2", "n3")
+	l.createShare("s2", "n3", "n2")
 	return l
 }
 
-// register makes a node's rows.
-func (l *lab) register(node cairn.NodeID) {
+// registerNode adds a node and its pool to the state.
+func (l *testCluster) registerNode(node cairn.NodeID) {
 	l.t.Helper()
 	l.apply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(node), Node: node, Name: string(node), SecretHash: make([]byte, 32), ExpiresAt: 2}})
 	l.apply(&fsm.ConsumeJoinToken{ID: cairn.TokenID(node), SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
@@ -62,43 +63,44 @@ func (l *lab) register(node cairn.NodeID) {
 	}}})
 }
 
-func (l *lab) apply(command fsm.Command) {
+func (l *testCluster) apply(command fsm.Command) {
 	l.t.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	must(l.t, l.machine.Apply(l.machine.View().Index()+1, data).Err)
 }
 
-// share makes a share with replicas "<share>-<node>", the first one active.
-func (l *lab) share(id cairn.ShareID, nodes ...cairn.NodeID) {
+// createShare creates a share with replicas named "<share>-<node>". The first one is active.
+func (l *testCluster) createShare(id cairn.ShareID, nodes ...cairn.NodeID) {
 	l.t.Helper()
 	command := &fsm.CreateShare{Share: cairn.Share{
 		ID: id, Project: "p", Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "twin", Size: 1 << 30,
 	}}
 	for _, node := range nodes {
-		command.Replicas = append(command.Replicas, fsm.Placement{ID: replicaOf(id, node), Pool: cairn.MakePoolID(node, "p")})
+		command.Replicas = append(command.Replicas, fsm.Placement{ID: replicaID(id, node), Pool: cairn.MakePoolID(node, "p")})
 	}
 	l.apply(command)
 }
 
-// copies asks for shares from snapshot p1 of s3, which is on n1, each with replica "<share>-n2".
-func (l *lab) copies(ids ...cairn.ShareID) {
+// createSharesFromSnapshot creates share s3 with snapshot p1 on n1. It then creates each given
+// share from p1, with one replica "<share>-n2".
+func (l *testCluster) createSharesFromSnapshot(ids ...cairn.ShareID) {
 	l.t.Helper()
-	l.share("s3", "n1")
-	l.report("s3-n1")
+	l.createShare("s3", "n1")
+	l.reportPresent("s3-n1")
 	l.apply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: "s3", Name: "p1"}})
-	l.report("s3-n1", fsm.SnapshotHave{Snapshot: "p1", Have: cairn.Present})
+	l.reportPresent("s3-n1", fsm.SnapshotHave{Snapshot: "p1", Have: cairn.Present})
 	for _, id := range ids {
 		l.apply(&fsm.CreateFromSnapshot{From: "s3-n1", Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 			Share: cairn.Share{
 				ID: id, Project: "p", Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "twin", Size: 1 << 30, Source: "p1",
 			},
-			Replicas: []fsm.Placement{{ID: replicaOf(id, "n2"), Pool: cairn.MakePoolID("n2", "p")}},
+			Replicas: []fsm.Placement{{ID: replicaID(id, "n2"), Pool: cairn.MakePoolID("n2", "p")}},
 		}}})
 	}
 }
 
-// report says that a replica is as wanted.
-func (l *lab) report(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
+// reportPresent reports that a replica has reached its desired state.
+func (l *testCluster) reportPresent(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
 	l.t.Helper()
 	r := l.machine.View().Replica(id)
 	l.apply(&fsm.ReportReplica{
@@ -107,12 +109,12 @@ func (l *lab) report(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
 	})
 }
 
-func replicaOf(share cairn.ShareID, node cairn.NodeID) cairn.ReplicaID {
+func replicaID(share cairn.ShareID, node cairn.NodeID) cairn.ReplicaID {
 	return cairn.ReplicaID(fmt.Sprintf("%s-%s", share, node))
 }
 
-// host is a node that serves.
-type host struct {
+// testServer is the replication server of one node.
+type testServer struct {
 	*Server
 	hints   Hints
 	address string
@@ -120,43 +122,45 @@ type host struct {
 	dial    func(context.Context) (net.Conn, error)
 }
 
-// serve runs a node's server on loopback.
-func (l *lab) serve(node cairn.NodeID, source Source) *host {
+// startServer starts a node's replication server on loopback.
+func (l *testCluster) startServer(node cairn.NodeID, source Source) *testServer {
 	l.t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(l.t, err)
-	return l.serveOn(listener, node, source, ServerConfig{})
+	return l.startServerOn(listener, node, source, ServerConfig{})
 }
 
-// serveOn runs a node's server on a listener, with what config says besides.
-func (l *lab) serveOn(listener net.Listener, node cairn.NodeID, source Source, config ServerConfig) *host {
-	h := &host{address: listener.Addr().String(), grpc: grpc.NewServer(ServerOption(), l.serverCredentials(node))}
+// startServerOn starts a node's replication server on listener. config supplies the optional
+// settings.
+func (l *testCluster) startServerOn(listener net.Listener, node cairn.NodeID, source Source, config ServerConfig) *testServer {
+	h := &testServer{address: listener.Addr().String(), grpc: grpc.NewServer(ServerOption(), l.serverCredentials(node))}
 	h.dial = func(ctx context.Context) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", h.address)
 	}
-	config.Self, config.Viewer, config.Source, config.Hints, config.Caller = node, l.machine, source, &h.hints, caller
+	config.Self, config.Viewer, config.Source, config.Hints, config.Caller = node, l.machine, source, &h.hints, callerNodeID
 	h.Server = NewServer(config)
 	peerv1.RegisterReplicationServiceServer(h.grpc, h.Server)
-	l.background(func() { _ = h.grpc.Serve(listener) }, func() {
+	l.runInBackground(func() { _ = h.grpc.Serve(listener) }, func() {
 		h.Close()
 		h.grpc.Stop()
 	})
 	return h
 }
 
-func (l *lab) serverCredentials(node cairn.NodeID) grpc.ServerOption {
+func (l *testCluster) serverCredentials(node cairn.NodeID) grpc.ServerOption {
 	return grpc.Creds(credentials.NewTLS(l.nodes[node].ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC)))
 }
 
-// background runs serve until the test ends, which stop brings about.
-func (l *lab) background(serve, stop func()) {
+// runInBackground runs serve in a goroutine. When the test ends, it calls stop and waits for serve
+// to return.
+func (l *testCluster) runInBackground(serve, stop func()) {
 	ended := make(chan struct{})
 	go func() { defer close(ended); serve() }()
 	l.t.Cleanup(func() { stop(); <-ended })
 }
 
-// caller is what a node makes of a call's certificate.
-func caller(ctx context.Context) (cairn.NodeID, error) {
+// callerNodeID returns the node that the call's client certificate identifies.
+func callerNodeID(ctx context.Context) (cairn.NodeID, error) {
 	p, _ := peer.FromContext(ctx)
 	subject, err := identity.PeerOf(p.AuthInfo.(credentials.TLSInfo).State)
 	if err != nil {
@@ -165,8 +169,8 @@ func caller(ctx context.Context) (cairn.NodeID, error) {
 	return subject.Node()
 }
 
-// dialer connects a node to hosts.
-func (l *lab) dialer(from cairn.NodeID, to map[cairn.NodeID]*host) Dial {
+// newDialer returns a Dial that connects node from to the given servers.
+func (l *testCluster) newDialer(from cairn.NodeID, to map[cairn.NodeID]*testServer) Dial {
 	connections := &Connections{Dial: func(node cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 		return grpc.NewClient("passthrough:///"+string(node), append(options,
 			grpc.WithTransportCredentials(credentials.NewTLS(l.nodes[from].ClientConfig(identity.ProtocolGRPC, node))),
@@ -176,39 +180,39 @@ func (l *lab) dialer(from cairn.NodeID, to map[cairn.NodeID]*host) Dial {
 	return connections.Conn
 }
 
-func (l *lab) client(from, to cairn.NodeID, h *host) *Client {
-	return NewClient(l.dialer(from, map[cairn.NodeID]*host{to: h}), 0)
+func (l *testCluster) newClient(from, to cairn.NodeID, h *testServer) *Client {
+	return NewClient(l.newDialer(from, map[cairn.NodeID]*testServer{to: h}), 0)
 }
 
-// source is a Source that a test makes up.
-type source struct {
+// fakeSource is a Source whose methods the test supplies.
+type fakeSource struct {
 	offer  func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error)
 	states func([]cairn.ReplicaID) []replica.SyncState
 	read   func(context.Context, cairn.ReplicaID, cairn.SnapshotID) (replica.Content, error)
 }
 
-func (s source) Offer(ctx context.Context, request replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
+func (s fakeSource) Offer(ctx context.Context, request replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 	return s.offer(ctx, request)
 }
 
-func (s source) SyncStates(_ context.Context, ids []cairn.ReplicaID) []replica.SyncState {
+func (s fakeSource) SyncStates(_ context.Context, ids []cairn.ReplicaID) []replica.SyncState {
 	return s.states(ids)
 }
 
-func (s source) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (replica.Content, error) {
+func (s fakeSource) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (replica.Content, error) {
 	return s.read(ctx, id, snap)
 }
 
-// sending offers snapshot "snap", and sends it with the function.
-func sending(send replica.SendFunc) source {
-	return source{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
+// newFuncSource returns a source that offers snapshot "snap" and sends it with send.
+func newFuncSource(send replica.SendFunc) fakeSource {
+	return fakeSource{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 		return replica.Offer{Snapshot: "snap"}, send, nil
 	}}
 }
 
-// sendingBytes sends data in writes of odd sizes.
-func sendingBytes(data []byte) source {
-	return sending(func(_ context.Context, w io.Writer) error {
+// newBytesSource returns a source that sends data in writes that do not align with chunks.
+func newBytesSource(data []byte) fakeSource {
+	return newFuncSource(func(_ context.Context, w io.Writer) error {
 		for rest := data; len(rest) > 0; {
 			n := min(len(rest), 100_003)
 			if _, err := w.Write(rest[:n]); err != nil {
@@ -220,12 +224,12 @@ func sendingBytes(data []byte) source {
 	})
 }
 
-// request is what standby s1 on n2 asks with.
-func request() replica.PullRequest {
+// defaultPullRequest returns the request of the standby of s1 on n2.
+func defaultPullRequest() replica.PullRequest {
 	return replica.PullRequest{Share: "s1", Standby: "s1-n2", Epoch: 1}
 }
 
-func noise(n int) []byte {
+func randomBytes(n int) []byte {
 	data := make([]byte, n)
 	random := rand.New(rand.NewPCG(uint64(n), 7))
 	for i := range data {
@@ -234,17 +238,17 @@ func noise(n int) []byte {
 	return data
 }
 
-// taken is what came out of a stream.
-type taken struct {
-	called bool
-	data   []byte
-	whole  bool // its reader said io.EOF
+// streamRecorder records the data received from a stream.
+type streamRecorder struct {
+	called   bool
+	data     []byte
+	complete bool // the reader returned io.EOF
 }
 
-func (t *taken) take(_ replica.Offer, r io.Reader) (err error) {
+func (t *streamRecorder) readAll(_ replica.Offer, r io.Reader) (err error) {
 	t.called = true
 	t.data, err = io.ReadAll(r)
-	t.whole = err == nil
+	t.complete = err == nil
 	return err
 }
 
@@ -255,13 +259,13 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// await fails the test if nothing comes from the channel.
-func await[T any](t testing.TB, what string, from <-chan T) (value T) {
+// receiveOrFail returns the next value from the channel, and fails the test after testTimeout.
+func receiveOrFail[T any](t testing.TB, what string, from <-chan T) (value T) {
 	t.Helper()
 	select {
 	case value = <-from:
-	case <-time.After(patience):
-		t.Fatalf("not within %s: %s", patience, what)
+	case <-time.After(testTimeout):
+		t.Fatalf("not within %s: %s", testTimeout, what)
 	}
 	return value
 }

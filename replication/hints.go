@@ -9,67 +9,70 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// hintsPerMessage keeps a message far below gRPC's limit.
+// hintsPerMessage keeps a message far below gRPC's size limit.
 const hintsPerMessage = 1000
 
-// Hints says to nodes which of their standbys may lack something. A hint that nobody listens for is dropped: who begins to
-// listen looks at everything once, and every standby looks by itself from time to time. The zero value is ready.
+// Hints notifies nodes that their standbys may have new snapshots to pull. A hint for a node that
+// is not subscribed is dropped. That is safe, because a node wakes all its standbys when it
+// subscribes, and standbys also poll periodically. The zero value is ready to use.
 type Hints struct {
-	mu      sync.Mutex
-	watches map[cairn.NodeID]*watch
+	mu            sync.Mutex
+	subscriptions map[cairn.NodeID]*subscription
 }
 
-// watch is one listener. What it has not taken yet is merged, so it is never more than the standbys of its node.
-type watch struct {
+// subscription is one node's subscription to hints. Undelivered hints are merged, so it holds at
+// most one per standby.
+type subscription struct {
 	hints    *Hints
 	pending  map[cairn.ReplicaID]struct{} // guarded by hints.mu
-	signal   chan struct{}                // has an element while something is pending
-	replaced chan struct{}                // closed when the node listens anew
+	signal   chan struct{}                // holds a token while hints are pending
+	replaced chan struct{}                // closed when the node subscribes again
 }
 
-// Publish says that a standby may lack something. It never blocks.
+// Publish notifies node that its standby may have a new snapshot to pull. It never blocks.
 func (h *Hints) Publish(node cairn.NodeID, standby cairn.ReplicaID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	w := h.watches[node]
+	w := h.subscriptions[node]
 	if w == nil {
 		return
 	}
 	w.pending[standby] = struct{}{}
 	select {
 	case w.signal <- struct{}{}:
-	default: // it has not looked since the last one
+	default: // The subscriber has already been signalled.
 	}
 }
 
-// subscribe makes the one listener of a node. An older one is of a connection that the node has given up.
-func (h *Hints) subscribe(node cairn.NodeID) *watch {
-	w := &watch{hints: h, pending: make(map[cairn.ReplicaID]struct{}), signal: make(chan struct{}, 1), replaced: make(chan struct{})}
+// subscribe registers a node's subscription. It replaces any older one, which belongs to a
+// connection that the node has abandoned.
+func (h *Hints) subscribe(node cairn.NodeID) *subscription {
+	w := &subscription{hints: h, pending: make(map[cairn.ReplicaID]struct{}), signal: make(chan struct{}, 1), replaced: make(chan struct{})}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if old := h.watches[node]; old != nil {
+	if old := h.subscriptions[node]; old != nil {
 		close(old.replaced)
 	}
-	if h.watches == nil {
-		h.watches = make(map[cairn.NodeID]*watch)
+	if h.subscriptions == nil {
+		h.subscriptions = make(map[cairn.NodeID]*subscription)
 	}
-	h.watches[node] = w
+	h.subscriptions[node] = w
 	return w
 }
 
-func (h *Hints) leave(node cairn.NodeID, w *watch) {
+func (h *Hints) unsubscribe(node cairn.NodeID, w *subscription) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.watches[node] == w {
-		delete(h.watches, node)
+	if h.subscriptions[node] == w {
+		delete(h.subscriptions, node)
 	}
 }
 
-// take empties the listener, in messages' worth.
-func (w *watch) take() iter.Seq[[]string] {
+// drainPending removes all pending hints, and returns them in message-sized batches.
+func (w *subscription) drainPending() iter.Seq[[]string] {
 	w.hints.mu.Lock()
 	pending := w.pending
 	w.pending = make(map[cairn.ReplicaID]struct{})
 	w.hints.mu.Unlock()
-	return slices.Chunk(untyped(slices.Sorted(maps.Keys(pending))), hintsPerMessage)
+	return slices.Chunk(idsToStrings(slices.Sorted(maps.Keys(pending))), hintsPerMessage)
 }

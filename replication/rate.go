@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// limiter is a bucket of tokens, one for each byte, that holds what flows in within burst. nil limits nothing. It counts on
-// the monotonic clock. All streams of a node draw from one, in the order in which they come.
+// limiter is a token bucket with one token per byte. Its capacity is the tokens that accrue in
+// burst. All streams of a node share one limiter, in arrival order. It uses the monotonic clock. A
+// nil limiter imposes no limit.
 type limiter struct {
-	rate int64 // bytes per second
+	rate int64 // limit in bytes per second
 
 	mu   sync.Mutex
-	next time.Time // when the bucket is empty of debts
+	next time.Time // time at which all reserved tokens have accrued
 }
 
-// burst is what may be sent at once after a pause, and piecesPerSecond how finely a slow rate is cut: a stream must be seen to
-// go on even if many share the rate.
+// burst is how much unused rate may accumulate during a pause. chunksPerSecond makes chunks smaller
+// at low rates, so that each stream shows progress even if many share the rate.
 const (
 	burst           = 100 * time.Millisecond
-	piecesPerSecond = 8
+	chunksPerSecond = 8
 )
 
 func newLimiter(rate int64) *limiter {
@@ -29,20 +30,20 @@ func newLimiter(rate int64) *limiter {
 	return &limiter{rate: rate}
 }
 
-// piece is the most that should be sent in one go.
-func (l *limiter) piece(most int) int {
+// maxChunkSize returns the largest chunk to send at the limiter's rate, capped at limit.
+func (l *limiter) maxChunkSize(limit int) int {
 	if l == nil {
-		return most
+		return limit
 	}
-	return int(min(max(l.rate/piecesPerSecond, 1), int64(most)))
+	return int(min(max(l.rate/chunksPerSecond, 1), int64(limit)))
 }
 
-// wait takes n tokens and returns when the bytes may be sent.
+// wait blocks until n bytes may be sent.
 func (l *limiter) wait(ctx context.Context, n int) error {
 	if l == nil {
 		return nil
 	}
-	timer := time.NewTimer(l.take(time.Now(), n))
+	timer := time.NewTimer(l.reserve(time.Now(), n))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -52,8 +53,8 @@ func (l *limiter) wait(ctx context.Context, n int) error {
 	}
 }
 
-// take returns how long to wait for n tokens that are taken at now.
-func (l *limiter) take(now time.Time, n int) time.Duration {
+// reserve takes n tokens at time now, and returns how long the caller must wait.
+func (l *limiter) reserve(now time.Time, n int) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if earliest := now.Add(-burst); l.next.Before(earliest) {

@@ -10,17 +10,18 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// TestRate: streams share the rate from the first byte on, and what was not used in a pause is not made up for.
-func TestRate(t *testing.T) {
+// Streams must share the rate from the first byte, and rate that was unused during a pause must not
+// accumulate.
+func TestStreamsShareRateLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, each, streams = 1 << 20, 5 << 20, 3
 		l := newLimiter(rate)
 		for round := range 2 {
-			began := time.Now()
+			start := time.Now()
 			var sending errgroup.Group
 			for range streams {
 				sending.Go(func() error {
-					piece := l.piece(chunkBytes)
+					piece := l.maxChunkSize(chunkBytes)
 					for sent := 0; sent < each; sent += piece {
 						if err := l.wait(t.Context(), piece); err != nil {
 							return err
@@ -31,15 +32,15 @@ func TestRate(t *testing.T) {
 			}
 			must(t, sending.Wait())
 			want := streams * each / rate * time.Second
-			if took := time.Since(began); (want - took).Abs() > burst+time.Second/piecesPerSecond {
+			if took := time.Since(start); (want - took).Abs() > burst+time.Second/chunksPerSecond {
 				t.Errorf("round %d: took %s, want %s", round, took, want)
 			}
-			pause(t.Context(), time.Hour)
+			sleep(t.Context(), time.Hour)
 		}
 	})
 }
 
-func TestRateWaitsNoLongerThanItsContext(t *testing.T) {
+func TestRateLimitWaitEndsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(1)
 		cause := errors.New("enough")
@@ -52,9 +53,9 @@ func TestRateWaitsNoLongerThanItsContext(t *testing.T) {
 	})
 }
 
-func TestPieces(t *testing.T) {
+func TestChunkSizeFollowsRateLimit(t *testing.T) {
 	for rate, want := range map[int64]int{0: chunkBytes, 1: 1, 8000: 1000, 1 << 40: chunkBytes} {
-		if got := newLimiter(rate).piece(chunkBytes); got != want {
+		if got := newLimiter(rate).maxChunkSize(chunkBytes); got != want {
 			t.Errorf("at %d bytes/s: %d, want %d", rate, got, want)
 		}
 	}

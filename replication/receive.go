@@ -19,201 +19,207 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// receiver is what a stream of responses is read from, each into a *part; io.EOF says that the call succeeded.
+// receiver is the receiving end of a Pull stream. RecvMsg takes a *streamMessage, and returns
+// io.EOF once the call has succeeded.
 type receiver interface {
 	RecvMsg(any) error
 }
 
-// incoming reads one stream. Its Read returns io.EOF only if what it has returned is all that was sent.
-type incoming struct {
-	ctx    context.Context // of the call
+// streamReader reads one snapshot stream. Read returns io.EOF only after it has returned and
+// verified all data that was sent.
+type streamReader struct {
+	ctx    context.Context // context of the gRPC call
 	cancel context.CancelCauseFunc
 	stall  time.Duration
 	stream receiver
-	// inflater is nil if compression was not asked for.
-	inflater *zstd.Decoder
+	// decompressor is nil if compression was not requested.
+	decompressor *zstd.Decoder
 
-	mu    sync.Mutex  // held by Read: one that is in progress may outlive the tool that it feeds
-	rest  *mem.Reader // of the newest chunk
-	sum   hash.Hash   // of what was read
-	size  int64
-	err   error // why it ended; io.EOF if it is whole
-	zstd  bool  // the chunks are compressed
-	xxh64 bool  // sum is that, and not a SHA-256
-	// packed and plain are the newest chunk, if they are.
-	packed, plain []byte
+	mu     sync.Mutex  // held by Read, which may outlive the tool that it feeds
+	unread *mem.Reader // unread part of the current chunk
+	sum    hash.Hash   // checksum of the bytes read so far
+	size   int64
+	err    error // why the stream ended; io.EOF if it is complete
+	zstd   bool  // the chunks are compressed
+	xxh64  bool  // sum is XXH64 instead of SHA-256
+	// compressed and plain hold the current chunk of a compressed stream, before and after
+	// decompression.
+	compressed, plain []byte
 }
 
-// errGivenUp ends a stream that nobody wants any more.
-var errGivenUp = errors.New("stream: was given up")
+// errAbandoned ends a stream that the consumer has stopped reading.
+var errAbandoned = errors.New("stream: abandoned by the receiver")
 
-// open makes the call and waits for the offer.
-func (in *incoming) open(call func() (receiver, error)) (replica.Offer, error) {
-	alarm := in.alarm()
-	defer alarm.Stop()
+// readOffer starts the call and waits for the offer.
+func (in *streamReader) readOffer(call func() (receiver, error)) (replica.Offer, error) {
+	timer := in.startStallTimer()
+	defer timer.Stop()
 	stream, err := call()
 	if err != nil {
-		return replica.Offer{}, failure(in.ctx, err)
+		return replica.Offer{}, callError(in.ctx, err)
 	}
-	in.stream, in.rest = stream, new(mem.Reader)
-	var first part
+	in.stream, in.unread = stream, new(mem.Reader)
+	var first streamMessage
 	err = stream.RecvMsg(&first)
 	switch offer := first.message.GetOffer(); {
 	case err != nil && err != io.EOF:
-		return replica.Offer{}, failure(in.ctx, err)
+		return replica.Offer{}, callError(in.ctx, err)
 	case offer == nil:
-		return replica.Offer{}, violation("begins without an offer")
-	case offer.GetZstd() && in.inflater == nil:
-		return replica.Offer{}, violation("is compressed, which was not asked for")
+		return replica.Offer{}, corruptStreamError("begins without an offer")
+	case offer.GetZstd() && in.decompressor == nil:
+		return replica.Offer{}, corruptStreamError("is compressed, although compression was not requested")
 	case offer.GetSnapshot() != "":
 		in.zstd, in.xxh64 = offer.GetZstd(), offer.GetXxh64()
-		in.sum = newSum(in.xxh64)
-		return pullOffer(offer), nil
+		in.sum = newChecksum(in.xxh64)
+		return offerFromPB(offer), nil
 	default:
-		return pullOffer(offer), in.ended()
+		return offerFromPB(offer), in.expectEOF()
 	}
 }
 
-// deliver hands the stream to take and judges what became of both.
-func (in *incoming) deliver(offer replica.Offer, take func(replica.Offer, io.Reader) error) error {
-	err := take(offer, in)
+// deliverToConsumer passes the stream to consume, and combines the results of both. It succeeds
+// only if consume read nothing or the entire verified stream.
+func (in *streamReader) deliverToConsumer(offer replica.Offer, consume func(replica.Offer, io.Reader) error) error {
+	err := consume(offer, in)
 	if err != nil {
-		in.cancel(errGivenUp)
+		in.cancel(errAbandoned)
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if err == nil && in.err == nil && in.size > 0 && in.rest.Remaining() == 0 {
-		in.next() // whoever knows where the stream ends has not asked for more
+	if err == nil && in.err == nil && in.size > 0 && in.unread.Remaining() == 0 {
+		in.receiveNextChunk() // consume may have stopped exactly at the end, so read the trailer.
 	}
-	broken := in.err
-	if broken == io.EOF || errors.Is(broken, errGivenUp) {
-		broken = nil
+	streamErr := in.err
+	if streamErr == io.EOF || errors.Is(streamErr, errAbandoned) {
+		streamErr = nil
 	}
 	unverified := in.err == nil && in.size > 0
-	_ = in.rest.Close() // of which nobody reads the rest
+	_ = in.unread.Close() // Release the buffers of unread data.
 	if in.err == nil {
-		in.err = errGivenUp // for a Read that comes too late
+		in.err = errAbandoned // Fail any Read that comes after this.
 	}
 	switch {
-	case broken != nil && err != nil && !errors.Is(err, broken):
-		return fmt.Errorf("%w (%v)", broken, err)
-	case broken != nil:
-		return broken
+	case streamErr != nil && err != nil && !errors.Is(err, streamErr):
+		return fmt.Errorf("%w (%v)", streamErr, err)
+	case streamErr != nil:
+		return streamErr
 	case err == nil && unverified:
-		return fmt.Errorf("snapshot %s: was taken as whole before the end of its stream: %w", offer.Snapshot, cairn.ErrCorrupt)
+		return fmt.Errorf("snapshot %s: was accepted before its stream was verified: %w", offer.Snapshot, cairn.ErrCorrupt)
 	}
 	return err
 }
 
 // Read implements io.Reader.
-func (in *incoming) Read(p []byte) (int, error) {
+func (in *streamReader) Read(p []byte) (int, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for in.rest.Remaining() == 0 && in.err == nil && len(p) > 0 {
-		in.next()
+	for in.unread.Remaining() == 0 && in.err == nil && len(p) > 0 {
+		in.receiveNextChunk()
 	}
-	if in.rest.Remaining() == 0 {
+	if in.unread.Remaining() == 0 {
 		return 0, in.err
 	}
-	n, _ := in.rest.Read(p) // which fails at its end only
+	n, _ := in.unread.Read(p) // The chunk is not empty, so this cannot fail.
 	in.sum.Write(p[:n])
 	in.size += int64(n)
 	return n, nil
 }
 
-// next receives one message.
-func (in *incoming) next() {
-	message, err := in.receive()
+// receiveNextChunk receives the next chunk or the trailer, and records any error in in.err.
+func (in *streamReader) receiveNextChunk() {
+	message, err := in.receiveMessage()
 	switch {
 	case err == io.EOF:
-		in.err = violation("ended too early")
+		in.err = corruptStreamError("ended too early")
 		return
 	case err != nil:
-		in.err = in.broken(err)
+		in.err = in.interruptedError(err)
 		return
 	case message.chunk != nil:
-		in.err = in.take(message.chunk)
+		in.err = in.setChunk(message.chunk)
 		return
 	}
 	if end, ok := message.message.GetPart().(*peerv1.PullResponse_End); ok {
-		in.err = in.verify(end.End)
+		in.err = in.verifyTrailer(end.End)
 	} else {
-		in.err = violation("has something else between its chunks")
+		in.err = corruptStreamError("has an unexpected message between its chunks")
 	}
 }
 
-// take makes a chunk what is read next.
-func (in *incoming) take(chunk *mem.Reader) error {
+// setChunk makes chunk the current chunk, decompressing it if necessary.
+func (in *streamReader) setChunk(chunk *mem.Reader) error {
 	if in.zstd {
-		in.packed = slices.Grow(in.packed[:0], chunk.Remaining())[:chunk.Remaining()]
-		_, _ = chunk.Read(in.packed)
+		in.compressed = slices.Grow(in.compressed[:0], chunk.Remaining())[:chunk.Remaining()]
+		_, _ = chunk.Read(in.compressed)
 		var err error
-		if in.plain, err = in.inflater.DecodeAll(in.packed, in.plain[:0]); err != nil {
-			return violation("has a chunk that cannot be decompressed: " + err.Error())
+		if in.plain, err = in.decompressor.DecodeAll(in.compressed, in.plain[:0]); err != nil {
+			return corruptStreamError("has a chunk that cannot be decompressed: " + err.Error())
 		}
-		chunk = readerOf(in.plain)
+		chunk = newBytesReader(in.plain)
 	}
 	if chunk.Remaining() == 0 {
-		return violation("has an empty chunk")
+		return corruptStreamError("has an empty chunk")
 	}
-	in.rest = chunk
+	in.unread = chunk
 	return nil
 }
 
-// verify compares what came with what the sender says it sent.
-func (in *incoming) verify(end *peerv1.PullEnd) error {
+// verifyTrailer compares the received size and checksum with the sender's. It returns io.EOF if
+// they match.
+func (in *streamReader) verifyTrailer(end *peerv1.PullEnd) error {
 	sum := end.GetSha256()
 	if in.xxh64 {
 		sum = end.GetXxh64()
 	}
 	switch {
 	case end.GetSize() != in.size:
-		return violation(fmt.Sprintf("has %d bytes, and the sender sent %d", in.size, end.GetSize()))
+		return corruptStreamError(fmt.Sprintf("has %d bytes, and the sender sent %d", in.size, end.GetSize()))
 	case !bytes.Equal(sum, in.sum.Sum(nil)):
-		return violation(fmt.Sprintf("of %d bytes has another sum than the sender's", in.size))
+		return corruptStreamError(fmt.Sprintf("checksum mismatch after %d bytes", in.size))
 	}
-	if err := in.ended(); err != nil {
+	if err := in.expectEOF(); err != nil {
 		return err
 	}
 	// failpoint: verified
 	return io.EOF
 }
 
-// ended makes sure that the call succeeded and has nothing more to say.
-func (in *incoming) ended() error {
-	switch _, err := in.receive(); {
+// expectEOF checks that the call succeeded and sent no further message.
+func (in *streamReader) expectEOF() error {
+	switch _, err := in.receiveMessage(); {
 	case err == io.EOF:
 		return nil
 	case err != nil:
-		return in.broken(err)
+		return in.interruptedError(err)
 	}
-	return violation("goes on behind its end")
+	return corruptStreamError("continues after its trailer")
 }
 
-// receive waits for a message, but not for ever.
-func (in *incoming) receive() (message part, err error) {
-	alarm := in.alarm()
-	defer alarm.Stop()
+// receiveMessage waits for the next message, for at most the stall timeout.
+func (in *streamReader) receiveMessage() (message streamMessage, err error) {
+	timer := in.startStallTimer()
+	defer timer.Stop()
 	err = in.stream.RecvMsg(&message)
 	return message, err
 }
 
-// alarm ends the call unless it is stopped in time.
-func (in *incoming) alarm() *time.Timer {
+// startStallTimer returns a timer that cancels the call after the stall timeout.
+func (in *streamReader) startStallTimer() *time.Timer {
 	return time.AfterFunc(in.stall, func() {
-		in.cancel(fmt.Errorf("stream: nothing came for %s: %w", in.stall, cairn.ErrTimeout))
+		in.cancel(fmt.Errorf("stream: no data received for %s: %w", in.stall, cairn.ErrTimeout))
 	})
 }
 
-// broken is the error of a stream that the sender, the network or this side has broken off.
-func (in *incoming) broken(err error) error {
-	err = failure(in.ctx, err)
+// interruptedError returns the error for a stream that the sender, the network or this node
+// interrupted.
+func (in *streamReader) interruptedError(err error) error {
+	err = callError(in.ctx, err)
 	if in.ctx.Err() != nil {
 		return err
 	}
-	return fmt.Errorf("stream: broke off after %d bytes: %v: %w", in.size, err, cairn.ErrUnavailable)
+	return fmt.Errorf("stream: interrupted after %d bytes: %v: %w", in.size, err, cairn.ErrUnavailable)
 }
 
-func violation(what string) error {
+func corruptStreamError(what string) error {
 	return fmt.Errorf("stream: %s: %w", what, cairn.ErrCorrupt)
 }

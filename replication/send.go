@@ -14,42 +14,43 @@ import (
 )
 
 const (
-	// chunkBytes is how much of a stream goes into one message.
+	// chunkBytes is the maximum payload of one message.
 	chunkBytes = 256 << 10
-	// linger is how long data waits for more before it goes out by itself, so that a slow source is told from a stalled one.
-	linger = time.Second
+	// flushInterval is the time after which a write flushes a partial chunk, so that the receiver
+	// can tell a slow source from a stalled one.
+	flushInterval = time.Second
 )
 
-// sender is what a stream of responses is written to: each is a PullResponse or a chunk.
+// sender is the sending end of a Pull stream. Each message is a PullResponse or a chunk.
 type sender interface {
 	SendMsg(any) error
 }
 
-// outgoing turns what a source writes into messages. The offer goes out with the first of them: a source that cannot even
-// begin fails the call, and nothing has been offered.
+// streamWriter splits a source's output into messages. The offer is delayed until the first
+// message, so a source that fails before it writes anything fails the call without an offer.
 //
-// Messages are sent by a goroutine of their own. gRPC cannot be told to give up a Send before its call ends, and the call
-// has to end when the puller stalls.
-type outgoing struct {
-	ctx      context.Context
-	offer    *peerv1.PullResponse // nil once it is sent
-	messages chan any
-	pumped   chan struct{} // closed when the goroutine has ended
-	rate     *limiter
-	stall    time.Duration
-	deflater *zstd.Encoder // nil without compression
-	buffers  *buffers
+// A separate goroutine sends the messages. A blocked gRPC Send returns only when its call ends, so
+// the handler must stay free to end the call when the receiver stalls.
+type streamWriter struct {
+	ctx        context.Context
+	offer      *peerv1.PullResponse // nil once the offer has been sent
+	messages   chan any
+	done       chan struct{} // closed when sendLoop has returned
+	rate       *limiter
+	stall      time.Duration
+	compressor *zstd.Encoder // nil without compression
+	buffers    *bufferPool
 
-	chunk   *[]byte // that is being filled; nil if it would be empty
+	chunk   *[]byte // buffer being filled; nil if no data is buffered
 	flushed time.Time
-	xxh64   bool // sum is that, and not a SHA-256
+	xxh64   bool // sum is XXH64 instead of SHA-256
 	sum     hash.Hash
 	size    int64
 }
 
-// pump sends messages until there are no more or the call ends.
-func (o *outgoing) pump(stream sender, cancel context.CancelCauseFunc) {
-	defer close(o.pumped)
+// sendLoop sends messages until o.messages is closed or the call ends.
+func (o *streamWriter) sendLoop(stream sender, cancel context.CancelCauseFunc) {
+	defer close(o.done)
 	for {
 		select {
 		case <-o.ctx.Done():
@@ -59,24 +60,24 @@ func (o *outgoing) pump(stream sender, cancel context.CancelCauseFunc) {
 				return
 			}
 			if err := stream.SendMsg(message); err != nil {
-				cancel(fmt.Errorf("puller: %w: %w", err, cairn.ErrUnavailable))
+				cancel(fmt.Errorf("send to standby: %w: %w", err, cairn.ErrUnavailable))
 				return
 			}
 		}
 	}
 }
 
-// Write implements io.Writer for one source. It does not keep p.
-func (o *outgoing) Write(p []byte) (int, error) {
+// Write implements io.Writer. It is not safe for concurrent use, and does not retain p.
+func (o *streamWriter) Write(p []byte) (int, error) {
 	written := 0
-	for limit := o.rate.piece(chunkBytes); len(p) > 0; {
+	for limit := o.rate.maxChunkSize(chunkBytes); len(p) > 0; {
 		if o.chunk == nil {
 			o.chunk = o.buffers.Get(0)
 		}
 		n := min(len(p), limit-len(*o.chunk))
 		*o.chunk = append(*o.chunk, p[:n]...)
 		written, p = written+n, p[n:]
-		if len(*o.chunk) < limit && time.Since(o.flushed) < linger {
+		if len(*o.chunk) < limit && time.Since(o.flushed) < flushInterval {
 			continue
 		}
 		if err := o.flush(); err != nil {
@@ -86,8 +87,8 @@ func (o *outgoing) Write(p []byte) (int, error) {
 	return written, nil
 }
 
-// flush sends the chunk that is being filled, if there is one.
-func (o *outgoing) flush() error {
+// flush sends the buffered data, if any, as one chunk.
+func (o *streamWriter) flush() error {
 	if o.chunk == nil {
 		return nil
 	}
@@ -96,8 +97,8 @@ func (o *outgoing) flush() error {
 	o.sum.Write(*data)
 	o.size += int64(len(*data))
 	var out mem.Buffer
-	if o.deflater != nil {
-		out = mem.SliceBuffer(o.deflater.EncodeAll(*data, nil))
+	if o.compressor != nil {
+		out = mem.SliceBuffer(o.compressor.EncodeAll(*data, nil))
 		o.buffers.Put(data)
 	} else {
 		out = mem.NewBuffer(data, o.buffers)
@@ -106,54 +107,54 @@ func (o *outgoing) flush() error {
 		return err
 	}
 	o.flushed = time.Now()
-	return o.hand(chunk{out})
+	return o.enqueue(chunk{out})
 }
 
-// finish sends the end, and waits until everything has been taken over by gRPC.
-func (o *outgoing) finish() error {
+// finish sends the trailer, and waits until gRPC has accepted all messages.
+func (o *streamWriter) finish() error {
 	if err := o.flush(); err != nil {
 		return err
 	}
-	if err := o.hand(endMessage(o.xxh64, o.sum.Sum(nil), o.size)); err != nil {
+	if err := o.enqueue(newTrailerMessage(o.xxh64, o.sum.Sum(nil), o.size)); err != nil {
 		return err
 	}
 	close(o.messages)
-	return o.await(func(stalled <-chan time.Time) error {
+	return o.withStallTimer(func(stalled <-chan time.Time) error {
 		select {
-		case <-o.pumped:
+		case <-o.done:
 			return context.Cause(o.ctx)
 		case <-stalled:
-			return o.stalled()
+			return o.stallError()
 		}
 	})
 }
 
-// hand gives a message to the goroutine that sends, behind the offer.
-func (o *outgoing) hand(message any) error {
+// enqueue passes a message to sendLoop, preceded by the offer if that is still unsent.
+func (o *streamWriter) enqueue(message any) error {
 	if offer := o.offer; offer != nil {
 		o.offer = nil
-		if err := o.hand(offer); err != nil {
+		if err := o.enqueue(offer); err != nil {
 			return err
 		}
 	}
-	return o.await(func(stalled <-chan time.Time) error {
+	return o.withStallTimer(func(stalled <-chan time.Time) error {
 		select {
 		case o.messages <- message:
 			return nil
 		case <-o.ctx.Done():
 			return context.Cause(o.ctx)
 		case <-stalled:
-			return o.stalled()
+			return o.stallError()
 		}
 	})
 }
 
-func (o *outgoing) await(wait func(stalled <-chan time.Time) error) error {
+func (o *streamWriter) withStallTimer(wait func(stalled <-chan time.Time) error) error {
 	timer := time.NewTimer(o.stall)
 	defer timer.Stop()
 	return wait(timer.C)
 }
 
-func (o *outgoing) stalled() error {
-	return fmt.Errorf("puller: has taken nothing for %s: %w", o.stall, cairn.ErrTimeout)
+func (o *streamWriter) stallError() error {
+	return fmt.Errorf("standby: has read nothing for %s: %w", o.stall, cairn.ErrTimeout)
 }

@@ -16,111 +16,116 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Source is what a node can send to standbys elsewhere, and what it knows of its own.
+// Source provides this node's snapshots to remote standbys, and reports the state of its own
+// standbys.
 type Source interface {
-	// Offer says what a standby lacks next. The function sends it; it is nil if the offer is of nothing. When its context
-	// ends it returns soon, and whatever kept the snapshot is gone.
+	// Offer returns the next snapshot that a standby needs, and a function that sends it. The
+	// function is nil if there is nothing to send. When its context ends, the function returns
+	// promptly and unpins the snapshot.
 	Offer(ctx context.Context, request replica.PullRequest) (replica.Offer, replica.SendFunc, error)
-	// SyncStates says how far standbys on this node are; nil asks for all.
+	// SyncStates returns the replication progress of the given local standbys, or of all if ids is
+	// nil.
 	SyncStates(ctx context.Context, ids []cairn.ReplicaID) []replica.SyncState
-	// Content reads a snapshot of an active replica here.
+	// Content returns the checksum and size of a snapshot of a local active replica.
 	Content(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (replica.Content, error)
 }
 
-// Viewer is the state as this node knows it, perhaps an old one.
+// Viewer provides this node's copy of the replicated state, which may be stale.
 type Viewer interface {
 	View() *fsm.View
 }
 
-// ServerConfig is what a Server is made of. All is needed except what says otherwise.
+// ServerConfig configures a Server. Rate, Compression and Stall are optional.
 type ServerConfig struct {
 	Self   cairn.NodeID
 	Viewer Viewer
 	Source Source
 	Hints  *Hints
-	// Driller tries out standbys of this node.
+	// Driller runs failover drills on this node's standbys.
 	Driller Driller
-	// Caller returns the node that the certificate of a call proves.
+	// Caller returns the node that the call's client certificate identifies.
 	Caller func(context.Context) (cairn.NodeID, error)
-	// Rate bounds what all streams of this node send together, in bytes per second as they are sent; 0 does not.
+	// Rate limits the total rate of all outgoing streams, in bytes per second after compression. 0
+	// means no limit.
 	Rate int64
-	// Compression of what this node sends.
+	// Compression applies to the streams that this node sends.
 	Compression Compression
-	// Stall ends a stream whose puller has taken nothing for so long: 2 minutes unless set. Until then the snapshot cannot
-	// be deleted here, and a standby whose disk hangs must not fill this one.
+	// Stall aborts a stream whose receiver has read nothing for this long. The default is 2
+	// minutes. A stream pins its snapshot, so without this limit a standby with a hung disk could
+	// fill this node's disk.
 	Stall time.Duration
 }
 
-// Server implements peerv1.ReplicationServiceServer, on a gRPC server that was made with ServerOption. Every stream has one goroutine besides that of its call; it ends with
-// the call.
+// Server implements peerv1.ReplicationServiceServer. It must be registered with a gRPC server
+// created with ServerOption. Each stream uses one extra goroutine, which ends with the call.
 type Server struct {
 	peerv1.UnimplementedReplicationServiceServer
 	config ServerConfig
 	rate   *limiter
-	// deflater is nil without compression.
-	deflater *zstd.Encoder
-	buffers  buffers
-	life     context.Context
-	end      context.CancelCauseFunc
+	// compressor is nil without compression.
+	compressor *zstd.Encoder
+	buffers    bufferPool
+	ctx        context.Context
+	cancel     context.CancelCauseFunc
 
-	mu    sync.Mutex // orders the beginning of pumps and the end of life
-	pumps sync.WaitGroup
+	mu        sync.Mutex // prevents send loops from starting once Close has begun
+	sendLoops sync.WaitGroup
 }
 
-// NewServer returns a server that answers as soon as it is registered.
+// NewServer returns a server that is ready as soon as it is registered.
 func NewServer(config ServerConfig) *Server {
 	if config.Stall == 0 {
 		config.Stall = 2 * time.Minute
 	}
 	s := &Server{config: config, rate: newLimiter(config.Rate)}
 	if config.Compression == CompressZstd {
-		s.deflater = newDeflater()
+		s.compressor = newCompressor()
 	}
-	s.life, s.end = context.WithCancelCause(context.Background())
+	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	return s
 }
 
-// Close ends the streams: none of them would end by itself when a gRPC server stops gracefully. Calls that come later are
-// refused with cairn.ErrUnavailable.
+// Close cancels all streams, which would otherwise block a graceful stop of the gRPC server. Later
+// calls fail with cairn.ErrUnavailable.
 func (s *Server) Close() {
 	s.mu.Lock()
-	s.end(fmt.Errorf("node %s: is being stopped: %w", s.config.Self, cairn.ErrUnavailable))
+	s.cancel(fmt.Errorf("node %s: is being stopped: %w", s.config.Self, cairn.ErrUnavailable))
 	s.mu.Unlock()
-	s.pumps.Wait()
+	s.sendLoops.Wait()
 }
 
-// start runs a pump, unless the server is closed.
-func (s *Server) start(pump func()) error {
+// startSendLoop runs loop in a goroutine that Close waits for. It fails if the server is closed.
+func (s *Server) startSendLoop(loop func()) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.life.Err() != nil {
-		return context.Cause(s.life)
+	if s.ctx.Err() != nil {
+		return context.Cause(s.ctx)
 	}
-	s.pumps.Go(pump)
+	s.sendLoops.Go(loop)
 	return nil
 }
 
-// living returns a context that ends with the call, or with the server.
-func (s *Server) living(ctx context.Context) (context.Context, context.CancelCauseFunc) {
+// callContext returns a context that ends when the call ends or the server closes.
+func (s *Server) callContext(ctx context.Context) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(s.life, func() { cancel(context.Cause(s.life)) })
+	stop := context.AfterFunc(s.ctx, func() { cancel(context.Cause(s.ctx)) })
 	return ctx, func(cause error) { stop(); cancel(cause) }
 }
 
 // Pull implements peerv1.ReplicationServiceServer.
 func (s *Server) Pull(request *peerv1.PullRequest, stream grpc.ServerStreamingServer[peerv1.PullResponse]) error {
-	ctx, cancel := s.living(stream.Context())
+	ctx, cancel := s.callContext(stream.Context())
 	defer cancel(nil)
-	err := s.pull(ctx, cancel, request, stream)
+	err := s.servePull(ctx, cancel, request, stream)
 	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx) // what the source says of it then is a consequence
+		err = context.Cause(ctx) // The source's error is only a consequence.
 	}
 	return errs.ToStatus(err)
 }
 
-func (s *Server) pull(ctx context.Context, cancel context.CancelCauseFunc, asked *peerv1.PullRequest, stream sender) error {
-	request := pullRequest(asked)
-	if err := s.mayPull(ctx, request); err != nil {
+func (s *Server) servePull(ctx context.Context, cancel context.CancelCauseFunc, requestPB *peerv1.PullRequest, stream sender) error {
+	request := pullRequestFromPB(requestPB)
+	if err := s.authorizePull(ctx, request); err != nil {
 		return err
 	}
 	offer, send, err := s.config.Source.Offer(ctx, request)
@@ -128,20 +133,20 @@ func (s *Server) pull(ctx context.Context, cancel context.CancelCauseFunc, asked
 	case err != nil:
 		return err
 	case send == nil && offer.Snapshot == "":
-		return stream.SendMsg(offerMessage(offer))
+		return stream.SendMsg(offerToPB(offer))
 	case send == nil || offer.Snapshot == "":
 		return fmt.Errorf("share %s: offer of snapshot %q does not fit its stream", request.Share, offer.Snapshot)
 	}
-	message, deflater, xxh64 := offerMessage(offer), s.deflater, asked.GetXxh64()
-	if !asked.GetZstd() { // an older node
-		deflater = nil
+	message, compressor, xxh64 := offerToPB(offer), s.compressor, requestPB.GetXxh64()
+	if !requestPB.GetZstd() { // Older nodes cannot decompress.
+		compressor = nil
 	}
-	message.GetOffer().Zstd, message.GetOffer().Xxh64 = deflater != nil, xxh64
-	out := &outgoing{
-		ctx: ctx, offer: message, deflater: deflater, messages: make(chan any), pumped: make(chan struct{}),
-		buffers: &s.buffers, rate: s.rate, stall: s.config.Stall, xxh64: xxh64, sum: newSum(xxh64),
+	message.GetOffer().Zstd, message.GetOffer().Xxh64 = compressor != nil, xxh64
+	out := &streamWriter{
+		ctx: ctx, offer: message, compressor: compressor, messages: make(chan any), done: make(chan struct{}),
+		buffers: &s.buffers, rate: s.rate, stall: s.config.Stall, xxh64: xxh64, sum: newChecksum(xxh64),
 	}
-	if err := s.start(func() { out.pump(stream, cancel) }); err != nil {
+	if err := s.startSendLoop(func() { out.sendLoop(stream, cancel) }); err != nil {
 		return err
 	}
 	// failpoint: sending
@@ -152,10 +157,13 @@ func (s *Server) pull(ctx context.Context, cancel context.CancelCauseFunc, asked
 	return out.finish()
 }
 
-// mayPull: only the node that hosts a standby may pull for it, and only from the node of the active replica; and only the node
-// that hosts a replica which is made from a snapshot, from one that has that. Where the two
-// nodes see different states the answer is cairn.ErrStale: the one that is behind catches up, and nothing follows until then.
-func (s *Server) mayPull(ctx context.Context, request replica.PullRequest) error {
+// authorizePull checks a pull request against the state. Only the node that hosts a standby may
+// pull for it, and only from the node of the active replica. A replica that is created from a
+// snapshot may pull only from a node that has the snapshot.
+//
+// If the two nodes see different states, the error is cairn.ErrStale, and nothing is transferred
+// until the lagging node catches up.
+func (s *Server) authorizePull(ctx context.Context, request replica.PullRequest) error {
 	caller, err := s.config.Caller(ctx)
 	if err != nil {
 		return err
@@ -186,8 +194,8 @@ func (s *Server) mayPull(ctx context.Context, request replica.PullRequest) error
 	return nil
 }
 
-// member is the caller, if it is a node of the cluster.
-func (s *Server) member(ctx context.Context) (cairn.NodeID, error) {
+// authenticateNode returns the calling node, or an error if it is not a member of the cluster.
+func (s *Server) authenticateNode(ctx context.Context) (cairn.NodeID, error) {
 	caller, err := s.config.Caller(ctx)
 	if err != nil {
 		return "", err
@@ -198,16 +206,17 @@ func (s *Server) member(ctx context.Context) (cairn.NodeID, error) {
 	return caller, nil
 }
 
-// Watch implements peerv1.ReplicationServiceServer. The first message is empty: from now on no hint is missed.
+// Watch implements peerv1.ReplicationServiceServer. The first message is empty, and confirms that
+// no later hint will be missed.
 func (s *Server) Watch(_ *peerv1.WatchRequest, stream grpc.ServerStreamingServer[peerv1.WatchResponse]) error {
-	ctx, cancel := s.living(stream.Context())
+	ctx, cancel := s.callContext(stream.Context())
 	defer cancel(nil)
-	node, err := s.member(ctx)
+	node, err := s.authenticateNode(ctx)
 	if err != nil {
 		return errs.ToStatus(err)
 	}
 	watch := s.config.Hints.subscribe(node)
-	defer s.config.Hints.leave(node, watch)
+	defer s.config.Hints.unsubscribe(node, watch)
 	if err := stream.Send(&peerv1.WatchResponse{}); err != nil {
 		return err
 	}
@@ -219,7 +228,7 @@ func (s *Server) Watch(_ *peerv1.WatchRequest, stream grpc.ServerStreamingServer
 			return errs.ToStatus(fmt.Errorf("node %s: watches with a newer call: %w", node, cairn.ErrStale))
 		case <-watch.signal:
 		}
-		for ids := range watch.take() {
+		for ids := range watch.drainPending() {
 			if err := stream.Send(&peerv1.WatchResponse{Standbys: ids}); err != nil {
 				return err
 			}
@@ -229,13 +238,13 @@ func (s *Server) Watch(_ *peerv1.WatchRequest, stream grpc.ServerStreamingServer
 
 // GetSyncStates implements peerv1.ReplicationServiceServer.
 func (s *Server) GetSyncStates(ctx context.Context, request *peerv1.GetSyncStatesRequest) (*peerv1.GetSyncStatesResponse, error) {
-	if _, err := s.member(ctx); err != nil {
+	if _, err := s.authenticateNode(ctx); err != nil {
 		return nil, errs.ToStatus(err)
 	}
 	now := time.Now()
-	answer := &peerv1.GetSyncStatesResponse{}
-	for _, state := range s.config.Source.SyncStates(ctx, typed[cairn.ReplicaID](request.GetStandbys())) {
-		answer.States = append(answer.States, stateMessage(state, now))
+	response := &peerv1.GetSyncStatesResponse{}
+	for _, state := range s.config.Source.SyncStates(ctx, stringsToIDs[cairn.ReplicaID](request.GetStandbys())) {
+		response.States = append(response.States, syncStateToPB(state, now))
 	}
-	return answer, nil
+	return response, nil
 }

@@ -24,17 +24,18 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// script is a stream of messages, each after a pause, and how it ends: nil with io.EOF.
-type script struct {
+// fakeStream returns a fixed list of messages, each after a delay. It then returns end, or io.EOF
+// if end is nil.
+type fakeStream struct {
 	ctx      context.Context
 	messages []*peerv1.PullResponse
-	pause    time.Duration
-	silent   bool // it does not end
+	delay    time.Duration
+	silent   bool // block after the last message instead of ending
 	end      error
 }
 
-func (s *script) RecvMsg(m any) error {
-	if s.pause > 0 && !pause(s.ctx, s.pause) {
+func (s *fakeStream) RecvMsg(m any) error {
+	if s.delay > 0 && !sleep(s.ctx, s.delay) {
 		return status.FromContextError(s.ctx.Err()).Err()
 	}
 	switch {
@@ -55,28 +56,29 @@ func (s *script) RecvMsg(m any) error {
 	return newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, m)
 }
 
-// play reads a script as a client does.
-func play(ctx context.Context, s *script, take func(replica.Offer, io.Reader) error) error {
+// consumeFakeStream reads s in the same way as Client.Pull.
+func consumeFakeStream(ctx context.Context, s *fakeStream, take func(replica.Offer, io.Reader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	s.ctx = ctx
-	in := &incoming{ctx: ctx, cancel: cancel, stall: NewClient(nil, 0).stall}
-	offer, err := in.open(func() (receiver, error) { return s, nil })
+	in := &streamReader{ctx: ctx, cancel: cancel, stall: NewClient(nil, 0).stall}
+	offer, err := in.readOffer(func() (receiver, error) { return s, nil })
 	if err != nil || offer.Snapshot == "" {
 		return err
 	}
-	return in.deliver(offer, take)
+	return in.deliverToConsumer(offer, take)
 }
 
 func chunkMessage(data []byte) *peerv1.PullResponse {
 	return &peerv1.PullResponse{Part: &peerv1.PullResponse_Chunk{Chunk: data}}
 }
 
-// streamOf is a stream with an XXH64, streamFor one for a node that knows no such thing.
-func streamOf(chunks ...string) []*peerv1.PullResponse { return streamFor(true, chunks...) }
+// xxh64Stream returns the messages of a valid stream with an XXH64 checksum.
+func xxh64Stream(chunks ...string) []*peerv1.PullResponse { return buildStream(true, chunks...) }
 
-func streamFor(xxh64 bool, chunks ...string) []*peerv1.PullResponse {
-	messages := []*peerv1.PullResponse{offerMessage(replica.Offer{Snapshot: "snap"})}
+// buildStream returns the messages of a valid stream, with an XXH64 or SHA-256 checksum.
+func buildStream(xxh64 bool, chunks ...string) []*peerv1.PullResponse {
+	messages := []*peerv1.PullResponse{offerToPB(replica.Offer{Snapshot: "snap"})}
 	messages[0].GetOffer().Xxh64 = xxh64
 	all := strings.Join(chunks, "")
 	for _, chunk := range chunks {
@@ -84,70 +86,71 @@ func streamFor(xxh64 bool, chunks ...string) []*peerv1.PullResponse {
 	}
 	sum := sha256.Sum256([]byte(all))
 	if xxh64 {
-		return append(messages, endMessage(true, binary.BigEndian.AppendUint64(nil, xxhash.Sum64String(all)), int64(len(all))))
+		return append(messages, newTrailerMessage(true, binary.BigEndian.AppendUint64(nil, xxhash.Sum64String(all)), int64(len(all))))
 	}
-	return append(messages, endMessage(false, sum[:], int64(len(all))))
+	return append(messages, newTrailerMessage(false, sum[:], int64(len(all))))
 }
 
-// TestDamagedStream: every way in which a stream of three chunks can be damaged. None of them looks whole.
-func TestDamagedStream(t *testing.T) {
+// This test damages a stream of three chunks in every structural way. None of the results may count
+// as complete.
+func TestDamagedStreamIsRejected(t *testing.T) {
 	broken := status.Error(codes.Unavailable, "connection reset")
-	whole := func() []*peerv1.PullResponse { return streamOf("first", "second", "third") }
+	complete := func() []*peerv1.PullResponse { return xxh64Stream("first", "second", "third") }
 	type damaged struct {
 		messages []*peerv1.PullResponse
 		end      error
 		want     error
 	}
 	cases := map[string]damaged{
-		"swapped":                {slices.Concat(whole()[:1], whole()[2:3], whole()[1:2], whole()[3:]), nil, cairn.ErrCorrupt},
-		"doubled":                {slices.Concat(whole()[:2], whole()[1:]), nil, cairn.ErrCorrupt},
-		"end twice":              {slices.Concat(whole(), whole()[4:]), nil, cairn.ErrCorrupt},
-		"more behind the end":    {slices.Concat(whole(), whole()[1:2]), nil, cairn.ErrCorrupt},
-		"two offers":             {slices.Concat(whole()[:1], whole()), nil, cairn.ErrCorrupt},
-		"offer in the middle":    {slices.Concat(whole()[:2], whole()[:1], whole()[2:]), nil, cairn.ErrCorrupt},
-		"message of nothing":     {slices.Concat(whole()[:2], []*peerv1.PullResponse{{}}, whole()[2:]), nil, cairn.ErrCorrupt},
-		"empty chunk":            {slices.Concat(whole()[:2], []*peerv1.PullResponse{chunkMessage(nil)}, whole()[2:]), nil, cairn.ErrCorrupt},
-		"end without a sum":      {slices.Concat(whole()[:4], []*peerv1.PullResponse{endMessage(true, nil, 16)}), nil, cairn.ErrCorrupt},
-		"end with another sum":   {slices.Concat(whole()[:4], streamFor(false, "first", "second", "third")[4:]), nil, cairn.ErrCorrupt},
-		"call fails at the end":  {whole(), broken, cairn.ErrUnavailable},
-		"end of an empty stream": {slices.Concat(whole()[:4], streamOf()[1:]), nil, cairn.ErrCorrupt},
+		"swapped":                {slices.Concat(complete()[:1], complete()[2:3], complete()[1:2], complete()[3:]), nil, cairn.ErrCorrupt},
+		"doubled":                {slices.Concat(complete()[:2], complete()[1:]), nil, cairn.ErrCorrupt},
+		"end twice":              {slices.Concat(complete(), complete()[4:]), nil, cairn.ErrCorrupt},
+		"more behind the end":    {slices.Concat(complete(), complete()[1:2]), nil, cairn.ErrCorrupt},
+		"two offers":             {slices.Concat(complete()[:1], complete()), nil, cairn.ErrCorrupt},
+		"offer in the middle":    {slices.Concat(complete()[:2], complete()[:1], complete()[2:]), nil, cairn.ErrCorrupt},
+		"message of nothing":     {slices.Concat(complete()[:2], []*peerv1.PullResponse{{}}, complete()[2:]), nil, cairn.ErrCorrupt},
+		"empty chunk":            {slices.Concat(complete()[:2], []*peerv1.PullResponse{chunkMessage(nil)}, complete()[2:]), nil, cairn.ErrCorrupt},
+		"end without a sum":      {slices.Concat(complete()[:4], []*peerv1.PullResponse{newTrailerMessage(true, nil, 16)}), nil, cairn.ErrCorrupt},
+		"end with another sum":   {slices.Concat(complete()[:4], buildStream(false, "first", "second", "third")[4:]), nil, cairn.ErrCorrupt},
+		"call fails at the end":  {complete(), broken, cairn.ErrUnavailable},
+		"end of an empty stream": {slices.Concat(complete()[:4], xxh64Stream()[1:]), nil, cairn.ErrCorrupt},
 	}
-	for i := range whole() {
+	for i := range complete() {
 		name := string(rune('0' + i))
-		cases["message "+name+" missing"] = damaged{slices.Delete(whole(), i, i+1), nil, cairn.ErrCorrupt}
-		cases["ends before message "+name] = damaged{whole()[:i], nil, cairn.ErrCorrupt}
-		cases["breaks before message "+name] = damaged{whole()[:i], broken, cairn.ErrUnavailable}
+		cases["message "+name+" missing"] = damaged{slices.Delete(complete(), i, i+1), nil, cairn.ErrCorrupt}
+		cases["ends before message "+name] = damaged{complete()[:i], nil, cairn.ErrCorrupt}
+		cases["breaks before message "+name] = damaged{complete()[:i], broken, cairn.ErrUnavailable}
 	}
 	for name, test := range cases {
 		t.Run(name, func(t *testing.T) {
-			for reader, read := range map[string]func(io.Reader, *taken) error{
-				"to the end": func(r io.Reader, got *taken) error { return got.take(replica.Offer{}, r) },
-				"as much as there should be": func(r io.Reader, _ *taken) error {
+			for reader, read := range map[string]func(io.Reader, *streamRecorder) error{
+				"to the end": func(r io.Reader, got *streamRecorder) error { return got.readAll(replica.Offer{}, r) },
+				"as much as there should be": func(r io.Reader, _ *streamRecorder) error {
 					_, err := io.ReadFull(r, make([]byte, len("firstsecondthird")))
 					return err
 				},
-				"one byte at a time": func(r io.Reader, got *taken) error { return got.take(replica.Offer{}, stepping{r, 0}) },
+				"one byte at a time": func(r io.Reader, got *streamRecorder) error { return got.readAll(replica.Offer{}, shortReader{r, 0}) },
 			} {
-				var got taken
-				err := play(t.Context(), &script{messages: slices.Clone(test.messages), end: test.end}, func(_ replica.Offer, r io.Reader) error { return read(r, &got) })
-				if !errors.Is(err, test.want) || got.whole {
-					t.Errorf("read %s: %v, want %v; whole %t", reader, err, test.want, got.whole)
+				var got streamRecorder
+				err := consumeFakeStream(t.Context(), &fakeStream{messages: slices.Clone(test.messages), end: test.end}, func(_ replica.Offer, r io.Reader) error { return read(r, &got) })
+				if !errors.Is(err, test.want) || got.complete {
+					t.Errorf("read %s: %v, want %v; whole %t", reader, err, test.want, got.complete)
 				}
 			}
 		})
 	}
 	for _, xxh64 := range []bool{true, false} {
-		var got taken
-		if err := play(t.Context(), &script{messages: streamFor(xxh64, "first", "second", "third")}, got.take); err != nil || string(got.data) != "firstsecondthird" {
+		var got streamRecorder
+		if err := consumeFakeStream(t.Context(), &fakeStream{messages: buildStream(xxh64, "first", "second", "third")}, got.readAll); err != nil || string(got.data) != "firstsecondthird" {
 			t.Errorf("undamaged, xxh64 %t: %q, %v", xxh64, got.data, err)
 		}
 	}
 }
 
-// TestEveryFlippedBit: a stream whose messages differ in one bit from what was sent is never taken as whole.
-func TestEveryFlippedBit(t *testing.T) {
+// A stream with one flipped bit in any chunk or in the trailer must never count as complete.
+func TestEveryFlippedBitIsDetected(t *testing.T) {
 	for _, xxh64 := range []bool{true, false} {
-		flipEveryBit(t, func() []*peerv1.PullResponse { return streamFor(xxh64, "first", "second") })
+		flipEveryBit(t, func() []*peerv1.PullResponse { return buildStream(xxh64, "first", "second") })
 	}
 }
 
@@ -166,41 +169,43 @@ func flipEveryBit(t *testing.T, stream func() []*peerv1.PullResponse) {
 			} else {
 				messages, end = messages[:i+1], status.Error(codes.Internal, "cannot be decoded")
 			}
-			var got taken
-			if err := play(t.Context(), &script{messages: messages, end: end}, got.take); err == nil || got.whole {
+			var got streamRecorder
+			if err := consumeFakeStream(t.Context(), &fakeStream{messages: messages, end: end}, got.readAll); err == nil || got.complete {
 				t.Fatalf("message %d, bit %d: %v, %q is whole", i+1, bit, err, got.data)
 			}
 		}
 	}
 }
 
-// TestSilence: a stream may take for ever, as long as something comes. One that falls silent is given up on time.
-func TestSilence(t *testing.T) {
+// A stream may take arbitrarily long while data arrives. A silent stream must time out after
+// exactly the stall timeout.
+func TestOnlySilentStreamTimesOut(t *testing.T) {
 	limit := NewClient(nil, 0).stall
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		var got taken
-		must(t, play(t.Context(), &script{messages: streamOf(slices.Repeat([]string{"x"}, 100)...), pause: limit - time.Millisecond}, got.take))
-		if took := time.Since(began); len(got.data) != 100 || took < 100*(limit-time.Millisecond) {
+		start := time.Now()
+		var got streamRecorder
+		must(t, consumeFakeStream(t.Context(), &fakeStream{messages: xxh64Stream(slices.Repeat([]string{"x"}, 100)...), delay: limit - time.Millisecond}, got.readAll))
+		if took := time.Since(start); len(got.data) != 100 || took < 100*(limit-time.Millisecond) {
 			t.Errorf("%d bytes in %s", len(got.data), took)
 		}
 	})
-	for silentAt := range streamOf("first", "second") {
+	for silentAt := range xxh64Stream("first", "second") {
 		synctest.Test(t, func(t *testing.T) {
-			began := time.Now()
-			var got taken
-			err := play(t.Context(), &script{messages: streamOf("first", "second")[:silentAt], silent: true}, got.take)
-			if took := time.Since(began); !errors.Is(err, cairn.ErrTimeout) || got.whole || took != limit {
+			start := time.Now()
+			var got streamRecorder
+			err := consumeFakeStream(t.Context(), &fakeStream{messages: xxh64Stream("first", "second")[:silentAt], silent: true}, got.readAll)
+			if took := time.Since(start); !errors.Is(err, cairn.ErrTimeout) || got.complete || took != limit {
 				t.Errorf("silent before message %d: %v after %s", silentAt, err, took)
 			}
 		})
 	}
 }
 
-// FuzzStream: whatever messages come, the reader does not panic, and it says that a stream is whole exactly if it is.
+// FuzzStream checks that the reader never panics, and reports a stream as complete if and only if
+// it is.
 func FuzzStream(f *testing.F) {
 	for _, messages := range [][]*peerv1.PullResponse{
-		streamOf(), streamOf("first", "second"), streamFor(false, "first", "second"), streamOf("first", "second")[:2], append(streamOf("first"), streamOf("second")...),
+		xxh64Stream(), xxh64Stream("first", "second"), buildStream(false, "first", "second"), xxh64Stream("first", "second")[:2], append(xxh64Stream("first"), xxh64Stream("second")...),
 	} {
 		var data []byte
 		for _, message := range messages {
@@ -211,21 +216,22 @@ func FuzzStream(f *testing.F) {
 		f.Add(data, byte(3))
 	}
 	f.Fuzz(func(t *testing.T, data []byte, step byte) {
-		messages, end := decode(data)
-		want, whole := content(messages)
-		whole = whole && end == nil
-		var got taken
-		err := play(t.Context(), &script{messages: messages, end: end}, func(offer replica.Offer, r io.Reader) error {
-			return got.take(offer, stepping{r, int(step)})
+		messages, end := decodeFuzzMessages(data)
+		want, complete := referenceDecode(messages)
+		complete = complete && end == nil
+		var got streamRecorder
+		err := consumeFakeStream(t.Context(), &fakeStream{messages: messages, end: end}, func(offer replica.Offer, r io.Reader) error {
+			return got.readAll(offer, shortReader{r, int(step)})
 		})
-		if got.whole != whole || got.called && whole != (err == nil) || whole && !bytes.Equal(got.data, want) {
-			t.Fatalf("whole %t, want %t; %d of %d bytes; %v", got.whole, whole, len(got.data), len(want), err)
+		if got.complete != complete || got.called && complete != (err == nil) || complete && !bytes.Equal(got.data, want) {
+			t.Fatalf("whole %t, want %t; %d of %d bytes; %v", got.complete, complete, len(got.data), len(want), err)
 		}
 	})
 }
 
-// decode reads messages, each behind its length, and how the stream ends after them.
-func decode(data []byte) (messages []*peerv1.PullResponse, end error) {
+// decodeFuzzMessages parses length-prefixed messages. It also returns the error that ends the
+// stream, if the rest is malformed.
+func decodeFuzzMessages(data []byte) (messages []*peerv1.PullResponse, end error) {
 	for len(data) > 0 {
 		size, n := binary.Uvarint(data)
 		message := new(peerv1.PullResponse)
@@ -237,8 +243,9 @@ func decode(data []byte) (messages []*peerv1.PullResponse, end error) {
 	return messages, nil
 }
 
-// content is what a stream holds, and whether it is whole: an offer of something, chunks, and one end that fits them.
-func content(messages []*peerv1.PullResponse) (data []byte, whole bool) {
+// referenceDecode returns the data of a stream and whether it is complete: a non-empty offer,
+// chunks, and one matching trailer.
+func referenceDecode(messages []*peerv1.PullResponse) (data []byte, complete bool) {
 	last := len(messages) - 1
 	if last < 1 || messages[0].GetOffer().GetSnapshot() == "" || messages[0].GetOffer().GetZstd() {
 		return nil, false
@@ -257,11 +264,11 @@ func content(messages []*peerv1.PullResponse) (data []byte, whole bool) {
 	return data, end.GetSize() == int64(len(data)) && same
 }
 
-// stepping reads little at a time.
-type stepping struct {
+// shortReader returns at most step+1 bytes per read.
+type shortReader struct {
 	io.Reader
 	step int
 }
 
 // Read implements io.Reader.
-func (r stepping) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 1+r.step)]) }
+func (r shortReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 1+r.step)]) }

@@ -12,36 +12,39 @@ import (
 )
 
 const (
-	// gatherDelay is how long changes of the state are gathered before the rows of this node are gone through.
-	gatherDelay = time.Second
-	// greetDelay is how long a node may take to say that it will tell.
-	greetDelay = 10 * time.Second
-	// After a watch that ended soon the next one begins after minBackoff, and every time later, up to maxBackoff.
+	// debounceDelay is how long state changes are batched before this node's replicas are scanned
+	// again.
+	debounceDelay = time.Second
+	// subscribeTimeout is how long a node may take to confirm a watch.
+	subscribeTimeout = 10 * time.Second
+	// A watch that fails quickly is retried with exponential backoff between these bounds.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 10 * time.Second
 )
 
-// State is the replicated state of this node, and its changes.
+// State is this node's copy of the replicated state, with change notifications.
 type State interface {
 	Viewer
-	// Subscribe has notify called on every change, with nil if everything may have changed. It must not block.
+	// Subscribe calls notify on every change, with nil if anything may have changed. notify must
+	// not block.
 	Subscribe(notify func([]fsm.Change)) (cancel func())
 }
 
-// Watcher listens to the nodes of the active replicas of this node's standbys, one call to each, and wakes the standbys that
-// they name; all of them when a call begins, since hints are kept for nobody. A node that cannot be reached is tried again.
+// Watcher subscribes to hints from each node that has the active replica of a local standby, and
+// wakes the standbys that the hints name. Hints are not queued, so each new subscription wakes all
+// standbys of that node. The watcher retries unreachable nodes.
 type Watcher struct {
 	Self  cairn.NodeID
 	State State
 	Conn  Dial
-	// Wake lets a standby look. It must not block.
+	// Wake wakes a standby's actor. It must not block.
 	Wake func(cairn.ReplicaID)
 }
 
-// Run watches until the context ends. It has a goroutine for every node that it listens to.
+// Run watches until ctx ends. It uses one goroutine per watched node.
 func (w *Watcher) Run(ctx context.Context) {
 	changed := make(chan struct{}, 1)
 	defer w.State.Subscribe(func(changes []fsm.Change) {
-		if !concerns(changes) {
+		if !affectsReplicas(changes) {
 			return
 		}
 		select {
@@ -54,7 +57,7 @@ func (w *Watcher) Run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for running := map[cairn.NodeID]context.CancelFunc{}; ; {
-		wanted := w.standbys(w.State.View())
+		wanted := w.standbysBySource(w.State.View())
 		for node, stop := range running {
 			if wanted[node] == nil {
 				stop()
@@ -65,7 +68,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			if running[node] == nil {
 				watching, stop := context.WithCancel(ctx)
 				running[node] = stop
-				watches.Go(func() { w.watch(watching, node) })
+				watches.Go(func() { w.watchWithRetries(watching, node) })
 			}
 		}
 		select {
@@ -73,14 +76,15 @@ func (w *Watcher) Run(ctx context.Context) {
 			return
 		case <-changed:
 		}
-		if !pause(ctx, gatherDelay) {
+		if !sleep(ctx, debounceDelay) {
 			return
 		}
 	}
 }
 
-// concerns: a share has another active replica only if its replicas have changed.
-func concerns(changes []fsm.Change) bool {
+// affectsReplicas reports whether changes may include a replica row. A share's active replica
+// cannot change otherwise.
+func affectsReplicas(changes []fsm.Change) bool {
 	for _, change := range changes {
 		if change.Table == fsm.TableReplicas {
 			return true
@@ -89,8 +93,8 @@ func concerns(changes []fsm.Change) bool {
 	return changes == nil
 }
 
-// standbys lists the standbys of this node by the node of their active replica.
-func (w *Watcher) standbys(view *fsm.View) map[cairn.NodeID][]cairn.ReplicaID {
+// standbysBySource groups this node's standbys by the node of their active replica.
+func (w *Watcher) standbysBySource(view *fsm.View) map[cairn.NodeID][]cairn.ReplicaID {
 	found := make(map[cairn.NodeID][]cairn.ReplicaID)
 	for row := range view.ReplicasOn(w.Self) {
 		share := view.Share(row.Share)
@@ -104,29 +108,29 @@ func (w *Watcher) standbys(view *fsm.View) map[cairn.NodeID][]cairn.ReplicaID {
 	return found
 }
 
-// watch listens to one node, again and again.
-func (w *Watcher) watch(ctx context.Context, node cairn.NodeID) {
+// watchWithRetries watches one node until ctx ends, and reconnects with backoff.
+func (w *Watcher) watchWithRetries(ctx context.Context, node cairn.NodeID) {
 	for delay := minBackoff; ; delay = min(2*delay, maxBackoff) {
-		began := time.Now()
-		_ = w.listen(ctx, node) // why it ended changes nothing, and standbys that cannot pull say so themselves
-		if time.Since(began) > maxBackoff {
+		start := time.Now()
+		_ = w.watchOnce(ctx, node) // Every error is retried. Standbys report their own pull errors.
+		if time.Since(start) > maxBackoff {
 			delay = minBackoff
 		}
-		if !pause(ctx, delay/2+rand.N(delay)) {
+		if !sleep(ctx, delay/2+rand.N(delay)) {
 			return
 		}
 	}
 }
 
-func (w *Watcher) listen(ctx context.Context, node cairn.NodeID) error {
+func (w *Watcher) watchOnce(ctx context.Context, node cairn.NodeID) error {
 	conn, err := w.Conn(ctx, node)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	impatient := time.AfterFunc(greetDelay, cancel)
-	defer impatient.Stop()
+	timer := time.AfterFunc(subscribeTimeout, cancel)
+	defer timer.Stop()
 	stream, err := peerv1.NewReplicationServiceClient(conn).Watch(ctx, &peerv1.WatchRequest{})
 	if err != nil {
 		return err
@@ -134,8 +138,8 @@ func (w *Watcher) listen(ctx context.Context, node cairn.NodeID) error {
 	if _, err := stream.Recv(); err != nil {
 		return err
 	}
-	impatient.Stop()
-	for _, id := range w.standbys(w.State.View())[node] {
+	timer.Stop()
+	for _, id := range w.standbysBySource(w.State.View())[node] {
 		w.Wake(id)
 	}
 	for {
@@ -144,7 +148,7 @@ func (w *Watcher) listen(ctx context.Context, node cairn.NodeID) error {
 			return err
 		}
 		view := w.State.View()
-		for _, id := range typed[cairn.ReplicaID](hint.GetStandbys()) {
+		for _, id := range stringsToIDs[cairn.ReplicaID](hint.GetStandbys()) {
 			if row := view.Replica(id); row != nil && row.Node == w.Self {
 				w.Wake(id)
 			}
@@ -152,8 +156,8 @@ func (w *Watcher) listen(ctx context.Context, node cairn.NodeID) error {
 	}
 }
 
-// pause reports whether the time is over and the context is not.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

@@ -18,12 +18,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// disks are two file systems between which a snapshot goes.
-type disks struct {
+// poolPair is the source and destination pool of a replication benchmark.
+type poolPair struct {
 	from, to pool
-	// pipe is a shell command that takes the snapshot which is at root from one to the other by nothing but the tools, and flushes; tidy removes
-	// it again.
-	pipe, tidy func(root string) string
+	// pipe returns a shell command that transfers the snapshot at root with the native tools alone,
+	// and flushes it. cleanup returns a command that deletes that copy.
+	pipe, cleanup func(root string) string
 }
 
 type pool interface {
@@ -33,17 +33,22 @@ type pool interface {
 	drivers.Receiver
 }
 
-// compare reports what a snapshot's whole way takes: the driver, the stream with mutual TLS and its sums, and the driver again. Turn and turn about
-// with it run the drivers alone, and the tools through a local pipe. "ratio" is the throughput compared with that pipe, in each round by itself, of
-// which the median: what disturbed a round is in both. "drivers-ratio" is that of the drivers alone. The CPU times are of this process, which is both nodes,
-// and of the tools of a stream. "idle-ms" is what the drivers take to find out that nothing has changed.
-func (d *disks) compare(b *testing.B, size int) {
+// benchmarkTransfer measures the complete transfer of a snapshot: the sending driver, the stream
+// with mutual TLS and checksums, and the receiving driver. Each round also runs the drivers alone,
+// and the native tools through a local pipe. The metrics are:
+//
+//   - ratio: throughput relative to the pipe. It is the median of the per-round ratios, so that
+//     noise within a round affects both sides.
+//   - drivers-ratio: the same for the drivers alone.
+//   - cpu-s/GiB and tools-cpu-s/GiB: CPU time of this process (both nodes) and of the tools.
+//   - idle-ms: the time that the drivers need to find that nothing has changed.
+func (d *poolPair) benchmarkTransfer(b *testing.B, size int) {
 	ctx := b.Context()
 	object, err := d.from.Create(ctx, drivers.CreateSpec{ID: "s1-n1", Epoch: 1, Size: 1 << 30})
 	must(b, err)
-	must(b, os.WriteFile(filepath.Join(object.Root, "large"), noise(size/2), 0o644))
+	must(b, os.WriteFile(filepath.Join(object.Root, "large"), randomBytes(size/2), 0o644))
 	for n := range size / 2 / (64 << 10) {
-		must(b, os.WriteFile(filepath.Join(object.Root, fmt.Sprint("small-", n)), noise(64<<10), 0o644))
+		must(b, os.WriteFile(filepath.Join(object.Root, fmt.Sprint("small-", n)), randomBytes(64<<10), 0o644))
 	}
 	snap, err := d.from.CreateSnapshot(ctx, "s1-n1", 1, "snap")
 	must(b, err)
@@ -54,28 +59,28 @@ func (d *disks) compare(b *testing.B, size int) {
 	receive := func(r io.Reader) error {
 		return d.to.Receive(ctx, drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "s1-n2", Epoch: 1, Size: 1 << 30}, Snapshot: "snap"}, r)
 	}
-	l := newLab(b)
-	client := l.client("n2", "n1", l.serve("n1", sending(send)))
+	l := newTestCluster(b)
+	client := l.newClient("n2", "n1", l.startServer("n1", newFuncSource(send)))
 	var stream, pipe, idle, own, tools time.Duration
 	var ratios, alone []float64
 	for b.Loop() {
 		busy, children := cpuTime(b, unix.RUSAGE_SELF), cpuTime(b, unix.RUSAGE_CHILDREN)
-		streamed := timed(b, func() error {
-			_, err := client.Pull(ctx, "n1", request(), func(_ replica.Offer, r io.Reader) error { return receive(r) })
+		streamed := measureDuration(b, func() error {
+			_, err := client.Pull(ctx, "n1", defaultPullRequest(), func(_ replica.Offer, r io.Reader) error { return receive(r) })
 			return err
 		})
 		own += cpuTime(b, unix.RUSAGE_SELF) - busy
 		tools += cpuTime(b, unix.RUSAGE_CHILDREN) - children
-		idle += timed(b, func() error { return d.unchanged(ctx) })
-		d.remove(b)
-		driven := timed(b, func() error {
+		idle += measureDuration(b, func() error { return d.pollUnchanged(ctx) })
+		d.deleteReceived(b)
+		driven := measureDuration(b, func() error {
 			r, w := io.Pipe()
 			go func() { w.CloseWithError(send(ctx, w)) }()
 			return receive(r)
 		})
-		d.remove(b)
-		piped := timed(b, func() error { return run("sh", "-c", d.pipe(snap.Root)) })
-		must(b, run("sh", "-c", d.tidy(snap.Root)))
+		d.deleteReceived(b)
+		piped := measureDuration(b, func() error { return runCommand("sh", "-c", d.pipe(snap.Root)) })
+		must(b, runCommand("sh", "-c", d.cleanup(snap.Root)))
 		stream, pipe = stream+streamed, pipe+piped
 		ratios, alone = append(ratios, piped.Seconds()/streamed.Seconds()), append(alone, piped.Seconds()/driven.Seconds())
 	}
@@ -93,8 +98,8 @@ func (d *disks) compare(b *testing.B, size int) {
 	b.ReportMetric(idle.Seconds()*1000/float64(b.N), "idle-ms")
 }
 
-// unchanged is what both nodes ask when a standby asks for news and there is none.
-func (d *disks) unchanged(ctx context.Context) error {
+// pollUnchanged makes the driver calls of both nodes for a pull that finds no changes.
+func (d *poolPair) pollUnchanged(ctx context.Context) error {
 	if _, err := d.from.Stat(ctx, "s1-n1"); err != nil {
 		return err
 	}
@@ -103,7 +108,7 @@ func (d *disks) unchanged(ctx context.Context) error {
 	}
 	changed, err := d.from.Changed(ctx, "s1-n1", "snap")
 	if err == nil && changed != 0 {
-		err = fmt.Errorf("%d bytes changed in what nobody has touched", changed)
+		err = fmt.Errorf("%d bytes changed in an untouched replica", changed)
 	}
 	if err == nil {
 		_, err = d.to.Changed(ctx, "s1-n2", "snap")
@@ -111,21 +116,21 @@ func (d *disks) unchanged(ctx context.Context) error {
 	return err
 }
 
-// remove takes away what was received.
-func (d *disks) remove(b *testing.B) {
+// deleteReceived deletes the received snapshot and its replica.
+func (d *poolPair) deleteReceived(b *testing.B) {
 	b.Helper()
 	must(b, d.to.DeleteSnapshot(b.Context(), "s1-n2", 1, "snap"))
 	must(b, d.to.Delete(b.Context(), "s1-n2", 1))
 }
 
-func timed(b *testing.B, do func() error) time.Duration {
+func measureDuration(b *testing.B, do func() error) time.Duration {
 	b.Helper()
-	began := time.Now()
+	start := time.Now()
 	must(b, do())
-	return time.Since(began)
+	return time.Since(start)
 }
 
-func run(command ...string) error {
+func runCommand(command ...string) error {
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", command[0], err, strings.TrimSpace(string(out)))
