@@ -14,7 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Exit codes of restic. The last three are there since 0.17; before that it ended with 1, and a text tells them apart.
+// Exit codes of restic. The last three exist since restic 0.17. Earlier versions exit with 1, and
+// legacyErrorPatterns recognizes those cases by their text.
 const (
 	exitFatal      = 1
 	exitIncomplete = 3
@@ -23,18 +24,19 @@ const (
 	exitPassword   = 12
 )
 
-var texts = []struct {
+var legacyErrorPatterns = []struct {
 	text *regexp.Regexp
 	code int
 }{
-	// Restic 0.14 asks this after any error, so the cause must be that of a directory, SFTP or S3 for an absent file.
+	// Restic 0.14 prints this question after any error, so also require the "not found" text of the
+	// local, SFTP or S3 backend.
 	{regexp.MustCompile(`(?m)(no such file or directory|file does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
 	{regexp.MustCompile(`(?m)^unable to create lock in backend: repository is already locked`), exitLocked},
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
 }
 
-// explain turns the end of restic into what its user can do about it.
-func (r *Repository) explain(err error) error {
+// explainError converts a failure of restic to an error that tells the user what to do.
+func (r *Repository) explainError(err error) error {
 	var exit *tool.ExitError
 	switch {
 	case err == nil:
@@ -45,12 +47,12 @@ func (r *Repository) explain(err error) error {
 		return fmt.Errorf("repository %s: %w", r.Name, err)
 	}
 	code := exit.Code
-	for _, known := range texts {
+	for _, known := range legacyErrorPatterns {
 		if code == exitFatal && known.text.Match(exit.Stderr) {
 			code = known.code
 		}
 	}
-	said := lastWords(exit.Stderr)
+	summary := errorSummary(exit.Stderr)
 	switch {
 	case code == exitMissing && r.hasKeys():
 		return fmt.Errorf("repository %s: %s on node %s has keys but no file config; restore that file from a copy, and do not run restic init there: %w",
@@ -62,26 +64,27 @@ func (r *Repository) explain(err error) error {
 		return fmt.Errorf("repository %s: is in use, or was in use when a machine failed less than half an hour ago; try again later: %w", r.Name, cairn.ErrBusy)
 	case code == exitPassword:
 		return fmt.Errorf("repository %s: its password differs from the one in %s on node %s; correct that file: %w", r.Name, r.PasswordFile, r.Node, cairn.ErrPrecondition)
-	case strings.Contains(said, "no space left on device"):
-		return fmt.Errorf("repository %s: a disk is full: %s; delete old backups, or free some space: %w", r.Name, said, cairn.ErrNoSpace)
+	case strings.Contains(summary, "no space left on device"):
+		return fmt.Errorf("repository %s: a disk is full: %s; delete old backups, or free some space: %w", r.Name, summary, cairn.ErrNoSpace)
 	case code == exitIncomplete:
-		return r.incomplete(said)
+		return r.unreadableFilesError(summary)
 	}
-	return fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, said, cairn.ErrPrecondition)
+	return fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
 }
 
-// hasKeys reports whether the location is a local directory with the remains of a repository.
+// hasKeys reports whether the location is a local directory that still has a repository's key
+// files.
 func (r *Repository) hasKeys() bool {
 	if !filepath.IsAbs(r.Location) {
 		return false
 	}
-	keys, _ := os.ReadDir(filepath.Join(r.Location, "keys")) // only selects the message
+	keys, _ := os.ReadDir(filepath.Join(r.Location, "keys")) // The result only selects an error message.
 	return len(keys) > 0
 }
 
-// explainListing reads the stderr of "restic snapshots", which exits with 0 even if it could not
-// read some of the backups, or any.
-func (r *Repository) explainListing(stderr []byte) (warnings []string, err error) {
+// checkListingStderr returns the problems that "restic snapshots" reported on stderr. The command
+// exits with 0 even if it could not read some or all of the backups.
+func (r *Repository) checkListingStderr(stderr []byte) (warnings []string, err error) {
 	var unreadable []string
 	for line := range strings.Lines(string(stderr)) {
 		switch line = strings.TrimSpace(line); {
@@ -98,13 +101,14 @@ func (r *Repository) explainListing(stderr []byte) (warnings []string, err error
 		r.Name, len(unreadable), strings.ToValidUTF8(unreadable[0], "?"), r.Node)}, nil
 }
 
-// incomplete is the error for a share that restic cannot read all of.
-func (r *Repository) incomplete(said string) error {
-	return fmt.Errorf("repository %s: some files cannot be read, so there is no backup: %s: %w", r.Name, said, cairn.ErrCorrupt)
+// unreadableFilesError returns the error for a backup in which restic could not read every file.
+func (r *Repository) unreadableFilesError(detail string) error {
+	return fmt.Errorf("repository %s: some files cannot be read, so there is no backup: %s: %w", r.Name, detail, cairn.ErrCorrupt)
 }
 
-// leavesOut reports whether restic says that it goes on without something.
-func leavesOut(line string) bool {
+// isSkippedFileError reports whether a line of restic's stderr says that the backup is skipping a
+// file.
+func isSkippedFileError(line string) bool {
 	var message struct {
 		Kind   string `json:"message_type"`
 		During string `json:"during"`
@@ -112,15 +116,16 @@ func leavesOut(line string) bool {
 	return json.Unmarshal([]byte(line), &message) == nil && message.Kind == "error" && message.During == "archival"
 }
 
-// lastWords is the line on stderr that says most: why restic has ended, or else the first thing that went wrong.
-func lastWords(stderr []byte) string {
+// errorSummary returns the most informative line of restic's stderr: the fatal error, or else the
+// first error.
+func errorSummary(stderr []byte) string {
 	var first string
 	for line := range bytes.Lines(stderr) {
 		text := strings.TrimSpace(string(line))
 		var message struct {
 			Kind    string `json:"message_type"`
-			Message string `json:"message"` // of exit_error
-			Item    string `json:"item"`    // of error
+			Message string `json:"message"` // set in exit_error messages
+			Item    string `json:"item"`    // set in error messages
 			Error   struct {
 				Message string `json:"message"`
 			} `json:"error"`
@@ -129,7 +134,7 @@ func lastWords(stderr []byte) string {
 			text = strings.Trim(message.Message+message.Item+": "+message.Error.Message, ": ")
 		}
 		fatal, ok := strings.CutPrefix(text, "Fatal: ")
-		if counts := first != "" && strings.HasPrefix(fatal, "There were "); ok && !counts {
+		if isErrorCount := first != "" && strings.HasPrefix(fatal, "There were "); ok && !isErrorCount {
 			return strings.TrimSpace(fatal)
 		}
 		if first == "" {

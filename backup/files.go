@@ -16,39 +16,42 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// emptyName is the only file in the backup of a share that has none: restic refuses to save nothing.
-const emptyName = ".cairn-empty"
+// placeholderFile is the only file in the backup of an empty share, because restic rejects an empty
+// backup.
+const placeholderFile = ".cairn-empty"
 
-// SaveFiles backs up what a directory holds; b says of what it is, and as of when. Files that have not changed since the last backup of the same share are not read again.
+// SaveFiles backs up the contents of dir. b identifies the share and the time of the snapshot.
+// Files that are unchanged since the share's last backup are not read again.
 func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backup, error) {
 	all, err := r.List(ctx)
 	if err != nil {
 		return Backup{}, err
 	}
-	if b.top, err = readTop(dir); err != nil {
+	if b.rootMetadata, err = encodeRootMetadata(dir); err != nil {
 		return Backup{}, fmt.Errorf("backup of %s: %w", dir, err)
 	}
-	switch empty, err := isEmpty(dir); {
+	switch empty, err := isEmptyDir(dir); {
 	case err != nil:
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	case empty:
-		return r.save(ctx, b, restic{args: []string{"--stdin", "--stdin-filename", emptyName}, stdin: strings.NewReader("\n")})
+		return r.runBackup(ctx, b, resticCmd{args: []string{"--stdin", "--stdin-filename", placeholderFile}, stdin: strings.NewReader("\n")})
 	}
-	if err := r.survey(ctx, &b, dir); err != nil {
+	if err := r.scanTree(ctx, &b, dir); err != nil {
 		return Backup{}, err
 	}
-	// From within the directory, for then the paths in the repository are those in the share, wherever its snapshot lies.
-	one := restic{dir: dir, args: []string{"."}}
-	for _, before := range all {
-		if before.Of.ID == b.Of.ID {
-			one.args = []string{"--parent", before.ID, "."}
+	// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot is
+	// mounted.
+	cmd := resticCmd{dir: dir, args: []string{"."}}
+	for _, previous := range all {
+		if previous.Of.ID == b.Of.ID {
+			cmd.args = []string{"--parent", previous.ID, "."}
 		}
 	}
-	return r.save(ctx, b, one)
+	return r.runBackup(ctx, b, cmd)
 }
 
-// isEmpty ignores what a new file system has.
-func isEmpty(dir string) (bool, error) {
+// isEmptyDir reports whether dir is empty, ignoring lost+found.
+func isEmptyDir(dir string) (bool, error) {
 	d, err := os.Open(dir)
 	if err != nil {
 		return false, err
@@ -61,8 +64,9 @@ func isEmpty(dir string) (bool, error) {
 	return len(names) == 0 || len(names) == 1 && names[0] == "lost+found", nil
 }
 
-// top is what restic does not keep, since it saves what is in the directory.
-type top struct {
+// rootMetadata is the metadata of a share's root directory. Restic does not save it, because it
+// backs up only the directory's contents.
+type rootMetadata struct {
 	Mode       uint32            `json:"mode"`
 	UID        uint32            `json:"uid"`
 	GID        uint32            `json:"gid"`
@@ -70,7 +74,7 @@ type top struct {
 	Attributes map[string][]byte `json:"attributes,omitempty"`
 }
 
-func readTop(dir string) (string, error) {
+func encodeRootMetadata(dir string) (string, error) {
 	d, err := os.Open(dir)
 	if err != nil {
 		return "", err
@@ -84,16 +88,17 @@ func readTop(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	text, err := json.Marshal(top{st.Mode & 0o7777, st.Uid, st.Gid, time.Unix(st.Mtim.Unix()).UTC(), attributes})
+	text, err := json.Marshal(rootMetadata{st.Mode & 0o7777, st.Uid, st.Gid, time.Unix(st.Mtim.Unix()).UTC(), attributes})
 	return base64.RawURLEncoding.EncodeToString(text), err
 }
 
-// writeTop also makes everything below the directory durable.
-func (b *Backup) writeTop(dir string, mapACL ACLMapper) error {
-	var was top
-	text, err := base64.RawURLEncoding.DecodeString(b.top)
+// restoreRootMetadata applies the saved root metadata to dir, and syncs the file system to make the
+// restore durable.
+func (b *Backup) restoreRootMetadata(dir string, mapACL ACLMapper) error {
+	var saved rootMetadata
+	text, err := base64.RawURLEncoding.DecodeString(b.rootMetadata)
 	if err == nil {
-		err = json.Unmarshal(text, &was)
+		err = json.Unmarshal(text, &saved)
 	}
 	if err != nil {
 		return fmt.Errorf("backup %s: tag top: %w: %w", b.ID, err, cairn.ErrCorrupt)
@@ -103,12 +108,12 @@ func (b *Backup) writeTop(dir string, mapACL ACLMapper) error {
 		return err
 	}
 	defer d.Close()
-	if acl, ok := was.Attributes[aclAttribute]; ok && mapACL != nil {
-		was.Attributes[aclAttribute] = mapACL(acl, was.UID)
+	if acl, ok := saved.Attributes[aclAttribute]; ok && mapACL != nil {
+		saved.Attributes[aclAttribute] = mapACL(acl, saved.UID)
 	}
-	modified := unix.NsecToTimespec(was.Modified.UnixNano())
-	st := &unix.Stat_t{Mode: was.Mode, Uid: was.UID, Gid: was.GID, Atim: modified, Mtim: modified}
-	if err := tree.SetAttributes(int(d.Fd()), st, was.Attributes); err != nil {
+	modified := unix.NsecToTimespec(saved.Modified.UnixNano())
+	st := &unix.Stat_t{Mode: saved.Mode, Uid: saved.UID, Gid: saved.GID, Atim: modified, Mtim: modified}
+	if err := tree.SetAttributes(int(d.Fd()), st, saved.Attributes); err != nil {
 		return fmt.Errorf("backup %s: %w", b.ID, err)
 	}
 	return unix.Syncfs(int(d.Fd()))

@@ -9,26 +9,28 @@ import (
 // progress reports how many bytes a run of restic has processed. A nil progress reports nothing.
 type progress struct {
 	report func(done, total int64)
-	total  int64 // if restic cannot know it; else 0
+	total  int64 // total bytes if restic cannot determine them, else 0
 }
 
-// flag makes restic print status lines if they are wanted. It overrides an earlier --quiet.
-func (p *progress) flag() string { return "--quiet=" + strconv.FormatBool(p == nil) }
+// quietFlag returns the flag that enables restic's status lines if p is not nil. It overrides an
+// earlier --quiet.
+func (p *progress) quietFlag() string { return "--quiet=" + strconv.FormatBool(p == nil) }
 
-func (p *progress) expect(total int64) {
+func (p *progress) setTotal(total int64) {
 	if p != nil {
 		p.total = total
 	}
 }
 
-func (p *progress) advance(done int64) {
+func (p *progress) reportDone(done int64) {
 	if p != nil {
 		p.report(done, p.total)
 	}
 }
 
-// parse reads one line of restic's output. A restore prints status lines since restic 0.16.
-func (p *progress) parse(line string) {
+// parseStatusLine reports the progress in one line of restic's output. Restores print status lines
+// since restic 0.16.
+func (p *progress) parseStatusLine(line string) {
 	var status struct {
 		Kind     string `json:"message_type"`
 		Total    int64  `json:"total_bytes"`

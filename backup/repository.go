@@ -1,6 +1,7 @@
-// Package backup keeps copies of shares and volumes outside the cluster, in repositories of restic. It knows that program's command line and
-// answers. A Repository knows neither the cluster nor pools: it is given a directory or a disk that does not change meanwhile. A Store connects
-// the repositories of a node to its replicas.
+// Package backup stores backups of shares and volumes outside the cluster, in restic repositories.
+// A Repository wraps the restic command. It is independent of the cluster and of pools, and works
+// on a directory or device that must not change meanwhile. A Store connects a node's repositories
+// to its replicas.
 package backup
 
 import (
@@ -20,64 +21,69 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Repository is a place for backups. Restic reads the password by itself: it is in no argument, message or log of ours.
+// Repository is a restic repository. Restic reads the password file itself, so the password never
+// appears in an argument, message or log.
 type Repository struct {
-	Name         string // as users call it
-	Node         string // the one that this process is, for messages
-	Location     string // as restic takes it: a directory, sftp:… or s3:…
+	Name         string // name by which users refer to the repository
+	Node         string // name of the local node, for messages
+	Location     string // in restic's syntax: a directory, sftp:… or s3:…
 	PasswordFile string
-	Cache        string // a directory for restic alone
+	Cache        string // cache directory, used only by restic
 	progress     *progress
 }
 
-// Backup is a share or volume as it was at one moment.
+// Backup is a point-in-time copy of a share or volume.
 type Backup struct {
 	ID   string
 	At   time.Time
-	Host string // the machine that made it
-	// Of has what a new share needs to be like that one: its ID, project, name, format, protocol, type and size.
+	Host string // host name of the machine that created the backup
+	// Of holds the fields needed to re-create the share: its ID, project, name, format, protocol,
+	// type and size.
 	Of cairn.Share
-	// Planned: it was made by a schedule, which also deletes it.
+	// Planned is true if a schedule created the backup. That schedule also expires it.
 	Planned bool
-	// Task is the task that created it, or "". After a crash the task finds its backup by it.
+	// Task is the task that created the backup, or "". After a crash, the task uses it to find its
+	// backup.
 	Task cairn.TaskID
-	// Files, Bytes and Stored are of one that has just been made: how much it has, and how much of that was new to the repository.
+	// Files and Bytes are the size of the backup, and Stored is the bytes that were new to the
+	// repository. They are set only on a backup that was just created.
 	Files, Bytes, Stored int64
-	// Space estimates the bytes that the files need when the restic that saved them restores them.
-	// It is 0 for volumes and for backups of earlier versions.
-	Space int64
-	top   string // of a file share: what restic does not keep of its top directory
-	links string // of a file share: see encodeLinks
+	// Space estimates the bytes that the files need when the same version of restic restores them.
+	// It is 0 for volumes, and for backups that lack the "space" tag.
+	Space        int64
+	rootMetadata string // file shares only: see encodeRootMetadata
+	links        string // file shares only: see encodeLinks
 }
 
-// clearTimeout bounds the removal of a backup that is not whole.
-const clearTimeout = 10 * time.Minute
+// cleanupTimeout limits the removal of an incomplete backup.
+const cleanupTimeout = 10 * time.Minute
 
-// unlockTimeout bounds the removal of a lock after a cancellation, which delays the server's exit.
+// unlockTimeout limits the removal of a lock after a cancellation, because that delays the server's
+// exit.
 const unlockTimeout = 30 * time.Second
 
-// shortID is as much of an identifier as restic itself shows.
-const shortID = 8
+// shortIDLength is the length of the abbreviated IDs that restic prints.
+const shortIDLength = 8
 
-// List returns the backups that Cairn has made, the oldest first.
+// List returns the backups that Cairn created, oldest first.
 func (r *Repository) List(ctx context.Context) ([]Backup, error) {
-	all, _, err := r.list(ctx, mark)
+	all, _, err := r.listByTag(ctx, ownerTag)
 	return all, err
 }
 
-// ListChecked is List with a warning if some backups cannot be read. That is not an error, because
-// one damaged backup must not block the restore of the others.
+// ListChecked is like List, but also returns a warning if some backups cannot be read. That is not
+// an error, because one damaged backup must not block the restore of the others.
 func (r *Repository) ListChecked(ctx context.Context) (all []Backup, warnings []string, err error) {
-	return r.list(ctx, mark)
+	return r.listByTag(ctx, ownerTag)
 }
 
-func (r *Repository) list(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
+func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
 	var stderr bytes.Buffer
-	said, err := r.run(ctx, restic{args: []string{"snapshots", "--no-lock", "--tag", tag}, stderr: &stderr})
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"snapshots", "--no-lock", "--tag", tag}, stderr: &stderr})
 	if err != nil {
 		return nil, nil, err
 	}
-	if warnings, err = r.explainListing(stderr.Bytes()); err != nil {
+	if warnings, err = r.checkListingStderr(stderr.Bytes()); err != nil {
 		return nil, nil, err
 	}
 	var snapshots []struct {
@@ -86,12 +92,12 @@ func (r *Repository) list(ctx context.Context, tag string) (all []Backup, warnin
 		Hostname string    `json:"hostname"`
 		Tags     []string  `json:"tags"`
 	}
-	if err := json.Unmarshal(said, &snapshots); err != nil {
+	if err := json.Unmarshal(output, &snapshots); err != nil {
 		return nil, nil, fmt.Errorf("repository %s: list of backups: %w", r.Name, err)
 	}
 	for _, s := range snapshots {
-		b := Backup{ID: s.ID[:min(len(s.ID), shortID)], At: s.Time, Host: s.Hostname}
-		if err := b.read(s.Tags); err != nil {
+		b := Backup{ID: s.ID[:min(len(s.ID), shortIDLength)], At: s.Time, Host: s.Hostname}
+		if err := b.decodeTags(s.Tags); err != nil {
 			return nil, nil, fmt.Errorf("repository %s: backup %s: %w", r.Name, b.ID, err)
 		}
 		all = append(all, b)
@@ -100,16 +106,16 @@ func (r *Repository) list(ctx context.Context, tag string) (all []Backup, warnin
 	return all, warnings, nil
 }
 
-// find returns one backup.
-func (r *Repository) find(ctx context.Context, id string) (Backup, error) {
+// findBackup returns the backup with the given ID.
+func (r *Repository) findBackup(ctx context.Context, id string) (Backup, error) {
 	all, warnings, err := r.ListChecked(ctx)
 	if err != nil {
 		return Backup{}, err
 	}
-	return r.among(all, warnings, id)
+	return r.selectBackup(all, warnings, id)
 }
 
-func (r *Repository) among(all []Backup, warnings []string, id string) (Backup, error) {
+func (r *Repository) selectBackup(all []Backup, warnings []string, id string) (Backup, error) {
 	switch i := slices.IndexFunc(all, func(b Backup) bool { return b.ID == id }); {
 	case i >= 0:
 		return all[i], nil
@@ -119,29 +125,30 @@ func (r *Repository) among(all []Backup, warnings []string, id string) (Backup, 
 	return Backup{}, fmt.Errorf("repository %s: backup %s: %w", r.Name, id, cairn.ErrNotFound)
 }
 
-// Delete removes backups, and what no other one needs of them.
+// Delete removes backups, and prunes the data that no other backup needs.
 func (r *Repository) Delete(ctx context.Context, ids ...string) error {
 	all, warnings, err := r.ListChecked(ctx)
 	if err != nil {
 		return err
 	}
-	for _, id := range ids { // restic ignores what it does not find
-		if _, err := r.among(all, warnings, id); err != nil {
+	for _, id := range ids { // Restic would silently ignore unknown IDs.
+		if _, err := r.selectBackup(all, warnings, id); err != nil {
 			return err
 		}
 	}
-	return r.forget(ctx, ids...)
+	return r.forgetAndPrune(ctx, ids...)
 }
 
-// forget needs the repository for itself. It does not use "forget --prune": if restic 0.18 cannot
-// remove a backup, it exits with 0 and prunes the data of that backup, which stays in the list.
-func (r *Repository) forget(ctx context.Context, ids ...string) error {
-	if err := r.unlock(ctx); err != nil {
+// forgetAndPrune deletes backups and frees their data. It needs the repository's exclusive lock. It
+// avoids "forget --prune": if restic 0.18 cannot remove a backup, it exits with 0 and prunes that
+// backup's data, although the backup stays listed.
+func (r *Repository) forgetAndPrune(ctx context.Context, ids ...string) error {
+	if err := r.removeStaleLocks(ctx); err != nil {
 		return err
 	}
 	var stderr bytes.Buffer
-	_, err := r.run(ctx, restic{args: append([]string{"forget"}, ids...), stderr: &stderr})
-	if err != nil && !errors.Is(err, cairn.ErrCorrupt) { // restic 0.19 reuses the exit code of an incomplete backup
+	_, err := r.runRestic(ctx, resticCmd{args: append([]string{"forget"}, ids...), stderr: &stderr})
+	if err != nil && !errors.Is(err, cairn.ErrCorrupt) { // Restic 0.19 reuses the exit code of an incomplete backup.
 		return err
 	}
 	left, err := r.List(ctx)
@@ -150,105 +157,109 @@ func (r *Repository) forget(ctx context.Context, ids ...string) error {
 	}
 	if i := slices.IndexFunc(left, func(b Backup) bool { return slices.Contains(ids, b.ID) }); i >= 0 {
 		return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
-			r.Name, left[i].ID, lastWords(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
+			r.Name, left[i].ID, errorSummary(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
 	}
-	if _, err := r.run(ctx, restic{args: []string{"prune"}}); err != nil {
+	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune"}}); err != nil {
 		return fmt.Errorf("the backup is deleted, but its space is freed only by the next deletion: %w", err)
 	}
 	return nil
 }
 
-// unlock removes the locks of a restic that was killed: at once if that ran on this machine, else after half an hour. Restic heeds them until somebody
-// asks for that.
-func (r *Repository) unlock(ctx context.Context) error {
-	_, err := r.run(ctx, restic{args: []string{"unlock"}})
+// removeStaleLocks removes the locks of killed restic processes. A lock is stale immediately if the
+// process ran on this machine, and otherwise after half an hour. Restic respects stale locks until
+// they are explicitly removed.
+func (r *Repository) removeStaleLocks(ctx context.Context) error {
+	_, err := r.runRestic(ctx, resticCmd{args: []string{"unlock"}})
 	return err
 }
 
-// unlockAfterKill removes the lock of a restic that was killed because ctx ended.
+// unlockAfterKill removes the lock of a restic process that was killed because ctx ended.
 func (r *Repository) unlockAfterKill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
-	return r.unlock(ctx)
+	return r.removeStaleLocks(ctx)
 }
 
-// restic is one run of the program.
-type restic struct {
-	dir    string // that it runs in; "" is that of this process
+// resticCmd describes one invocation of restic.
+type resticCmd struct {
+	dir    string // working directory; "" inherits the server's
 	args   []string
 	stdin  io.Reader
-	stdout io.Writer // nil: it is returned
-	stderr io.Writer // also gets it
+	stdout io.Writer // if nil, runRestic returns the output
+	stderr io.Writer // optional; receives a copy of stderr
 }
 
-func (r *Repository) run(ctx context.Context, one restic) ([]byte, error) {
+func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, error) {
 	if _, err := os.Stat(r.PasswordFile); err != nil {
 		return nil, fmt.Errorf("repository %s: its password on node %s: %w: %w", r.Name, r.Node, err, cairn.ErrPrecondition)
 	}
 	args := []string{"--repo", r.Location, "--password-file", r.PasswordFile, "--cache-dir", r.Cache, "--json", "--quiet"}
-	result, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "restic", Dir: one.dir, Args: append(args, one.args...), Stderr: one.stderr}, one.stdin, one.stdout)
-	return result.Stdout, r.explain(err)
+	result, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Stderr: cmd.stderr}, cmd.stdin, cmd.stdout)
+	return result.Stdout, r.explainError(err)
 }
 
-// save runs a backup and returns it. Restic leaves out what it cannot read, and saves the rest when it has come to the end. So it is killed at the first
-// file that it cannot read: a backup that lacks something is not there for even a moment in which this node could fail.
-func (r *Repository) save(ctx context.Context, b Backup, one restic) (Backup, error) {
-	var done struct {
+// runBackup runs "restic backup" and returns the new backup. Restic skips unreadable files and
+// commits the rest at the end. runBackup therefore kills restic at the first unreadable file.
+// Deleting the incomplete backup afterwards would not be enough: if this node crashed in between,
+// the backup would remain and look complete.
+func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Backup, error) {
+	var summary struct {
 		Kind   string `json:"message_type"`
 		ID     string `json:"snapshot_id"`
 		Files  int64  `json:"total_files_processed"`
 		Bytes  int64  `json:"total_bytes_processed"`
 		Stored int64  `json:"data_added"`
 	}
-	one.stdout = &tool.Lines{Each: func(line string) {
-		if heard := done; json.Unmarshal([]byte(line), &heard) == nil && heard.Kind == "summary" {
-			done = heard
+	cmd.stdout = &tool.Lines{Each: func(line string) {
+		if message := summary; json.Unmarshal([]byte(line), &message) == nil && message.Kind == "summary" {
+			summary = message
 		}
-		r.progress.parse(line)
+		r.progress.parseStatusLine(line)
 	}}
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
-	one.stderr = &tool.Lines{Each: func(line string) {
-		if leavesOut(line) {
-			kill(r.incomplete(lastWords([]byte(line))))
+	cmd.stderr = &tool.Lines{Each: func(line string) {
+		if isSkippedFileError(line) {
+			kill(r.unreadableFilesError(errorSummary([]byte(line))))
 		}
 	}}
-	if err := r.unlock(ctx); err != nil {
+	if err := r.removeStaleLocks(ctx); err != nil {
 		return Backup{}, err
 	}
 	b.At = b.At.UTC().Truncate(time.Second)
 	run := "run=" + rand.Text()
-	one.args = append([]string{"backup", r.progress.flag(), "--time", b.At.Format(time.DateTime), "--tag", b.tags() + "," + run}, one.args...)
-	_, err := r.run(running, one)
-	if err == nil && done.ID == "" {
-		err = fmt.Errorf("repository %s: restic does not say what it has saved: %w", r.Name, cairn.ErrUnknownOutcome)
+	cmd.args = append([]string{"backup", r.progress.quietFlag(), "--time", b.At.Format(time.DateTime), "--tag", b.encodeTags() + "," + run}, cmd.args...)
+	_, err := r.runRestic(running, cmd)
+	if err == nil && summary.ID == "" {
+		err = fmt.Errorf("repository %s: restic did not report the ID of the backup: %w", r.Name, cairn.ErrUnknownOutcome)
 	}
 	if why := context.Cause(running); err != nil && why != nil && ctx.Err() == nil {
 		err = why
 	}
-	if errors.Is(err, cairn.ErrCorrupt) || err != nil && done.ID != "" {
-		err = errors.Join(err, r.clear(ctx, run))
+	if errors.Is(err, cairn.ErrCorrupt) || err != nil && summary.ID != "" {
+		err = errors.Join(err, r.deleteIncompleteBackup(ctx, run))
 	} else if err != nil && running.Err() != nil {
 		err = errors.Join(err, r.unlockAfterKill(ctx))
 	}
 	if err != nil {
 		return Backup{}, err
 	}
-	b.ID, b.Files, b.Bytes, b.Stored = done.ID[:min(len(done.ID), shortID)], done.Files, done.Bytes, done.Stored
+	b.ID, b.Files, b.Bytes, b.Stored = summary.ID[:min(len(summary.ID), shortIDLength)], summary.Files, summary.Bytes, summary.Stored
 	b.Host, err = os.Hostname()
 	return b, err
 }
 
-// clear deletes what a run has saved that was at its end before it could be killed.
-func (r *Repository) clear(ctx context.Context, run string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearTimeout)
+// deleteIncompleteBackup deletes the backup of a failed run, in case restic committed it before it
+// could be killed.
+func (r *Repository) deleteIncompleteBackup(ctx context.Context, run string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	left, _, err := r.list(ctx, run)
+	left, _, err := r.listByTag(ctx, run)
 	if err != nil {
 		return err
 	}
 	if len(left) == 0 {
-		return r.unlock(ctx)
+		return r.removeStaleLocks(ctx)
 	}
-	return r.forget(ctx, left[0].ID)
+	return r.forgetAndPrune(ctx, left[0].ID)
 }

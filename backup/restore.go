@@ -15,8 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// sparseRestore is the first version of restic that restores holes.
-const sparseRestore = "0.15"
+// sparseRestoreVersion is the first version of restic that restores holes.
+const sparseRestoreVersion = "0.15"
 
 // aclAttribute is the extended attribute in which Samba stores a file's Windows access list.
 const aclAttribute = "security.NTACL"
@@ -25,7 +25,7 @@ const aclAttribute = "security.NTACL"
 // the file's user ID. It must not modify its argument.
 type ACLMapper func(acl []byte, owner uint32) []byte
 
-// RestoreFiles is RestoreTree with unchanged access lists and without the warnings.
+// RestoreFiles is like RestoreTree, but leaves access lists unchanged and drops the warnings.
 func (r *Repository) RestoreFiles(ctx context.Context, id, dir string) error {
 	_, err := r.RestoreTree(ctx, id, dir, nil)
 	return err
@@ -34,57 +34,58 @@ func (r *Repository) RestoreFiles(ctx context.Context, id, dir string) error {
 // RestoreTree restores a backup of files into an empty directory. The warnings name what may differ
 // from the original. The error is cairn.ErrNoSpace if the files do not fit. mapACL may be nil.
 func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACLMapper) (warnings []string, err error) {
-	b, err := r.find(ctx, id)
+	b, err := r.findBackup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	switch empty, err := isEmpty(dir); {
+	switch empty, err := isEmptyDir(dir); {
 	case err != nil:
 		return nil, fmt.Errorf("backup %s: %w", id, err)
 	case !empty:
 		return nil, fmt.Errorf("backup %s: the share already has files, and nothing is overwritten: %w", id, cairn.ErrExists)
 	}
-	fix := &repair{mapACL: mapACL, buffer: make([]byte, 64<<10)} // the kernel's limit for an attribute
+	// 64 KiB is the kernel's limit for an extended attribute.
+	fix := &fileFixer{mapACL: mapACL, buffer: make([]byte, 64<<10)}
 	if fix.targets, err = decodeLinks(b.links); err != nil {
 		return nil, fmt.Errorf("backup %s: tag links: %w: %w", id, err, cairn.ErrCorrupt)
 	}
-	found, err := r.version(ctx)
+	found, err := r.resticVersion(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.extract(ctx, id, dir, version.AtLeast(found, sparseRestore)); err != nil {
+	if err := r.runRestore(ctx, id, dir, version.AtLeast(found, sparseRestoreVersion)); err != nil {
 		return nil, err
 	}
-	if err = walk(ctx, dir, fix.visit); err != nil {
+	if err = walkTree(ctx, dir, fix.fixEntry); err != nil {
 		err = fmt.Errorf("backup %s: %w", id, err)
 	} else {
-		err = b.writeTop(dir, mapACL)
+		err = b.restoreRootMetadata(dir, mapACL)
 	}
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		return nil, errTooSmall(id)
+		return nil, shareTooSmallError(id)
 	}
-	// A backup without Space is from before links were recorded.
-	unrecorded := b.Space == 0 || b.links == tooManyLinks && !version.AtLeast(found, rawLinks)
+	// A backup without Space predates the recording of link targets.
+	unrecorded := b.Space == 0 || b.links == tooManyLinks && !version.AtLeast(found, rawLinksVersion)
 	if err == nil && unrecorded && fix.suspects > 0 {
 		warnings = append(warnings, fmt.Sprintf("restic before %s corrupts link targets that are not UTF-8; check the symbolic links with U+FFFD in their target: %d, such as %s",
-			rawLinks, fix.suspects, fix.firstSuspect))
+			rawLinksVersion, fix.suspects, fix.firstSuspect))
 	}
 	return warnings, err
 }
 
-// extract runs the restore. It stops restic at the first file that does not fit, because restic
-// would download all remaining files and report each of them.
-func (r *Repository) extract(ctx context.Context, id, dir string, sparse bool) error {
-	args := []string{"restore", id, r.progress.flag(), "--no-lock", "--exclude", "/" + emptyName, "--target", dir}
+// runRestore runs "restic restore". It kills restic at the first file that does not fit, because
+// restic would otherwise download all remaining files and report each of them.
+func (r *Repository) runRestore(ctx context.Context, id, dir string, sparse bool) error {
+	args := []string{"restore", id, r.progress.quietFlag(), "--no-lock", "--exclude", "/" + placeholderFile, "--target", dir}
 	if sparse {
 		args = append(args, "--sparse")
 	}
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
-	_, err := r.run(ctx, restic{args: args, stdout: &tool.Lines{Each: r.progress.parse}, stderr: &tool.Lines{Each: func(line string) {
+	_, err := r.runRestic(ctx, resticCmd{args: args, stdout: &tool.Lines{Each: r.progress.parseStatusLine}, stderr: &tool.Lines{Each: func(line string) {
 		full := strings.Contains(line, unix.ENOSPC.Error()) || strings.Contains(line, unix.EDQUOT.Error())
 		if full && !strings.Contains(line, r.Cache) {
-			kill(errTooSmall(id))
+			kill(shareTooSmallError(id))
 		}
 	}}})
 	if why := context.Cause(ctx); errors.Is(why, cairn.ErrNoSpace) {
@@ -93,12 +94,12 @@ func (r *Repository) extract(ctx context.Context, id, dir string, sparse bool) e
 	return err
 }
 
-func errTooSmall(id string) error {
+func shareTooSmallError(id string) error {
 	return cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: the share or its pool is full; choose a larger size, or free space on the pool: %w", id, cairn.ErrNoSpace), id)
 }
 
-// repair corrects restored files: the targets of symbolic links, and access lists.
-type repair struct {
+// fileFixer corrects the symbolic link targets and access lists of restored files.
+type fileFixer struct {
 	targets map[string]string // recorded link targets, by path
 	mapACL  ACLMapper
 	buffer  []byte
@@ -107,7 +108,7 @@ type repair struct {
 	firstSuspect string
 }
 
-func (p *repair) visit(n *tree.Node) (err error) {
+func (p *fileFixer) fixEntry(n *tree.Node) (err error) {
 	switch {
 	case isLink(n):
 		err = p.fixLink(n)
@@ -120,7 +121,7 @@ func (p *repair) visit(n *tree.Node) (err error) {
 	return nil
 }
 
-func (p *repair) fixLink(n *tree.Node) error {
+func (p *fileFixer) fixLink(n *tree.Node) error {
 	target, err := tree.Readlink(n.Dir.FD(), n.Name)
 	if err != nil || !strings.Contains(target, "\uFFFD") {
 		return err
@@ -138,7 +139,7 @@ func (p *repair) fixLink(n *tree.Node) error {
 		return err
 	}
 	mode := parent.Mode & 0o7777
-	if err := unix.Fchmod(fd, mode|0o200); err != nil { // for a server that is not root
+	if err := unix.Fchmod(fd, mode|0o200); err != nil { // A server that is not root needs write permission.
 		return err
 	}
 	if err := unix.Unlinkat(fd, n.Name, 0); err != nil {
@@ -150,8 +151,8 @@ func (p *repair) fixLink(n *tree.Node) error {
 	return errors.Join(unix.Fchmod(fd, mode), tree.SetTimes(fd, parent.Atim, parent.Mtim))
 }
 
-func (p *repair) fixACL(n *tree.Node) error {
-	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name) // short at any depth
+func (p *fileFixer) fixACL(n *tree.Node) error {
+	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name) // This path stays short at any directory depth.
 	size, err := unix.Lgetxattr(path, aclAttribute, p.buffer)
 	switch {
 	case errors.Is(err, unix.ENODATA), errors.Is(err, unix.ENOTSUP):

@@ -18,24 +18,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
-func hasRawLinks(t *testing.T, r *Repository) bool {
+func resticPreservesLinkTargets(t *testing.T, r *Repository) bool {
 	t.Helper()
-	found, err := r.version(t.Context())
+	found, err := r.resticVersion(t.Context())
 	must(t, err)
-	return version.AtLeast(found, rawLinks)
+	return version.AtLeast(found, rawLinksVersion)
 }
 
-// TestLinksNotUTF8: link targets are restored byte for byte with every version of restic. A backup
-// of an earlier Cairn has no record of them, and its restore warns.
-func TestLinksNotUTF8(t *testing.T) {
+// Link targets must be restored byte for byte with every version of restic. A backup without the
+// "links" tag has no record of them, so its restore must warn.
+func TestNonUTF8LinkTargetsAreRestored(t *testing.T) {
 	r, ctx, from, to := newRepository(t), t.Context(), t.TempDir(), t.TempDir()
 	links := map[string]string{"link": "caf\xe9", "d\xe9/l\xe9,": "../\xff\xfe", "valid": "\uFFFD"}
 	must(t, os.Mkdir(filepath.Join(from, "d\xe9"), 0o750))
 	for name, target := range links {
 		must(t, os.Symlink(target, filepath.Join(from, name)))
 	}
-	must(t, os.Chtimes(filepath.Join(from, "d\xe9"), noon(1), noon(1)))
-	b, err := r.SaveFiles(ctx, docs(21), from)
+	must(t, os.Chtimes(filepath.Join(from, "d\xe9"), noonOnDay(1), noonOnDay(1)))
+	b, err := r.SaveFiles(ctx, newDocsBackup(21), from)
 	must(t, err)
 	if warnings, err := r.RestoreTree(ctx, b.ID, to, nil); err != nil || len(warnings) > 0 {
 		t.Fatalf("restore: %q, %v", warnings, err)
@@ -45,20 +45,20 @@ func TestLinksNotUTF8(t *testing.T) {
 			t.Errorf("link %q: %q, %v; want %q", name, got, err, want)
 		}
 	}
-	if info, err := os.Stat(filepath.Join(to, "d\xe9")); err != nil || !info.ModTime().Equal(noon(1)) || info.Mode().Perm() != 0o750 {
+	if info, err := os.Stat(filepath.Join(to, "d\xe9")); err != nil || !info.ModTime().Equal(noonOnDay(1)) || info.Mode().Perm() != 0o750 {
 		t.Errorf("directory of a repaired link: %v, %v", info, err)
 	}
 
 	must(t, os.Remove(filepath.Join(from, "valid")))
 	b.Space, b.links = 0, ""
-	b, err = r.save(ctx, b, restic{dir: from, args: []string{"."}})
+	b, err = r.runBackup(ctx, b, resticCmd{dir: from, args: []string{"."}})
 	must(t, err)
-	if warnings, err := r.RestoreTree(ctx, b.ID, t.TempDir(), nil); err != nil || (len(warnings) == 0) != hasRawLinks(t, r) {
+	if warnings, err := r.RestoreTree(ctx, b.ID, t.TempDir(), nil); err != nil || (len(warnings) == 0) != resticPreservesLinkTargets(t, r) {
 		t.Errorf("restore of an old backup: %q, %v", warnings, err)
 	}
 }
 
-func TestTooManyLinksNotUTF8(t *testing.T) {
+func TestTooManyNonUTF8LinkTargets(t *testing.T) {
 	r, dir := newRepository(t), t.TempDir()
 	for i := range 40 {
 		target := "\xff"
@@ -67,27 +67,28 @@ func TestTooManyLinksNotUTF8(t *testing.T) {
 		}
 		must(t, os.Symlink(target, filepath.Join(dir, fmt.Sprint(i))))
 	}
-	_, err := r.SaveFiles(t.Context(), docs(21), dir)
-	if hasRawLinks(t, r) {
+	_, err := r.SaveFiles(t.Context(), newDocsBackup(21), dir)
+	if resticPreservesLinkTargets(t, r) {
 		must(t, err)
 	} else if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "install restic 0.16") {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestSpace: a hole counts only if this restic fills it, and a file with two names counts once.
-func TestSpace(t *testing.T) {
+// A hole counts only if the installed restic fills it on restore. A file with two hard links counts
+// once.
+func TestRestoreSpaceEstimate(t *testing.T) {
 	r, dir := newRepository(t), t.TempDir()
 	file := filepath.Join(dir, "sparse")
 	must(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, 8<<20), os.Link(file, file+"2")))
-	found, err := r.version(t.Context())
+	found, err := r.resticVersion(t.Context())
 	must(t, err)
 	want := int64(8)
-	if version.AtLeast(found, sparseRestore) {
+	if version.AtLeast(found, sparseRestoreVersion) {
 		want = 0
 	}
 	var b Backup
-	if err := r.survey(t.Context(), &b, dir); err != nil || b.Space>>20 != want {
+	if err := r.scanTree(t.Context(), &b, dir); err != nil || b.Space>>20 != want {
 		t.Errorf("space %d, %v; want %d MiB", b.Space, err, want)
 	}
 }
@@ -102,7 +103,7 @@ func TestRestoreMapsACLs(t *testing.T) {
 			t.Skipf("needs root and extended attributes: %v", err)
 		}
 	}
-	b, err := r.SaveFiles(t.Context(), docs(21), from)
+	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), from)
 	must(t, err)
 	_, err = r.RestoreTree(t.Context(), b.ID, to, func(acl []byte, _ uint32) []byte { return bytes.ToUpper(acl) })
 	must(t, err)
@@ -114,8 +115,8 @@ func TestRestoreMapsACLs(t *testing.T) {
 	}
 }
 
-// TestUnreadableConfig: only a repository that is certainly absent gets the advice to create one.
-func TestUnreadableConfig(t *testing.T) {
+// Only a repository that is certainly absent may get the advice to create it.
+func TestUnreadableConfigDoesNotSuggestInit(t *testing.T) {
 	for name, c := range map[string]struct {
 		replace func(config string) error
 		want    string
@@ -125,7 +126,7 @@ func TestUnreadableConfig(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRepository(t)
-			if name == "stat fails" && hasRawLinks(t, r) {
+			if name == "stat fails" && resticPreservesLinkTargets(t, r) {
 				t.Skip("newer versions of restic retry for 15 minutes")
 			}
 			config := filepath.Join(r.Location, "config")
@@ -137,37 +138,40 @@ func TestUnreadableConfig(t *testing.T) {
 	}
 }
 
-// TestUnreadableBackup: a damaged backup is reported, not absent, and the others stay usable.
-func TestUnreadableBackup(t *testing.T) {
+// A damaged backup must be reported as corrupt instead of absent, and the other backups must stay
+// usable.
+func TestDamagedBackupDoesNotBlockOthers(t *testing.T) {
 	r, ctx := newRepository(t), t.Context()
-	good, err := r.SaveFiles(ctx, docs(21), t.TempDir())
+	good, err := r.SaveFiles(ctx, newDocsBackup(21), t.TempDir())
 	must(t, err)
-	// The name is the SHA-256 of the content, so restic does not retry; decryption fails.
+	// The file name is the SHA-256 of the content, so restic does not retry the read. Decryption
+	// then fails.
 	content := bytes.Repeat([]byte("x"), 100)
 	id := fmt.Sprintf("%x", sha256.Sum256(content))
 	must(t, os.WriteFile(filepath.Join(r.Location, "snapshots", id), content, 0o600))
 	if all, warnings, err := r.ListChecked(ctx); err != nil || len(all) != 1 || len(warnings) != 1 {
 		t.Errorf("list: %v, %q, %v", all, warnings, err)
 	}
-	if err := r.RestoreFiles(ctx, id[:shortID], t.TempDir()); !errors.Is(err, cairn.ErrCorrupt) {
+	if err := r.RestoreFiles(ctx, id[:shortIDLength], t.TempDir()); !errors.Is(err, cairn.ErrCorrupt) {
 		t.Errorf("restore of the damaged backup: %v", err)
 	}
 	must(t, r.RestoreFiles(ctx, good.ID, t.TempDir()))
 }
 
-// TestUnreadableList: restic exits with 0 and prints an empty list if it cannot list the backups.
-func TestUnreadableList(t *testing.T) {
+// Restic exits with 0 and prints an empty list if it cannot list the backups. That must be an
+// error.
+func TestFailedListingIsAnError(t *testing.T) {
 	r := &Repository{Name: "offsite"}
-	if _, err := r.explainListing([]byte("could not load snapshots: open /r/snapshots: permission denied\n")); !errors.Is(err, cairn.ErrPrecondition) {
+	if _, err := r.checkListingStderr([]byte("could not load snapshots: open /r/snapshots: permission denied\n")); !errors.Is(err, cairn.ErrPrecondition) {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestForgetFails: if restic cannot remove a backup, 0.18 exits with 0 and 0.19 with 3. A wrapper
-// gives these results with any version. The deletion fails, and nothing is pruned.
-func TestForgetFails(t *testing.T) {
+// If restic cannot remove a backup, version 0.18 exits with 0 and 0.19 with 3. A wrapper script
+// simulates both. The deletion must fail without pruning.
+func TestFailedForgetSkipsPrune(t *testing.T) {
 	r := newRepository(t)
-	b, err := r.SaveFiles(t.Context(), docs(21), t.TempDir())
+	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), t.TempDir())
 	must(t, err)
 	program, err := tool.Find("restic")
 	must(t, err)

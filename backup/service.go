@@ -17,30 +17,32 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Cluster is what a Service needs of its node's membership.
+// Cluster is the part of a cluster node that a Service uses.
 type Cluster interface {
-	// ReadView is linearizable.
+	// ReadView returns a linearizable view of the state.
 	ReadView(ctx context.Context) (*fsm.View, error)
 	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
 }
 
-// Service gives the API and other nodes access to a Store. Its backups and restores have no task:
-// they serve clients of earlier releases, and clusters in which a node does not know such tasks yet.
+// Service gives the API and other nodes access to a Store. Its backups and restores run without a
+// task. They serve clients of earlier releases, and clusters in which some node does not support
+// backup tasks yet.
 type Service struct {
 	peerv1.UnimplementedBackupServiceServer
 	Self         cairn.NodeID
 	Cluster      Cluster
 	Store        *Store
 	Workers      *saver.Workers
-	TimeoutScale int // 1 unless set
+	TimeoutScale int // multiplier for timeouts; 0 means 1
 }
 
-// job checks the repository's name before the share; CheckRepository depends on that order.
-func (s *Service) job(ctx context.Context, id cairn.ShareID, repository, backup string) (saver.Job, error) {
-	if _, err := s.Store.open(repository, nil); err != nil {
+// newJob returns the job for a backup or restore. It checks the repository name before the share,
+// and CheckRepository depends on that order.
+func (s *Service) newJob(ctx context.Context, id cairn.ShareID, repository, backup string) (saver.Job, error) {
+	if _, err := s.Store.openRepository(repository, nil); err != nil {
 		return saver.Job{}, err
 	}
-	view, err := s.Cluster.ReadView(ctx) // the share may have been created a moment ago
+	view, err := s.Cluster.ReadView(ctx) // Read linearizably: the share may have just been created.
 	if err != nil {
 		return saver.Job{}, fmt.Errorf("share %s: %w", id, err)
 	}
@@ -73,15 +75,15 @@ func (s *Service) Save(ctx context.Context, node cairn.NodeID, share cairn.Share
 		response, err := peerv1.NewBackupServiceClient(conn).SaveShare(ctx, &peerv1.SaveShareRequest{Share: string(share), Repository: repository})
 		return response.GetBackup(), errs.FromCall(err, true, false)
 	}
-	job, err := s.job(ctx, share, repository, "")
+	job, err := s.newJob(ctx, share, repository, "")
 	if err != nil {
 		return nil, err
 	}
-	b, err := s.Store.save(ctx, job)
+	b, err := s.Store.backUpShare(ctx, job)
 	if err != nil {
 		return nil, err
 	}
-	return backupPB(repository, b), nil
+	return backupToPB(repository, b), nil
 }
 
 // Load implements server.Backups.
@@ -100,7 +102,7 @@ func (s *Service) LoadChecked(ctx context.Context, node cairn.NodeID, share cair
 		response, err := peerv1.NewBackupServiceClient(conn).LoadShare(ctx, &peerv1.LoadShareRequest{Share: string(share), Repository: repository, Backup: backup})
 		return response.GetWarnings(), errs.FromCall(err, true, false)
 	}
-	job, err := s.job(ctx, share, repository, backup)
+	job, err := s.newJob(ctx, share, repository, backup)
 	if err != nil {
 		return nil, err
 	}
@@ -133,10 +135,10 @@ func (s *Service) CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Ta
 // checkRepositoryTimeout bounds the query for another node's repositories.
 const checkRepositoryTimeout = 5 * time.Second
 
-// CheckRepository implements server.BackupChecker. It requests a restore into no share: nodes of
-// every version check the repository first, and then report the share as not found.
+// CheckRepository implements server.BackupChecker. It requests a restore into an empty share ID.
+// Nodes of every version check the repository first, and then report the share as not found.
 func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name string) error {
-	_, local := s.Store.open(name, nil)
+	_, local := s.Store.openRepository(name, nil)
 	if node == s.Self {
 		return local
 	}
@@ -145,7 +147,7 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 	switch err := s.Load(ctx, node, "", name, ""); {
 	case errors.Is(err, cairn.ErrPrecondition):
 		return err
-	case errors.Is(err, cairn.ErrNotFound), local == nil: // a name that this node knows is not a typo
+	case errors.Is(err, cairn.ErrNotFound), local == nil: // A name that this node knows is not a typo.
 		return nil
 	default:
 		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",
@@ -161,7 +163,7 @@ func (s *Service) List(ctx context.Context, name string) ([]*pb.Backup, error) {
 
 // ListChecked implements server.BackupChecker.
 func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, []string, error) {
-	r, err := s.Store.open(name, nil)
+	r, err := s.Store.openRepository(name, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -171,7 +173,7 @@ func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, [
 	}
 	list := make([]*pb.Backup, len(all))
 	for i, b := range all {
-		list[i] = backupPB(name, b)
+		list[i] = backupToPB(name, b)
 	}
 	return list, warnings, nil
 }
@@ -181,7 +183,7 @@ func (s *Service) Delete(ctx context.Context, name, backup string) error {
 	return s.Store.Remove(ctx, name, []saver.Backup{{ID: backup}})
 }
 
-func backupPB(repository string, b Backup) *pb.Backup {
+func backupToPB(repository string, b Backup) *pb.Backup {
 	name := b.Of.Name
 	if b.Of.Volume() {
 		name = b.Of.Ref().String()

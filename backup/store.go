@@ -18,20 +18,23 @@ import (
 type Replicas interface {
 	// ReadSnapshot calls read with a temporary snapshot.
 	ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error
-	// RestoreInto calls write with the replica's object, and cancels it before the object is deleted.
+	// RestoreInto calls write with the replica's object, and cancels it before the object is
+	// deleted.
 	RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error
 }
 
-// Store copies data between the replicas and the repositories of one node. It implements saver.Copier.
+// Store copies data between the replicas and the repositories of one node. It implements
+// saver.Copier.
 type Store struct {
 	Node         string                // the node's name, for messages
-	Repositories map[string]Repository // by name
+	Repositories map[string]Repository // keyed by repository name
 	Replicas     Replicas
-	MapACL       ACLMapper // may be nil
+	MapACL       ACLMapper // optional; rewrites Windows access lists on restore
 }
 
-// open returns a repository that reports its progress to report, which may be nil.
-func (s *Store) open(name string, report func(done, total int64)) (*Repository, error) {
+// openRepository returns the named repository, which sends its progress to report. report may be
+// nil.
+func (s *Store) openRepository(name string, report func(done, total int64)) (*Repository, error) {
 	r, ok := s.Repositories[name]
 	if !ok {
 		known := cmp.Or(strings.Join(slices.Sorted(maps.Keys(s.Repositories)), ", "), "none")
@@ -46,12 +49,12 @@ func (s *Store) open(name string, report func(done, total int64)) (*Repository, 
 
 // Save implements saver.Copier.
 func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
-	b, err := s.save(ctx, job)
-	return b.result(), err
+	b, err := s.backUpShare(ctx, job)
+	return b.toResult(), err
 }
 
-func (s *Store) save(ctx context.Context, job saver.Job) (b Backup, err error) {
-	r, err := s.open(job.Repository, job.Progress)
+func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err error) {
+	r, err := s.openRepository(job.Repository, job.Progress)
 	if err != nil {
 		return b, err
 	}
@@ -72,23 +75,23 @@ func (s *Store) save(ctx context.Context, job saver.Job) (b Backup, err error) {
 
 // Recover implements saver.Copier.
 func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
-	r, err := s.open(job.Repository, nil)
+	r, err := s.openRepository(job.Repository, nil)
 	if err != nil {
 		return cairn.BackupResult{}, err
 	}
-	if err := r.unlock(ctx); err != nil {
+	if err := r.removeStaleLocks(ctx); err != nil {
 		return cairn.BackupResult{}, err
 	}
-	found, _, err := r.list(ctx, taskTag(job.Task))
+	found, _, err := r.listByTag(ctx, taskTag(job.Task))
 	if err != nil || len(found) == 0 {
 		return cairn.BackupResult{}, err
 	}
-	return found[0].result(), nil
+	return found[0].toResult(), nil
 }
 
 // Restore implements saver.Copier.
 func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, err error) {
-	r, err := s.open(job.Repository, job.Progress)
+	r, err := s.openRepository(job.Repository, job.Progress)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +109,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 
 // Made implements saver.Copier.
 func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (made []saver.Backup, err error) {
-	r, err := s.open(name, nil)
+	r, err := s.openRepository(name, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +124,7 @@ func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (mad
 
 // Remove implements saver.Copier.
 func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) error {
-	r, err := s.open(name, nil)
+	r, err := s.openRepository(name, nil)
 	if err != nil {
 		return err
 	}
@@ -132,6 +135,6 @@ func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) er
 	return r.Delete(ctx, ids...)
 }
 
-func (b Backup) result() cairn.BackupResult {
+func (b Backup) toResult() cairn.BackupResult {
 	return cairn.BackupResult{ID: b.ID, At: b.At.UnixNano(), Host: b.Host, Size: b.Of.Size, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored}
 }

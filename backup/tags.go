@@ -8,28 +8,29 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// mark is the tag of every backup that Cairn has made.
-const mark = "cairn"
+// ownerTag marks every backup that Cairn created.
+const ownerTag = "cairn"
 
-// planned is the tag of those that were made by a schedule.
-const planned = "planned"
+// scheduledTag marks the backups that a schedule created.
+const scheduledTag = "planned"
 
 func taskTag(id cairn.TaskID) string { return "task=" + string(id) }
 
-// tags says of what the backup is, as restic takes and shows it: the repository alone has to tell.
-func (b *Backup) tags() string {
+// encodeTags returns the backup's metadata as a comma-separated list of restic tags. The repository
+// must describe its backups without the cluster.
+func (b *Backup) encodeTags() string {
 	tags := []string{
-		mark, "share=" + b.Of.Name, "id=" + string(b.Of.ID), "project=" + string(b.Of.Project), "format=" + string(b.Of.Format),
+		ownerTag, "share=" + b.Of.Name, "id=" + string(b.Of.ID), "project=" + string(b.Of.Project), "format=" + string(b.Of.Format),
 		"protocol=" + string(b.Of.Protocol), "type=" + b.Of.Type, "size=" + strconv.FormatInt(b.Of.Size, 10),
 	}
 	if b.Planned {
-		tags = append(tags, planned)
+		tags = append(tags, scheduledTag)
 	}
 	if b.Task != "" {
 		tags = append(tags, taskTag(b.Task))
 	}
-	if b.top != "" {
-		tags = append(tags, "top="+b.top)
+	if b.rootMetadata != "" {
+		tags = append(tags, "top="+b.rootMetadata)
 	}
 	if b.Space > 0 {
 		tags = append(tags, "space="+strconv.FormatInt(b.Space, 10))
@@ -40,11 +41,11 @@ func (b *Backup) tags() string {
 	return strings.Join(tags, ",")
 }
 
-// read is the reverse. Tags of others are left alone.
-func (b *Backup) read(tags []string) (err error) {
+// decodeTags is the inverse of encodeTags. It ignores unknown tags.
+func (b *Backup) decodeTags(tags []string) (err error) {
 	for _, tag := range tags {
 		switch key, value, _ := strings.Cut(tag, "="); key {
-		case planned:
+		case scheduledTag:
 			b.Planned = true
 		case "share":
 			b.Of.Name = value
@@ -71,7 +72,7 @@ func (b *Backup) read(tags []string) (err error) {
 		case "links":
 			b.links = value
 		case "top":
-			b.top = value
+			b.rootMetadata = value
 		}
 	}
 	return nil

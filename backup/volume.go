@@ -11,22 +11,23 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// volumeName is the only file in the backup of a volume.
-const volumeName = "volume.raw"
+// volumeFile is the only file in the backup of a volume.
+const volumeFile = "volume.raw"
 
-// SaveVolume backs up a disk of b.Of.Size bytes, which is read once, and of which only new parts are stored.
+// SaveVolume backs up the first b.Of.Size bytes of a device. It reads the device once, and restic
+// stores only the new parts.
 func (r *Repository) SaveVolume(ctx context.Context, b Backup, device string) (Backup, error) {
 	file, err := os.Open(device)
 	if err != nil {
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	}
 	defer file.Close()
-	r.progress.expect(b.Of.Size)
+	r.progress.setTotal(b.Of.Size)
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
 	ended := make(chan struct{})
-	disk := &source{disk: io.NewSectionReader(file, 0, b.Of.Size), left: b.Of.Size, kill: kill, ended: ended}
-	b, err = r.save(ctx, b, restic{args: []string{"--stdin", "--stdin-filename", volumeName}, stdin: disk})
+	disk := &deviceReader{disk: io.NewSectionReader(file, 0, b.Of.Size), remaining: b.Of.Size, kill: kill, ended: ended}
+	b, err = r.runBackup(ctx, b, resticCmd{args: []string{"--stdin", "--stdin-filename", volumeFile}, stdin: disk})
 	close(ended)
 	if why := context.Cause(ctx); err != nil && errors.Is(why, errRead) {
 		err = why
@@ -36,22 +37,24 @@ func (r *Repository) SaveVolume(ctx context.Context, b Backup, device string) (B
 
 var errRead = errors.New("disk cannot be read to its end")
 
-// source is a disk for restic, which takes the end of what it reads for the end of the disk. So it is killed where that is wrong.
-type source struct {
-	disk  io.Reader
-	left  int64
-	kill  context.CancelCauseFunc
-	ended <-chan struct{}
+// deviceReader feeds a device to restic. Restic treats any end of its input as the end of the data,
+// so on a read error or premature EOF the reader kills restic instead of committing a truncated
+// backup.
+type deviceReader struct {
+	disk      io.Reader
+	remaining int64
+	kill      context.CancelCauseFunc
+	ended     <-chan struct{}
 }
 
 // Read implements io.Reader.
-func (s *source) Read(data []byte) (int, error) {
+func (s *deviceReader) Read(data []byte) (int, error) {
 	n, err := s.disk.Read(data)
-	s.left -= int64(n)
+	s.remaining -= int64(n)
 	switch {
 	case n > 0:
 		return n, nil
-	case err == io.EOF && s.left == 0:
+	case err == io.EOF && s.remaining == 0:
 		return 0, io.EOF
 	}
 	s.kill(fmt.Errorf("%w: %w", errRead, err))
@@ -59,47 +62,47 @@ func (s *source) Read(data []byte) (int, error) {
 	return 0, err
 }
 
-// RestoreVolume writes a backup to a disk that has nothing but zeros.
+// RestoreVolume writes a backup to a device, which must contain only zeros.
 func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size int64) error {
-	b, err := r.find(ctx, id)
+	b, err := r.findBackup(ctx, id)
 	if err != nil {
 		return err
 	}
 	if size < b.Of.Size {
 		return fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", id, cairn.FormatSize(b.Of.Size), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
-	r.progress.expect(b.Of.Size)
+	r.progress.setTotal(b.Of.Size)
 	file, err := os.OpenFile(device, os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk := &holes{file: file, progress: r.progress}
-	_, err = r.run(ctx, restic{args: []string{"dump", "--no-lock", b.ID, "/" + volumeName}, stdout: disk})
-	if err == nil && disk.at != b.Of.Size {
-		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.at, b.Of.Size, cairn.ErrCorrupt)
+	disk := &sparseWriter{file: file, progress: r.progress}
+	_, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: disk})
+	if err == nil && disk.offset != b.Of.Size {
+		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.offset, b.Of.Size, cairn.ErrCorrupt)
 	}
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// holes writes what is not zero.
-type holes struct {
+// sparseWriter writes to a file, and skips blocks that contain only zeros.
+type sparseWriter struct {
 	file     *os.File
-	at       int64
+	offset   int64
 	progress *progress
 }
 
 // Write implements io.Writer.
-func (h *holes) Write(data []byte) (written int, err error) {
+func (h *sparseWriter) Write(data []byte) (written int, err error) {
 	const block = 64 << 10
 	for len(data) > 0 {
 		part := data[:min(len(data), block)]
 		if len(bytes.Trim(part, "\x00")) > 0 {
-			if _, err := h.file.WriteAt(part, h.at); err != nil {
+			if _, err := h.file.WriteAt(part, h.offset); err != nil {
 				return written, err
 			}
 		}
-		h.at, written, data = h.at+int64(len(part)), written+len(part), data[len(part):]
+		h.offset, written, data = h.offset+int64(len(part)), written+len(part), data[len(part):]
 	}
-	h.progress.advance(h.at)
+	h.progress.reportDone(h.offset)
 	return written, nil
 }

@@ -19,29 +19,30 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Before version rawLinks, restic replaces the bytes of a symbolic link's target that are not UTF-8
-// with U+FFFD, both when it saves and when it restores. So the tag "links" records such targets.
+// Before rawLinksVersion, restic replaces the non-UTF-8 bytes in a symbolic link's target with
+// U+FFFD, both when it saves and when it restores. The "links" tag therefore records such targets.
 const (
-	rawLinks = "0.16"
-	// maxLinks and maxLinksTag bound the paths and targets, before and after encoding. The tag is
-	// part of a command line argument and of every listing.
+	rawLinksVersion = "0.16"
+	// maxLinks and maxLinksTag limit the size of the recorded paths and targets, before and after
+	// encoding. The tag is part of a command line argument and of every listing.
 	maxLinks    = 4 << 20
 	maxLinksTag = 32 << 10
 	// tooManyLinks is the tag's value if the links exceed a limit. It is not valid base64.
 	tooManyLinks = "*"
 )
 
-// survey records what a restore needs besides restic's data: the space, and the links.
-func (r *Repository) survey(ctx context.Context, b *Backup, dir string) error {
+// scanTree walks dir and records in b what a restore needs besides restic's data: the required
+// space and the non-UTF-8 link targets.
+func (r *Repository) scanTree(ctx context.Context, b *Backup, dir string) error {
 	const block = 4096
-	found, err := r.version(ctx)
+	found, err := r.resticVersion(ctx)
 	if err != nil {
 		return err
 	}
-	keepsHoles := version.AtLeast(found, sparseRestore)
-	var links []byte // path, NUL, target, NUL, and so on
+	keepsHoles := version.AtLeast(found, sparseRestoreVersion)
+	var links []byte // NUL-terminated paths and targets, alternating
 	b.Space = block
-	err = walk(ctx, dir, func(n *tree.Node) error {
+	err = walkTree(ctx, dir, func(n *tree.Node) error {
 		space := (min(n.Stat.Size, cairn.MaxSize) + block - 1) / block * block
 		if keepsHoles {
 			space = min(space, n.Stat.Blocks*512)
@@ -63,23 +64,23 @@ func (r *Repository) survey(ctx context.Context, b *Backup, dir string) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("backup: %w", ctx.Err())
 	case err != nil:
-		return r.incomplete(strings.ToValidUTF8(err.Error(), "?"))
+		return r.unreadableFilesError(strings.ToValidUTF8(err.Error(), "?"))
 	}
-	if b.links, err = encodeLinks(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinks) {
+	if b.links, err = encodeLinks(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
 		return err
 	}
 	first, _, _ := bytes.Cut(links, []byte{0})
 	return fmt.Errorf("backup: too many symbolic links, such as %s, have a target that is not UTF-8, which restic %s corrupts; install restic %s or later on node %s: %w",
-		tree.Short(string(first)), found, rawLinks, r.Node, cairn.ErrPrecondition)
+		tree.Short(string(first)), found, rawLinksVersion, r.Node, cairn.ErrPrecondition)
 }
 
-func (r *Repository) version(ctx context.Context) (string, error) {
+func (r *Repository) resticVersion(ctx context.Context) (string, error) {
 	found, err := version.Restic().Read(ctx, tool.NewMachine())
-	return found, r.explain(err)
+	return found, r.explainError(err)
 }
 
-func walk(ctx context.Context, dir string, visit tree.Each) error {
-	top, err := tree.Open(unix.AT_FDCWD, dir+"/.") // dir itself may be a symbolic link
+func walkTree(ctx context.Context, dir string, visit tree.Each) error {
+	top, err := tree.Open(unix.AT_FDCWD, dir+"/.") // dir itself may be a symbolic link.
 	if err != nil {
 		return err
 	}
@@ -89,7 +90,8 @@ func walk(ctx context.Context, dir string, visit tree.Each) error {
 
 func isLink(n *tree.Node) bool { return n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK }
 
-// encodeLinks returns the value of the tag: gzip in base64, "" for no links, or tooManyLinks.
+// encodeLinks returns the value of the "links" tag: gzip in base64, "" for no links, or
+// tooManyLinks.
 func encodeLinks(links []byte) (string, error) {
 	if len(links) == 0 {
 		return "", nil
@@ -106,7 +108,7 @@ func encodeLinks(links []byte) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(packed.Bytes()), nil
 }
 
-// decodeLinks returns the recorded targets by path.
+// decodeLinks returns the recorded link targets by path.
 func decodeLinks(tag string) (map[string]string, error) {
 	if tag == "" || tag == tooManyLinks {
 		return nil, nil
