@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestCandidates reads pools, promises and leaders from a real state machine.
-func TestCandidates(t *testing.T) {
+// Candidates must read pools, provisioned bytes and active replica counts from a real state
+// machine.
+func TestCandidatesReflectState(t *testing.T) {
 	m, index := fsm.New(), uint64(0)
 	apply := func(c fsm.Command) {
 		t.Helper()
@@ -26,7 +27,7 @@ func TestCandidates(t *testing.T) {
 	})
 	apply(&fsm.RegisterNode{Node: cairn.Node{ID: "id-n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: 1}})
 	apply(&fsm.CreateType{Type: cairn.ShareType{Name: "plain", Format: cairn.FormatFiles}})
-	apply(&fsm.RegisterPools{Node: "id-n1", Pools: []cairn.Pool{*pool("n1", "data").Pool}})
+	apply(&fsm.RegisterPools{Node: "id-n1", Pools: []cairn.Pool{*newCandidate("n1", "data").Pool}})
 	create := func(n int) {
 		apply(&fsm.CreateShare{
 			Share: cairn.Share{

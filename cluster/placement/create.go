@@ -13,17 +13,17 @@ import (
 
 // Creation describes a new share: an empty one, a clone, or an existing object to manage.
 type Creation struct {
-	Share    cairn.Share // the fields that do not depend on the state
-	Protocol string      // "" is the default of the format
+	Share    cairn.Share // share fields that do not depend on the state
+	Protocol string      // "" selects the format's default protocol
 	Replicas int
-	Address  string // service address, or ""
+	Address  string // service address of the share, or ""
 
 	Zone      string
-	Near, Far []string // IDs or names of shares
+	Near, Far []string // affinity and anti-affinity: IDs or names of shares
 
 	Source string           // ID of the snapshot to clone, or ""
 	CopyOf string           // ID or name of the share to clone, or ""
-	Cut    cairn.SnapshotID // the snapshot that is taken of CopyOf
+	Cut    cairn.SnapshotID // ID for the snapshot to take of CopyOf
 
 	Adoption
 	Decision
@@ -31,20 +31,20 @@ type Creation struct {
 
 // Adoption names an existing object that becomes the share.
 type Adoption struct {
-	Pool  string    // "node/pool"
+	Pool  string    // the object's pool, as "node/pool"
 	Adopt string    // the object's name; "" creates a new object
 	Found fsm.Found // the object's observed state, if it is an orphan
 	Task  cairn.TaskID
 }
 
-// Decision is what the last call of Planner.Create decided.
+// Decision holds the results of the last Planner.Create call.
 type Decision struct {
 	Exists bool            // the name is in use, so the share was not placed
 	From   cairn.ReplicaID // the replica that sends the snapshot; "" for a clone within a pool
 	fenced bool            // the share needs a network fence
 }
 
-// Resolver resolves the names in a Creation. It hides what the caller may not see.
+// Resolver resolves the names in a Creation. It hides resources that the caller may not see.
 type Resolver interface {
 	FindShare(v *fsm.View, text string) (*cairn.Share, error)
 	FindSnapshot(v *fsm.View, id string) (*cairn.Snapshot, error)
@@ -52,17 +52,18 @@ type Resolver interface {
 	FindProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error)
 }
 
-// IsDerived reports whether the share starts with the data of another one.
+// IsDerived reports whether the share starts with the data of a snapshot or another share.
 func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
 
-// Repeat returns the command without pools. It is sufficient to replay an idempotency token.
+// ReplayCommand returns the create command without any placement. That is sufficient to replay an
+// idempotency token.
 func (c *Creation) Repeat() fsm.Command {
 	share := c.Share
 	share.Format = cmp.Or(share.Format, cairn.FormatFiles)
-	return c.command(share, make([]cairn.PoolID, c.Replicas))
+	return c.buildCommand(share, make([]cairn.PoolID, c.Replicas))
 }
 
-func (c *Creation) command(share cairn.Share, pools []cairn.PoolID) fsm.Command {
+func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Command {
 	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found}
 	for _, pool := range pools {
 		id := uuid.Must(uuid.NewV7()).String()
@@ -73,7 +74,7 @@ func (c *Creation) command(share cairn.Share, pools []cairn.PoolID) fsm.Command 
 	}
 	fenced := fsm.CreateFencedShare{Create: *cmd, Address: c.Address}
 	switch {
-	case c.IsDerived(): // the same however it is placed: a token is for one command
+	case c.IsDerived(): // The command type must not depend on placement: a token covers one type.
 		return &fsm.CreateFromSnapshot{Create: fenced, From: c.From}
 	case c.fenced:
 		return &fenced
@@ -81,17 +82,18 @@ func (c *Creation) command(share cairn.Share, pools []cairn.PoolID) fsm.Command 
 	return cmd
 }
 
-// Create fills in the defaults, places the share and returns the command that creates it. A share
-// whose name is in use is not placed: package fsm decides whether it is the same share.
+// Create fills in the defaults, places the share and returns the command that creates it. If the
+// name is in use, it skips placement, and package fsm decides whether the request matches the
+// existing share.
 func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command, error) {
 	share := c.Share
 	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (c.Zone != "" || len(c.Near)+len(c.Far) > 0)
 	c.From = ""
-	origin, err := c.inherit(v, &share, names)
+	origin, err := c.inheritFromSource(v, &share, names)
 	if err != nil {
 		return nil, err
 	}
-	kind, err := typeOf(v, &share)
+	kind, err := resolveType(v, &share)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +101,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	switch {
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
-		share.Protocol = old.Protocol // the default may have been another one then
+		share.Protocol = old.Protocol // The default may have changed since it was created.
 	case c.Protocol != "" || share.Protocol == "":
 		if share.Protocol, err = names.FindProtocol(v, c.Protocol, share.Format); err != nil {
 			return nil, err
@@ -113,7 +115,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, fmt.Errorf("service address %.60q: needs protocol nfs or iscsi, and a type with failover=auto: %w", c.Address, cairn.ErrNotSupported)
 	}
 	if c.Exists = old != nil; c.Exists {
-		return c.command(share, make([]cairn.PoolID, c.Replicas)), nil
+		return c.buildCommand(share, make([]cairn.PoolID, c.Replicas)), nil
 	}
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: c.Zone}
 	if c.Adopt != "" {
@@ -134,16 +136,16 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	case c.Source != "":
 		pools, c.From, err = set.placeClone(req, v, cairn.SnapshotID(c.Source))
 	default:
-		pools, err = set.place(req)
+		pools, err = set.placeAll(req)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return c.command(share, pools), nil
+	return c.buildCommand(share, pools), nil
 }
 
-// typeOf returns the type that a new share names, or the default type of its format.
-func typeOf(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
+// resolveType returns the type that a new share names, or the default type of its format.
+func resolveType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
 	name := cmp.Or(share.Type, cairn.DefaultType)
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
@@ -160,9 +162,9 @@ func typeOf(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
 	return kind, nil
 }
 
-// inherit copies what the caller left out from the source of a clone, and returns the source's
+// inheritFromSource fills the unset fields of a clone from its source, and returns the source's
 // share. It returns nil for a share without a source.
-func (c *Creation) inherit(v *fsm.View, share *cairn.Share, names Resolver) (origin *cairn.Share, err error) {
+func (c *Creation) inheritFromSource(v *fsm.View, share *cairn.Share, names Resolver) (origin *cairn.Share, err error) {
 	var size int64
 	var from string
 	switch {
@@ -190,8 +192,8 @@ func (c *Creation) inherit(v *fsm.View, share *cairn.Share, names Resolver) (ori
 	return origin, nil
 }
 
-// AddNeighbours requires the node of the active replica of each share in near, and excludes the
-// nodes of all replicas of the shares in far.
+// AddNeighbours adds affinity rules. The request then requires the node of the active replica of
+// each share in near, and excludes the nodes of all replicas of the shares in far.
 func (r *Request) AddNeighbours(v *fsm.View, near, far []string, find func(*fsm.View, string) (*cairn.Share, error)) error {
 	for i, text := range slices.Concat(near, far) {
 		share, err := find(v, text)
@@ -221,9 +223,9 @@ type replicaSet struct {
 	count      int
 }
 
-// place places the active replica, and then each standby apart from the replicas before it. Only
-// the active replica is bound to the pool of a source and to the nodes of other shares.
-func (s replicaSet) place(req Request) (pools []cairn.PoolID, err error) {
+// placeAll places the active replica, and then each standby on a different node. The source pool
+// and affinity constraints apply only to the active replica.
+func (s replicaSet) placeAll(req Request) (pools []cairn.PoolID, err error) {
 	for range s.count {
 		pool, err := Place(req, s.candidates)
 		if err != nil {
@@ -236,35 +238,36 @@ func (s replicaSet) place(req Request) (pools []cairn.PoolID, err error) {
 	return pools, nil
 }
 
-// placeIn places a clone in the pool of its source, which copies no data.
-func (s replicaSet) placeIn(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
+// placeInPool places a clone in the pool of its source, so that no data is copied.
+func (s replicaSet) placeInPool(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
 	req.Pool, req.Needs = pool, []cairn.Capability{cairn.CapClone}
-	return s.place(req)
+	return s.placeAll(req)
 }
 
-// placeReceiver places a clone whose data is sent from a pool of that driver.
+// placeReceiver places a clone whose data is streamed from the pool source. The destination must
+// use the same driver.
 func (s replicaSet) placeReceiver(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
 	req.Driver, req.Needs = source.Driver, []cairn.Capability{cairn.CapReplicate}
-	return s.place(req)
+	return s.placeAll(req)
 }
 
-// placeClone prefers a pool that has the snapshot. If none accepts the share, it also returns the
-// replica that sends the snapshot to another pool.
+// placeClone places a clone of a snapshot, preferably in a pool that has the snapshot. If it
+// chooses another pool, it also returns the replica that sends the snapshot there.
 func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.SnapshotID) ([]cairn.PoolID, cairn.ReplicaID, error) {
 	var rejection error
 	var sender *cairn.Replica
 	for instance := range v.InstancesOf(snapshot) {
-		home := v.Replica(instance.Replica)
-		if home == nil || !home.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
+		replica := v.Replica(instance.Replica)
+		if replica == nil || !replica.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
 			continue
 		}
-		pools, err := s.placeIn(req, home.Pool)
+		pools, err := s.placeInPool(req, replica.Pool)
 		if err == nil {
 			return pools, "", nil
 		}
 		rejection = cmp.Or(rejection, err)
-		if node := v.Node(home.Node); sender == nil && node != nil && node.State == cairn.NodeUp {
-			sender = home
+		if node := v.Node(replica.Node); sender == nil && node != nil && node.State == cairn.NodeUp {
+			sender = replica
 		}
 	}
 	if sender == nil {
@@ -279,7 +282,7 @@ func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.Snapshot
 
 // placeCopy places the clone of a share whose active replica is in the pool source.
 func (s replicaSet) placeCopy(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
-	pools, err := s.placeIn(req, source.ID)
+	pools, err := s.placeInPool(req, source.ID)
 	if err == nil || !slices.Contains(source.Capabilities, cairn.CapReplicate) {
 		return pools, err
 	}

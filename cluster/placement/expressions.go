@@ -13,16 +13,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Extra specs by which a type says itself where its shares go, in the language of github.com/expr-lang/expr over facts.
+// Extra specs that let a share type control placement. Their values are github.com/expr-lang/expr
+// expressions over exprEnv.
 const (
-	// SpecFilter is true for pools that may take a share.
+	// SpecFilter is a boolean expression that selects the pools that may host a share.
 	SpecFilter = "placement:filter"
-	// SpecGoodness is from 0 to 100, more for better pools.
+	// SpecGoodness is an expression that scores a pool from 0 to 100. Higher is better.
 	SpecGoodness = "placement:goodness"
 )
 
-// facts are what expressions can speak of. Their names are promised: types are kept.
-type facts struct {
+// exprEnv holds the variables that expressions can use. Their names must not change, because stored
+// types refer to them.
+type exprEnv struct {
 	Size     int64    `expr:"size"`
 	Protocol string   `expr:"protocol"`
 	Pool     poolFact `expr:"pool"`
@@ -47,8 +49,8 @@ type nodeFact struct {
 	Active int               `expr:"active"`
 }
 
-func factsOf(req Request, c Candidate) facts {
-	f := facts{
+func newExprEnv(req Request, c Candidate) exprEnv {
+	f := exprEnv{
 		Size: req.Size, Protocol: string(req.Protocol), MiB: 1 << 20, GiB: 1 << 30, TiB: 1 << 40,
 		Pool: poolFact{Name: c.Pool.Name, Driver: c.Pool.Driver, Total: c.Pool.Total, Promised: c.Provisioned, Free: c.Free},
 	}
@@ -58,42 +60,44 @@ func factsOf(req Request, c Candidate) facts {
 	return f
 }
 
-// CheckSpec refuses an expression that could never be answered. Errors: cairn.ErrInvalid.
+// CheckSpec returns cairn.ErrInvalid if a placement expression does not compile.
 func CheckSpec(key, text string) error {
-	if _, err := compile(key, text); err != nil {
+	if _, err := compileExpression(key, text); err != nil {
 		return fmt.Errorf("extra spec %s: %s: %w: %w", key, strconv.Quote(text), err, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// asWritten has the names that expressions use.
-var asWritten = strings.NewReplacer("type placement.poolFact", "pool", "type placement.nodeFact", "node")
+// typeNameReplacer replaces Go type names in compile errors with the names that expressions use.
+var typeNameReplacer = strings.NewReplacer("type placement.poolFact", "pool", "type placement.nodeFact", "node")
 
-// compile: the answer is to follow from the facts alone, so there is no clock.
-func compile(key, text string) (*vm.Program, error) {
+// compileExpression compiles a placement expression. It disables now(), so that the result depends
+// only on exprEnv.
+func compileExpression(key, text string) (*vm.Program, error) {
 	result := expr.AsBool()
 	if key == SpecGoodness {
 		result = expr.AsFloat64()
 	}
-	program, err := expr.Compile(text, expr.Env(facts{}), result, expr.WarnOnAny(), expr.DisableBuiltin("now"))
+	program, err := expr.Compile(text, expr.Env(exprEnv{}), result, expr.WarnOnAny(), expr.DisableBuiltin("now"))
 	var where *file.Error
 	if errors.As(err, &where) {
-		err = fmt.Errorf("character %d: %s", where.Column+1, asWritten.Replace(where.Message))
+		err = fmt.Errorf("character %d: %s", where.Column+1, typeNameReplacer.Replace(where.Message))
 	}
 	return program, err
 }
 
-// wishes are the expressions of a type; nil where it has none.
-type wishes struct{ filter, goodness *vm.Program }
+// expressions holds the compiled expressions of a type. A field is nil if the type does not set it.
+type expressions struct{ filter, goodness *vm.Program }
 
-// wishesOf errors: the type comes from a newer version of Cairn, whose expressions know more.
-func wishesOf(t *cairn.ShareType) (w wishes, err error) {
+// compileTypeExpressions compiles the expressions of a type. An error means that the type was
+// created by a newer version of Cairn that supports more variables or functions.
+func compileTypeExpressions(t *cairn.ShareType) (w expressions, err error) {
 	if t == nil {
 		return w, nil
 	}
 	for key, program := range map[string]**vm.Program{SpecFilter: &w.filter, SpecGoodness: &w.goodness} {
 		if text := t.Specs[key]; text != "" {
-			if *program, err = compile(key, text); err != nil {
+			if *program, err = compileExpression(key, text); err != nil {
 				return w, fmt.Errorf("type %s: extra spec %s: %w: %w", t.Name, key, err, cairn.ErrNotSupported)
 			}
 		}
@@ -101,31 +105,33 @@ func wishesOf(t *cairn.ShareType) (w wishes, err error) {
 	return w, nil
 }
 
-// refuses says why the type does not want the pool. What cannot be answered for it, as with a division by zero, is a no.
-func (w wishes) refuses(req Request, c Candidate) string {
+// rejectionReason returns why the type's filter rejects the pool, or "". A runtime error, such as a
+// division by zero, rejects the pool.
+func (w expressions) rejectionReason(req Request, c Candidate) string {
 	if w.filter == nil {
 		return ""
 	}
-	answer, err := expr.Run(w.filter, factsOf(req, c))
+	result, err := expr.Run(w.filter, newExprEnv(req, c))
 	if err != nil {
-		return "the type's expression fails for it: " + cause(err)
+		return "the type's expression fails for it: " + exprErrorMessage(err)
 	}
-	if answer == true {
+	if result == true {
 		return ""
 	}
 	return "the type excludes it: " + w.filter.Source().String()
 }
 
-// good is from 0 to 1. As in Cinder, a goodness that fails or is out of bounds counts as none.
-func (w wishes) good(req Request, c Candidate) float64 {
-	answer, err := expr.Run(w.goodness, factsOf(req, c))
-	if value, ok := answer.(float64); ok && err == nil && value >= 0 && value <= 100 {
+// goodnessScore returns the type's goodness for the pool, scaled to between 0 and 1. As in Cinder,
+// an expression that fails or is out of range scores 0.
+func (w expressions) goodnessScore(req Request, c Candidate) float64 {
+	result, err := expr.Run(w.goodness, newExprEnv(req, c))
+	if value, ok := result.(float64); ok && err == nil && value >= 0 && value <= 100 {
 		return value / 100
 	}
 	return 0
 }
 
-func cause(err error) string {
+func exprErrorMessage(err error) string {
 	var where *file.Error
 	if errors.As(err, &where) {
 		return where.Message

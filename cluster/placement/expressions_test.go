@@ -29,18 +29,19 @@ func TestCheckSpec(t *testing.T) {
 	}
 }
 
-// wishing is a request of a type with these expressions.
-func wishing(filter, goodness string) Request {
-	return request(func(r *Request) { r.Type.Specs = map[string]string{SpecFilter: filter, SpecGoodness: goodness} })
+// requestWithExpressions returns a request whose type has the given filter and goodness
+// expressions.
+func requestWithExpressions(filter, goodness string) Request {
+	return newRequest(func(r *Request) { r.Type.Specs = map[string]string{SpecFilter: filter, SpecGoodness: goodness} })
 }
 
-func TestWishes(t *testing.T) {
-	fast, slow := pool("n1", "fast", func(c *Candidate) {
+func TestFilterAndGoodnessExpressions(t *testing.T) {
+	fast, slow := newCandidate("n1", "fast", func(c *Candidate) {
 		c.Node.Labels, c.Provisioned, c.Leaders = map[string]string{"disk": "ssd"}, 80*gib, 9
-	}), pool("n2", "slow")
+	}), newCandidate("n2", "slow")
 	for _, tc := range []struct {
 		name, filter, goodness string
-		want, reason           string // of the other pool
+		want, reason           string // the chosen pool, and why the other pool is rejected
 	}{
 		{"none", "", "", "slow", ""},
 		{"filter", `node.labels.disk == "ssd"`, "", "fast", `the type excludes it: node.labels.disk == "ssd"`},
@@ -49,7 +50,7 @@ func TestWishes(t *testing.T) {
 		{"goodness out of bounds is none", "", `node.labels.disk == "ssd" ? 101 : 0`, "slow", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			chosen, verdicts, err := decide(wishing(tc.filter, tc.goodness), []Candidate{fast, slow})
+			chosen, verdicts, err := placeAndExplain(requestWithExpressions(tc.filter, tc.goodness), []Candidate{fast, slow})
 			if err != nil || chosen.Name != tc.want {
 				t.Fatalf("chose %v, %v, want %s; %+v", chosen, err, tc.want, verdicts)
 			}
@@ -60,23 +61,23 @@ func TestWishes(t *testing.T) {
 			}
 		})
 	}
-	if _, err := Place(wishing(`pool.colour == "red"`, ""), []Candidate{fast}); !errors.Is(err, cairn.ErrNotSupported) {
+	if _, err := Place(requestWithExpressions(`pool.colour == "red"`, ""), []Candidate{fast}); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("a type of a newer version: %v, want %v", err, cairn.ErrNotSupported)
 	}
 }
 
-// BenchmarkPlace decides among the pools of 1,000 nodes with 10 each.
+// BenchmarkPlace measures a placement among 1,000 nodes with 10 pools each.
 func BenchmarkPlace(b *testing.B) {
 	var all []Candidate
 	for n := range 1000 {
 		for p := range 10 {
-			all = append(all, pool(fmt.Sprintf("node%04d", n), fmt.Sprint("pool", p), func(c *Candidate) {
+			all = append(all, newCandidate(fmt.Sprintf("node%04d", n), fmt.Sprint("pool", p), func(c *Candidate) {
 				c.Provisioned, c.Leaders, c.Free = int64(n%90)*gib, p, 50*gib
 			}))
 		}
 	}
 	for name, req := range map[string]Request{
-		"plain": request(), "expressions": wishing(`pool.free > size && node.zone == ""`, `100.0 * pool.free / pool.total`),
+		"plain": newRequest(), "expressions": requestWithExpressions(`pool.free > size && node.zone == ""`, `100.0 * pool.free / pool.total`),
 		"refused": {Size: 1 << 50, Fit: fsm.Fit{Protocol: cairn.ProtocolWebDAV, Type: &cairn.ShareType{}}},
 	} {
 		b.Run(name, func(b *testing.B) {

@@ -8,9 +8,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// misfit is the first thing that speaks against a pool, nil if it may take the replica. What can never change comes first, so that the
-// reason which is shown is the one that waiting or making space does not help against.
-func (j *judge) misfit(c Candidate) *fsm.Misfit {
+// firstRejection returns the result of the first filter that rejects the pool, or nil if all accept
+// it. Permanent conditions are checked first, so that the reported reason is one that waiting or
+// freeing space cannot fix.
+func (j *evaluator) firstRejection(c Candidate) *fsm.Misfit {
 	for _, f := range filters {
 		if m := f(j, c); m != nil {
 			return m
@@ -19,30 +20,34 @@ func (j *judge) misfit(c Candidate) *fsm.Misfit {
 	return nil
 }
 
-var filters = []func(*judge, Candidate) *fsm.Misfit{
-	by("pinned", true, pinned),
-	by("zone", true, zone),
-	by("anti-affinity", true, apart),
-	by("affinity", true, near),
-	func(j *judge, c Candidate) *fsm.Misfit { return j.Check(c.Node, c.Pool) },
-	by("clear", true, clears),
-	func(j *judge, c Candidate) *fsm.Misfit { return found("filter", false, j.wishes.refuses(j.Request, c)) },
-	by("capacity", false, capacity),
-	by("free space", false, freeSpace),
+var filters = []func(*evaluator, Candidate) *fsm.Misfit{
+	newFilter("pinned", true, checkPinnedPool),
+	newFilter("zone", true, checkZone),
+	newFilter("anti-affinity", true, checkAntiAffinity),
+	newFilter("affinity", true, checkAffinity),
+	func(j *evaluator, c Candidate) *fsm.Misfit { return j.Check(c.Node, c.Pool) },
+	newFilter("clear", true, checkZeroOnDelete),
+	func(j *evaluator, c Candidate) *fsm.Misfit {
+		return newMisfit("filter", false, j.exprs.rejectionReason(j.Request, c))
+	},
+	newFilter("capacity", false, checkCapacity),
+	newFilter("free space", false, checkFreeSpace),
 }
 
-func by(rule string, never bool, refuses func(Request, Candidate) string) func(*judge, Candidate) *fsm.Misfit {
-	return func(j *judge, c Candidate) *fsm.Misfit { return found(rule, never, refuses(j.Request, c)) }
+// newFilter wraps check, which returns a reason or "", as the filter named rule. permanent means
+// that neither time nor free space changes the result.
+func newFilter(rule string, permanent bool, check func(Request, Candidate) string) func(*evaluator, Candidate) *fsm.Misfit {
+	return func(j *evaluator, c Candidate) *fsm.Misfit { return newMisfit(rule, permanent, check(j.Request, c)) }
 }
 
-func found(rule string, never bool, reason string) *fsm.Misfit {
+func newMisfit(rule string, permanent bool, reason string) *fsm.Misfit {
 	if reason == "" {
 		return nil
 	}
-	return &fsm.Misfit{Rule: rule, Never: never, Reason: reason}
+	return &fsm.Misfit{Rule: rule, Never: permanent, Reason: reason}
 }
 
-func pinned(req Request, c Candidate) string {
+func checkPinnedPool(req Request, c Candidate) string {
 	if req.Pool == "" || req.Pool == c.Pool.ID {
 		return ""
 	}
@@ -50,7 +55,7 @@ func pinned(req Request, c Candidate) string {
 	return "only pool " + name + " of the requested node may take it"
 }
 
-func zone(req Request, c Candidate) string {
+func checkZone(req Request, c Candidate) string {
 	if req.Zone == "" || c.Node != nil && c.Node.Zone == req.Zone {
 		return ""
 	}
@@ -60,7 +65,7 @@ func zone(req Request, c Candidate) string {
 	return fmt.Sprintf("is in zone %s, not in %s", c.Node.Zone, req.Zone)
 }
 
-func apart(req Request, c Candidate) string {
+func checkAntiAffinity(req Request, c Candidate) string {
 	if slices.Contains(req.Apart, c.Pool.Node) {
 		return "the node already has a replica"
 	}
@@ -72,7 +77,7 @@ func apart(req Request, c Candidate) string {
 	return ""
 }
 
-func near(req Request, c Candidate) string {
+func checkAffinity(req Request, c Candidate) string {
 	for _, other := range req.Near {
 		if !slices.Contains(other.Nodes, c.Pool.Node) {
 			return "is not on the node of " + other.Name
@@ -81,16 +86,17 @@ func near(req Request, c Candidate) string {
 	return ""
 }
 
-// clears: what a type wants to be overwritten when it is deleted is not placed where nobody does that.
-func clears(req Request, c Candidate) string {
+// checkZeroOnDelete rejects pools that cannot overwrite deleted data, if the type requires that.
+func checkZeroOnDelete(req Request, c Candidate) string {
 	if req.Type.Specs[cairn.SpecClear] != cairn.ClearZero || c.Pool.Driver == "lvm" && slices.Contains(c.Pool.Capabilities, cairn.CapThick) {
 		return ""
 	}
 	return fmt.Sprintf("does not overwrite deleted data, which %s=%s requires; pools of thick volumes on LVM do", cairn.SpecClear, cairn.ClearZero)
 }
 
-// capacity is Manila's rule for thin pools: promises may exceed the disk by the over-subscription ratio, not more.
-func capacity(req Request, c Candidate) string {
+// checkCapacity applies Manila's rule for thin pools: provisioned space may exceed the disk's size
+// by at most the over-subscription ratio.
+func checkCapacity(req Request, c Candidate) string {
 	left := c.Pool.Room(c.Provisioned)
 	if req.Size <= left {
 		return ""
@@ -98,9 +104,9 @@ func capacity(req Request, c Candidate) string {
 	return fmt.Sprintf("%s of %s left", cairn.FormatSize(left), cairn.FormatSize(c.Pool.Provisionable()))
 }
 
-// freeSpace keeps the reserve of the pool free on the disk itself. A thin replica need not fit into what is free now,
-// but a pool that has already eaten into its reserve takes no more.
-func freeSpace(req Request, c Candidate) string {
+// checkFreeSpace protects the pool's reserved space on disk. A thin replica need not fit into the
+// current free space, but a pool that has already used part of its reserve accepts no new replicas.
+func checkFreeSpace(req Request, c Candidate) string {
 	reserved := c.Pool.Total / 100 * c.Pool.ReservedPercent
 	fits := c.Free > reserved
 	if slices.Contains(c.Pool.Capabilities, cairn.CapThick) {

@@ -7,19 +7,22 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Loss is what becomes of a share that loses a replica with its node.
+// Loss describes the effect on a share of losing one replica with its node.
 type Loss struct {
 	Share *cairn.Share
 	Lost  *cairn.Replica
-	// Active is the replica that serves it then; nil if none is complete: its data is lost.
+	// Active is the replica that would serve the share afterwards. It is nil if no complete replica
+	// remains, which means that the data is lost.
 	Active *cairn.Replica
-	// Pool has room for another replica in the place of the lost one; "" where Reason says why none has.
+	// Pool is where a replacement replica would be placed. If there is no such pool, it is "" and
+	// Reason says why.
 	Pool   cairn.PoolID
 	Reason string
 }
 
-// Lose says what would become of the replicas on nodes that were lost for good, in order of project and name of their shares. The candidates are all pools;
-// each new replica takes room from the next ones.
+// SimulateNodeLoss predicts what happens to the replicas on the given nodes if those nodes are lost
+// permanently. The result is ordered by project and share name. candidates lists all pools. Each
+// replacement replica reduces the capacity available to later ones.
 func Lose(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []Loss) {
 	left := slices.DeleteFunc(slices.Clone(candidates), func(c Candidate) bool { return slices.Contains(nodes, c.Pool.Node) })
 	for share := range v.Shares("") {
@@ -32,11 +35,11 @@ func Lose(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []L
 			}
 		}
 		for _, r := range lost {
-			loss := Loss{Share: share, Lost: r, Active: heir(v, share, others)}
+			loss := Loss{Share: share, Lost: r, Active: bestSurvivor(v, share, others)}
 			if loss.Active == nil {
 				loss.Reason = "there is no other complete replica to copy"
 			} else {
-				loss.replace(v, others, left)
+				loss.placeReplacement(v, others, left)
 			}
 			losses = append(losses, loss)
 		}
@@ -44,13 +47,14 @@ func Lose(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []L
 	return losses
 }
 
-// Automatic reports whether the share is served on without an operator.
+// Automatic reports whether the share stays available, or fails over, without an operator.
 func (l *Loss) Automatic(v *fsm.View) bool {
 	return l.Active != nil && (l.Active.State == cairn.ReplicaActive || l.Active.State == cairn.ReplicaInSync && v.Type(l.Share.Type).Failover == cairn.FailoverAuto)
 }
 
-// heir is the replica that serves the share when only these are left: the active one, or else one that is in sync.
-func heir(v *fsm.View, share *cairn.Share, left []*cairn.Replica) *cairn.Replica {
+// bestSurvivor returns the surviving replica that would serve the share. It prefers the active
+// replica, then one that is in sync, then one that is out of sync.
+func bestSurvivor(v *fsm.View, share *cairn.Share, left []*cairn.Replica) *cairn.Replica {
 	for _, state := range []cairn.ReplicaState{cairn.ReplicaActive, cairn.ReplicaInSync, cairn.ReplicaOutOfSync} {
 		for _, r := range left {
 			if node := v.Node(r.Node); r.State == state && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp {
@@ -61,8 +65,9 @@ func heir(v *fsm.View, share *cairn.Share, left []*cairn.Replica) *cairn.Replica
 	return nil
 }
 
-// replace looks for a pool for another replica, and takes room there.
-func (l *Loss) replace(v *fsm.View, others []*cairn.Replica, left []Candidate) {
+// placeReplacement chooses a pool for a replacement replica, and charges the share's size to that
+// candidate.
+func (l *Loss) placeReplacement(v *fsm.View, others []*cairn.Replica, left []Candidate) {
 	req := Request{
 		Fit:  fsm.Fit{Protocol: l.Share.Protocol, Type: v.Type(l.Share.Type), Replicated: true, Driver: v.Pool(l.Active.Pool).Driver},
 		Size: l.Share.Size,

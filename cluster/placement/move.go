@@ -8,26 +8,28 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// MoveRequest asks for a pool for a copy of a share that is to leave its pool: of the same driver, on a node without a copy.
+// MoveRequest returns the placement request for moving a replica. The destination must use the same
+// driver, and be on a node that has no replica of the share.
 func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type), Replicated: true}, Size: share.Size}
-	if home := v.Pool(from.Pool); home != nil {
-		req.Driver = home.Driver
+	if source := v.Pool(from.Pool); source != nil {
+		req.Driver = source.Driver
 	}
 	req.Apart = NodesOf(v, share)
 	return req
 }
 
-// Unfit says why a type does not want its shares in a pool; "" if it does. Whether the pool takes new ones now does not matter.
+// Unfit returns why the request's type is incompatible with a pool, or "" if it is compatible. It
+// ignores whether the pool currently accepts new replicas.
 func Unfit(req Request, c Candidate) (string, error) {
-	wishes, err := wishesOf(req.Type)
+	exprs, err := compileTypeExpressions(req.Type)
 	if err != nil {
 		return "", err
 	}
 	if m := req.Check(c.Node, c.Pool); m != nil && m.Never {
 		return m.Reason, nil
 	}
-	return cmp.Or(clears(req, c), wishes.refuses(req, c)), nil
+	return cmp.Or(checkZeroOnDelete(req, c), exprs.rejectionReason(req, c)), nil
 }
 
 // Planner chooses the pools of new shares and of replicas that move.
@@ -35,10 +37,10 @@ type Planner struct {
 	Free func(cairn.PoolID) int64 // free bytes of a pool, -1 if unknown
 }
 
-// Mover is the former name of Planner.
+// Mover is an alias of Planner, retained for compatibility.
 type Mover = Planner
 
-// PlaceMove chooses a pool on another node for a copy of a share, or says why there is none.
+// PlaceMove chooses a pool on another node for a replica. The error explains why no pool fits.
 func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error) {
 	pool, err := Place(MoveRequest(v, share, from), Candidates(v, p.Free))
 	if err != nil {
@@ -47,7 +49,8 @@ func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica
 	return pool.ID, nil
 }
 
-// PlaceNew chooses another pool for a share that cannot be made where it was placed, and not the one that was tried before that, if there is a third one.
+// PlaceNew chooses another pool for a share whose creation failed in its current pool. If possible,
+// it also avoids the pool that was tried before that one.
 func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	failed := v.Replica(share.Active).Pool
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type)}, Size: share.Size}

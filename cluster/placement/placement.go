@@ -1,9 +1,11 @@
-// Package placement decides which pool takes a replica, and says why: filters that a pool passes or not, then weighers
-// that order those that pass. Pure functions of their arguments: no clock, no randomness, no map order.
-// Planner builds the commands that create shares from these decisions; only its replica IDs are random.
+// Package placement chooses the pool for a replica, and explains the choice. Filters accept or
+// reject each pool, and weighers rank the accepted ones. The results depend only on the arguments,
+// not on the clock, randomness or map order. Planner builds the commands that create shares from
+// these decisions. Only its replica IDs are random.
 //
-// It knows no Raft and no driver. What it decides is written into a command, and package fsm checks capacity again when
-// it applies that command; so two decisions made at the same time cannot overfill a pool.
+// The package depends on neither Raft nor drivers. Each decision is written into a command, and
+// package fsm checks capacity again when it applies that command. So two concurrent decisions
+// cannot overfill a pool.
 package placement
 
 import (
@@ -16,45 +18,48 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Request is what has to be placed.
+// Request describes a replica to place.
 type Request struct {
 	fsm.Fit
-	Size int64        // bytes
-	Zone string       // "" is any
-	Pool cairn.PoolID // "" is any; else the only one that may take it, such as the pool of a clone's source
-	// Apart are the nodes that have a replica already: another one there would protect from nothing.
+	Size int64        // in bytes
+	Zone string       // required zone; "" allows any
+	Pool cairn.PoolID // required pool, such as that of a clone's source; "" allows any
+	// Apart lists the nodes that already have a replica. A second one there would add no
+	// redundancy.
 	Apart []cairn.NodeID
-	// Near are other shares that it has to be with, and Far those that it must not meet.
+	// Near lists the shares whose node the replica must use (affinity). Far lists those whose nodes
+	// it must avoid (anti-affinity).
 	Near, Far []Neighbour
 }
 
-// Neighbour is another share, with the nodes that count.
+// Neighbour is a share in an affinity or anti-affinity rule, with the nodes that the rule applies
+// to.
 type Neighbour struct {
 	Name  string
 	Nodes []cairn.NodeID
 }
 
-// Candidate is a pool as the leader knows it.
+// Candidate is a pool with the data that placement needs to evaluate it.
 type Candidate struct {
 	Pool        *cairn.Pool
-	Node        *cairn.Node // nil if the node has no row
-	Provisioned int64       // bytes promised on the pool
-	Free        int64       // bytes free on the storage, by telemetry; -1 is unknown
-	Leaders     int         // active replicas on the node
+	Node        *cairn.Node // nil if the node is not in the state
+	Provisioned int64       // bytes provisioned in the pool
+	Free        int64       // free bytes on disk, from heartbeats; -1 if unknown
+	Leaders     int         // number of active replicas on the node
 }
 
-// Verdict is what became of one pool.
+// Verdict is the result of evaluating one pool.
 type Verdict struct {
-	Pool     cairn.PoolID
-	Node     string
-	PoolName string
-	Accepted bool
-	Filter   string // the first rule that the pool does not keep
-	Reason   string // what speaks against it
-	never    bool   // neither time nor space changes that
-	Note     string // what to know of a pool that is accepted
-	Score    float64
-	Terms    []Term
+	Pool      cairn.PoolID
+	Node      string
+	PoolName  string
+	Accepted  bool
+	Filter    string // name of the first filter that rejected the pool
+	Reason    string // why the filter rejected the pool
+	permanent bool   // neither time nor free space changes the rejection
+	Note      string // warning about an accepted pool
+	Score     float64
+	Terms     []Term
 }
 
 // Term is one part of a score, which is the sum of Value times Weight. Value is between 0 and 1.
@@ -63,39 +68,41 @@ type Term struct {
 	Value, Weight float64
 }
 
-// Place chooses the pool with the highest score of those that pass every filter, the lowest ID among equals. The error wraps
-// cairn.ErrNotSupported if a pool of this kind does not exist at all, else cairn.ErrCapacity, and names pools with their first failing filter.
+// Place returns the highest-scoring pool among those that pass every filter. The lowest ID wins a
+// tie. If no pool passes, the error lists the pools with their first failing filter. It wraps
+// cairn.ErrNotSupported if no pool could ever fit, and cairn.ErrCapacity otherwise.
 func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
-	j, err := judgeOf(req, candidates)
+	j, err := newEvaluator(req, candidates)
 	if err != nil {
 		return nil, err
 	}
 	var best *cairn.Pool
-	var most float64
+	var bestScore float64
 	for _, c := range candidates {
-		if j.misfit(c) != nil {
+		if j.firstRejection(c) != nil {
 			continue
 		}
-		if score := j.score(c, nil); best == nil || score > most || score == most && c.Pool.ID < best.ID {
-			best, most = c.Pool, score
+		if score := j.score(c, nil); best == nil || score > bestScore || score == bestScore && c.Pool.ID < best.ID {
+			best, bestScore = c.Pool, score
 		}
 	}
 	if best == nil {
-		return nil, refusal(req, j.verdicts(candidates))
+		return nil, noPoolFitsError(req, j.evaluateAll(candidates))
 	}
 	return best, nil
 }
 
-// Explain says what Place thinks of each candidate, in order of node name and pool name.
+// Explain returns the verdict of Place on each candidate, ordered by node name and pool name.
 func Explain(req Request, candidates []Candidate) ([]Verdict, error) {
-	j, err := judgeOf(req, candidates)
+	j, err := newEvaluator(req, candidates)
 	if err != nil {
 		return nil, err
 	}
-	return j.verdicts(candidates), nil
+	return j.evaluateAll(candidates), nil
 }
 
-// Candidates gathers every pool of the view. free reports the free bytes of a pool, -1 if they are not known.
+// Candidates returns every pool in the view as a candidate. free returns a pool's free bytes, or -1
+// if they are unknown.
 func Candidates(v *fsm.View, free func(cairn.PoolID) int64) []Candidate {
 	var all []Candidate
 	for p := range v.Pools() {
@@ -110,28 +117,28 @@ func Candidates(v *fsm.View, free func(cairn.PoolID) int64) []Candidate {
 	return all
 }
 
-// judge has what all candidates are judged by.
-type judge struct {
+// evaluator filters and scores the candidates for one request.
+type evaluator struct {
 	Request
-	wishes wishes
-	// leaders is how many active replicas the node with most of them has.
-	leaders int
+	exprs expressions
+	// maxActive is the highest number of active replicas on any candidate's node.
+	maxActive int
 }
 
-func judgeOf(req Request, all []Candidate) (j judge, err error) {
+func newEvaluator(req Request, all []Candidate) (j evaluator, err error) {
 	j.Request = req
 	for _, c := range all {
-		j.leaders = max(j.leaders, c.Leaders)
+		j.maxActive = max(j.maxActive, c.Leaders)
 	}
-	j.wishes, err = wishesOf(req.Type)
+	j.exprs, err = compileTypeExpressions(req.Type)
 	return j, err
 }
 
-func (j *judge) verdicts(candidates []Candidate) (all []Verdict) {
+func (j *evaluator) evaluateAll(candidates []Candidate) (all []Verdict) {
 	for _, c := range candidates {
 		v := Verdict{Pool: c.Pool.ID, Node: nodeName(c), PoolName: c.Pool.Name}
-		if m := j.misfit(c); m != nil {
-			v.Filter, v.Reason, v.never = m.Rule, m.Reason, m.Never
+		if m := j.firstRejection(c); m != nil {
+			v.Filter, v.Reason, v.permanent = m.Rule, m.Reason, m.Never
 		} else {
 			v.Accepted, v.Note = true, Overcommitted(j.Size, c.Free)
 			v.Score = j.score(c, func(t Term) { v.Terms = append(v.Terms, t) })
@@ -144,22 +151,23 @@ func (j *judge) verdicts(candidates []Candidate) (all []Verdict) {
 	return all
 }
 
-// score sums up the terms, and shows each of them, if somebody wants to see it.
-func (j *judge) score(c Candidate, show func(Term)) (sum float64) {
+// score returns the weighted sum of all weighers. It passes each term to onTerm, which may be nil.
+func (j *evaluator) score(c Candidate, onTerm func(Term)) (sum float64) {
 	for _, w := range weighers {
-		if w.wished && j.wishes.goodness == nil {
+		if w.needsGoodness && j.exprs.goodness == nil {
 			continue
 		}
 		value := w.value(j, c)
 		sum += value * w.weight
-		if show != nil {
-			show(Term{Name: w.name, Value: value, Weight: w.weight})
+		if onTerm != nil {
+			onTerm(Term{Name: w.name, Value: value, Weight: w.weight})
 		}
 	}
 	return sum
 }
 
-// Overcommitted says what an operator should know of a share that is larger than what its pool has free now; "" of all others. free is -1 if it is not known.
+// Overcommitted returns a warning if size exceeds the pool's free bytes, and "" otherwise. free is
+// -1 if it is unknown.
 func Overcommitted(size, free int64) string {
 	if free < 0 || size <= free {
 		return ""
@@ -174,21 +182,21 @@ func nodeName(c Candidate) string {
 	return string(c.Pool.Node)
 }
 
-// mostReasons is how many pools an error speaks of.
-const mostReasons = 16
+// maxReasons limits the number of pools that an error lists.
+const maxReasons = 16
 
-// refusal explains why no pool was chosen.
-func refusal(req Request, verdicts []Verdict) error {
+// noPoolFitsError returns an error that explains why each pool was rejected.
+func noPoolFitsError(req Request, verdicts []Verdict) error {
 	if len(verdicts) == 0 {
 		return fmt.Errorf("no pool fits a share of %s: the cluster has no pools: %w", cairn.FormatSize(req.Size), cairn.ErrCapacity)
 	}
 	cause := cairn.ErrNotSupported
 	var reasons []string
 	for _, v := range verdicts {
-		if len(reasons) < mostReasons {
+		if len(reasons) < maxReasons {
 			reasons = append(reasons, fmt.Sprintf("%s/%s: %s: %s", v.Node, v.PoolName, v.Filter, v.Reason))
 		}
-		if !v.never {
+		if !v.permanent {
 			cause = cairn.ErrCapacity
 		}
 	}

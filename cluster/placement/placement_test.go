@@ -16,8 +16,8 @@ import (
 
 const gib = int64(1) << 30
 
-// pool makes a candidate that takes anything up to 100 GiB, changed by the edits of a test case.
-func pool(nodeName, poolName string, edits ...func(*Candidate)) Candidate {
+// newCandidate returns a candidate with an empty 100 GiB pool, modified by edits.
+func newCandidate(nodeName, poolName string, edits ...func(*Candidate)) Candidate {
 	id := cairn.NodeID("id-" + nodeName)
 	c := Candidate{
 		Pool: &cairn.Pool{
@@ -34,7 +34,7 @@ func pool(nodeName, poolName string, edits ...func(*Candidate)) Candidate {
 	return c
 }
 
-func request(edits ...func(*Request)) Request {
+func newRequest(edits ...func(*Request)) Request {
 	r := Request{Size: 10 * gib, Fit: fsm.Fit{Protocol: cairn.ProtocolWebDAV, Type: &cairn.ShareType{Name: "default", Format: cairn.FormatFiles}}}
 	for _, edit := range edits {
 		edit(&r)
@@ -42,8 +42,8 @@ func request(edits ...func(*Request)) Request {
 	return r
 }
 
-// decide is a decision with its reasons.
-func decide(req Request, candidates []Candidate) (*cairn.Pool, []Verdict, error) {
+// placeAndExplain returns the results of both Place and Explain.
+func placeAndExplain(req Request, candidates []Candidate) (*cairn.Pool, []Verdict, error) {
 	verdicts, err := Explain(req, candidates)
 	if err != nil {
 		return nil, nil, err
@@ -71,59 +71,59 @@ func TestFilters(t *testing.T) {
 		filter string
 		reason string
 	}{
-		{"fits", request(), pool("n1", "data"), "", ""},
-		{"fits exactly", request(func(r *Request) { r.Size = 100 * gib }), pool("n1", "data"), "", ""},
-		{"one byte too many", request(func(r *Request) { r.Size = 100*gib + 1 }), pool("n1", "data"), "capacity", "100GiB of 100GiB left"},
-		{"promised to others", request(), pool("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }), "capacity", "3GiB of 100GiB left"},
-		{"promised more than there is", request(), pool("n1", "data", func(c *Candidate) { c.Provisioned = 200 * gib }), "capacity", "0B of 100GiB left"},
-		{"reserved", request(func(r *Request) { r.Size = 9000 * gib }), pool("n1", "data", func(c *Candidate) { c.Pool.Total, c.Pool.ReservedPercent = 10000*gib, 20 }), "capacity", "7.81TiB of 7.81TiB left"},
-		{"over-subscribed", request(func(r *Request) { r.Size = 150 * gib }), pool("n1", "data", func(c *Candidate) { c.Pool.OverSubscriptionPercent = 200 }), "", ""},
-		{"thin: larger than what is free", request(), pool("n1", "data", func(c *Candidate) { c.Free = gib }), "", ""},
-		{"disk full", request(), pool("n1", "data", func(c *Candidate) { c.Free = 0 }), "free space", "0B free on disk, 0B reserved"},
-		{"into the reserve", request(), pool("n1", "data", func(c *Candidate) { c.Free = 5 * gib; c.Pool.ReservedPercent = 10 }), "free space", "5GiB free on disk, 10GiB reserved"},
-		{"thick: larger than what is free", request(), pool("n1", "data", func(c *Candidate) {
+		{"fits", newRequest(), newCandidate("n1", "data"), "", ""},
+		{"fits exactly", newRequest(func(r *Request) { r.Size = 100 * gib }), newCandidate("n1", "data"), "", ""},
+		{"one byte too many", newRequest(func(r *Request) { r.Size = 100*gib + 1 }), newCandidate("n1", "data"), "capacity", "100GiB of 100GiB left"},
+		{"promised to others", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }), "capacity", "3GiB of 100GiB left"},
+		{"promised more than there is", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 200 * gib }), "capacity", "0B of 100GiB left"},
+		{"reserved", newRequest(func(r *Request) { r.Size = 9000 * gib }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Total, c.Pool.ReservedPercent = 10000*gib, 20 }), "capacity", "7.81TiB of 7.81TiB left"},
+		{"over-subscribed", newRequest(func(r *Request) { r.Size = 150 * gib }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.OverSubscriptionPercent = 200 }), "", ""},
+		{"thin: larger than what is free", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Free = gib }), "", ""},
+		{"disk full", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Free = 0 }), "free space", "0B free on disk, 0B reserved"},
+		{"into the reserve", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Free = 5 * gib; c.Pool.ReservedPercent = 10 }), "free space", "5GiB free on disk, 10GiB reserved"},
+		{"thick: larger than what is free", newRequest(), newCandidate("n1", "data", func(c *Candidate) {
 			c.Free, c.Pool.Capabilities = gib, append(slices.Clone(c.Pool.Capabilities), cairn.CapThick)
 		}), "free space", "1GiB free on disk, 0B reserved"},
-		{"nobody clears", request(func(r *Request) {
+		{"pool cannot zero data", newRequest(func(r *Request) {
 			r.Type = &cairn.ShareType{Specs: map[string]string{cairn.SpecClear: cairn.ClearZero}}
-		}), pool("n1", "data"),
+		}), newCandidate("n1", "data"),
 			"clear", "does not overwrite deleted data, which lvm:clear=zero requires; pools of thick volumes on LVM do"},
-		{"node down", request(), pool("n1", "data", func(c *Candidate) { c.Node.State = cairn.NodeDown }), "node", "the node is down"},
-		{"node without a row", request(), pool("n1", "data", func(c *Candidate) { c.Node = nil }), "node", "is not a member of the cluster"},
-		{"draining", request(), pool("n1", "data", func(c *Candidate) { c.Node.Draining = true }), "draining", "the node is draining"},
-		{"frozen", request(), pool("n1", "data", func(c *Candidate) { c.Pool.Frozen = true }), "frozen", "takes no new replicas until it is thawed"},
-		{"pool fault", request(), pool("n1", "data", func(c *Candidate) { c.Pool.Fault = cairn.Fault{Code: cairn.FaultPool, Message: "does not answer"} }), "fault", "pool: does not answer"},
-		{"other driver", request(func(r *Request) { r.Type.Driver = "zfs" }), pool("n1", "data"), "driver", "is dir, type default wants zfs"},
-		{"other protocol", request(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), pool("n1", "data"), "protocol", "serves webdav, not nfs"},
-		{"replicas over NFS", request(overNFS), pool("n1", "data", nfs(cairn.CapReplicate)), "protocol",
+		{"node down", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Node.State = cairn.NodeDown }), "node", "the node is down"},
+		{"node without a row", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Node = nil }), "node", "is not a member of the cluster"},
+		{"draining", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Node.Draining = true }), "draining", "the node is draining"},
+		{"frozen", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Frozen = true }), "frozen", "takes no new replicas until it is thawed"},
+		{"pool fault", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Fault = cairn.Fault{Code: cairn.FaultPool, Message: "does not answer"} }), "fault", "pool: does not answer"},
+		{"other driver", newRequest(func(r *Request) { r.Type.Driver = "zfs" }), newCandidate("n1", "data"), "driver", "is dir, type default wants zfs"},
+		{"other protocol", newRequest(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), newCandidate("n1", "data"), "protocol", "serves webdav, not nfs"},
+		{"replicas over NFS", newRequest(overNFS), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "protocol",
 			"dir cannot create snapshots while clients of nfs write, which replicas need; use webdav, or another driver"},
-		{"replicas over NFS, cut while clients write", request(overNFS), pool("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "", ""},
-		{"replicas beyond the type", request(func(r *Request) { r.Replicated = true }), pool("n1", "data", func(c *Candidate) { c.Pool.Capabilities = nil }), "capability", "driver dir cannot replicate"},
-		{"replicas beyond the type over NFS", request(overNFS, func(r *Request) { r.Type.Replication, r.Replicated = "", true }), pool("n1", "data", nfs(cairn.CapReplicate)), "protocol",
+		{"replicas over NFS, cut while clients write", newRequest(overNFS), newCandidate("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "", ""},
+		{"replicas beyond the type", newRequest(func(r *Request) { r.Replicated = true }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Capabilities = nil }), "capability", "driver dir cannot replicate"},
+		{"replicas beyond the type over NFS", newRequest(overNFS, func(r *Request) { r.Type.Replication, r.Replicated = "", true }), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "protocol",
 			"dir cannot create snapshots while clients of nfs write, which replicas need; use webdav, or another driver"},
-		{"no replicas over NFS", request(overNFS, func(r *Request) { r.Type.Replication = "" }), pool("n1", "data", nfs()), "", ""},
-		{"replicas over WebDAV", request(overNFS, func(r *Request) { r.Protocol = cairn.ProtocolWebDAV }), pool("n1", "data", nfs(cairn.CapReplicate)), "", ""},
-		{"no gate", request(overNFS, func(r *Request) { r.Type.Failover = cairn.FailoverAuto }), pool("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "protocol",
+		{"no replicas over NFS", newRequest(overNFS, func(r *Request) { r.Type.Replication = "" }), newCandidate("n1", "data", nfs()), "", ""},
+		{"replicas over WebDAV", newRequest(overNFS, func(r *Request) { r.Protocol = cairn.ProtocolWebDAV }), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "", ""},
+		{"no gate", newRequest(overNFS, func(r *Request) { r.Type.Failover = cairn.FailoverAuto }), newCandidate("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "protocol",
 			"its node cannot block clients of nfs, which failover=auto needs; the notes of the pool say why"},
-		{"no protocol", request(), pool("n1", "data", func(c *Candidate) { c.Pool.Protocols = nil }), "protocol", "serves no protocol, so not webdav"},
-		{"volume", request(func(r *Request) { r.Protocol, r.Type.Format = cairn.ProtocolNBD, cairn.FormatBlock }), pool("n1", "data"), "protocol", "serves webdav, not nbd"},
-		{"type's capabilities", request(fullType), pool("n1", "data"), "", ""},
-		{"capability of the type", request(fullType), pool("n1", "data", func(c *Candidate) { c.Pool.Capabilities = []cairn.Capability{cairn.CapSnapshot} }), "capability", "driver dir cannot clone, revert"},
-		{"capability of the request", request(func(r *Request) { r.Needs = []cairn.Capability{cairn.CapAdopt} }), pool("n1", "data"), "capability", "driver dir cannot adopt"},
-		{"right zone", request(func(r *Request) { r.Zone = "east" }), pool("n1", "data", func(c *Candidate) { c.Node.Zone = "east" }), "", ""},
-		{"other zone", request(func(r *Request) { r.Zone = "east" }), pool("n1", "data", func(c *Candidate) { c.Node.Zone = "west" }), "zone", "is in zone west, not in east"},
-		{"no zone", request(func(r *Request) { r.Zone = "east" }), pool("n1", "data"), "zone", "is in no zone, not in east"},
-		{"pinned here", request(func(r *Request) { r.Pool = "id-n1/data" }), pool("n1", "data"), "", ""},
-		{"with another share", request(func(r *Request) { r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}} }), pool("n1", "data"), "", ""},
-		{"with shares of two nodes", request(func(r *Request) {
+		{"no protocol", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Protocols = nil }), "protocol", "serves no protocol, so not webdav"},
+		{"volume", newRequest(func(r *Request) { r.Protocol, r.Type.Format = cairn.ProtocolNBD, cairn.FormatBlock }), newCandidate("n1", "data"), "protocol", "serves webdav, not nbd"},
+		{"type's capabilities", newRequest(fullType), newCandidate("n1", "data"), "", ""},
+		{"capability of the type", newRequest(fullType), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Capabilities = []cairn.Capability{cairn.CapSnapshot} }), "capability", "driver dir cannot clone, revert"},
+		{"capability of the request", newRequest(func(r *Request) { r.Needs = []cairn.Capability{cairn.CapAdopt} }), newCandidate("n1", "data"), "capability", "driver dir cannot adopt"},
+		{"right zone", newRequest(func(r *Request) { r.Zone = "east" }), newCandidate("n1", "data", func(c *Candidate) { c.Node.Zone = "east" }), "", ""},
+		{"other zone", newRequest(func(r *Request) { r.Zone = "east" }), newCandidate("n1", "data", func(c *Candidate) { c.Node.Zone = "west" }), "zone", "is in zone west, not in east"},
+		{"no zone", newRequest(func(r *Request) { r.Zone = "east" }), newCandidate("n1", "data"), "zone", "is in no zone, not in east"},
+		{"pinned here", newRequest(func(r *Request) { r.Pool = "id-n1/data" }), newCandidate("n1", "data"), "", ""},
+		{"with another share", newRequest(func(r *Request) { r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}} }), newCandidate("n1", "data"), "", ""},
+		{"with shares of two nodes", newRequest(func(r *Request) {
 			r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}, {"share/mail", []cairn.NodeID{"id-n2"}}}
-		}), pool("n1", "data"), "affinity", "is not on the node of share/mail"},
-		{"without another share", request(func(r *Request) { r.Far = []Neighbour{{"share/docs", []cairn.NodeID{"id-n2", "id-n1"}}} }), pool("n1", "data"),
+		}), newCandidate("n1", "data"), "affinity", "is not on the node of share/mail"},
+		{"without another share", newRequest(func(r *Request) { r.Far = []Neighbour{{"share/docs", []cairn.NodeID{"id-n2", "id-n1"}}} }), newCandidate("n1", "data"),
 			"anti-affinity", "the node has share/docs"},
-		{"pinned elsewhere", request(func(r *Request) { r.Pool = "id-n2/fast" }), pool("n1", "data"), "pinned", "only pool fast of the requested node may take it"},
+		{"pinned elsewhere", newRequest(func(r *Request) { r.Pool = "id-n2/fast" }), newCandidate("n1", "data"), "pinned", "only pool fast of the requested node may take it"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			chosen, verdicts, err := decide(tc.req, []Candidate{tc.pool})
+			chosen, verdicts, err := placeAndExplain(tc.req, []Candidate{tc.pool})
 			v := verdicts[0]
 			if v.Filter != tc.filter || v.Reason != tc.reason || v.Accepted != (tc.filter == "") {
 				t.Errorf("filter %q, reason %q, accepted %v; want %q, %q", v.Filter, v.Reason, v.Accepted, tc.filter, tc.reason)
@@ -135,11 +135,11 @@ func TestFilters(t *testing.T) {
 	}
 }
 
-func TestRefusalNamesEveryPool(t *testing.T) {
-	_, _, err := decide(request(), []Candidate{
-		pool("n2", "data", func(c *Candidate) { c.Pool.Frozen = true }),
-		pool("n1", "fast", func(c *Candidate) { c.Pool.Driver, c.Pool.Protocols = "zfs", nil }),
-		pool("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }),
+func TestPlacementErrorNamesEveryPool(t *testing.T) {
+	_, _, err := placeAndExplain(newRequest(), []Candidate{
+		newCandidate("n2", "data", func(c *Candidate) { c.Pool.Frozen = true }),
+		newCandidate("n1", "fast", func(c *Candidate) { c.Pool.Driver, c.Pool.Protocols = "zfs", nil }),
+		newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }),
 	})
 	want := "no pool fits a share of 10GiB: n1/data: capacity: 3GiB of 100GiB left; n1/fast: protocol: serves no protocol, so not webdav; " +
 		"n2/data: frozen: takes no new replicas until it is thawed: no capacity"
@@ -149,11 +149,11 @@ func TestRefusalNamesEveryPool(t *testing.T) {
 	if err.Error() != want {
 		t.Errorf("error\n%s\nwant\n%s", err, want)
 	}
-	_, _, err = decide(request(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), []Candidate{pool("n1", "data")})
+	_, _, err = placeAndExplain(newRequest(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), []Candidate{newCandidate("n1", "data")})
 	if !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("error %v, want not supported: no space in the world makes a pool serve nfs", err)
 	}
-	_, _, err = decide(request(), nil)
+	_, _, err = placeAndExplain(newRequest(), nil)
 	if !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), "the cluster has no pools") {
 		t.Errorf("error %v, want that there are no pools", err)
 	}
@@ -165,14 +165,14 @@ func TestWeighers(t *testing.T) {
 		pools []Candidate
 		want  string
 	}{
-		{"more left", []Candidate{pool("n1", "a", func(c *Candidate) { c.Provisioned = 50 * gib }), pool("n2", "b")}, "id-n2/b"},
-		{"fewer leaders among equals", []Candidate{pool("n1", "a", func(c *Candidate) { c.Leaders = 9 }), pool("n2", "b", func(c *Candidate) { c.Leaders = 8 })}, "id-n2/b"},
-		{"space before leaders", []Candidate{pool("n1", "a", func(c *Candidate) { c.Leaders = 9 }), pool("n2", "b", func(c *Candidate) { c.Provisioned, c.Leaders = 80*gib, 5 })}, "id-n1/a"},
-		{"lowest ID among equals", []Candidate{pool("n2", "b"), pool("n1", "z"), pool("n1", "c")}, "id-n1/c"},
-		{"the best is rejected", []Candidate{pool("n1", "a", func(c *Candidate) { c.Pool.Frozen = true }), pool("n2", "b", func(c *Candidate) { c.Provisioned = 90 * gib })}, "id-n2/b"},
+		{"more left", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Provisioned = 50 * gib }), newCandidate("n2", "b")}, "id-n2/b"},
+		{"fewer leaders among equals", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Leaders = 8 })}, "id-n2/b"},
+		{"space before leaders", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Provisioned, c.Leaders = 80*gib, 5 })}, "id-n1/a"},
+		{"lowest ID among equals", []Candidate{newCandidate("n2", "b"), newCandidate("n1", "z"), newCandidate("n1", "c")}, "id-n1/c"},
+		{"the best is rejected", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Pool.Frozen = true }), newCandidate("n2", "b", func(c *Candidate) { c.Provisioned = 90 * gib })}, "id-n2/b"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			chosen, verdicts, err := decide(request(), tc.pools)
+			chosen, verdicts, err := placeAndExplain(newRequest(), tc.pools)
 			if err != nil || string(chosen.ID) != tc.want {
 				t.Fatalf("chosen %v, error %v, want %s; verdicts %+v", chosen, err, tc.want, verdicts)
 			}
@@ -182,10 +182,10 @@ func TestWeighers(t *testing.T) {
 
 func TestPlaceProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		req := request(func(r *Request) { r.Size = rapid.Int64Range(1, 200).Draw(t, "size") * gib })
+		req := newRequest(func(r *Request) { r.Size = rapid.Int64Range(1, 200).Draw(t, "size") * gib })
 		candidates := make([]Candidate, rapid.IntRange(0, 8).Draw(t, "pools"))
 		for i := range candidates {
-			candidates[i] = pool(fmt.Sprint("n", rapid.IntRange(1, 3).Draw(t, "node")), fmt.Sprint("p", i), func(c *Candidate) {
+			candidates[i] = newCandidate(fmt.Sprint("n", rapid.IntRange(1, 3).Draw(t, "node")), fmt.Sprint("p", i), func(c *Candidate) {
 				c.Pool.Total = rapid.Int64Range(0, 300).Draw(t, "total") * gib
 				c.Pool.Frozen = rapid.Bool().Draw(t, "frozen")
 				c.Provisioned = rapid.Int64Range(0, 300).Draw(t, "provisioned") * gib
@@ -193,7 +193,7 @@ func TestPlaceProperties(t *testing.T) {
 				c.Leaders = rapid.IntRange(0, 50).Draw(t, "leaders")
 			})
 		}
-		chosen, verdicts, err := decide(req, candidates)
+		chosen, verdicts, err := placeAndExplain(req, candidates)
 		if len(verdicts) != len(candidates) {
 			t.Fatalf("%d verdicts for %d pools", len(verdicts), len(candidates))
 		}
@@ -215,12 +215,12 @@ func TestPlaceProperties(t *testing.T) {
 				t.Fatalf("chose %+v, best is %+v", verdicts[i], best)
 			}
 			at := candidates[slices.IndexFunc(candidates, func(c Candidate) bool { return c.Pool.ID == chosen.ID })]
-			if at.Provisioned+req.Size > at.Pool.Total || at.Pool.Frozen { // these pools promise no more than they have
+			if at.Provisioned+req.Size > at.Pool.Total || at.Pool.Frozen { // These pools are not over-subscribed.
 				t.Fatalf("chose %+v for %d bytes", at, req.Size)
 			}
 		}
 		shuffled := rapid.Permutation(candidates).Draw(t, "order")
-		again, verdictsAgain, _ := decide(req, shuffled)
+		again, verdictsAgain, _ := placeAndExplain(req, shuffled)
 		if !reflect.DeepEqual(again, chosen) || fmt.Sprint(verdicts) != fmt.Sprint(verdictsAgain) {
 			t.Fatalf("the order of the candidates changed the answer: %v, then %v", chosen, again)
 		}

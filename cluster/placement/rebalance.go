@@ -5,15 +5,15 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Change is one entry of the plan of a rebalance: a replica that moves between two pools, or a
-// standby in To that takes over from the active replica in From.
+// Change is one step of a rebalance plan. Either a replica moves between two pools, or the standby
+// in To takes over from the active replica in From.
 type Change struct {
 	Share    *cairn.Share
 	Replica  cairn.ReplicaID
 	From, To cairn.PoolID
 }
 
-// Rebalance returns the result of Roles, or else of Balance.
+// Rebalance returns the plan of BalanceRoles if roles is true, and that of Balance otherwise.
 func Rebalance(v *fsm.View, free func(cairn.PoolID) int64, roles bool) (plan []Change) {
 	if roles {
 		for _, turn := range Roles(v) {

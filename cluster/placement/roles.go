@@ -8,36 +8,39 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Turn is a change of roles that evens out how many shares the nodes serve: To becomes active in the place of From. It copies nothing.
+// RoleChange is a planned promotion that evens out the number of active replicas per node. To
+// replaces From as the active replica. No data is copied.
 type Turn struct {
 	Share    *cairn.Share
 	From, To *cairn.Replica
 }
 
-// route is all that one node could take over from another one.
+// route holds all possible role changes from one node to another.
 type route struct {
 	from, to cairn.NodeID
-	turns    []Turn
-	// How many shares the two serve. Looking that up for each route and turn makes BenchmarkTurns take over 90 s, not 1.2.
-	fromServes, toServes *int
+	changes  []Turn
+	// Shared counters of the two nodes' active replicas. With a map lookup instead,
+	// BenchmarkBalanceRoles takes over 90 s instead of 1.2 s.
+	fromActive, toActive *int
 }
 
-// Roles says which standbys are to take over, one after the other, so that no node serves two shares more than one that could take them over. So a node
-// gets back its part after it was drained or down. Each share changes once at most.
+// BalanceRoles returns a sequence of promotions after which no node has two or more active replicas
+// more than a node that could take one over. This restores a node's load after it was drained or
+// down. Each share changes at most once.
 func Roles(v *fsm.View) []Turn {
-	return evenOut(routesOf(v))
+	return selectRoleChanges(collectRoutes(v))
 }
 
-func evenOut(serves map[cairn.NodeID]int, routes []route) (turns []Turn) {
+func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (changes []Turn) {
 	counts := make(map[cairn.NodeID]*int)
 	count := func(node cairn.NodeID) *int {
 		if counts[node] == nil {
-			counts[node] = new(serves[node])
+			counts[node] = new(activeCounts[node])
 		}
 		return counts[node]
 	}
 	for i, r := range routes {
-		routes[i].fromServes, routes[i].toServes = count(r.from), count(r.to)
+		routes[i].fromActive, routes[i].toActive = count(r.from), count(r.to)
 	}
 	done := make(map[cairn.ShareID]bool)
 	for {
@@ -45,43 +48,45 @@ func evenOut(serves map[cairn.NodeID]int, routes []route) (turns []Turn) {
 		steepest := 1
 		for i := range routes {
 			r := &routes[i]
-			if slope := *r.fromServes - *r.toServes; slope > steepest && r.open(done) {
+			if slope := *r.fromActive - *r.toActive; slope > steepest && r.hasPendingChange(done) {
 				next, steepest = r, slope
 			}
 		}
 		if next == nil {
-			return turns
+			return changes
 		}
-		turns = append(turns, next.turns[0])
-		done[next.turns[0].Share.ID] = true
-		*next.fromServes--
-		*next.toServes++
+		changes = append(changes, next.changes[0])
+		done[next.changes[0].Share.ID] = true
+		*next.fromActive--
+		*next.toActive++
 	}
 }
 
-// open drops the first turns whose shares have changed already, and reports whether one is left.
-func (r *route) open(done map[cairn.ShareID]bool) bool {
-	for len(r.turns) > 0 && done[r.turns[0].Share.ID] {
-		r.turns = r.turns[1:]
+// hasPendingChange drops the leading changes whose share has already changed, and reports whether
+// any remain.
+func (r *route) hasPendingChange(done map[cairn.ShareID]bool) bool {
+	for len(r.changes) > 0 && done[r.changes[0].Share.ID] {
+		r.changes = r.changes[1:]
 	}
-	return len(r.turns) > 0
+	return len(r.changes) > 0
 }
 
-// routesOf counts what each node serves, and finds the standbys that could take over now. What leaves a draining node is decided elsewhere.
-func routesOf(v *fsm.View) (serves map[cairn.NodeID]int, routes []route) {
-	serves = make(map[cairn.NodeID]int)
+// collectRoutes counts each node's active replicas, and finds the standbys that could take over
+// now. It skips draining nodes, which the drain logic handles.
+func collectRoutes(v *fsm.View) (activeCounts map[cairn.NodeID]int, routes []route) {
+	activeCounts = make(map[cairn.NodeID]int)
 	at := make(map[[2]cairn.NodeID]int)
 	for share := range v.Shares("") {
 		active := v.Replica(share.Active)
 		if share.Deleted() || active == nil {
 			continue
 		}
-		serves[active.Node]++
-		if !movable(v, share, active) || v.Node(active.Node).Draining {
+		activeCounts[active.Node]++
+		if !canMove(v, share, active) || v.Node(active.Node).Draining {
 			continue
 		}
 		for r := range v.ReplicasOf(share.ID) {
-			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !movable(v, share, r) || v.Node(r.Node).Draining {
+			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMove(v, share, r) || v.Node(r.Node).Draining {
 				continue
 			}
 			key := [2]cairn.NodeID{active.Node, r.Node}
@@ -89,9 +94,9 @@ func routesOf(v *fsm.View) (serves map[cairn.NodeID]int, routes []route) {
 				at[key] = len(routes)
 				routes = append(routes, route{from: active.Node, to: r.Node})
 			}
-			routes[at[key]].turns = append(routes[at[key]].turns, Turn{share, active, r})
+			routes[at[key]].changes = append(routes[at[key]].changes, Turn{share, active, r})
 		}
 	}
 	slices.SortFunc(routes, func(a, b route) int { return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.to, b.to)) })
-	return serves, routes
+	return activeCounts, routes
 }

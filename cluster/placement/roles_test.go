@@ -12,62 +12,62 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// sync has all standbys in sync.
-func (f *fleet) sync(t testing.TB) {
+// markStandbysInSync reports every standby as in sync.
+func (f *testCluster) markStandbysInSync(t testing.TB) {
 	t.Helper()
 	for r := range f.machine.View().Replicas() {
 		if r.Role == cairn.RoleStandby {
-			f.must(t, &fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size, InSync: true}})
+			f.mustApply(t, &fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size, InSync: true}})
 		}
 	}
 }
 
-func turnsOf(v *fsm.View) (texts []string) {
+func describeRoleChanges(v *fsm.View) (texts []string) {
 	for _, turn := range Roles(v) {
 		texts = append(texts, fmt.Sprintf("%s from %s to %s", turn.Share.ID, turn.From.Node, turn.To.Node))
 	}
 	return texts
 }
 
-func TestRoles(t *testing.T) {
+func TestBalanceRoles(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		shares [][]int // nodes with a replica, the active one first
-		after  func(*fleet)
+		shares [][]int // per share: the nodes with a replica, the active one first
+		after  func(*testCluster)
 		want   []string
 	}{
 		{"a node that comes back gets its part", [][]int{{1, 3}, {1, 3}, {1, 2}, {2, 3}, {2, 3}, {2, 1}}, nil, []string{"s0 from n1 to n3", "s3 from n2 to n3"}},
 		{"one share more or less is even", [][]int{{1, 2}, {1, 2}, {2, 1}}, nil, nil},
 		{"by way of another node", [][]int{{1, 2}, {1, 2}, {1, 2}, {2, 3}, {2, 3}}, nil, []string{"s3 from n2 to n3", "s0 from n1 to n2"}},
 		{"without standbys nothing changes", [][]int{{1}, {1}, {1}}, nil, nil},
-		{"a draining node gets nothing", [][]int{{1, 3}, {1, 3}, {1, 3}}, func(f *fleet) { f.must(t, &fsm.DrainNode{Node: "n3", Draining: true}) }, nil},
+		{"a draining node gets nothing", [][]int{{1, 3}, {1, 3}, {1, 3}}, func(f *testCluster) { f.mustApply(t, &fsm.DrainNode{Node: "n3", Draining: true}) }, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := newFleet(t, 3)
+			f := newTestCluster(t, 3)
 			for i, nodes := range c.shares {
-				f.share(t, fmt.Sprint("s", i), gib, nodes...)
+				f.createShare(t, fmt.Sprint("s", i), gib, nodes...)
 			}
-			f.sync(t)
+			f.markStandbysInSync(t)
 			if c.after != nil {
 				c.after(f)
 			}
-			if got := turnsOf(f.machine.View()); !slices.Equal(got, c.want) {
+			if got := describeRoleChanges(f.machine.View()); !slices.Equal(got, c.want) {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
 	}
 }
 
-// TestRolesProperties: the state machine takes every change, no node gets busier than the busiest was, the answer is always the same, and once it is carried
-// out there is nothing left to do for any share that has not changed.
-func TestRolesProperties(t *testing.T) {
+// The state machine must accept every promotion, the highest load must not rise, and the plan must
+// be deterministic. After the plan has run, no unchanged share may be worth promoting.
+func TestBalanceRolesProperties(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		f := newFleet(t, rapid.IntRange(2, 5).Draw(r, "nodes"))
+		f := newTestCluster(t, rapid.IntRange(2, 5).Draw(r, "nodes"))
 		all := len(slices.Collect(f.machine.View().Nodes()))
 		for i := range rapid.IntRange(0, 20).Draw(r, "shares") {
-			f.share(t, fmt.Sprint("s", i), gib, rapid.SliceOfNDistinct(rapid.IntRange(1, all), 1, 3, rapid.ID).Draw(r, "copies")...)
+			f.createShare(t, fmt.Sprint("s", i), gib, rapid.SliceOfNDistinct(rapid.IntRange(1, all), 1, 3, rapid.ID).Draw(r, "copies")...)
 		}
-		f.sync(t)
+		f.markStandbysInSync(t)
 		v := f.machine.View()
 		turns := Roles(v)
 		if again := Roles(v); !reflect.DeepEqual(turns, again) {
@@ -88,7 +88,7 @@ func TestRolesProperties(t *testing.T) {
 			if turn.From.Node != at[turn.Share.ID] || changed[turn.Share.ID] {
 				r.Fatalf("%s changes twice, or not from where it is: %v", turn.Share.ID, turns)
 			}
-			f.must(t, &fsm.PromoteShare{Share: turn.Share.ID, Replica: turn.To.ID, Task: cairn.TaskID("t-" + turn.Share.ID)})
+			f.mustApply(t, &fsm.PromoteShare{Share: turn.Share.ID, Replica: turn.To.ID, Task: cairn.TaskID("t-" + turn.Share.ID)})
 			changed[turn.Share.ID] = true
 			at[turn.Share.ID] = turn.To.Node
 			serves[turn.From.Node]--
@@ -96,7 +96,7 @@ func TestRolesProperties(t *testing.T) {
 		}
 		for node, n := range serves {
 			if n > busiest {
-				r.Fatalf("%s serves %d shares, and nobody served more than %d", node, n, busiest)
+				r.Fatalf("%s serves %d shares, but the previous maximum was %d", node, n, busiest)
 			}
 		}
 		for share := range v.Shares("") {
@@ -109,8 +109,9 @@ func TestRolesProperties(t *testing.T) {
 	})
 }
 
-// BenchmarkTurns gives 50 of 200 nodes their part of 100,000 shares back.
-func BenchmarkTurns(b *testing.B) {
+// BenchmarkBalanceRoles rebalances 100,000 shares over 200 nodes, 50 of which have no active
+// replica.
+func BenchmarkBalanceRoles(b *testing.B) {
 	const nodes, empty, shares = 200, 50, 100_000
 	node := func(n int) cairn.NodeID { return cairn.NodeID(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", n)) }
 	for b.Loop() {
@@ -119,10 +120,10 @@ func BenchmarkTurns(b *testing.B) {
 			at := i % len(routes)
 			r := &routes[at]
 			r.from, r.to = node(empty+at%(nodes-empty)), node(at/(nodes-empty))
-			r.turns = append(r.turns, Turn{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
+			r.changes = append(r.changes, Turn{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
 			serves[r.from]++
 		}
-		if turns := evenOut(serves, routes); len(turns) < shares/5 {
+		if turns := selectRoleChanges(serves, routes); len(turns) < shares/5 {
 			b.Fatalf("%d turns", len(turns))
 		}
 	}
