@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// freeInterval is how often free space is measured, by a cluster of the usual patience: telemetry for placement, sent along
-// with heartbeats.
-const freeInterval = 2 * time.Second
+// measureInterval is how often free space is measured, at a timeout scale of 1. Heartbeats carry
+// the result to the leader, for placement.
+const measureInterval = 2 * time.Second
 
 // Tracker records the results of background loops.
 type Tracker interface {
@@ -23,29 +23,30 @@ type Tracker interface {
 	Record(id cairn.LoopID, err error)
 }
 
-// FreeSpace knows how much is free in the node's pools. A pool that does not answer is left out, which placement reads as
-// "not known". When a pool has something else to say to the operator it has the node announced again.
+// FreeSpace periodically measures the free space of the node's pools. It omits a pool that does not
+// respond, which placement treats as unknown. When a pool's notes change, it requests that the node
+// be announced to the cluster again.
 type FreeSpace struct {
-	pools  Set
-	every  time.Duration
-	logger *slog.Logger
-	again  chan<- struct{}
-	loops  Tracker
-	notes  map[cairn.PoolID][]string // of the last measurement
+	pools      Set
+	interval   time.Duration
+	logger     *slog.Logger
+	reannounce chan<- struct{}
+	loops      Tracker
+	notes      map[cairn.PoolID][]string // each pool's notes from the last measurement
 
 	mu   sync.Mutex
 	free map[cairn.PoolID]int64
 }
 
-// NewFreeSpace creates a FreeSpace. It signals again when the notes of a pool change.
-func NewFreeSpace(pools Set, patience int, again chan<- struct{}, tracker Tracker, logger *slog.Logger) *FreeSpace {
+// NewFreeSpace creates a FreeSpace. It sends on reannounce when the notes of a pool change.
+func NewFreeSpace(pools Set, timeoutScale int, reannounce chan<- struct{}, tracker Tracker, logger *slog.Logger) *FreeSpace {
 	return &FreeSpace{
-		pools: pools, every: freeInterval * time.Duration(max(1, patience)), logger: logger, again: again, loops: tracker,
+		pools: pools, interval: measureInterval * time.Duration(max(1, timeoutScale)), logger: logger, reannounce: reannounce, loops: tracker,
 		notes: map[cairn.PoolID][]string{}, free: map[cairn.PoolID]int64{},
 	}
 }
 
-// Bytes returns the newest measurement. It does not block.
+// Bytes returns the free bytes of each pool from the latest measurement. It does not block.
 func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -55,8 +56,8 @@ func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 // Measure queries each pool once.
 func (f *FreeSpace) Measure(ctx context.Context) {
 	for _, p := range f.pools {
-		ctx, cancel := context.WithTimeout(ctx, f.every)
-		done := f.loops.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.ID)}, 2*f.every)
+		ctx, cancel := context.WithTimeout(ctx, f.interval)
+		done := f.loops.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.ID)}, 2*f.interval)
 		info, err := p.Driver().Info(ctx)
 		done(err)
 		cancel()
@@ -68,14 +69,15 @@ func (f *FreeSpace) Measure(ctx context.Context) {
 		}
 		f.mu.Unlock()
 		if err == nil {
-			f.note(p, info.Notes)
-			f.loops.Record(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsOf(info.Notes))
+			f.recordNotes(p, info.Notes)
+			f.loops.Record(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsToError(info.Notes))
 		}
 	}
 }
 
-// note tells of notes that were not there at the last measurement, or are gone.
-func (f *FreeSpace) note(p *Pool, notes []string) {
+// recordNotes logs the notes that are new since the last measurement, and requests an announcement
+// if the notes changed.
+func (f *FreeSpace) recordNotes(p *Pool, notes []string) {
 	old, known := f.notes[p.ID]
 	f.notes[p.ID] = notes
 	if !known || slices.Equal(old, notes) {
@@ -87,14 +89,14 @@ func (f *FreeSpace) note(p *Pool, notes []string) {
 		}
 	}
 	select {
-	case f.again <- struct{}{}:
-	default: // the next announcement tells of this, too
+	case f.reannounce <- struct{}{}:
+	default: // A pending announcement will include this change.
 	}
 }
 
-// Run measures until the context ends.
+// Run measures periodically until ctx ends.
 func (f *FreeSpace) Run(ctx context.Context) {
-	ticker := time.NewTicker(f.every)
+	ticker := time.NewTicker(f.interval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -106,8 +108,8 @@ func (f *FreeSpace) Run(ctx context.Context) {
 	}
 }
 
-// warningsOf returns the notes of a pool that need an operator's action as one error, or nil.
-func warningsOf(notes []string) error {
+// warningsToError returns the notes of a pool that need an operator's action as one error, or nil.
+func warningsToError(notes []string) error {
 	var warnings []string
 	for _, note := range notes {
 		if text, ok := strings.CutPrefix(note, cairn.WarningPrefix); ok {

@@ -11,32 +11,33 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// noting is a pool that has something to say to the operator.
-type noting struct {
+// poolWithNotes is a fake pool whose Info returns the given notes.
+type poolWithNotes struct {
 	drivers.Pool
 	notes []string
 }
 
-func (n *noting) Info(context.Context) (drivers.Info, error) {
+func (n *poolWithNotes) Info(context.Context) (drivers.Info, error) {
 	return drivers.Info{Notes: n.notes}, nil
 }
 
-type untracked struct{}
+type nopTracker struct{}
 
-func (untracked) Begin(cairn.LoopID, time.Duration) func(error) { return func(error) {} }
-func (untracked) Record(cairn.LoopID, error)                    {}
+func (nopTracker) Begin(cairn.LoopID, time.Duration) func(error) { return func(error) {} }
+func (nopTracker) Record(cairn.LoopID, error)                    {}
 
-// TestNotesAreTold: what becomes wrong with a pool while the server runs is logged once, and the cluster is told, also when it is over.
-func TestNotesAreTold(t *testing.T) {
-	driver := &noting{notes: []string{"as always"}}
-	s := seek(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
-	<-s.looked
-	again, log := make(chan struct{}, 1), &strings.Builder{}
-	f := NewFreeSpace(Set{{Config: Config{Name: "fast"}, ID: "n1/fast", storage: s}}, 1, again, untracked{}, slog.New(slog.NewTextHandler(log, nil)))
+// A new note must be logged once. Both its appearance and its disappearance must trigger an
+// announcement.
+func TestChangedNotesTriggerAnnouncement(t *testing.T) {
+	driver := &poolWithNotes{notes: []string{"as always"}}
+	s := startOpening(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
+	<-s.attempted
+	reannounce, log := make(chan struct{}, 1), &strings.Builder{}
+	f := NewFreeSpace(Set{{Config: Config{Name: "fast"}, ID: "n1/fast", storage: s}}, 1, reannounce, nopTracker{}, slog.New(slog.NewTextHandler(log, nil)))
 	for _, step := range []struct {
 		notes []string
 		told  int
-		logs  int // so far
+		logs  int // cumulative number of log lines
 	}{
 		{[]string{"as always"}, 0, 0},
 		{[]string{"as always", "nearly full"}, 1, 1},
@@ -45,11 +46,11 @@ func TestNotesAreTold(t *testing.T) {
 	} {
 		driver.notes = step.notes
 		f.Measure(t.Context())
-		if told, logs := len(again), strings.Count(log.String(), "nearly full"); told != step.told || logs != step.logs || strings.Contains(log.String(), "always") {
+		if told, logs := len(reannounce), strings.Count(log.String(), "nearly full"); told != step.told || logs != step.logs || strings.Contains(log.String(), "always") {
 			t.Errorf("notes %q: told %d times, want %d; the log:\n%s", step.notes, told, step.told, log)
 		}
-		for len(again) > 0 {
-			<-again
+		for len(reannounce) > 0 {
+			<-reannounce
 		}
 	}
 	if err := s.close(); err != nil {
@@ -57,11 +58,11 @@ func TestNotesAreTold(t *testing.T) {
 	}
 }
 
-func TestWarningsOf(t *testing.T) {
-	if err := warningsOf([]string{"no reflink"}); err != nil {
+func TestWarningsToError(t *testing.T) {
+	if err := warningsToError([]string{"no reflink"}); err != nil {
 		t.Errorf("a note that only informs: %v", err)
 	}
-	err := warningsOf([]string{cairn.WarningPrefix + "one", "no reflink", cairn.WarningPrefix + "two"})
+	err := warningsToError([]string{cairn.WarningPrefix + "one", "no reflink", cairn.WarningPrefix + "two"})
 	if err == nil || err.Error() != "one; two" {
 		t.Errorf("got %v, want both warnings", err)
 	}

@@ -1,7 +1,7 @@
 // Package pools manages the pools of one node: it opens them, waits for missing disks, replaces
 // lost ones, measures free space, and describes each pool to the cluster.
 //
-// It knows no particular driver, no actor and no RPC.
+// It depends on no particular driver, actor or RPC.
 package pools
 
 import (
@@ -20,8 +20,9 @@ import (
 // Config describes one pool.
 type Config struct {
 	Name, Driver string
-	Path         string // "" for drivers without a directory
-	// Open opens the driver. If used is true, it must not create the pool.
+	Path         string // the pool's directory; "" if the driver has none
+	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
+	// it.
 	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)
 }
 
@@ -30,18 +31,20 @@ type Pool struct {
 	ID     cairn.PoolID
 	Config Config
 
-	dataDir string
-	storage *storage
-	late    bool // its disk was missing when Drivers was called
+	dataDir    string
+	storage    *storage
+	wasMissing bool // the disk was missing when Set.Drivers was called
 }
 
-// Driver returns the pool's driver. While the disk is missing, every call of it fails with the reason.
-func (p *Pool) Driver() drivers.Pool { return p.storage.pool() }
+// Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls
+// all fail with the reason.
+func (p *Pool) Driver() drivers.Pool { return p.storage.currentDriver() }
 
-// Missing returns why the disk is missing, or nil.
+// Missing returns an error that explains why the disk is missing, or nil if it is available.
 func (p *Pool) Missing() error { return p.storage.Missing() }
 
-// Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks that it could.
+// Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks the
+// preconditions.
 func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	if p.Missing() == nil {
 		return fmt.Errorf("its disk is available, so it is not replaced: %w", cairn.ErrPrecondition)
@@ -52,14 +55,15 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	return p.storage.replace(ctx)
 }
 
-// checkMounted refuses to make a pool in an empty mount point, where the disk of the system would fill up.
+// checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
+// pool in an empty mount point would fill the system disk.
 func (p *Pool) checkMounted() error {
 	_, own, err := Used(p.dataDir, p.Config.Name)
 	if err != nil || !own {
 		return err
 	}
-	if own, err = onOwnFileSystem(p.Config.Path); err != nil {
-		return fmt.Errorf("look at the new disk: %w: %w", err, cairn.ErrPrecondition)
+	if own, err = isOnOwnFileSystem(p.Config.Path); err != nil {
+		return fmt.Errorf("inspect the new disk: %w: %w", err, cairn.ErrPrecondition)
 	}
 	if !own {
 		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", p.Config.Path, cairn.ErrPrecondition)
@@ -67,13 +71,13 @@ func (p *Pool) checkMounted() error {
 	return nil
 }
 
-func (p *Pool) open(ctx context.Context, used bool) (drivers.Pool, error) {
+func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {
 	driver, err := p.Config.Open(ctx, p.ID, used)
 	if err != nil {
 		return nil, err
 	}
 	// failpoint: pool-opened
-	err = rememberPool(p.dataDir, p.Config)
+	err = recordPoolUsed(p.dataDir, p.Config)
 	// failpoint: pool-remembered
 	if closer, ok := driver.(io.Closer); ok && err != nil {
 		err = errors.Join(err, closer.Close())
@@ -84,9 +88,9 @@ func (p *Pool) open(ctx context.Context, used bool) (drivers.Pool, error) {
 // Set contains the pools of a node.
 type Set []*Pool
 
-// Open opens the pools. A missing pool that was used before does not keep the others from being
-// served. A new pool that cannot be opened is an error, because the operator who added it is there
-// to read it. The caller must close the set after an error, too.
+// Open opens the pools. A previously used pool that is missing does not prevent the others from
+// being served. A new pool that cannot be opened is an error, because the operator who added it is
+// there to read it. The caller must close the set even after an error.
 func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Config, logger *slog.Logger) (pools Set, err error) {
 	for _, config := range configs {
 		used, _, err := Used(dataDir, config.Name)
@@ -94,21 +98,21 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}
 		p := &Pool{ID: cairn.MakePoolID(node, config.Name), Config: config, dataDir: dataDir}
-		p.storage = seek(ctx, used, p.open)
+		p.storage = startOpening(ctx, used, p.openDriver)
 		pools = append(pools, p)
 	}
-	patience, cancel := context.WithTimeout(ctx, openPatience)
+	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	for _, p := range pools {
 		select {
-		case <-p.storage.looked:
-		case <-patience.Done():
+		case <-p.storage.attempted:
+		case <-openCtx.Done():
 		}
-		switch why := p.storage.cause(); {
+		switch why := p.storage.lastError(); {
 		case p.storage.Missing() == nil:
 		case ctx.Err() != nil:
 			return pools, ctx.Err()
-		case (p.storage.used || patience.Err() != nil) && !mistaken(why):
+		case (p.storage.used || openCtx.Err() != nil) && !isConfigError(why):
 			logger.Error("pool is missing; the node starts without it and keeps looking for it", "pool", p.Config.Name, "error", why)
 		default:
 			return pools, fmt.Errorf("pool %q: %w", p.Config.Name, why)
@@ -117,8 +121,9 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 	return pools, nil
 }
 
-// mistaken tells what an operator has to change in the configuration, or a server that runs already, from storage that is missing.
-func mistaken(err error) bool {
+// isConfigError reports whether err needs a configuration change or means that another server has
+// the pool open, as opposed to missing storage.
+func isConfigError(err error) bool {
 	for _, mistake := range []error{cairn.ErrInUse, cairn.ErrPrecondition, cairn.ErrInvalid, cairn.ErrUpgrade, cairn.ErrNotSupported} {
 		if errors.Is(err, mistake) {
 			return true
@@ -127,7 +132,7 @@ func mistaken(err error) bool {
 	return false
 }
 
-// Close lets other processes open the pools.
+// Close closes the pools, so that other processes can open them.
 func (s Set) Close() (err error) {
 	for _, p := range s {
 		err = errors.Join(err, p.storage.close())
@@ -143,19 +148,20 @@ func (s Set) Find(id cairn.PoolID) *Pool {
 	return nil
 }
 
-// Drivers returns the drivers that the actors start with. AwaitMissing delivers those that are missing now.
+// Drivers returns the drivers that the actors start with. AwaitMissing later reports the pools that
+// are missing at this point.
 func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
 	all := make(map[cairn.PoolID]drivers.Pool, len(s))
 	for _, p := range s {
 		all[p.ID] = p.Driver()
-		_, p.late = all[p.ID].(*storage)
+		_, p.wasMissing = all[p.ID].(*storage)
 	}
 	return all
 }
 
 // AwaitMissing calls found for each pool that Drivers returned as missing, when its disk is back.
 func (s Set) AwaitMissing(ctx context.Context, found func(*Pool)) {
-	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.late })
+	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.wasMissing })
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for len(missing) > 0 {

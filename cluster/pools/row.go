@@ -13,9 +13,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// served returns the protocols by which the pool's replicas are served, sorted, and why not by the others of the node.
-func served(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (protocols []cairn.Protocol, notes []string) {
-	if info.ReadOnly { // placement and promotion skip a pool without protocols
+// supportedProtocols returns the sorted protocols over which the node can export the pool's
+// replicas, and a note for each exporter that cannot.
+func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (protocols []cairn.Protocol, notes []string) {
+	if info.ReadOnly { // Placement and promotion skip a pool without protocols.
 		return nil, nil
 	}
 	for _, protocol := range slices.Sorted(maps.Keys(exporters)) {
@@ -23,8 +24,8 @@ func served(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (p
 			notes = append(notes, fmt.Sprintf("serves nothing over %s: the driver has only volumes", protocol))
 			continue
 		}
-		if picky, ok := exporters[protocol].(drivers.PoolChecker); ok {
-			if err := picky.CheckPool(info); err != nil {
+		if checker, ok := exporters[protocol].(drivers.PoolChecker); ok {
+			if err := checker.CheckPool(info); err != nil {
 				notes = append(notes, fmt.Sprintf("serves nothing over %s: %v", protocol, err))
 				continue
 			}
@@ -34,7 +35,8 @@ func served(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (p
 	return protocols, notes
 }
 
-// MissingRow is a pool whose storage is missing, as the cluster is told of it: what it was, old, and what is wrong. old may be nil.
+// MissingRow returns the state row for a pool whose storage is missing: the previous row old, which
+// may be nil, with a fault that gives the reason.
 func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Pool {
 	node, name := p.ID.Split()
 	row := cairn.Pool{ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver}
@@ -47,7 +49,7 @@ func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Poo
 	return row
 }
 
-// Row is the pool as the cluster is told of it.
+// Row queries the driver, and returns the pool's row for the replicated state.
 func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.Keeper) (cairn.Pool, error) {
 	driver := p.Driver()
 	info, err := driver.Info(ctx)
@@ -55,7 +57,7 @@ func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exp
 		return cairn.Pool{}, fmt.Errorf("pool %q: %w", p.Config.Name, err)
 	}
 	node, name := p.ID.Split()
-	protocols, notes := served(exporters, info)
+	protocols, notes := supportedProtocols(exporters, info)
 	info.Notes = append(info.Notes, notes...)
 	capabilities := slices.DeleteFunc(drivers.CapabilitiesOf(driver), func(c cairn.Capability) bool { return slices.Contains(info.Lacks, c) })
 	for capability, has := range map[cairn.Capability]bool{

@@ -13,14 +13,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// TestServed: a pool claims what the node's exporters really serve of it, and says why not the rest.
-func TestServed(t *testing.T) {
+// A pool must advertise only the protocols that the node's exporters can serve from it, and have a
+// note for each of the others.
+func TestSupportedProtocols(t *testing.T) {
 	const overNFS, overWebDAV = cairn.ProtocolNFS, cairn.ProtocolWebDAV
 	const filesystem, exporter = drivers.EnforcedByFileSystem, drivers.EnforcedByExporter
 	kernel := &nfs.Exporter{}
-	own := func(change func(*ganesha.Config)) drivers.Exporter {
+	newGanesha := func(change func(*ganesha.Config)) drivers.Exporter {
 		config := ganesha.DefaultConfig()
-		config.Binary, config.StateDir, config.ServiceAddresses = "/bin/true", t.TempDir(), []netip.Addr{netip.IPv6Loopback()} // it finds no subvolumes
+		// With this binary, the exporter finds no support for btrfs subvolumes.
+		config.Binary, config.StateDir, config.ServiceAddresses = "/bin/true", t.TempDir(), []netip.Addr{netip.IPv6Loopback()}
 		change(&config)
 		e, err := ganesha.New(config)
 		if err != nil {
@@ -28,8 +30,8 @@ func TestServed(t *testing.T) {
 		}
 		return e
 	}
-	sized, unsized := own(func(*ganesha.Config) {}), own(func(c *ganesha.Config) { c.IgnoreSize = true })
-	mounted := own(func(c *ganesha.Config) { c.Subvolumes = true })
+	sized, unsized := newGanesha(func(*ganesha.Config) {}), newGanesha(func(c *ganesha.Config) { c.IgnoreSize = true })
+	mounted := newGanesha(func(c *ganesha.Config) { c.Subvolumes = true })
 	for name, c := range map[string]struct {
 		nfs    drivers.Exporter
 		layout drivers.Layout
@@ -41,13 +43,13 @@ func TestServed(t *testing.T) {
 		"directories, kernel":             {kernel, drivers.LayoutDirectory, filesystem, []cairn.Protocol{overWebDAV}, "over nfs: the kernel's NFS server needs a file system"},
 		"directories, Ganesha":            {sized, drivers.LayoutDirectory, filesystem, []cairn.Protocol{overNFS, overWebDAV}, ""},
 		"directories that nothing limits": {sized, drivers.LayoutDirectory, exporter, []cairn.Protocol{overWebDAV}, "over nfs: the size of a share is not enforced there"},
-		"and nobody has to":               {unsized, drivers.LayoutDirectory, exporter, []cairn.Protocol{overNFS, overWebDAV}, ""},
+		"directories, size ignored":       {unsized, drivers.LayoutDirectory, exporter, []cairn.Protocol{overNFS, overWebDAV}, ""},
 		"subvolumes that are not seen":    {sized, drivers.LayoutSubvolume, filesystem, []cairn.Protocol{overWebDAV}, "finds no btrfs subvolumes"},
 		"subvolumes that are mounted":     {mounted, drivers.LayoutSubvolume, filesystem, []cairn.Protocol{overNFS, overWebDAV}, ""},
 		"devices":                         {sized, drivers.LayoutDevice, filesystem, nil, "over nfs: the driver has only volumes"},
 	} {
 		exporters := map[cairn.Protocol]drivers.Exporter{overWebDAV: webdav.New(webdav.Config{}), overNFS: c.nfs}
-		got, notes := served(exporters, drivers.Info{Layout: c.layout, Enforcement: c.sizes})
+		got, notes := supportedProtocols(exporters, drivers.Info{Layout: c.layout, Enforcement: c.sizes})
 		if !slices.Equal(got, c.want) || len(notes) != 2-len(got) || !strings.Contains(strings.Join(notes, ""), c.note) {
 			t.Errorf("%s: %v, want %v; notes %q, want %q", name, got, c.want, notes, c.note)
 		}

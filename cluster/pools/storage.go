@@ -19,138 +19,141 @@ import (
 )
 
 const (
-	// openPatience is how long a start waits for the storage of pools. What takes longer comes later, like what is missing.
-	openPatience = 20 * time.Second
-	// openInterval is how often missing storage is looked for.
+	// openTimeout is how long startup waits for the pools' storage. Storage that takes longer is
+	// treated as missing until it opens.
+	openTimeout = 20 * time.Second
+	// openInterval is how often opening missing storage is retried.
 	openInterval = 2 * time.Second
-	// closeTimeout is how long Close waits for a disk that hangs.
+	// closeTimeout is how long Close waits for a hung disk.
 	closeTimeout = 5 * time.Second
 )
 
-// storage is what a pool is on. It may be missing when the server starts: a disk that is dead, not mounted or not imported. The node
-// then starts without it. One goroutine looks for it until it is there, so no two attempts meet; a disk that hangs holds up that
-// goroutine and nothing else.
+// storage is the disk behind a pool. It may be missing when the server starts, because it is dead,
+// not mounted or not imported. The node then starts without it. A single goroutine retries opening
+// it, so attempts never overlap and a hung disk blocks only that goroutine.
 //
-// Until the storage is there it is a pool itself, whose every answer is why it is missing.
+// Until the disk is available, storage itself acts as the pool's driver, and every call fails with
+// the reason.
 type storage struct {
-	open   func(ctx context.Context, used bool) (drivers.Pool, error)
-	used   bool // it was opened by an earlier process, or by this one
-	cancel context.CancelFunc
-	looked chan struct{} // closed after the first attempt
-	there  chan struct{} // closed when driver is set, which is then never changed
-	ended  chan struct{}
-	fresh  chan chan error // asks for new storage in place of what is lost
+	open            func(ctx context.Context, used bool) (drivers.Pool, error)
+	used            bool // the pool has been opened before
+	cancel          context.CancelFunc
+	attempted       chan struct{} // closed after the first attempt to open
+	ready           chan struct{} // closed once driver is set; driver never changes after that
+	done            chan struct{}
+	replaceRequests chan chan error // requests to create an empty pool in place of the lost one
 
 	driver drivers.Pool
 
-	mu  sync.Mutex
-	why error
+	mu      sync.Mutex
+	lastErr error
 }
 
-// seek starts to look for storage.
-func seek(ctx context.Context, used bool, open func(ctx context.Context, used bool) (drivers.Pool, error)) *storage {
+// startOpening returns a storage, and starts the goroutine that opens it.
+func startOpening(ctx context.Context, used bool, open func(ctx context.Context, used bool) (drivers.Pool, error)) *storage {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s := &storage{
-		open: open, used: used, cancel: cancel, looked: make(chan struct{}), there: make(chan struct{}), ended: make(chan struct{}),
-		fresh: make(chan chan error), why: fmt.Errorf("does not answer yet: %w", cairn.ErrUnavailable),
+		open: open, used: used, cancel: cancel, attempted: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
+		replaceRequests: make(chan chan error), lastErr: fmt.Errorf("does not answer yet: %w", cairn.ErrUnavailable),
 	}
-	go s.run(ctx)
+	go s.openWithRetries(ctx)
 	return s
 }
 
-func (s *storage) run(ctx context.Context) {
-	defer close(s.ended)
-	err := s.try(ctx, s.used)
-	close(s.looked)
+func (s *storage) openWithRetries(ctx context.Context) {
+	defer close(s.done)
+	err := s.tryOpen(ctx, s.used)
+	close(s.attempted)
 	if err != nil && !s.used {
-		return // a pool that never was is a mistake in the configuration, which is not waited for
+		return // A new pool that fails to open is a configuration error, so do not retry.
 	}
 	for err != nil {
 		select {
 		case <-time.After(openInterval):
-			err = s.try(ctx, true)
-		case answer := <-s.fresh:
-			if err = s.try(ctx, true); err == nil {
-				answer <- fmt.Errorf("its storage is available again, so it was not replaced: %w", cairn.ErrPrecondition)
+			err = s.tryOpen(ctx, true)
+		case result := <-s.replaceRequests:
+			if err = s.tryOpen(ctx, true); err == nil {
+				result <- fmt.Errorf("its storage is available again, so it was not replaced: %w", cairn.ErrPrecondition)
 				return
 			}
-			err = s.try(ctx, false)
-			answer <- err
+			err = s.tryOpen(ctx, false)
+			result <- err
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (s *storage) try(ctx context.Context, used bool) error {
+func (s *storage) tryOpen(ctx context.Context, used bool) error {
 	driver, err := s.open(ctx, used)
 	if err == nil {
 		s.driver = driver
-		close(s.there)
+		close(s.ready)
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.why = err
+	s.lastErr = err
 	return err
 }
 
-// pool is the driver, or the storage itself while it is missing.
-func (s *storage) pool() drivers.Pool {
+// currentDriver returns the driver, or s as a placeholder while the storage is missing.
+func (s *storage) currentDriver() drivers.Pool {
 	select {
-	case <-s.there:
+	case <-s.ready:
 		return s.driver
 	default:
 		return s
 	}
 }
 
-// Missing says why the storage is not there; nil if it is.
+// Missing returns an error that explains why the storage is missing, or nil if it is available.
 func (s *storage) Missing() error {
 	select {
-	case <-s.there:
+	case <-s.ready:
 		return nil
 	default:
 	}
-	// Not wrapped: that the storage is not found says nothing about what is on it.
-	why := strings.TrimSuffix(s.cause().Error(), ": "+cairn.ErrUnavailable.Error())
+	// Do not wrap the cause. Callers would mistake its ErrNotFound for proof that a replica does
+	// not exist.
+	why := strings.TrimSuffix(s.lastError().Error(), ": "+cairn.ErrUnavailable.Error())
 	return fmt.Errorf("storage is missing (%s): %w", why, cairn.ErrUnavailable)
 }
 
-// cause is what the last attempt to open the storage came to.
-func (s *storage) cause() error {
+// lastError returns the error of the most recent attempt to open the storage.
+func (s *storage) lastError() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.why
+	return s.lastErr
 }
 
-// replace makes an empty pool of what is found where lost storage was.
+// replace creates an empty pool at the location of the lost storage.
 func (s *storage) replace(ctx context.Context) error {
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	select {
-	case s.fresh <- answer:
-	case <-s.there:
+	case s.replaceRequests <- result:
+	case <-s.ready:
 		return fmt.Errorf("its storage is available, so it was not replaced: %w", cairn.ErrPrecondition)
 	case <-ctx.Done():
 		return fmt.Errorf("its storage hangs: %w", cairn.ErrTimeout)
 	}
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("its storage hangs: %w", cairn.ErrTimeout)
 	}
 }
 
-// close lets other processes open the pool.
+// close closes the driver, so that other processes can open the pool.
 func (s *storage) close() error {
 	s.cancel()
 	select {
-	case <-s.ended:
-	case <-time.After(closeTimeout): // it hangs, and ends with the process
+	case <-s.done:
+	case <-time.After(closeTimeout): // The disk hangs. The goroutine ends with the process.
 		return nil
 	}
-	if closer, ok := s.pool().(io.Closer); ok {
+	if closer, ok := s.currentDriver().(io.Closer); ok {
 		return closer.Close()
 	}
 	return nil
@@ -175,13 +178,14 @@ func (s *storage) Create(context.Context, drivers.CreateSpec) (drivers.Object, e
 // Delete implements drivers.Pool.
 func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { return s.Missing() }
 
-// What a node remembers of a pool, in a file of its data directory that is named after the pool. Of pools of earlier releases the
-// file is empty.
+// ownFileSystem is the content of the marker file pools/<name> in the data directory if the pool
+// has its own file system. The file is empty otherwise, and for pools recorded by earlier releases.
 const ownFileSystem = "own file system\n"
 
-// Used reports whether this node has opened a pool of that name before, and whether that was on a file system of its own. A node that has
-// lost its data directory and joined again has no file for it. Then it goes by what the cluster told it when it joined: or it would take an
-// empty mount point for a new pool.
+// WasUsed reports whether this node has opened a pool of that name before, and whether the pool had
+// its own file system. A node that lost its data directory and rejoined has no marker file. WasUsed
+// then consults the pools that the cluster reported at the join. Otherwise the node would mistake
+// an empty mount point for a new pool.
 func Used(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {
@@ -194,7 +198,7 @@ func Used(dataDir, name string) (used, own bool, err error) {
 	return err == nil && Former(id, name) != nil, false, err
 }
 
-// Former returns a pool that the node had when it joined again, or nil.
+// FindFormerPool returns the named pool among those that the node had before it rejoined, or nil.
 func Former(id *cluster.Identity, name string) *cairn.Pool {
 	for i := range id.Pools {
 		if id.Pools[i].Name == name {
@@ -204,35 +208,37 @@ func Former(id *cluster.Identity, name string) *cairn.Pool {
 	return nil
 }
 
-// rememberPool records that the pool has its mark. Should power fail before, the next start takes it for a new pool, and an
-// unmounted disk for an empty one: its shares are then missing, which is a fault and makes nothing new in their place.
-func rememberPool(dataDir string, config Config) error {
+// recordPoolUsed writes the marker file which records that the pool has been initialized. If power
+// fails before that, the next start treats the pool as new, and an unmounted disk as empty. Its
+// shares are then reported as missing. That is a fault, and they are not re-created empty.
+func recordPoolUsed(dataDir string, config Config) error {
 	text := ""
-	if own, err := onOwnFileSystem(config.Path); err != nil {
-		return fmt.Errorf("remember: %w", err)
+	if own, err := isOnOwnFileSystem(config.Path); err != nil {
+		return fmt.Errorf("record the pool in the data directory: %w", err)
 	} else if own {
 		text = ownFileSystem
 	}
 	dir := filepath.Join(dataDir, "pools")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("remember: %w", err)
+		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
-	// The file is rewritten only if it changes, and may stay as it is on a full system disk: that
-	// must not make the pool missing.
+	// Rewrite the file only if its content changes. If the system disk is full, keep the old
+	// content, because that must not make the pool missing.
 	path := filepath.Join(dir, config.Name)
-	old, unread := os.ReadFile(path)
-	if unread == nil && string(old) == text {
+	old, readErr := os.ReadFile(path)
+	if readErr == nil && string(old) == text {
 		return nil
 	}
 	err := os.WriteFile(path, []byte(text), 0o600)
-	if err != nil && (unread != nil || !errors.Is(err, unix.ENOSPC)) {
-		return fmt.Errorf("remember: %w", err)
+	if err != nil && (readErr != nil || !errors.Is(err, unix.ENOSPC)) {
+		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
 	return nil
 }
 
-// onOwnFileSystem reports whether a directory is on another file system than the root directory. What has none is not.
-func onOwnFileSystem(path string) (bool, error) {
+// isOnOwnFileSystem reports whether path is on a different file system than the root directory. It
+// returns false for an empty path.
+func isOnOwnFileSystem(path string) (bool, error) {
 	if path == "" {
 		return false, nil
 	}
