@@ -3,8 +3,8 @@ package pb
 
 import "embed"
 
-// Sources are the proto files of the public API, under the paths by which they import each other.
-// They have the comments that compiled descriptors lack.
+// Sources contains the proto files of the public API, under their import paths. They provide the
+// comments that compiled descriptors lack.
 //
 //go:embed cairn/v1/*.proto
 var Sources embed.FS
