@@ -20,4 +20,4 @@ type BackupResult struct {
 }
 
 // RestoreSuffix is appended to the name of a share while a backup is being restored into it.
-const Restoring = ".restore"
+const RestoreSuffix = ".restore"

@@ -49,7 +49,7 @@ func (p *Pool) Provisionable() int64 {
 
 // Available returns how many more bytes may be provisioned in the pool, given the bytes already
 // provisioned.
-func (p *Pool) Room(provisioned int64) int64 { return max(0, p.Provisionable()-provisioned) }
+func (p *Pool) Available(provisioned int64) int64 { return max(0, p.Provisionable()-provisioned) }
 
 // WarningPrefix marks an entry of Pool.Notes that requires operator action. Other notes are
 // informational.

@@ -30,7 +30,7 @@ const (
 
 // RecycleRetention returns how long deleted shares stay restorable, given the extra specs of their
 // type. It is 0 for types that zero data on deletion.
-func BinTime(specs map[string]string) (time.Duration, error) {
+func RecycleRetention(specs map[string]string) (time.Duration, error) {
 	text, set := specs[SpecBin]
 	switch {
 	case specs[SpecClear] == ClearZero || text == recycleOff:

@@ -83,12 +83,12 @@ type ReplicaWant struct {
 	Sealed bool
 	// SyncTo is the sync point that a standby must have before it can be promoted.
 	SyncTo SnapshotID
-	// Keep specifies the diverged data that the node must preserve in a snapshot before it rolls
+	// Divergence specifies the diverged data that the node must preserve in a snapshot before it rolls
 	// the replica back.
-	Keep Keep
+	Keep Divergence
 	// Back requests a rollback after a failover to this replica. Before exporting the share, the
 	// node preserves data newer than Back.Base as Back.Snapshot, and then reverts to Back.Base.
-	Back Keep `since:"3"`
+	Back Divergence `since:"3"`
 	// CheckOnly turns Revert into a dry run: the node unexports the share and checks that the
 	// revert can succeed, but changes no data.
 	CheckOnly bool `since:"8"`
@@ -99,7 +99,7 @@ type ReplicaWant struct {
 // Divergence describes writes that may exist on only one replica. That replica was active when
 // another replica was promoted from the sync point Base. The writes after Base must be preserved as
 // the diverged snapshot Snapshot. The zero value means that there is nothing to preserve.
-type Keep struct {
+type Divergence struct {
 	Snapshot SnapshotID
 	Base     SnapshotID
 }

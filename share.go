@@ -51,7 +51,7 @@ type Share struct {
 
 // Ref returns a reference to the share.
 func (s *Share) Ref() Ref {
-	if s.Volume() {
+	if s.IsVolume() {
 		return Ref{Kind: KindVolume, ID: string(s.ID), Name: s.Name}
 	}
 	return Ref{Kind: KindShare, ID: string(s.ID), Name: s.Name}
@@ -64,7 +64,7 @@ func (s *Share) Deleted() bool { return s.Status == StatusDeleting || s.Bin.At !
 // IsVolume reports whether hosts attach the share as a block device. It returns false for
 // block-format shares that the first release created: those have no protocol and are directories
 // that are never exported.
-func (s *Share) Volume() bool { return s.Protocol.Traits().Format == FormatBlock }
+func (s *Share) IsVolume() bool { return s.Protocol.Traits().Format == FormatBlock }
 
 // Offer is a pending transfer of a share to another project. Any caller with the transfer key can
 // accept it before Until (Unix nanoseconds). The zero value means no offer.

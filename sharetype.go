@@ -32,7 +32,9 @@ type ShareType struct {
 // NeedsNetworkFence reports whether shares of this type need the packet filter fence when served
 // over p. They do if an automatic failover can activate another replica while the old node's
 // protocol server still accepts writes.
-func (t *ShareType) NeedsGate(p Protocol) bool { return p.Traits().Gated && t.Failover == FailoverAuto }
+func (t *ShareType) NeedsNetworkFence(p Protocol) bool {
+	return p.Traits().Gated && t.Failover == FailoverAuto
+}
 
 // MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.
 func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }

@@ -39,7 +39,7 @@ func (s Status) CanBecome(next Status) bool {
 }
 
 // DisplayStatus returns the status that the API reports for the share. task may be nil.
-func ShownStatus(s *Share, task *Task) Status {
+func DisplayStatus(s *Share, task *Task) Status {
 	switch {
 	case !task.Running() || s.Deleted():
 	case task.Kind == TaskRestore:
@@ -54,7 +54,7 @@ func ShownStatus(s *Share, task *Task) Status {
 // (manila/common/constants.py). task may be nil.
 func ManilaStatus(s *Share, task *Task) string {
 	broken := !s.Fault.Healthy()
-	if display := ShownStatus(s, task); display != s.Status && !broken {
+	if display := DisplayStatus(s, task); display != s.Status && !broken {
 		return string(display)
 	}
 	switch s.Status {

@@ -49,7 +49,9 @@ type Outcome struct {
 
 // RequeueAt returns an Outcome that schedules the next pass shortly before due. Jitter can lengthen
 // a delay by 10%, so the Outcome covers only 90% of the remaining time, and at least a second.
-func Until(due, now time.Time) Outcome { return Outcome{Again: max(due.Sub(now)*9/10, time.Second)} }
+func RequeueAt(due, now time.Time) Outcome {
+	return Outcome{Again: max(due.Sub(now)*9/10, time.Second)}
+}
 
 // Clock provides the current time and timers. The default uses the process's monotonic clock.
 type Clock interface {
@@ -158,7 +160,7 @@ type passKey struct{}
 
 // SetStep records a short description of the running pass's current step, which ActorStatus
 // reports. Outside of a pass it does nothing.
-func Doing(ctx context.Context, step string) {
+func SetStep(ctx context.Context, step string) {
 	if p, ok := ctx.Value(passKey{}).(*pass); ok {
 		p.step.Store(&step)
 	}

@@ -299,7 +299,7 @@ func TestPassTimeoutCancelsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var err error
 		r := startRuntime(t, Config{PassTimeout: 5 * time.Second}, func(ctx context.Context, id string) (Outcome, error) {
-			Doing(ctx, "clone x")
+			SetStep(ctx, "clone x")
 			<-ctx.Done()
 			err = ctx.Err()
 			return Outcome{}, nil

@@ -185,7 +185,7 @@ func (s *Service) Delete(ctx context.Context, name, backup string) error {
 
 func backupToPB(repository string, b Backup) *pb.Backup {
 	name := b.Of.Name
-	if b.Of.Volume() {
+	if b.Of.IsVolume() {
 		name = b.Of.Ref().String()
 	}
 	return &pb.Backup{

@@ -59,7 +59,7 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 		return b, err
 	}
 	save := r.SaveFiles
-	if job.Share.Volume() {
+	if job.Share.IsVolume() {
 		save = r.SaveVolume
 	}
 	err = s.Replicas.ReadSnapshot(ctx, job.Share.Active, func(at time.Time, root string, size int64) (err error) {
@@ -97,7 +97,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	}
 	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
 		// failpoint: restoring
-		if job.Share.Volume() {
+		if job.Share.IsVolume() {
 			return r.RestoreVolume(ctx, job.Backup, object.Root, object.Size)
 		}
 		warnings, err = r.RestoreTree(ctx, job.Backup, object.Root, s.MapACL)

@@ -44,7 +44,7 @@ type Coordinator struct {
 // participant is a local or remote node in a barrier. It releases its locks and resumes writes when
 // the context that it was created with is cancelled.
 type participant interface {
-	lockReplicas(cuts []drivers.Cut) error
+	lockReplicas(cuts []drivers.SnapshotRequest) error
 	quiesceWrites(quiesceLimit time.Duration, alone bool) error
 	takeSnapshots() error
 	// resumeWrites resumes client writes and returns how long they were quiesced.
@@ -59,9 +59,9 @@ type participant interface {
 // different time. It returns cairn.ErrTimeout if the snapshots could not be taken within the
 // quiesce limit, and cairn.ErrBusy if another operation is using a replica.
 func (c *Coordinator) Cut(ctx context.Context, members []group.Member) (held time.Duration, err error) {
-	cuts := make(map[cairn.NodeID][]drivers.Cut)
+	cuts := make(map[cairn.NodeID][]drivers.SnapshotRequest)
 	for _, m := range members {
-		cuts[m.Node] = append(cuts[m.Node], drivers.Cut{Replica: m.Replica, Epoch: m.Epoch, Snapshot: m.Snapshot})
+		cuts[m.Node] = append(cuts[m.Node], drivers.SnapshotRequest{Replica: m.Replica, Epoch: m.Epoch, Snapshot: m.Snapshot})
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil) // Resume writes on all nodes, whatever the outcome.

@@ -64,7 +64,7 @@ type node struct {
 // process is the part of a node's state that is lost when the node is killed.
 type process struct {
 	pool    drivers.Pool
-	visitor *replica.Visitor
+	visitor *replica.Locker
 	wake    func()
 	stop    func()
 }
@@ -75,7 +75,7 @@ func poolID(id cairn.NodeID) cairn.PoolID { return cairn.MakePoolID(id, "data") 
 // pool.
 func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id cairn.PoolID) drivers.Pool, cut barrierFunc) *cluster {
 	c := &cluster{T: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*node), fakeBarrier: cut}
-	founder := identitytest.Found(t)
+	founder := identitytest.Bootstrap(t)
 	c.mustApply(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"}})
 	scratch, err := os.MkdirTemp("/dev/shm", "cairn-barrier-")
 	if err != nil {
@@ -135,7 +135,7 @@ func (n *node) start() {
 	})
 	runtime := actors.New(actors.Config{Logger: log, Backoff: actors.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}})
 	runtime.Handle(cairn.KindReplica, actor)
-	p.visitor = &replica.Visitor{Actor: actor, Wake: runtime.Wake}
+	p.visitor = &replica.Locker{Actor: actor, Wake: runtime.Wake}
 	runtime.Handle(cairn.KindGroup, &group.Actor{Node: n.id, Viewer: n.cluster, Applier: n.cluster, Barrier: n.newBarrier(p.visitor), Now: time.Now})
 
 	peers := grpc.NewServer(grpc.Creds(credentials.NewTLS(n.identity.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC))))
@@ -154,7 +154,7 @@ func (n *node) start() {
 	}
 	p.wake = func() {
 		runtime.WakeAll(replica.Keys(n.View(), n.id))
-		runtime.WakeAll(group.Woken(n.View(), n.id, nil))
+		runtime.WakeAll(group.KeysToWake(n.View(), n.id, nil))
 	}
 	p.wake()
 	p.stop = sync.OnceFunc(func() {
@@ -178,10 +178,10 @@ func (n *node) kill() {
 }
 
 // replicaStorage adapts the replica actor's locking to barrier.Storage.
-type replicaStorage struct{ *replica.Visitor }
+type replicaStorage struct{ *replica.Locker }
 
-func (v replicaStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
-	visit, err := v.Visitor.Enter(ctx, cuts)
+func (v replicaStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
+	visit, err := v.Locker.Lock(ctx, cuts)
 	if err != nil {
 		return nil, err
 	}
@@ -189,7 +189,7 @@ func (v replicaStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.
 }
 
 // newBarrier returns the barrier for the node's group actor.
-func (n *node) newBarrier(visitor *replica.Visitor) group.Barrier {
+func (n *node) newBarrier(visitor *replica.Locker) group.Barrier {
 	if n.fakeBarrier != nil {
 		return n.fakeBarrier
 	}

@@ -250,7 +250,7 @@ func TestCheckDetectsSequentialSnapshots(t *testing.T) {
 		for _, m := range members {
 			ctx, leave := context.WithCancel(ctx)
 			defer leave()
-			visit, err := g.nodes[m.Node].process.Load().visitor.Enter(ctx, []drivers.Cut{{Replica: m.Replica, Epoch: m.Epoch, Snapshot: m.Snapshot}})
+			visit, err := g.nodes[m.Node].process.Load().visitor.Lock(ctx, []drivers.SnapshotRequest{{Replica: m.Replica, Epoch: m.Epoch, Snapshot: m.Snapshot}})
 			if err == nil {
 				err = visit.Cut(ctx)
 			}

@@ -13,11 +13,11 @@ import (
 type Storage interface {
 	// Enter locks the replicas, and returns once no other operation can change their data or their
 	// exports. The lock is held until ctx is cancelled.
-	Enter(ctx context.Context, cuts []drivers.Cut) (Place, error)
+	Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (Session, error)
 }
 
 // Session is exclusive access to the locked replicas of one node.
-type Place interface {
+type Session interface {
 	// Hold quiesces writes. It returns once the node has stopped acknowledging changes to the
 	// replicas. Writes resume at the latest when ctx is cancelled. If the node is the only
 	// participant (alone) and can take all snapshots atomically, it need not quiesce anything.
@@ -36,7 +36,7 @@ type localParticipant struct {
 	ctx           context.Context // Context of the entire barrier.
 	abort         context.CancelCauseFunc
 	storage       Storage
-	session       Place
+	session       Session
 	quiesceCtx    context.Context // Done when writes resume. cancelQuiesce cancels it.
 	cancelQuiesce context.CancelFunc
 	stopAbort     func() bool // Stops the callback that aborts the barrier when quiesceCtx is done.
@@ -53,7 +53,7 @@ func newLocalParticipant(ctx context.Context, storage Storage, timeoutScale int)
 	return p
 }
 
-func (p *localParticipant) lockReplicas(cuts []drivers.Cut) (err error) {
+func (p *localParticipant) lockReplicas(cuts []drivers.SnapshotRequest) (err error) {
 	if p.session != nil || len(cuts) == 0 {
 		return errStepOrder
 	}

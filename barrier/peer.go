@@ -52,9 +52,9 @@ func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest
 func (p *localParticipant) handleStep(request *peerv1.TakePartRequest) (held time.Duration, err error) {
 	switch request.GetStep() {
 	case peerv1.BarrierStep_BARRIER_STEP_ENTER:
-		var cuts []drivers.Cut
+		var cuts []drivers.SnapshotRequest
 		for _, c := range request.GetCuts() {
-			cuts = append(cuts, drivers.Cut{Replica: cairn.ReplicaID(c.GetReplica()), Epoch: c.GetEpoch(), Snapshot: cairn.SnapshotID(c.GetSnapshot())})
+			cuts = append(cuts, drivers.SnapshotRequest{Replica: cairn.ReplicaID(c.GetReplica()), Epoch: c.GetEpoch(), Snapshot: cairn.SnapshotID(c.GetSnapshot())})
 		}
 		return 0, p.lockReplicas(cuts)
 	case peerv1.BarrierStep_BARRIER_STEP_HOLD:
@@ -75,7 +75,7 @@ type remoteParticipant struct {
 	stream grpc.BidiStreamingClient[peerv1.TakePartRequest, peerv1.TakePartResponse]
 }
 
-func (r *remoteParticipant) lockReplicas(cuts []drivers.Cut) error {
+func (r *remoteParticipant) lockReplicas(cuts []drivers.SnapshotRequest) error {
 	conn, err := r.conn(r.ctx, r.node)
 	if err != nil {
 		return err

@@ -56,7 +56,7 @@ func (n *Node) Announced() bool { return n.life.announced.Load() }
 // reportRollback records an event for operators if this node's disk was rolled back to an older
 // image. The event is purely informational.
 func (n *Node) reportRollback(ctx context.Context, meta fsm.Meta, node cairn.Node) {
-	forgot := n.engine.Forgot(ctx)
+	forgot := n.engine.LostEntries(ctx)
 	if forgot == 0 {
 		return
 	}
@@ -132,8 +132,8 @@ func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv
 		return 0, err
 	}
 	// failpoint: registered
-	t.leases.Settle(sender, true, result.Index)
-	t.leases.Heard(sender, 0)
+	t.leases.RecordCommit(sender, true, result.Index)
+	t.leases.RecordHeartbeat(sender, 0)
 	t.wakeReconciler()
 	if _, err := n.commit(ctx, request.GetRegisterPools()); err != nil {
 		return 0, err

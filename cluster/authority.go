@@ -80,7 +80,7 @@ func (n *Node) committedClusterRow(ctx context.Context) (*cairn.Cluster, error) 
 	if !n.engine.Leading() {
 		return nil, n.notLeaderError()
 	}
-	if err := n.engine.Begin(ctx); err != nil {
+	if err := n.engine.BeginTerm(ctx); err != nil {
 		return nil, err
 	}
 	if cluster := n.View().Cluster(); cluster != nil {
@@ -184,7 +184,7 @@ func (n *Node) watchCA() {
 	for {
 		var retry <-chan time.Time
 		if cluster := n.View().Cluster(); cluster != nil {
-			if err := n.identity.Settle(cluster.CAFingerprint); err != nil {
+			if err := n.identity.CommitAuthority(cluster.CAFingerprint); err != nil {
 				n.config.Logger.Error("CA: this node still trusts the old CA", "error", err)
 				retry = time.After(renewRetry)
 			}

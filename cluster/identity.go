@@ -22,7 +22,7 @@ type InitConfig struct {
 // Init prepares the data directory of the first node of a new cluster. It is atomic with respect to
 // crashes. It returns cairn.ErrExists if the directory already belongs to a node.
 func Init(c InitConfig) (*Identity, error) {
-	return identity.Found(c.DataDir, c.NodeName, c.ClusterName, c.Hosts, c.Patience, wallClock())
+	return identity.Bootstrap(c.DataDir, c.NodeName, c.ClusterName, c.Hosts, c.Patience, wallClock())
 }
 
 // LoadIdentity reads the identity in a data directory. It returns cairn.ErrNotFound if there is

@@ -118,7 +118,7 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 func (n *Node) ensureRemovedFromRaft(ctx context.Context, node cairn.NodeID) error {
 	term := n.engine.Raft().CurrentTerm()
 	if !n.isInRaftConfig(node) {
-		if err := n.engine.Begin(ctx); err != nil {
+		if err := n.engine.BeginTerm(ctx); err != nil {
 			return err
 		}
 		if n.engine.Raft().CurrentTerm() == term { // In the same term, the barrier also committed all earlier entries.

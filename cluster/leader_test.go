@@ -175,7 +175,7 @@ func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()
 	dead, follower := leader.Identity().Node, c.Nodes[(c.Index(leader)+1)%3]
-	conn, err := follower.Reach(t.Context(), dead)
+	conn, err := follower.ReadyConn(t.Context(), dead)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 	if request.GetLogError() != "" && t.hasWritingMajority() {
 		return response, nil
 	}
-	grant, fenced := t.leases.Heard(node, request.GetAppliedIndex())
+	grant, fenced := t.leases.RecordHeartbeat(node, request.GetAppliedIndex())
 	if fenced || row.State != cairn.NodeUp {
 		response.Revoked = true
 		return response, nil
@@ -95,9 +95,9 @@ func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	}
 	var newState cairn.NodeState
 	switch {
-	case node.State == cairn.NodeUp && t.leases.Condemn(id):
+	case node.State == cairn.NodeUp && t.leases.FenceIfSilent(id):
 		newState = cairn.NodeDown
-	case node.State == cairn.NodeDown && t.leases.Back(id):
+	case node.State == cairn.NodeDown && t.leases.HasReturned(id):
 		newState = cairn.NodeUp
 	default:
 		return
@@ -111,10 +111,10 @@ func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	if err != nil {
 		return // The next tick retries. Until then the node gets no lease.
 	}
-	t.leases.Settle(id, newState == cairn.NodeUp, result.Index)
+	t.leases.RecordCommit(id, newState == cairn.NodeUp, result.Index)
 	logger := t.node.config.Logger
 	if newest, _, _ := t.reports.latest(id); newest.logError != "" {
 		logger = logger.With("log_error", newest.logError)
 	}
-	logger.Warn("node: is "+string(newState), "node", node.Name, "silent", t.leases.Silent(id).Round(time.Millisecond))
+	logger.Warn("node: is "+string(newState), "node", node.Name, "silent", t.leases.SinceHeartbeat(id).Round(time.Millisecond))
 }

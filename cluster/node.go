@@ -178,7 +178,7 @@ func (n *Node) Machine() *fsm.Machine { return n.machine }
 
 // HasEmptyLog reports whether this node has joined but has not yet received any state from the
 // leader.
-func (n *Node) Blank() bool {
+func (n *Node) HasEmptyLog() bool {
 	last, _ := n.engine.LastLog()
 	return last == 0
 }
@@ -218,7 +218,7 @@ func (n *Node) Conn(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, error
 
 // ReadyConn is like Conn but waits until the connection is established. An error guarantees that
 // nothing was sent.
-func (n *Node) Reach(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
+func (n *Node) ReadyConn(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
 	return n.peers.readyConn(ctx, id)
 }
 

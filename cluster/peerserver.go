@@ -92,7 +92,7 @@ func (s *peerServer) ReadIndex(ctx context.Context, _ *peerv1.ReadIndexRequest) 
 	if _, err := s.authorizeMember(ctx); err != nil {
 		return nil, errorToStatus(err)
 	}
-	s.node.engine.SpreadNow()
+	s.node.engine.BroadcastCommitNow()
 	index, err := s.node.engine.ReadIndex(ctx)
 	if errors.Is(err, consensus.ErrNotLeader) {
 		err = s.node.notLeaderError()

@@ -29,7 +29,7 @@ type Recovery struct {
 	Dial Dial // connects to other nodes; tests may replace it
 
 	identity *Identity
-	log      *consensus.Stopped
+	log      *consensus.OfflineLog
 }
 
 // NewRecovery opens a node's data directory. It returns cairn.ErrInUse while the node's server
@@ -43,7 +43,7 @@ func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
 	if _, err := os.Stat(dir); err != nil { // Opening the log would create the directory.
 		return nil, fmt.Errorf("node %s: has no state to continue with: %w: %w", id.Name, err, cairn.ErrPrecondition)
 	}
-	log, err := consensus.OpenStopped(dir, logger)
+	log, err := consensus.OpenOffline(dir, logger)
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func (r *Recovery) checkVersions(members []probedMember) error {
 
 // ForceSingleVoter makes this node the only voter and marks the given nodes as lost. The node
 // becomes leader as soon as its server starts.
-func (r *Recovery) GoOn(lost []*cairn.Node) error {
+func (r *Recovery) ForceSingleVoter(lost []*cairn.Node) error {
 	var servers []raft.Server
 	for _, s := range r.log.Servers() {
 		if slices.ContainsFunc(lost, func(n *cairn.Node) bool { return raftID(n.ID) == s.ID }) {
@@ -210,5 +210,5 @@ func (r *Recovery) GoOn(lost []*cairn.Node) error {
 		command := fsm.Encode(meta, &fsm.SetNodeState{Node: node.ID, State: cairn.NodeDown, Lost: true})
 		commands = append(commands, command)
 	}
-	return r.log.GoOn(servers, commands...)
+	return r.log.ForceConfiguration(servers, commands...)
 }

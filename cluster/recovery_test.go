@@ -53,7 +53,7 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	r := openRecovery(t, c.Nodes[survivor])
 	nodes, err := r.Check(t.Context(), names)
 	if err == nil {
-		err = r.GoOn(nodes)
+		err = r.ForceSingleVoter(nodes)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -47,7 +47,7 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 		t.Errorf("it is node %s with pools %+v, want %s with the pool that it had", identity.Node, identity.Pools, id)
 	}
 	c.Open(index)
-	if !s.Blank() {
+	if !s.HasEmptyLog() {
 		t.Error("it has a state before it has announced itself")
 	}
 	c.Announce(index)
@@ -84,7 +84,7 @@ func TestRejoinAfterRecovery(t *testing.T) {
 	r := openRecovery(t, c.Nodes[0])
 	nodes, err := r.Check(t.Context(), []string{"n2"})
 	if err == nil {
-		err = r.GoOn(nodes)
+		err = r.ForceSingleVoter(nodes)
 	}
 	if err != nil {
 		t.Fatal(err)

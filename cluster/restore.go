@@ -45,7 +45,7 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 		return fmt.Errorf("node %s: is not in the backup; it has: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrNotFound)
 	}
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1) // The state machine computes the same value.
-	restored, err := identity.Remake(node, incarnation, identity.Grant{
+	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,
 		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.formerPools(node),
 	}, r.Hosts, r.Now)
@@ -61,7 +61,7 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	}
 	return restored.Commit(r.DataDir, func(dir string) error {
 		self := raft.Server{Suffrage: raft.Voter, ID: raftID(node.ID), Address: raftAddress(node.ID, r.Advertise)}
-		return consensus.Begin(dir, r.Backup.state.Snapshot(), r.Backup.Term, self, r.Logger, commands...)
+		return consensus.BootstrapFromSnapshot(dir, r.Backup.state.Snapshot(), r.Backup.Term, self, r.Logger, commands...)
 	})
 }
 

@@ -68,7 +68,7 @@ func (n *Node) startTerm() (stop func()) {
 }
 
 func (n *Node) runTerm(ctx context.Context) {
-	if !n.retryWhileLeader(ctx, "leader: cannot start its term", n.engine.Begin) || !n.retryWhileLeader(ctx, "leader: cannot initialise the cluster", n.initCluster) {
+	if !n.retryWhileLeader(ctx, "leader: cannot start its term", n.engine.BeginTerm) || !n.retryWhileLeader(ctx, "leader: cannot initialise the cluster", n.initCluster) {
 		return
 	}
 	n.config.Logger.Info("leader: this node leads the cluster", "node", n.identity.Name)

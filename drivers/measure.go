@@ -13,11 +13,11 @@ type Measurer interface {
 	// Measure returns the usage of all ready replicas and snapshots. It reads neither users' files
 	// nor their directories, and does not run a tool per replica. It may run concurrently with any
 	// other call.
-	Measure(ctx context.Context) (map[cairn.ReplicaID]Holding, error)
+	Measure(ctx context.Context) (map[cairn.ReplicaID]ReplicaUsage, error)
 }
 
 // ReplicaUsage is the space that a replica and each of its snapshots use.
-type Holding struct {
+type ReplicaUsage struct {
 	Amount
 	Snapshots map[cairn.SnapshotID]Amount
 }

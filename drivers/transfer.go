@@ -13,11 +13,11 @@ type GroupSnapshotter interface {
 	// CreateGroupSnapshot creates all of the snapshots or none. If all of them exist, it succeeds
 	// and leaves them unchanged. If only some exist, it returns cairn.ErrExists, because the
 	// missing ones would capture a different point in time.
-	CreateGroupSnapshot(ctx context.Context, cuts []Cut) error
+	CreateGroupSnapshot(ctx context.Context, cuts []SnapshotRequest) error
 }
 
 // SnapshotRequest specifies one member of a group snapshot.
-type Cut struct {
+type SnapshotRequest struct {
 	Replica  cairn.ReplicaID
 	Epoch    uint64
 	Snapshot cairn.SnapshotID

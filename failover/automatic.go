@@ -94,13 +94,13 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 		next := decision{
 			fsm.Failover{
 				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window), Missing: s.poolMissing,
-				Back: cairn.Keep{Base: groupRevertTarget(view, s.share)},
+				Back: cairn.Divergence{Base: groupRevertTarget(view, s.share)},
 			},
 			handover.Attempt{
 				Share: s.share, Task: view.Task(s.share.ID), Type: s.shareType, From: s.from, To: best.Row, FromNode: s.node, ToNode: best.Node, SyncPoint: best.newest,
 			},
 		}
-		if old := t.reasons.Of(s.share.ID); old.Rejected.Equal(next.attempt) {
+		if old := t.reasons.Get(s.share.ID); old.Rejected.Equal(next.attempt) {
 			reasons[s.share.ID] = old
 			continue
 		}
@@ -160,14 +160,14 @@ func (t *term) proposeFailovers(ctx context.Context, decided []decision, reasons
 		}
 		if err != nil {
 			for _, d := range decided {
-				reasons[d.failover.Share] = handover.Undecided(err)
+				reasons[d.failover.Share] = handover.UnknownOutcomeReason(err)
 			}
 			break
 		}
 		decided = decided[len(batch):]
 		for i, rejection := range result.Each {
 			if rejection != nil {
-				reasons[batch[i].failover.Share] = batch[i].attempt.Reject(rejection)
+				reasons[batch[i].failover.Share] = batch[i].attempt.RejectionReason(rejection)
 			} else {
 				done++
 			}

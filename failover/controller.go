@@ -39,7 +39,7 @@ type Applier interface {
 }
 
 // SyncStateClient queries a node for the sync state of its standbys.
-type Asker interface {
+type SyncStateClient interface {
 	// SyncStates returns the sync state of the given standbys, and must return when ctx is
 	// cancelled. Node clocks differ, so nodes report ages instead of times. AsOf is in this node's
 	// clock: the time just before the request was sent, minus the age.
@@ -75,7 +75,7 @@ type Placer interface {
 type Config struct {
 	Viewer  Viewer
 	Applier Applier
-	Asker   Asker
+	Asker   SyncStateClient
 	Leases  Leases
 	Placer  Placer
 	Changes Changes
@@ -169,7 +169,7 @@ func (c *Controller) Run(ctx context.Context) {
 // is not waiting or this node is a follower.
 func (c *Controller) Reason(share cairn.ShareID) string {
 	if t := c.term.Load(); t != nil {
-		return t.reasons.Of(share).Text
+		return t.reasons.Get(share).Text
 	}
 	return ""
 }

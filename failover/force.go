@@ -34,9 +34,9 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	}
 	querySyncStates(ctx, c.config, queried)
 	for _, s := range chosen {
-		if s.Silent != nil {
+		if s.QueryErr != nil {
 			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
-				share.Ref(), s.Node.Name, s.Silent, namedReplicaHint(to), cairn.ErrUnavailable)
+				share.Ref(), s.Node.Name, s.QueryErr, namedReplicaHint(to), cairn.ErrUnavailable)
 		}
 	}
 	best := freshestStandby(chosen)
@@ -148,14 +148,14 @@ func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (o
 	case to == "" && len(all) == 0:
 		return nil, fmt.Errorf("%s: has no other replica: %w", share.Ref(), cairn.ErrPrecondition)
 	case to == "":
-		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.Conditions(all, "has no sync point of the share"), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.DescribeStandbys(all, "has no sync point of the share"), cairn.ErrPrecondition)
 	case row == nil || row.Share != share.ID:
 		return nil, fmt.Errorf("%s: has no replica %q: %w", share.Ref(), to, cairn.ErrNotFound)
 	case to == share.Active:
 		return nil, fmt.Errorf("%s: is the active replica already: %w", row.Ref(), cairn.ErrInvalid)
 	}
 	s := handover.Standby{Row: row, Node: view.Node(row.Node)}
-	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.Condition("is ready"), cairn.ErrPrecondition)
+	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.DescribeState("is ready"), cairn.ErrPrecondition)
 }
 
 // DownSince returns when this leader first saw the node as down, which is the latest time at which

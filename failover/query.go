@@ -62,7 +62,7 @@ func queryNode(ctx context.Context, config Config, node cairn.NodeID, standbys [
 			err = fmt.Errorf("timed out after %s", config.Timing.Ask)
 		}
 		for _, s := range standbys {
-			s.Silent = err
+			s.QueryErr = err
 		}
 		return
 	}

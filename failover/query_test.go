@@ -57,8 +57,8 @@ func TestQueryIsSplitBelowGRPCMessageLimit(t *testing.T) {
 	}
 	querySyncStates(t.Context(), Config{Asker: client, Timing: Timing{Ask: time.Minute}}, candidates)
 	for _, s := range candidates {
-		if s.Silent != nil || s.newest == "" {
-			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.newest, s.Silent)
+		if s.QueryErr != nil || s.newest == "" {
+			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.newest, s.QueryErr)
 		}
 	}
 }

@@ -175,9 +175,9 @@ func checkRule(to ruleTarget, r *cairn.AccessRule) error {
 		return wrapf(cairn.ErrInvalid, "%s: level %q: want rw or ro", to.ref(), r.Level)
 	case to.snapshot != nil && r.Level != cairn.AccessRO:
 		return wrapf(cairn.ErrInvalid, "%s: a snapshot can only be read; use level ro", to.ref())
-	case to.share.Volume() && r.Kind != cairn.AccessHost:
+	case to.share.IsVolume() && r.Kind != cairn.AccessHost:
 		return wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
-	case to.share.Volume():
+	case to.share.IsVolume():
 		return checkHost(to, r)
 	}
 	r.Initiator = ""
@@ -276,7 +276,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if to.share.Volume() {
+	if to.share.IsVolume() {
 		return "", wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
 	}
 	if _, err := tx.admitTask(c.Share, cairn.TaskAllow); err != nil {

@@ -69,7 +69,7 @@ func (v *View) isRestoring(id cairn.ShareID) bool {
 
 // IsRestoreIncomplete reports whether a running restore has not yet completed the share's data.
 // Such a share is not exported.
-func (v *View) IsIncomplete(id cairn.ShareID) bool {
+func (v *View) IsRestoreIncomplete(id cairn.ShareID) bool {
 	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting
 }
 

@@ -65,7 +65,7 @@ func (c *FinishAuthority) apply(tx *Tx) (string, error) {
 	if err := tx.checkAllNodesListed(c.Nodes); err != nil {
 		return "", err
 	}
-	if lockedOut := tx.Behind(tx.meta.At); len(lockedOut) > 0 && !c.Force {
+	if lockedOut := tx.UsersWithOldCA(tx.meta.At); len(lockedOut) > 0 && !c.Force {
 		const maxNames = 5
 		names := strings.Join(lockedOut[:min(len(lockedOut), maxNames)], ", ")
 		if more := len(lockedOut) - maxNames; more > 0 {
@@ -121,7 +121,7 @@ func (c *RefreshUser) apply(tx *Tx) (string, error) {
 
 // UsersWithOldCA returns the users who would lose access if the CA rotation finished at the given
 // time, because the new CA has not signed their certificates.
-func (v *View) Behind(at int64) (names []string) {
+func (v *View) UsersWithOldCA(at int64) (names []string) {
 	cluster := v.Cluster()
 	if cluster == nil || cluster.NextCA == "" {
 		return nil

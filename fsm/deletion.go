@@ -113,7 +113,7 @@ func (tx *Tx) startDeletion(old *cairn.Share) error {
 	if tx.Move(row.ID).Running() {
 		tx.endMove(&row, cairn.TaskCancelled, cairn.Fault{})
 	}
-	tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Keep{} })
+	tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
 	return nil
 }
 
@@ -173,7 +173,7 @@ func (tx *Tx) recycleRetention(s *cairn.Share) time.Duration {
 	if s.Status != cairn.StatusAvailable || have.Presence != cairn.Present || have.Fault.Code == cairn.FaultMissing {
 		return 0
 	}
-	length, err := cairn.BinTime(tx.Type(s.Type).Specs)
+	length, err := cairn.RecycleRetention(tx.Type(s.Type).Specs)
 	if err != nil { // CreateType rejects an invalid spec.
 		return 0
 	}
@@ -262,7 +262,7 @@ func (tx *Tx) purgeClones(snap *cairn.Snapshot) {
 // the pool.
 func (tx *Tx) purgeForSpace(pool *cairn.Pool) {
 	provisioned := tx.provisioned.get(string(pool.ID))
-	if provisioned.Binned == 0 || provisioned.Binned <= pool.Room(provisioned.Bytes) {
+	if provisioned.Binned == 0 || provisioned.Binned <= pool.Available(provisioned.Bytes) {
 		return
 	}
 	var recycled []*cairn.Replica
@@ -276,7 +276,7 @@ func (tx *Tx) purgeForSpace(pool *cairn.Pool) {
 		return cmp.Or(cmp.Compare(tx.Share(a.Share).Bin.At, tx.Share(b.Share).Bin.At), cmp.Compare(a.ID, b.ID))
 	})
 	for _, r := range recycled {
-		if size <= pool.Room(provisioned.Bytes) {
+		if size <= pool.Available(provisioned.Bytes) {
 			return
 		}
 		// The purge fails if another share is being created from this one.
@@ -330,7 +330,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	}
 	for r := range tx.ReplicasOf(row.ID) {
 		pool, size := tx.Pool(r.Pool), reservedBytes(&row, r)
-		if now := tx.Provisioned(r.Pool); size > pool.Room(now) {
+		if now := tx.Provisioned(r.Pool); size > pool.Available(now) {
 			return "", wrapf(cairn.ErrCapacity, "%s: cannot be restored: pool %s already has %s of %s provisioned", old.Ref(), tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(pool.Provisionable()))
 		}
 		tx.addProvisioned(r.Pool, size, -size)

@@ -30,7 +30,7 @@ type PutAside struct {
 	// For a standby, Keep.Base is the newest snapshot that it shares with the active replica, or ""
 	// if there is none. An empty Keep.Snapshot means that the data is already preserved; the
 	// command then only preserves the user snapshots that the active replica has lost.
-	Keep cairn.Keep
+	Keep cairn.Divergence
 }
 
 func (*GiveWay) op() Op           { return OpGiveWay }
@@ -70,7 +70,7 @@ func (c *PutAside) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "replica %s: is not on node %s in epoch %d", c.Replica, c.Node, c.Epoch)
 	case row.Want.Presence != cairn.Present:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is being removed", row.Ref())
-	case row.Want.Keep != (cairn.Keep{}):
+	case row.Want.Keep != (cairn.Divergence{}):
 		return string(c.Replica), nil
 	case row.Role == cairn.RoleActive:
 		return string(c.Replica), c.rollForwardActive(tx, row)

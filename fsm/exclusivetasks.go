@@ -103,7 +103,7 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if clone := tx.copyAwaitingSnapshot(share); clone != nil { // The copy was sized for the share's current size.
 		return "", tx.copyInProgressError(share, clone)
 	}
-	if share.Volume() && c.Kind == cairn.TaskShrink {
+	if share.IsVolume() && c.Kind == cairn.TaskShrink {
 		return "", wrapf(cairn.ErrNotSupported, "%s: a volume cannot shrink, because Cairn does not know which part of it is in use", share.Ref())
 	}
 	if err := checkSectorMultiple(share, c.Size); err != nil {

@@ -50,7 +50,7 @@ func (c *ExpireTask) apply(tx *Tx) (string, error) {
 	if !task.Running() || task.ID != c.Task || task.Replica != c.Replica {
 		return "", wrapf(cairn.ErrStale, "task %s: has ended or is being rolled back", c.Task)
 	}
-	if c.Node != "" && (task.Group == "" || tx.HomeOfGroup(task.Group) != c.Node) {
+	if c.Node != "" && (task.Group == "" || tx.GroupCoordinator(task.Group) != c.Node) {
 		if _, err := tx.shareActiveOn(c.Share, c.Node); err != nil {
 			return "", err
 		}

@@ -33,7 +33,7 @@ type Failover struct {
 	Missing bool `since:"3"`
 	// Back, if set, reverts the share to the user snapshot Back.Base before it is served. Newer
 	// data is preserved as the snapshot Back.Snapshot.
-	Back cairn.Keep `since:"3"`
+	Back cairn.Divergence `since:"3"`
 }
 
 func (*FailoverShares) op() Op { return OpFailoverShares }
@@ -96,10 +96,10 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	}
 	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	tx.switchActive(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Keep{Snapshot: f.Keep, Base: f.Snapshot})
+	tx.switchActive(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.endAttachments(tx.Share(f.Share))
 	// A running task is a user's revert to another snapshot, which takes precedence.
-	if task := tx.Task(share.ID); f.Back != (cairn.Keep{}) && !task.Running() {
+	if task := tx.Task(share.ID); f.Back != (cairn.Divergence{}) && !task.Running() {
 		tx.updateDesired(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
@@ -112,9 +112,9 @@ func (f *Failover) checkSnapshots(tx *Tx, share *cairn.Share) error {
 		return err
 	}
 	switch {
-	case f.Back != (cairn.Keep{}) && (f.Back.Snapshot == "" || f.Back.Snapshot == f.Keep || tx.Snapshot(f.Back.Snapshot) != nil):
+	case f.Back != (cairn.Divergence{}) && (f.Back.Snapshot == "" || f.Back.Snapshot == f.Keep || tx.Snapshot(f.Back.Snapshot) != nil):
 		return wrapf(cairn.ErrInvalid, "%s: an unused snapshot ID is required to preserve the data that is newer than snapshot %s", share.Ref(), f.Back.Base)
-	case f.Back != (cairn.Keep{}) && !tx.hasSnapshot(f.Replica, f.Back.Base):
+	case f.Back != (cairn.Divergence{}) && !tx.hasSnapshot(f.Replica, f.Back.Base):
 		return wrapf(cairn.ErrStale, "%s: replica %s does not have snapshot %s", share.Ref(), f.Replica, f.Back.Base)
 	case f.Window < 0:
 		return wrapf(cairn.ErrInvalid, "%s: the sync point is in the future", share.Ref())

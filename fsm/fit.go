@@ -114,7 +114,7 @@ func (f *Fit) protocolMismatch(_ *cairn.Node, p *cairn.Pool) string {
 // fenceMismatch returns a reason if the type has automatic failover and the pool's node cannot
 // fence clients, or else "".
 func (f *Fit) fenceMismatch(_ *cairn.Node, p *cairn.Pool) string {
-	if !f.Type.NeedsGate(f.Protocol) || slices.Contains(p.Capabilities, cairn.CapFence) {
+	if !f.Type.NeedsNetworkFence(f.Protocol) || slices.Contains(p.Capabilities, cairn.CapFence) {
 		return ""
 	}
 	return fmt.Sprintf("its node cannot block clients of %s, which failover=auto needs; the notes of the pool say why", f.Protocol)

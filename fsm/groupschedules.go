@@ -61,7 +61,7 @@ func (c *CutScheduledGroup) apply(tx *Tx) (string, error) {
 
 // GroupCoordinator returns the node that runs a group's snapshot schedule: the node of its first
 // member's active replica. It returns "" for an empty group.
-func (v *View) HomeOfGroup(id cairn.GroupID) cairn.NodeID {
+func (v *View) GroupCoordinator(id cairn.GroupID) cairn.NodeID {
 	member := first(v.Members(id))
 	if member == nil {
 		return ""
@@ -75,7 +75,7 @@ func (tx *Tx) groupCoordinatedBy(id cairn.GroupID, node cairn.NodeID) (*cairn.Gr
 	switch {
 	case group == nil:
 		return nil, notFoundError(cairn.KindGroup, id)
-	case tx.HomeOfGroup(id) != node:
+	case tx.GroupCoordinator(id) != node:
 		return nil, wrapf(cairn.ErrStale, "%s: node %s does not have its first member", group.Ref(), node)
 	}
 	return group, nil

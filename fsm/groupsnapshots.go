@@ -174,7 +174,7 @@ func (tx *Tx) pendingGroupSnapshot(id cairn.GroupSnapshotID, node cairn.NodeID) 
 		return nil, notFoundError(cairn.KindGroupSnapshot, id)
 	case !old.State.Pending():
 		return nil, wrapf(cairn.ErrStale, "%s: is %s", tx.GroupSnapshotRef(old), old.State)
-	case tx.HomeOf(old) != node:
+	case tx.GroupSnapshotCoordinator(old) != node:
 		return nil, wrapf(cairn.ErrStale, "%s: node %s does not have its first member", tx.GroupSnapshotRef(old), node)
 	}
 	return old, nil
@@ -339,7 +339,7 @@ func (v *View) GroupSnapshotRef(s *cairn.GroupSnapshot) cairn.Ref {
 
 // GroupSnapshotCoordinator returns the node that takes a group snapshot: the node of its first
 // member's active replica. It returns "" if the first member's snapshot no longer exists.
-func (v *View) HomeOf(s *cairn.GroupSnapshot) cairn.NodeID {
+func (v *View) GroupSnapshotCoordinator(s *cairn.GroupSnapshot) cairn.NodeID {
 	if len(s.Snapshots) == 0 {
 		return ""
 	}
@@ -352,7 +352,7 @@ func (v *View) HomeOf(s *cairn.GroupSnapshot) cairn.NodeID {
 
 // IsInGroupSnapshot reports whether a snapshot belongs to a group snapshot. A replica's actor never
 // takes such a snapshot by itself.
-func (v *View) CutTogether(id cairn.SnapshotID) bool {
+func (v *View) IsInGroupSnapshot(id cairn.SnapshotID) bool {
 	snap := v.Snapshot(id)
 	return snap != nil && snap.GroupSnapshot != ""
 }

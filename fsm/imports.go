@@ -28,7 +28,7 @@ func (*AdvanceImport) op() Op           { return OpAdvanceImport }
 func (c *AdvanceImport) target() string { return "task/" + string(c.Task) }
 
 // RunningImport returns the running import task of a volume, or nil.
-func (v *View) Importing(id cairn.ShareID) *cairn.Task {
+func (v *View) RunningImport(id cairn.ShareID) *cairn.Task {
 	if task := v.Task(id); task.Running() && task.Kind == cairn.TaskImport {
 		return task
 	}
@@ -39,8 +39,8 @@ func (c *StartImport) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
 	s := &create.Share
 	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
-	case old != nil && (old.Deleted() || tx.Importing(old.ID) != nil):
-		return "", wrapf(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
+	case old != nil && (old.Deleted() || tx.RunningImport(old.ID) != nil):
+		return "", wrapf(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.DisplayStatus(old, tx.Task(old.ID)))
 	case old != nil:
 		return "", wrapf(cairn.ErrExists, "%s", old.Ref())
 	case len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":

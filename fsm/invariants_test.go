@@ -80,7 +80,7 @@ func checkUsage(t rapid.TB, v *View) {
 				continue // The quota counts a moving replica only once.
 			}
 			u.Bytes += max(s.Size, r.Want.Size)
-			if s.Volume() {
+			if s.IsVolume() {
 				u.Volumes.Bytes += max(s.Size, r.Want.Size)
 			}
 		}
@@ -88,7 +88,7 @@ func checkUsage(t rapid.TB, v *View) {
 			continue
 		}
 		u.Project, u.Shares = s.Project, u.Shares+1
-		if s.Volume() {
+		if s.IsVolume() {
 			u.Volumes.Shares++
 		}
 		usage[s.Project] = u
@@ -99,7 +99,7 @@ func checkUsage(t rapid.TB, v *View) {
 		}
 		u := usage[s.Project]
 		u.Snapshots, u.SnapshotBytes = u.Snapshots+1, u.SnapshotBytes+s.Size
-		if v.Share(s.Share).Volume() {
+		if v.Share(s.Share).IsVolume() {
 			u.Volumes.Snapshots, u.Volumes.SnapshotBytes = u.Volumes.Snapshots+1, u.Volumes.SnapshotBytes+s.Size
 		}
 		usage[s.Project] = u
@@ -210,7 +210,7 @@ func checkReplication(t rapid.TB, v *View) {
 			if !isActive && r.Want.Revert != "" {
 				t.Errorf("standby %s is to be reverted", r.ID)
 			}
-			if s.Status == cairn.StatusDeleting && (r.Want.Presence == cairn.Present || r.Want.Keep != cairn.Keep{}) {
+			if s.Status == cairn.StatusDeleting && (r.Want.Presence == cairn.Present || r.Want.Keep != cairn.Divergence{}) {
 				t.Errorf("replica %s of a share that is being deleted: wants %+v", r.ID, r.Want)
 			}
 			if r.State == cairn.ReplicaInSync && s.Status != cairn.StatusDeleting {
@@ -231,7 +231,7 @@ func checkReplication(t rapid.TB, v *View) {
 
 func checkInSync(t rapid.TB, v *View, r *cairn.Replica) {
 	t.Helper()
-	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || r.Want.Keep != (cairn.Keep{}) || v.Node(r.Node).State != cairn.NodeUp {
+	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || r.Want.Keep != (cairn.Divergence{}) || v.Node(r.Node).State != cairn.NodeUp {
 		t.Errorf("replica %s is in sync: %+v", r.ID, r)
 	}
 	for snap := range v.SnapshotsOf(r.Share) {

@@ -58,7 +58,7 @@ func isLeased(t *cairn.Task) bool { return t.Kind == cairn.TaskImport || t.Kind 
 
 // LeasesOf returns the running imports and exports of a share.
 func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
-	if !s.Volume() {
+	if !s.IsVolume() {
 		return nil
 	}
 	return slices.DeleteFunc(v.RunningTasksOf(s.ID), func(t *cairn.Task) bool { return !isLeased(t) })
@@ -70,7 +70,7 @@ func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.A
 		return err
 	}
 	switch {
-	case !s.Volume():
+	case !s.IsVolume():
 		return wrapf(cairn.ErrInvalid, "%s: is not a volume", s.Ref())
 	case l.Duration <= 0 || tx.TaskByID(l.Task) != nil:
 		return wrapf(cairn.ErrInvalid, "task %s: needs a new identifier and a lease", l.Task)

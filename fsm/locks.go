@@ -83,7 +83,7 @@ func (v *View) CheckLocks(id cairn.ShareID, kind cairn.TaskKind) error {
 // isRestoringOrImporting reports whether a restore or import of the share is running. Commands that
 // start no task, and so do not consult lockTable, use it as their lock.
 func (v *View) isRestoringOrImporting(id cairn.ShareID) bool {
-	return v.isRestoring(id) || v.Importing(id) != nil
+	return v.isRestoring(id) || v.RunningImport(id) != nil
 }
 
 func (v *View) busyError(s *cairn.Share, t *cairn.Task) error {

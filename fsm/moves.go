@@ -95,7 +95,7 @@ func (v *View) StepOf(m *cairn.Move) MoveStep {
 
 // CheckMoveCanAdvance returns the reason why a running move cannot take its next step now, or nil
 // if AdvanceMove would take it.
-func (v *View) MoveWaits(m *cairn.Move) error {
+func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	share, from, step := v.Share(m.Share), v.Replica(m.From), v.StepOf(m)
 	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present {
 		return wrapf(cairn.ErrStale, "%s: is %s", share.Ref(), step)
@@ -132,7 +132,7 @@ const promotionCooldown = 5 * time.Minute
 
 // MoveCooldownEnd returns the time, in Unix nanoseconds, until which a move waits after its
 // promotion failed or was cancelled. It returns 0 if there was no such promotion.
-func (v *View) MoveRests(m *cairn.Move) int64 {
+func (v *View) MoveCooldownEnd(m *cairn.Move) int64 {
 	task := v.Task(m.Share)
 	if task == nil || task.Kind != cairn.TaskPromote || task.Target() != m.To || task.State == cairn.TaskRunning || task.State == cairn.TaskSucceeded {
 		return 0
@@ -198,7 +198,7 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 // drivers. The share must have a single replica, because replicas use their driver's own streams
 // and identify common snapshots by tags that the other driver does not preserve.
 func (tx *Tx) checkCrossDriverMove(share *cairn.Share, sourcePool, pool *cairn.Pool) error {
-	if !Exchanges(sourcePool, pool) {
+	if !CanMoveAcrossDrivers(sourcePool, pool) {
 		return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot receive from pool %s with driver %s; move it to another pool with driver %[5]s, or create a new one there and copy the data",
 			share.Ref(), tx.poolLabel(pool), pool.Driver, tx.poolLabel(sourcePool), sourcePool.Driver)
 	}
@@ -213,12 +213,12 @@ func (tx *Tx) checkCrossDriverMove(share *cairn.Share, sourcePool, pool *cairn.P
 
 // CanMoveAcrossDrivers reports whether both pools support moving replicas between different
 // drivers.
-func Exchanges(a, b *cairn.Pool) bool {
+func CanMoveAcrossDrivers(a, b *cairn.Pool) bool {
 	return slices.Contains(a.Capabilities, cairn.CapExchange) && slices.Contains(b.Capabilities, cairn.CapExchange)
 }
 
 // IsCrossDriver reports whether two replicas are in pools of different drivers.
-func (v *View) Exchange(a, b *cairn.Replica) bool {
+func (v *View) IsCrossDriver(a, b *cairn.Replica) bool {
 	from, to := v.Pool(a.Pool), v.Pool(b.Pool)
 	return from != nil && to != nil && from.Driver != to.Driver
 }
@@ -258,7 +258,7 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	if !move.Running() || move.ID != c.Move {
 		return "", wrapf(cairn.ErrStale, "%s: move %s has ended", share.Ref(), c.Move)
 	}
-	if err := tx.MoveWaits(move); err != nil {
+	if err := tx.CheckMoveCanAdvance(move); err != nil {
 		return "", err
 	}
 	switch from := tx.Replica(move.From); {

@@ -269,7 +269,7 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 	if other := tx.findSuccessor(r); other != nil {
 		// The share is being deleted or recovered, but it always needs an active replica.
 		if share := tx.Share(r.Share); share.Active == r.ID {
-			tx.switchActive(share, other, cairn.Keep{})
+			tx.switchActive(share, other, cairn.Divergence{})
 		} else if tx.isPromotionTarget(r) {
 			tx.cancelPromotion(tx.Task(share.ID), cairn.TaskFailed, cairn.Fault{
 				Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + node.Name + ", which it was to go to, was removed",

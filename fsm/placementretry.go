@@ -24,7 +24,7 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	switch {
 	case share == nil:
 		return "", notFoundError(cairn.KindShare, c.Share)
-	case share.Active != c.From || !tx.Misplaced(share):
+	case share.Active != c.From || !tx.CanPlaceElsewhere(share):
 		return "", wrapf(cairn.ErrStale, "%s: no longer needs another pool", share.Ref())
 	}
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
@@ -59,7 +59,7 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 
 // CanPlaceElsewhere reports whether the creation of a share is failing in its pool, and nothing
 // ties the share to that pool.
-func (v *View) Misplaced(s *cairn.Share) bool {
+func (v *View) CanPlaceElsewhere(s *cairn.Share) bool {
 	active := v.Replica(s.Active)
 	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && s.Source == "" &&
 		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()

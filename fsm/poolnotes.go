@@ -8,7 +8,7 @@ import (
 
 // LimitPoolNotes returns as many of a pool's notes as RegisterPools accepts, warnings first.
 // Otherwise a pool with many problems could not be registered at all.
-func FitNotes(notes []string) []string {
+func LimitPoolNotes(notes []string) []string {
 	var fitted []string
 	size := 0
 	for _, wantWarning := range []bool{true, false} {

@@ -15,7 +15,7 @@ func TestLimitPoolNotes(t *testing.T) {
 		"too long": {[]string{long, warning, "b"}, []string{warning, "b"}},
 		"too many": {slices.Repeat([]string{"a"}, maxNotes+1), slices.Repeat([]string{"a"}, maxNotes)},
 	} {
-		if got := FitNotes(test.notes); !slices.Equal(got, test.want) {
+		if got := LimitPoolNotes(test.notes); !slices.Equal(got, test.want) {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
 	}

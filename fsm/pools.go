@@ -180,7 +180,7 @@ func (v *View) poolLabelByID(id cairn.PoolID) string {
 // pool's limit.
 func (tx *Tx) reserveCapacity(pool *cairn.Pool, size int64) error {
 	now := tx.Provisioned(pool.ID)
-	if size > pool.Room(now) {
+	if size > pool.Available(now) {
 		return wrapf(cairn.ErrCapacity, "pool %s: has promised %s and cannot promise %s more; its limit is %s",
 			tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(size), cairn.FormatSize(pool.Provisionable()))
 	}

@@ -101,7 +101,7 @@ func (tx *Tx) changeRoles(tasks []*cairn.Task) {
 	for _, task := range tasks {
 		share := tx.Share(task.Share)
 		tx.recordRollbackPoint(task)
-		tx.switchActive(share, tx.Replica(task.Replica), cairn.Keep{Base: tx.Replica(share.Active).Have.Sealed})
+		tx.switchActive(share, tx.Replica(task.Replica), cairn.Divergence{Base: tx.Replica(share.Active).Have.Sealed})
 	}
 }
 
@@ -187,7 +187,7 @@ func (tx *Tx) endPromotionAndUnseal(task *cairn.Task, state cairn.TaskState, fau
 // writes after keep.Base. There are two exceptions, in which it has had no new writes. If it still
 // has to preserve data from an earlier failover, that request stays. If it had not finished its own
 // takeover, it continues as the standby that it was, whose data may be older than its sync points.
-func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Keep) {
+func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Divergence) {
 	tx.failPendingGroupSnapshot(share, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	if !tx.isRecovering(share) {
 		tx.resolveMissingSnapshots(share, to)
@@ -202,7 +202,7 @@ func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Kee
 	for _, old := range all {
 		row := *old
 		row.Epoch, row.Generation = epoch+1, row.Generation+1
-		row.Want.Sealed, row.Want.SyncTo, row.Want.Back = false, "", cairn.Keep{}
+		row.Want.Sealed, row.Want.SyncTo, row.Want.Back = false, "", cairn.Divergence{}
 		switch row.ID {
 		case to.ID:
 			row.Role, row.State = cairn.RoleActive, cairn.ReplicaActive
@@ -213,9 +213,9 @@ func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Kee
 			row.Want.Source, row.Want.SourceReplica, row.Want.Adopt = "", "", ""
 			row.OutOfSyncAt = tx.conditionStart()
 			switch {
-			case keep.Snapshot == "" && row.Want.Keep == (cairn.Keep{}) && tx.canBeInSync(&row):
+			case keep.Snapshot == "" && row.Want.Keep == (cairn.Divergence{}) && tx.canBeInSync(&row):
 				row.State = cairn.ReplicaInSync
-			case keep.Snapshot != "" && row.Want.Keep == (cairn.Keep{}) && !unserved:
+			case keep.Snapshot != "" && row.Want.Keep == (cairn.Divergence{}) && !unserved:
 				row.Want.Keep = keep
 			}
 		}

@@ -16,7 +16,7 @@ import (
 //	the target may have had writes   the promotion runs in reverse, so those writes move back
 
 // CheckCanServe returns an error if the replica's pool is known to be unable to serve its share.
-func (v *View) CheckServes(r *cairn.Replica) error {
+func (v *View) CheckCanServe(r *cairn.Replica) error {
 	share, pool := v.Share(r.Share), v.Pool(r.Pool)
 	fit := Fit{Type: v.Type(share.Type), Protocol: share.Protocol}
 	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool)); reason != "" {
@@ -30,7 +30,7 @@ func (v *View) checkPromotion(share *cairn.Share, to *cairn.Replica) error {
 	if !v.hasVersion(rollbackVersion) {
 		return nil
 	}
-	if err := v.CheckServes(to); err != nil {
+	if err := v.CheckCanServe(to); err != nil {
 		return wrapf(cairn.ErrPrecondition, "%s: cannot be promoted: %v", share.Ref(), err)
 	}
 	if code := share.Fault.Code; code == cairn.FaultPool || code == cairn.FaultMissing {
@@ -78,7 +78,7 @@ func (tx *Tx) abortPromotion(task *cairn.Task) bool {
 // writes. A node exports a replica only after the log has cleared Want.Revert.
 func (v *View) wasNeverServed(task *cairn.Task) bool {
 	want := v.Replica(task.Replica).Want
-	return task.Base != "" && want.Revert == task.Base && want.Keep == (cairn.Keep{})
+	return task.Base != "" && want.Revert == task.Base && want.Keep == (cairn.Divergence{})
 }
 
 // CanRollBack reports whether a running promotion whose roles have changed can return the share to
@@ -106,7 +106,7 @@ func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
 	row.Replica, row.Previous, row.Group, row.Rollback = task.Previous, task.Replica, "", tx.mergeFault(cairn.Fault{}, why)
 	putRow(tx, tx.tasks, &row)
 	if tx.wasNeverServed(task) {
-		tx.switchActive(share, previous, cairn.Keep{Base: task.Base})
+		tx.switchActive(share, previous, cairn.Divergence{Base: task.Base})
 	} else {
 		tx.updateDesired(tx.Replica(task.Replica), func(w *cairn.ReplicaWant) { w.Sealed = true })
 	}

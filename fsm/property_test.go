@@ -90,7 +90,7 @@ func newPoolWithVolumes(node cairn.NodeID, name string) cairn.Pool {
 // removed.
 func checkAttachments(t rapid.TB, v *View) {
 	for s := range v.Shares("") {
-		if n := len(slices.Collect(v.RulesOf(s.ID, ""))); s.Volume() && n > 1 {
+		if n := len(slices.Collect(v.RulesOf(s.ID, ""))); s.IsVolume() && n > 1 {
 			t.Errorf("%s has %d hosts", s.Ref(), n)
 		}
 	}
@@ -108,7 +108,7 @@ func checkConverges(t rapid.TB, m *Machine) {
 	}
 	expireLeases(t, m)
 	for groupSnap := range m.View().groupSnapshots.scan("") {
-		home := m.View().HomeOf(groupSnap)
+		home := m.View().GroupSnapshotCoordinator(groupSnap)
 		if groupSnap.State == cairn.GroupSnapshotCreating {
 			mustApply(t, m, &CutGroupSnapshot{home, groupSnap.ID})
 			mustApply(t, m, &CommitGroupSnapshot{Node: home, ID: groupSnap.ID, At: 1, Cuts: currentCuts(m.View(), groupSnap)})
@@ -187,7 +187,7 @@ func checkNothingPending(t rapid.TB, v *View) {
 	for task := range v.running.scan("") {
 		// The task of a corrupt replica waits for an operator.
 		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() {
-			t.Errorf("task %+v has not ended", v.Describe(task))
+			t.Errorf("task %+v has not ended", v.DescribeTask(task))
 		}
 	}
 	for s := range v.Shares("") {
@@ -196,7 +196,7 @@ func checkNothingPending(t rapid.TB, v *View) {
 		}
 	}
 	for m := range v.Moves("") {
-		if m.Running() && v.CheckServes(v.Replica(m.To)) != nil && v.MoveWaits(m) != nil {
+		if m.Running() && v.CheckCanServe(v.Replica(m.To)) != nil && v.CheckMoveCanAdvance(m) != nil {
 			continue // The target pool has failed, and the move reports that.
 		}
 		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).hasDivergedData(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
@@ -208,7 +208,7 @@ func checkNothingPending(t rapid.TB, v *View) {
 		if !r.Corrupt.Healthy() && v.hasDivergedData(r) { // This replica waits for an operator.
 			continue
 		}
-		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Keep{}) || r.State == cairn.ReplicaOutOfSync {
+		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Divergence{}) || r.State == cairn.ReplicaOutOfSync {
 			t.Errorf("replica %s is %s and wants %+v", r.ID, r.State, w)
 		}
 	}
@@ -290,7 +290,7 @@ func (h *history) applyRandomCommand() ([]byte, Result) {
 		meta.Token = h.pickOne("x", "y", "z")
 	}
 	c := h.randomCommand()
-	if IsTask(c) {
+	if NeedsTaskID(c) {
 		meta.Task = cairn.TaskID(h.uniqueID("request-"))
 	}
 	h.Logf("%d %T %+v", h.n, c, c)
@@ -328,8 +328,8 @@ func checkPreserveRequests(t rapid.TB, before, after *View) {
 	for old := range before.Replicas() {
 		keep, now := old.Want.Keep, after.Replica(old.ID)
 		switch {
-		case keep == (cairn.Keep{}) || now == nil || now.Want.Presence != cairn.Present || now.Want.Keep == keep:
-		case now.Want.Keep != cairn.Keep{} || now.Have.Kept != keep.Snapshot:
+		case keep == (cairn.Divergence{}) || now == nil || now.Want.Presence != cairn.Present || now.Want.Keep == keep:
+		case now.Want.Keep != cairn.Divergence{} || now.Have.Kept != keep.Snapshot:
 			t.Fatalf("replica %s was to keep %+v, but has %+v and is to keep %+v", old.ID, keep, now.Have, now.Want.Keep)
 		case now.Have.Diverged && after.Snapshot(keep.Snapshot) == nil:
 			t.Fatalf("replica %s has kept %s, which is no snapshot", old.ID, keep.Snapshot)

@@ -147,7 +147,7 @@ func (r *resource) boundOf(usage cairn.Usage, quota cairn.Quota, volumes bool) q
 
 // ShareQuotaUsage returns the usage that counts against the quota's share limits. It excludes
 // volumes wherever they have a separate limit.
-func Counted(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
+func ShareQuotaUsage(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
 	for _, r := range resources {
 		*r.field(&l) = r.boundOf(usage, quota, false).used
 	}
@@ -159,7 +159,7 @@ func Counted(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
 func (tx *Tx) chargeQuota(s *cairn.Share, amounts cairn.Limits) error {
 	usage, quota := tx.Usage(s.Project), tx.Quota(s.Project)
 	for _, r := range resources {
-		b, requested := r.boundOf(usage, quota, s.Volume()), *r.field(&amounts)
+		b, requested := r.boundOf(usage, quota, s.IsVolume()), *r.field(&amounts)
 		limit := b.limit
 		if limit == cairn.Unlimited {
 			limit = math.MaxInt64
@@ -208,7 +208,7 @@ func (tx *Tx) adjustUsage(s *cairn.Share, amounts cairn.Limits, sign int64) {
 	sum := usageAsLimits(row)
 	for _, r := range resources {
 		*r.field(&sum) += sign * *r.field(&amounts)
-		if s.Volume() {
+		if s.IsVolume() {
 			*r.field(&row.Volumes) += sign * *r.field(&amounts)
 		}
 	}

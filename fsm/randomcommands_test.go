@@ -160,7 +160,7 @@ func (h *history) randomGroupCommand() Command {
 	case 6:
 		return &SetSchedule{Group: id, Schedule: cairn.Schedule{When: "1h", Keep: "1"}}
 	case 7:
-		return &ExpireGroupSnapshot{h.a.View().HomeOfGroup(id), cairn.GroupSnapshotID(h.pickOne("c1", "c2"))}
+		return &ExpireGroupSnapshot{h.a.View().GroupCoordinator(id), cairn.GroupSnapshotID(h.pickOne("c1", "c2"))}
 	case 0, 1:
 		return &CreateGroup{cairn.Group{ID: id, Project: cairn.ProjectID(h.pickOne("web", "api")), Name: string(id)}, []cairn.ShareID{h.randomShare(), h.randomShare()}}
 	case 2:
@@ -188,11 +188,11 @@ func (h *history) randomGroupSnapshotCommand(group cairn.GroupID) Command {
 			c.Members = append(c.Members, MemberSnapshot{m.ID, cairn.SnapshotID(h.uniqueID("p") + "-" + string(m.ID))})
 		}
 		if g := v.Group(group); g != nil && g.Schedule != (cairn.Schedule{}) && h.withProbability(50) {
-			return &CutScheduledGroup{v.HomeOfGroup(group), c.Snapshot, c.Members, g.Scheduled}
+			return &CutScheduledGroup{v.GroupCoordinator(group), c.Snapshot, c.Members, g.Scheduled}
 		}
 		return c
 	}
-	home := v.HomeOf(groupSnap)
+	home := v.GroupSnapshotCoordinator(groupSnap)
 	if h.withProbability(5) {
 		home = "n1"
 	}
@@ -344,7 +344,7 @@ func (h *history) randomPutAsideCommand(share cairn.ShareID) Command {
 		c.Node, c.Epoch = r.Node, r.Epoch
 	}
 	if h.withProbability(70) {
-		c.Keep = cairn.Keep{Snapshot: cairn.SnapshotID(h.uniqueID("kept")), Base: cairn.SnapshotID(h.pickOne("", "y"))}
+		c.Keep = cairn.Divergence{Snapshot: cairn.SnapshotID(h.uniqueID("kept")), Base: cairn.SnapshotID(h.pickOne("", "y"))}
 	}
 	return c
 }

@@ -103,7 +103,7 @@ func (v *View) describeRebalance(out *cairn.Task) {
 	out.Step = fmt.Sprintf("%d of %d done", r.Handled-int64(len(r.Parts)), r.Total)
 	if len(r.Parts) == 0 {
 		out.Step += ", waiting for a slot"
-	} else if part := v.Describe(v.TaskByID(r.Parts[0])); part.Running() && !r.Roles {
+	} else if part := v.DescribeTask(v.TaskByID(r.Parts[0])); part.Running() && !r.Roles {
 		out.Step += fmt.Sprintf(", %s: %s", v.Share(part.Share).Ref(), part.Step)
 		out.Fault, out.Blocked = v.subtaskFault(part), part.Blocked
 	}

@@ -111,7 +111,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	r.updateExclusiveTask()
 	r.updateRuleStates()
 	r.writeRows()
-	tx.updateStandbyState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Keep{}))
+	tx.updateStandbyState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
 	tx.advanceLeases(&r.replica)
@@ -179,7 +179,7 @@ func (r *report) finishRemoval() bool {
 // finishCreation makes a new share available once its active replica is served, and ends its manage
 // task, if any.
 func (r *report) finishCreation() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isServed() || r.IsIncomplete(r.share.ID) || r.Importing(r.share.ID) != nil {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isServed() || r.IsRestoreIncomplete(r.share.ID) || r.RunningImport(r.share.ID) != nil {
 		return nil
 	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
@@ -235,10 +235,10 @@ func (r *report) finishRevert() {
 	if r.desiredChanged && r.hasVersion(preserveFirstVersion) || r.replica.Want.CheckOnly {
 		return
 	}
-	if r.replica.Want.Revert != "" && r.isServed() && r.replica.Want.Keep == (cairn.Keep{}) {
+	if r.replica.Want.Revert != "" && r.isServed() && r.replica.Want.Keep == (cairn.Divergence{}) {
 		r.replica.Want.Revert, r.desiredChanged = "", true
 		back := r.replica.Want.Back
-		if r.replica.Want.Back = (cairn.Keep{}); r.hasSnapshot(r.replica.ID, back.Base) {
+		if r.replica.Want.Back = (cairn.Divergence{}); r.hasSnapshot(r.replica.ID, back.Base) {
 			r.replica.Want.Keep, r.replica.Want.Revert = back, back.Base
 			r.emitEvent("share.back", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(back.Base).Name)
 			return
@@ -257,10 +257,10 @@ func (r *report) finishPreserve() {
 	// The instance already exists if the same data is preserved again, after a disk was restored
 	// from an image.
 	isRecorded := r.Instance(keep.Snapshot, r.replica.ID) != nil
-	if keep == (cairn.Keep{}) || have.Kept != keep.Snapshot || r.Snapshot(keep.Snapshot) != nil && !isRecorded {
+	if keep == (cairn.Divergence{}) || have.Kept != keep.Snapshot || r.Snapshot(keep.Snapshot) != nil && !isRecorded {
 		return
 	}
-	r.replica.Want.Keep, r.desiredChanged = cairn.Keep{}, true
+	r.replica.Want.Keep, r.desiredChanged = cairn.Divergence{}, true
 	if !have.Diverged || isRecorded {
 		return
 	}

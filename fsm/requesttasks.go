@@ -19,7 +19,7 @@ const maxEqualTasks = 8
 // NeedsTaskID reports whether a user's request for the command has a task, so that the proposer
 // should set Meta.Task. Every other command either starts its task itself, or is complete when it
 // is committed.
-func IsTask(c Command) bool {
+func NeedsTaskID(c Command) bool {
 	switch c.op() {
 	case OpCreateShare, OpCreateFencedShare, OpCreateFromSnapshot, OpCreateShares, OpDeleteShare, OpDeleteOrphan, OpRestoreShare, OpAcceptShare,
 		OpMoveShare, OpCutOver, OpRetypeShare, OpFailoverShares, OpAddReplica, OpRemoveReplica, OpResyncReplica,
@@ -32,7 +32,7 @@ func IsTask(c Command) bool {
 
 // SubtaskID derives the ID of a subtask from its parent's ID and its share or subject. If the
 // parent's ID is a UUIDv7, the result is a UUIDv7 with the same time.
-func PartID(parent cairn.TaskID, about string) cairn.TaskID {
+func SubtaskID(parent cairn.TaskID, about string) cairn.TaskID {
 	const digits = 12
 	sum := xxhash.Sum64String(string(parent)+"\x00"+about) >> (64 - 4*digits)
 	return parent[:max(0, len(parent)-digits)] + cairn.TaskID(fmt.Sprintf("%0*x", digits, sum))
@@ -89,7 +89,7 @@ func (tx *Tx) recordTask(t taskSpec, id cairn.TaskID) (cairn.TaskID, error) {
 	}
 	for _, part := range t.subtasks {
 		part.Parent = id
-		if _, err := tx.recordTask(part, PartID(id, string(part.Share)+part.Subject)); err != nil {
+		if _, err := tx.recordTask(part, SubtaskID(id, string(part.Share)+part.Subject)); err != nil {
 			return "", err
 		}
 	}

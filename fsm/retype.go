@@ -50,7 +50,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrPrecondition, "%s: has %d replicas and would have to move to get another type, which needs a single one; remove the standbys first, and add them again afterwards", share.Ref(), len(pools))
 		}
 		pools = []cairn.PoolID{c.To.Pool}
-	} else if why := tx.MadeOtherwise(share, t); why != "" {
+	} else if why := tx.ImmutableSpecChange(share, t); why != "" {
 		return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in its pool: %s", share.Ref(), t.Name, why)
 	}
 	fit := Fit{Type: t, Protocol: share.Protocol, Replicated: len(pools) > 1 || c.Task != ""}
@@ -130,7 +130,7 @@ var mutableSpecs = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:
 
 // ImmutableSpecChange returns a reason if type t changes an extra spec that only a newly created
 // replica can get. Otherwise it returns "".
-func (v *View) MadeOtherwise(share *cairn.Share, t *cairn.ShareType) string {
+func (v *View) ImmutableSpecChange(share *cairn.Share, t *cairn.ShareType) string {
 	has := v.Type(share.Type).Specs
 	keys := slices.Sorted(maps.Keys(has))
 	keys = append(keys, slices.Sorted(maps.Keys(t.Specs))...)
@@ -166,11 +166,11 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "mounted snapshots, and it has some"
 	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"
-	case tx.ServiceAddress(s.ID).IsValid() && !t.NeedsGate(s.Protocol):
+	case tx.ServiceAddress(s.ID).IsValid() && !t.NeedsNetworkFence(s.Protocol):
 		lacks = "service addresses, and it has one"
-	case s.Volume() && attached > 1 && !t.MultiAttach():
+	case s.IsVolume() && attached > 1 && !t.MultiAttach():
 		lacks = "several hosts, and it has that many"
-	case s.Volume() && hasUnenforceableRateLimit(s.Protocol, t):
+	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
 		lacks = "limits of operations or bytes per second over " + string(s.Protocol)
 	}
 	if lacks != "" {

@@ -53,7 +53,7 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 			tx.abortRevert(s.ID, cairn.TaskFailed, active.Have.Fault)
 			return
 		}
-		passed = passed && active.Settled() && active.Want.Keep == (cairn.Keep{})
+		passed = passed && active.Settled() && active.Want.Keep == (cairn.Divergence{})
 	}
 	if !passed {
 		return

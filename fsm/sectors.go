@@ -10,7 +10,7 @@ import (
 // it, so a clone inherits its origin's sector size, and an adopted disk gets one only if its type
 // specifies it.
 func (c *CreateShare) setSectorSize(tx *Tx, row *cairn.Share) error {
-	if !tx.hasVersion(SectorSizeVersion) || !row.Volume() {
+	if !tx.hasVersion(SectorSizeVersion) || !row.IsVolume() {
 		return nil
 	}
 	t := tx.Type(row.Type)

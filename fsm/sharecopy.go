@@ -158,7 +158,7 @@ func (tx *Tx) abandonCopies(origin *cairn.Share, active *cairn.Replica) {
 			row := *clone
 			row.Status, row.Group = cairn.StatusDeleting, ""
 			putRow(tx, tx.shares, &row)
-			tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Keep{} })
+			tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
 			tx.emitEvent("share.copy_failed", row.Project, row.Ref(), row.Name, origin.Name, tx.Node(active.Node).Name)
 		}
 	}

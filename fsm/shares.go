@@ -183,7 +183,7 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 	case old.Deleted():
 		return wrapf(cairn.ErrExists, "%s: is being deleted; its name is free afterwards", old.Ref())
 	case tx.isRestoringOrImporting(old.ID):
-		return wrapf(cairn.ErrExists, "%s: is %s", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
+		return wrapf(cairn.ErrExists, "%s: is %s", old.Ref(), cairn.DisplayStatus(old, tx.Task(old.ID)))
 	case old.Type != s.Type:
 		return mismatchError("type", old.Type, s.Type)
 	case old.Size != s.Size:
@@ -215,11 +215,11 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 		return wrapf(cairn.ErrInvalid, "share %s: type %s is for format %s, not %s", s.Name, t.Name, t.Format, s.Format)
 	case len(c.Replicas) > 1 && !tx.OffersReplicas(t):
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s does not offer replicas", s.Name, t.Name)
-	case t.NeedsGate(s.Protocol) && !fenced:
+	case t.NeedsNetworkFence(s.Protocol) && !fenced:
 		// A kernel NFS server keeps serving even if all Cairn processes are stopped. See
 		// CreateFencedShare.
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Name, t.Name)
-	case s.Volume() && hasUnenforceableRateLimit(s.Protocol, t):
+	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s limits operations or bytes per second, which %s cannot enforce; use nbd, or a type with consumer=front-end, which leaves it to the hosts", s.Name, t.Name, s.Protocol)
 	case s.Source != "" && !t.Clone:
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s does not offer shares from snapshots", s.Name, t.Name)
@@ -382,7 +382,7 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		row.Description = *c.Description
 	}
 	if c.Bootable != nil {
-		if !row.Volume() {
+		if !row.IsVolume() {
 			return "", wrapf(cairn.ErrInvalid, "%s: bootable is only for volumes", old.Ref())
 		}
 		row.Bootable = *c.Bootable

@@ -51,7 +51,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer replicas", share.Ref(), share.Type)
 	case len(replicas) >= MaxReplicas:
 		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
-	case tx.Move(c.Share).Running() && tx.Exchange(replicas[0], replicas[len(replicas)-1]):
+	case tx.Move(c.Share).Running() && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
 	}
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
@@ -149,7 +149,7 @@ func (v *View) cloneInProgressFrom(r *cairn.Replica) *cairn.Share {
 // hasDivergedData reports whether the replica has, or may have, diverged data that no other replica
 // has.
 func (v *View) hasDivergedData(r *cairn.Replica) bool {
-	if r.Want.Keep != (cairn.Keep{}) {
+	if r.Want.Keep != (cairn.Divergence{}) {
 		return true
 	}
 	for i := range v.InstancesOn(r.ID) {
@@ -184,7 +184,7 @@ func (tx *Tx) retireStandby(share *cairn.Share, old *cairn.Replica) {
 	}
 	row := *old
 	row.State = cairn.ReplicaOutOfSync
-	row.Want.Presence, row.Want.Keep = cairn.Absent, cairn.Keep{}
+	row.Want.Presence, row.Want.Keep = cairn.Absent, cairn.Divergence{}
 	row.Generation++
 	putRow(tx, tx.replicas, &row)
 	tx.emitEvent("replica.removing", share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))

@@ -94,7 +94,7 @@ func (tx *Tx) startRecovery(share *cairn.Share) {
 	for _, old := range slices.Collect(tx.ReplicasOf(share.ID)) {
 		row := *old
 		row.Epoch, row.Generation = row.Epoch+restoreEpochJump, row.Generation+1
-		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Keep{}
+		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Divergence{}
 		row.Want.CheckOnly, row.Want.Discard = false, false
 		if row.Role == cairn.RoleStandby {
 			row.State = cairn.ReplicaOutOfSync
@@ -167,7 +167,7 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	active := tx.Replica(share.Active)
 	newest, certain := tx.findLastActive(active)
 	if newest.ID != active.ID {
-		tx.switchActive(&row, newest, cairn.Keep{})
+		tx.switchActive(&row, newest, cairn.Divergence{})
 		tx.setStandbyState(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
 		tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
 	}
@@ -213,8 +213,8 @@ func (tx *Tx) findLastActive(active *cairn.Replica) (best *cairn.Replica, certai
 func (tx *Tx) preserveUnsyncedData(r *cairn.Replica) {
 	point := r.Have.Synced
 	tx.updateDesired(r, func(w *cairn.ReplicaWant) {
-		if w.Keep == (cairn.Keep{}) {
-			w.Keep = cairn.Keep{Snapshot: cairn.SnapshotID(fmt.Sprintf("%s-%d", r.ID, r.Epoch)), Base: point}
+		if w.Keep == (cairn.Divergence{}) {
+			w.Keep = cairn.Divergence{Snapshot: cairn.SnapshotID(fmt.Sprintf("%s-%d", r.ID, r.Epoch)), Base: point}
 		}
 		if r.Role == cairn.RoleActive {
 			w.Revert = point

@@ -18,7 +18,7 @@ func checkTasks(t rapid.TB, v *View) {
 		}
 	}
 	for task := range v.RunningTasks("") {
-		if shown := v.Describe(task); shown.Step == "" && !isActorDriven(task) {
+		if shown := v.DescribeTask(task); shown.Step == "" && !isActorDriven(task) {
 			t.Fatalf("task %+v has no step", shown)
 		}
 	}
@@ -30,7 +30,7 @@ func checkRequestTask(t rapid.TB, before, after *View, c Command, result Result)
 	if !before.hasVersion(TasksVersion) || !after.hasVersion(TasksVersion) {
 		return
 	}
-	if _, isFailover := c.(*FailoverShares); IsTask(c) && !isFailover && result.Err == nil && !result.Replayed && after.TaskByID(result.Task) == nil {
+	if _, isFailover := c.(*FailoverShares); NeedsTaskID(c) && !isFailover && result.Err == nil && !result.Replayed && after.TaskByID(result.Task) == nil {
 		t.Fatalf("%T: has no task: %+v", c, result)
 	}
 	for task := range before.RunningTasks("") {

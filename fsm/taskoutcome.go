@@ -119,7 +119,7 @@ func (v *View) observeTask(t *cairn.Task) observation {
 		if rule == nil || rule.State.Denied() {
 			return failedObservation(cairn.FaultMissing, "the rule or attachment was removed meanwhile")
 		}
-		if o := observeRules(s, rule); o.state != cairn.TaskSucceeded || !s.Volume() {
+		if o := observeRules(s, rule); o.state != cairn.TaskSucceeded || !s.IsVolume() {
 			return o
 		}
 		// An existing attachment has no address while the volume changes roles.
@@ -203,21 +203,21 @@ func (v *View) observeGroupSnapshot(groupSnap *cairn.GroupSnapshot) observation 
 
 // DescribeTask returns a copy of a running task with Step, Fault and Blocked derived from the
 // current rows. It returns nil or an ended task unchanged.
-func (v *View) Describe(t *cairn.Task) *cairn.Task {
+func (v *View) DescribeTask(t *cairn.Task) *cairn.Task {
 	if !t.Running() {
 		return t
 	}
 	out, s, move := *t, v.Share(t.Share), v.Move(t.Share)
 	switch part := v.runningSubtask(t.ID); {
 	case part != nil && !isActorDriven(t):
-		part = v.Describe(part)
+		part = v.DescribeTask(part)
 		out.Step, out.Fault, out.Blocked = part.Step, v.subtaskFault(part), part.Blocked
 	case t.Kind == cairn.TaskRebalance:
 		v.describeRebalance(&out)
 	case move.Running() && move.ID == t.ID:
 		out.Step = string(v.StepOf(move))
 		out.Blocked = out.Step == string(MoveHeld)
-		if promotion := v.Task(t.Share); v.MoveRests(move) != 0 && promotion.State == cairn.TaskFailed {
+		if promotion := v.Task(t.Share); v.MoveCooldownEnd(move) != 0 && promotion.State == cairn.TaskFailed {
 			out.Fault, out.Blocked = promotion.Fault, true
 		}
 	case isExclusive(t) && s != nil:

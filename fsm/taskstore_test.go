@@ -48,7 +48,7 @@ func TestTaskOutcomes(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			m := newThreeNodeMachine(t)
 			id := applyRequest(t, m, c.request)
-			if task := m.View().Describe(m.View().TaskByID(id)); !task.Running() || task.Step == "" {
+			if task := m.View().DescribeTask(m.View().TaskByID(id)); !task.Running() || task.Step == "" {
 				t.Fatalf("before the nodes respond: %+v", task)
 			}
 			if c.then != nil {

@@ -71,7 +71,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	if err := checkText("driver", t.Driver, maxMetadataKey, false); err != nil {
 		return err
 	}
-	if _, err := cairn.BinTime(t.Specs); err != nil {
+	if _, err := cairn.RecycleRetention(t.Specs); err != nil {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) {

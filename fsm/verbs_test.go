@@ -276,7 +276,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"put-aside": func(s *story, a *args) Command {
 		c := &PutAside{
 			Node: cairn.NodeID(a.positional(0)), Replica: cairn.ReplicaID(a.positional(1)), Epoch: uint64(a.parseSize(a.takeValue("epoch", "1"))),
-			Keep: cairn.Keep{Snapshot: cairn.SnapshotID(a.takeValue("keep", "")), Base: cairn.SnapshotID(a.takeValue("base", ""))},
+			Keep: cairn.Divergence{Snapshot: cairn.SnapshotID(a.takeValue("keep", "")), Base: cairn.SnapshotID(a.takeValue("base", ""))},
 		}
 		return c
 	},
@@ -309,7 +309,7 @@ func (s *story) buildFailover(a *args) Command {
 			case "keep":
 				f.Keep = cairn.SnapshotID(value)
 			case "back":
-				f.Back = cairn.Keep{Snapshot: "newer-of-" + cairn.SnapshotID(f.Share), Base: cairn.SnapshotID(value)}
+				f.Back = cairn.Divergence{Snapshot: "newer-of-" + cairn.SnapshotID(f.Share), Base: cairn.SnapshotID(value)}
 			case "epoch":
 				f.Epoch = uint64(a.parseSize(value))
 			case "forced":

@@ -51,7 +51,7 @@ func (tx *Tx) findAttachment(s *cairn.Share, except string) *cairn.AccessRule {
 // checkDetached returns an error if a host has the volume attached, because the host would not
 // survive the operation. File shares always pass, because their clients do.
 func (tx *Tx) checkDetached(s *cairn.Share) error {
-	if !s.Volume() {
+	if !s.IsVolume() {
 		return nil
 	}
 	if rule := tx.findAttachment(s, ""); rule != nil {
@@ -98,7 +98,7 @@ func (tx *Tx) isSameInitiator(a, b string) bool {
 // whose previous attachment is still being removed: each attachment gets its own secret, so that
 // the remains of an old one cannot reconnect.
 func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error {
-	if !to.share.Volume() {
+	if !to.share.IsVolume() {
 		return nil
 	}
 	if old != nil && old.State.Denied() {
@@ -114,7 +114,7 @@ func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error 
 // sync point, and a mounted file system does not survive its disk going back in time. Reattaching
 // is then a deliberate act.
 func (tx *Tx) endAttachments(s *cairn.Share) {
-	if !s.Volume() || tx.Type(s.Type).Specs[reattach] == "auto" {
+	if !s.IsVolume() || tx.Type(s.Type).Specs[reattach] == "auto" {
 		return
 	}
 	for _, rule := range slices.Collect(tx.RulesOf(s.ID, "")) {

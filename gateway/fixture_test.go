@@ -63,7 +63,7 @@ func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
 func newTestCluster(t *testing.T, wait time.Duration) *testCluster {
 	t.Helper()
-	r := &testCluster{T: t, machine: fsm.New(), founder: identitytest.Found(t), nodes: make(map[cairn.NodeID]*testNode)}
+	r := &testCluster{T: t, machine: fsm.New(), founder: identitytest.Bootstrap(t), nodes: make(map[cairn.NodeID]*testNode)}
 	r.apply(&fsm.InitCluster{Cluster: r.founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
 	r.apply(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,

@@ -21,14 +21,14 @@ import (
 const FilesPath = "/files/"
 
 // IsIndexPath reports whether path is a folder above the shares, which Index serves.
-func IsFolder(path string) bool {
+func IsIndexPath(path string) bool {
 	path = strings.TrimSuffix(path, "/")
 	return path == "" || path == "/shares" || path == "/files" || strings.HasPrefix(path, FilesPath) && strings.Count(path, "/") == 2
 }
 
 // ShareResolver returns a function that resolves a project and share name to the share's ID, or to
 // "" if there is no such share.
-func Named(state Viewer) func(project, name string) cairn.ShareID {
+func ShareResolver(state Viewer) func(project, name string) cairn.ShareID {
 	return func(project, name string) cairn.ShareID {
 		if share := state.View().ShareByName(cairn.ProjectID(project), cairn.FormatFiles, name); share != nil {
 			return share.ID

@@ -36,7 +36,7 @@ type testCluster struct {
 
 func newTestCluster(t testing.TB) *testCluster {
 	t.Helper()
-	founder := identitytest.Found(t)
+	founder := identitytest.Bootstrap(t)
 	l := &testCluster{t: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*identity.Identity)}
 	l.apply(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
 	l.apply(&fsm.CreateType{Type: cairn.ShareType{Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Snapshots: true, Clone: true}})

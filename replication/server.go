@@ -170,7 +170,7 @@ func (s *Server) authorizePull(ctx context.Context, request replica.PullRequest)
 	}
 	view := s.config.Viewer.View()
 	standby, share := view.Replica(request.Standby), view.Share(request.Share)
-	copied := replica.Copied(view, standby)
+	copied := replica.NeedsCopy(view, standby)
 	if standby == nil || share == nil {
 		return fmt.Errorf("share %s, standby %s: not in the state of node %s: %w", request.Share, request.Standby, s.config.Self, cairn.ErrStale)
 	}
@@ -180,7 +180,7 @@ func (s *Server) authorizePull(ctx context.Context, request replica.PullRequest)
 		return fmt.Errorf("replica %s: is not on node %s, which asks for it: %w", standby.ID, caller, cairn.ErrDenied)
 	case standby.Share != share.ID:
 		return fmt.Errorf("replica %s: is not of share %s: %w", standby.ID, share.ID, cairn.ErrInvalid)
-	case copied && replica.Origin(view, standby, s.config.Self) == nil:
+	case copied && replica.FindCopySource(view, standby, s.config.Self) == nil:
 		return fmt.Errorf("replica %s: the snapshot that it is made from is not on node %s: %w", standby.ID, s.config.Self, cairn.ErrStale)
 	case copied && standby.Epoch != request.Epoch:
 		return fmt.Errorf("replica %s: its epoch is %d on node %s, and %d in the request: %w", standby.ID, standby.Epoch, s.config.Self, request.Epoch, cairn.ErrStale)

@@ -74,7 +74,7 @@ func TestNextDueAfterLastSnapshot(t *testing.T) {
 		"by a clock that was wrong":   {mustParseTime(t, "2036-12-22 01:00").UnixNano(), "2026-12-22 01:20"},
 		"a moment before a full hour": {mustParseTime(t, "2026-12-22 01:00").UnixNano() - 1, "2026-12-22 01:00"},
 	} {
-		if got := when.After(c.last, now).UTC().Format(layout); got != c.want {
+		if got := when.NextDue(c.last, now).UTC().Format(layout); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}

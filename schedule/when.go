@@ -71,7 +71,7 @@ const maxClockSkew = time.Hour
 // NextDue returns when the next snapshot is due. last is the time of the previous snapshot in Unix
 // nanoseconds, or 0 if there was none. The first snapshot is due immediately, and any number of
 // missed runs causes a single snapshot. A zero result means that no snapshot is ever due.
-func (w When) After(last int64, now time.Time) time.Time {
+func (w When) NextDue(last int64, now time.Time) time.Time {
 	at := time.Unix(0, last)
 	if last == 0 || at.After(now.Add(maxClockSkew)) {
 		return now

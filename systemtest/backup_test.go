@@ -86,7 +86,7 @@ func TestBackupAndRestore(t *testing.T) {
 		interrupted <- c.runCLIAt([]*local.Server{other}, "backup", "create", "docs", "--to", "offsite", "--timeout", "20s")
 	}()
 	tempSnapshots := func() (found []string) {
-		all, err := active.Everything()
+		all, err := active.ListPoolContents()
 		c.check(err)
 		for _, one := range all {
 			if strings.Contains(one, "frozen-") {

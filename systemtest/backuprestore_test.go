@@ -66,7 +66,7 @@ func TestRestoreInNewCluster(t *testing.T) {
 	var share cairnv1.Share
 	lost.mustRun(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
 	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.clientFor(lost.allowUser("docs", "default", "ann", "rw"))
-	lost.check(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.Keep(ctx, at, "private")))
+	lost.check(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.RestrictToOwner(ctx, at, "private")))
 	large := make([]byte, 20<<20)
 	_, _ = rand.Read(large) // rand.Read never fails.
 	if ann.Write(ctx, at, "large", large) == nil {

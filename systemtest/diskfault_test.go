@@ -208,7 +208,7 @@ func TestLostUnsyncedWrites(t *testing.T) {
 					n = <-done
 					lost := 0
 					for _, s := range f.Servers() {
-						files, err := f.disks[s.Name].Lose(torn)
+						files, err := f.disks[s.Name].DropUnsynced(torn)
 						f.check(err)
 						lost += files
 						f.check(s.Start())

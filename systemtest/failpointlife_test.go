@@ -476,7 +476,7 @@ func (c *cluster) isConvergedWithReplicas(ctx context.Context) (bool, error) {
 		}
 	}
 	for _, s := range c.Servers() {
-		got, err := s.Everything()
+		got, err := s.ListPoolContents()
 		if err != nil {
 			return false, err
 		}

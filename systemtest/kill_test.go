@@ -92,7 +92,7 @@ func (c *cluster) isConverged(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	for _, s := range c.Servers() {
-		got, err := s.Everything()
+		got, err := s.ListPoolContents()
 		if err != nil {
 			return false, err
 		}

@@ -83,7 +83,7 @@ func createBridge(t *testing.T, n int) (*wires.Network, error) {
 		port(fmt.Sprintf("n%d", i), wires.Address(i))
 	}
 	port(clientName, clientAddress)
-	return created, created.All(t.Context(), commands)
+	return created, created.RunCommands(t.Context(), commands)
 }
 
 // fencedNFS is an NFS share with automatic failover, together with the records that its client

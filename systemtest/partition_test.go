@@ -64,7 +64,7 @@ func (n *networkCluster) partitionServer(s *local.Server, mute, deaf bool) (heal
 			others = append(others, other.Host)
 		}
 	}
-	heal, err := n.wires.Cut(n.t.Context(), wires.Around(s.Host, others, mute, deaf))
+	heal, err := n.wires.Cut(n.t.Context(), wires.WiresOf(s.Host, others, mute, deaf))
 	n.check(err)
 	return heal
 }

@@ -91,7 +91,7 @@ func TestShareOverSMB(t *testing.T) {
 
 	_, err := bob.Read(ctx, docs, "plan")
 	s.check(err)
-	s.check(alice.Keep(ctx, docs, "plan"))
+	s.check(alice.RestrictToOwner(ctx, docs, "plan"))
 	_, err = bob.Read(ctx, docs, "plan")
 	s.expectDenied("a file whose access list names another user", err)
 

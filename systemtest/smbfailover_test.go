@@ -36,7 +36,7 @@ func TestSMBFailover(t *testing.T) {
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		s := startFencedSMB(t, n)
 		s.check(s.client.Write(t.Context(), s.locationAt(serviceAddress), "diary", nil))
-		s.check(s.client.Keep(t.Context(), s.locationAt(serviceAddress), "diary"))
+		s.check(s.client.RestrictToOwner(t.Context(), s.locationAt(serviceAddress), "diary"))
 		s.testPreviousVersions()
 		s.testDrill()
 		s.testPromotion()

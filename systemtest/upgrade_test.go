@@ -72,7 +72,7 @@ func TestUpgrade(t *testing.T) {
 // finished, whichever versions the nodes run.
 func (c *cluster) checkCommandsWait(name string) {
 	c.t.Helper()
-	defer c.Use(c.Use(binary))
+	defer c.UseExecutable(c.UseExecutable(binary))
 	var share cairnv1.Share
 	if c.mustRun(&share, "share", "create", name, "--size", "16MiB"); share.GetStatus() != "available" {
 		c.t.Errorf("after share create: %v", &share)
@@ -94,7 +94,7 @@ func TestUpgradeWithTask(t *testing.T) {
 	}
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.check(c.Start(t.Context(), 1))
-	c.Use(binary)
+	c.UseExecutable(binary)
 	c.checkCommandsWait("before")
 	s := c.Servers()[0]
 	c.runCLI("share", "manage", "late", "--pool", s.Name+"/data", "--object", "late", "--size", "16MiB").expectFailure(t, exitNotFound, "keeps trying")

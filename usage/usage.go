@@ -141,7 +141,7 @@ type scanJob struct {
 
 // replaceReadings stores the sizes that the driver reported, and returns the scans still needed.
 // Replicas come first. Snapshots never change, so each is scanned only once.
-func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers.Holding) (jobs []scanJob) {
+func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers.ReplicaUsage) (jobs []scanJob) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, next, now := m.readings[id], make(map[Place]Reading), time.Now()

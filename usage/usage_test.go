@@ -20,10 +20,10 @@ type fakePool struct {
 	drivers.Pool
 	latency   time.Duration
 	callCount atomic.Int64
-	result    func() (map[cairn.ReplicaID]drivers.Holding, error)
+	result    func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error)
 }
 
-func (s *fakePool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
+func (s *fakePool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 	s.callCount.Add(1)
 	sleep(ctx, s.latency)
 	return s.result()
@@ -48,7 +48,7 @@ func TestMeasurementsTakeATenthOfTheTime(t *testing.T) {
 		want  int64
 	}{{time.Millisecond, 360}, {time.Second, 360}, {10 * time.Second, 36}, {time.Minute, 6}} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &fakePool{latency: test.takes, result: func() (map[cairn.ReplicaID]drivers.Holding, error) { return nil, nil }}
+			s := &fakePool{latency: test.takes, result: func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) { return nil, nil }}
 			if runMeter(t, s, time.Hour-time.Millisecond); s.callCount.Load() != test.want {
 				t.Errorf("a pool that takes %s is measured %d times in an hour, want %d", test.takes, s.callCount.Load(), test.want)
 			}
@@ -62,12 +62,12 @@ func TestOldReadingsSurviveErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		s := &fakePool{}
-		s.result = func() (map[cairn.ReplicaID]drivers.Holding, error) {
+		s.result = func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 			switch s.callCount.Load() {
 			case 1:
-				return map[cairn.ReplicaID]drivers.Holding{"r1": {Amount: drivers.Amount{Bytes: 5}}, "r2": {}}, nil
+				return map[cairn.ReplicaID]drivers.ReplicaUsage{"r1": {Amount: drivers.Amount{Bytes: 5}}, "r2": {}}, nil
 			case 2:
-				return map[cairn.ReplicaID]drivers.Holding{"r1": {Amount: drivers.Amount{Bytes: 7}}, "r3": {Amount: drivers.Amount{Bytes: drivers.Unknown}}}, nil
+				return map[cairn.ReplicaID]drivers.ReplicaUsage{"r1": {Amount: drivers.Amount{Bytes: 7}}, "r3": {Amount: drivers.Amount{Bytes: drivers.Unknown}}}, nil
 			}
 			return nil, errors.New("the disk is gone")
 		}
@@ -103,12 +103,12 @@ func TestScansFilesWhenSizeIsUnknown(t *testing.T) {
 	write("sync", 400)
 	synctest.Test(t, func(t *testing.T) {
 		s := &fakePool{}
-		s.result = func() (map[cairn.ReplicaID]drivers.Holding, error) {
+		s.result = func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 			if s.callCount.Load() == 3 {
 				write("data", 3000)
 				write("monday", 9999) // a real snapshot cannot change
 			}
-			return map[cairn.ReplicaID]drivers.Holding{"r1": {Amount: amount("data"), Snapshots: map[cairn.SnapshotID]drivers.Amount{
+			return map[cairn.ReplicaID]drivers.ReplicaUsage{"r1": {Amount: amount("data"), Snapshots: map[cairn.SnapshotID]drivers.Amount{
 				"monday": amount("monday"), "sync": amount("sync"),
 			}}}, nil
 		}

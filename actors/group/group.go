@@ -71,7 +71,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
-	outcome.Again = share.Sooner(outcome.Again, deadline)
+	outcome.Again = share.MinDelay(outcome.Again, deadline)
 	return outcome, nil
 }
 
@@ -129,7 +129,7 @@ func (a *Actor) activeMembers(ctx context.Context, id cairn.GroupSnapshotID) (cu
 func (a *Actor) runBarrier(ctx context.Context, members []Member) (time.Duration, error) {
 	ctx, cancel := a.withScaledTimeout(ctx, barrierTimeout)
 	defer cancel()
-	actors.Doing(ctx, "snapshot all members at a single point in time")
+	actors.SetStep(ctx, "snapshot all members at a single point in time")
 	return a.Barrier.Cut(ctx, members)
 }
 
@@ -173,6 +173,6 @@ func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error
 // pendingSnapshots returns the group's pending snapshots that node coordinates.
 func pendingSnapshots(v *fsm.View, node cairn.NodeID, id cairn.GroupID) []*cairn.GroupSnapshot {
 	return slices.DeleteFunc(slices.Collect(v.GroupSnapshots(id)), func(gs *cairn.GroupSnapshot) bool {
-		return !gs.State.Pending() || v.HomeOf(gs) != node
+		return !gs.State.Pending() || v.GroupSnapshotCoordinator(gs) != node
 	})
 }

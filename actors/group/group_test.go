@@ -159,7 +159,7 @@ func (f *fixture) reconcileUntilIdle() {
 		quiet := true
 		for _, node := range []cairn.NodeID{"n1", "n2"} {
 			actor := f.newActor(node)
-			for key := range Woken(f.View(), node, nil) {
+			for key := range KeysToWake(f.View(), node, nil) {
 				quiet = false
 				if _, err := actor.Reconcile(f.Context(), key.ID); err != nil && !errors.Is(err, errCrashed) {
 					f.Fatal(err)
@@ -284,7 +284,7 @@ func TestOnlyCoordinatorIsWoken(t *testing.T) {
 	f := newFixture(t)
 	change := []fsm.Change{{Table: fsm.TableGroupSnapshots, Key: "c-a"}, {Table: fsm.TableShares, Key: "docs"}}
 	woken := func() string {
-		return fmt.Sprint(slices.Collect(Woken(f.View(), "n1", change)), slices.Collect(Woken(f.View(), "n1", nil)), slices.Collect(Woken(f.View(), "n2", nil)))
+		return fmt.Sprint(slices.Collect(KeysToWake(f.View(), "n1", change)), slices.Collect(KeysToWake(f.View(), "n1", nil)), slices.Collect(KeysToWake(f.View(), "n2", nil)))
 	}
 	if got := woken(); got != "[] [] []" {
 		t.Errorf("without a snapshot: %s", got)

@@ -16,7 +16,7 @@ import (
 
 // hasSchedule reports whether the group has a snapshot schedule that node is responsible for.
 func hasSchedule(v *fsm.View, g *cairn.Group, node cairn.NodeID) bool {
-	return g != nil && g.Schedule != (cairn.Schedule{}) && v.HomeOfGroup(g.ID) == node
+	return g != nil && g.Schedule != (cairn.Schedule{}) && v.GroupCoordinator(g.ID) == node
 }
 
 // schedulePlan is the work that a group's schedule requires. The zero value means no work.
@@ -37,7 +37,7 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	if err != nil {
 		return schedulePlan{blocked: err}
 	}
-	p := schedulePlan{group: g, due: when.After(g.Scheduled, a.Now())}
+	p := schedulePlan{group: g, due: when.NextDue(g.Scheduled, a.Now())}
 	var taken, failed []*cairn.GroupSnapshot
 	for gs := range view.GroupSnapshots(id) {
 		switch {
@@ -114,7 +114,7 @@ func (a *Actor) scheduleOutcome(p schedulePlan) actors.Outcome {
 	outcome := actors.Outcome{Blocked: p.blocked}
 	switch {
 	case !p.due.IsZero():
-		outcome.Again = actors.Until(p.due, a.Now()).Again
+		outcome.Again = actors.RequeueAt(p.due, a.Now()).Again
 	case p.blocked != nil:
 		outcome.Again = schedule.Retry
 	}

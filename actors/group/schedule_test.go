@@ -64,7 +64,7 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 		f.reconcileUntilStable()
 	}
 	f.wantSnapshots("after days", "a=available group-20261228-0220=available group-20261228-0720=available")
-	if got := fmt.Sprint(slices.Collect(Woken(f.View(), "n1", nil)), slices.Collect(Woken(f.View(), "n2", nil))); got != "[group/g] []" {
+	if got := fmt.Sprint(slices.Collect(KeysToWake(f.View(), "n1", nil)), slices.Collect(KeysToWake(f.View(), "n2", nil))); got != "[group/g] []" {
 		t.Errorf("woken actors: %s", got)
 	}
 }

@@ -13,7 +13,7 @@ import (
 func supervisesTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
 	for member := range v.Members(id) {
 		if task := v.Task(member.ID); share.HasDeadline(task) && task.Group == id {
-			return v.HomeOfGroup(id) == node
+			return v.GroupCoordinator(id) == node
 		}
 	}
 	return false
@@ -39,7 +39,7 @@ func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.D
 				return time.Second, err // The view is now stale for the other members.
 			}
 		}
-		again = share.Sooner(again, plan.Again)
+		again = share.MinDelay(again, plan.Again)
 	}
 	return again, nil
 }

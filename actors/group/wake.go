@@ -11,7 +11,7 @@ import (
 // KeysToWake yields the keys of the node's group actors that the changes affect. nil changes mean
 // that anything may have changed. A new coordinator needs no wake for a pending group snapshot,
 // because a change of coordinator fails the snapshot.
-func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
+func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range affectedGroups(v, changes) {
 			if (len(pendingSnapshots(v, node, id)) > 0 || hasSchedule(v, v.Group(id), node) || supervisesTasks(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {

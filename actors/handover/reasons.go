@@ -21,7 +21,7 @@ type Reason struct {
 }
 
 // UnknownOutcomeReason returns the Reason for a proposal whose outcome is unknown.
-func Undecided(err error) Reason {
+func UnknownOutcomeReason(err error) Reason {
 	return Reason{Cause: "the proposal was not confirmed", Text: "the proposal was not confirmed: " + err.Error()}
 }
 
@@ -39,7 +39,7 @@ type Attempt struct {
 func (a Attempt) Equal(other Attempt) bool { return reflect.DeepEqual(a, other) }
 
 // RejectionReason returns the Reason for an attempt that the state machine rejected with err.
-func (a Attempt) Reject(err error) Reason {
+func (a Attempt) RejectionReason(err error) Reason {
 	return Reason{Cause: "rejected", Text: "rejected: " + err.Error(), Rejected: a}
 }
 
@@ -50,7 +50,7 @@ type Reasons struct {
 }
 
 // Get returns the reason why the share is waiting.
-func (r *Reasons) Of(share cairn.ShareID) Reason {
+func (r *Reasons) Get(share cairn.ShareID) Reason {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.byShare[share]
@@ -78,7 +78,7 @@ func (r *Reasons) Replace(logger *slog.Logger, job string, reasons map[cairn.Sha
 // NewWaitReason returns the Reason for a replica that must leave its node but cannot yet. trigger
 // explains why it must leave, such as "its node is draining". An empty cause marks a normal wait,
 // which is not logged.
-func Waiting(trigger, cause, text string) Reason {
+func NewWaitReason(trigger, cause, text string) Reason {
 	if cause != "" {
 		cause = trigger + ": " + cause
 	}

@@ -14,7 +14,7 @@ import (
 type Standby struct {
 	Row      *cairn.Replica
 	Node     *cairn.Node
-	Silent   error  // Error from querying the standby's node, if the query failed.
+	QueryErr error  // Error from querying the standby's node, if the query failed.
 	Obstacle string // Reason why the standby cannot serve the share now, or "" if none is known.
 }
 
@@ -23,7 +23,7 @@ func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
 	for row := range view.ReplicasOf(share.ID) {
 		if row.ID != share.Active {
 			s := Standby{Row: row, Node: view.Node(row.Node)}
-			if err := view.CheckServes(row); err != nil {
+			if err := view.CheckCanServe(row); err != nil {
 				s.Obstacle = "cannot be served: " + err.Error()
 			}
 			out = append(out, s)
@@ -46,7 +46,7 @@ func (s Standby) IsReady() bool {
 
 // DescribeState explains why the standby cannot become active. If the standby is ready, it returns
 // "node <name> " followed by fallback.
-func (s Standby) Condition(fallback string) string {
+func (s Standby) DescribeState(fallback string) string {
 	switch {
 	case s.Node.State != cairn.NodeUp:
 		return fmt.Sprintf("node %s is %s", s.Node.Name, s.Node.State)
@@ -64,17 +64,17 @@ func (s Standby) Condition(fallback string) string {
 		return "the replica on node " + s.Node.Name + " " + s.Obstacle
 	case s.Row.State != cairn.ReplicaInSync:
 		return fmt.Sprintf("the replica on node %s is %s", s.Node.Name, s.Row.State)
-	case s.Silent != nil:
-		return fmt.Sprintf("node %s does not respond: %v", s.Node.Name, s.Silent)
+	case s.QueryErr != nil:
+		return fmt.Sprintf("node %s does not respond: %v", s.Node.Name, s.QueryErr)
 	}
 	return "node " + s.Node.Name + " " + fallback
 }
 
 // DescribeStandbys joins the DescribeState texts of all standbys.
-func Conditions[S interface{ Condition(string) string }](standbys []S, fallback string) string {
+func DescribeStandbys[S interface{ DescribeState(string) string }](standbys []S, fallback string) string {
 	var texts []string
 	for _, s := range standbys {
-		texts = append(texts, s.Condition(fallback))
+		texts = append(texts, s.DescribeState(fallback))
 	}
 	return strings.Join(texts, "; ")
 }

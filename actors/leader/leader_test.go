@@ -21,7 +21,7 @@ func (f *fixture) runActors(node int) {
 	runtime, id := actors.New(actors.Config{}), nodeID(node)
 	runtime.Handle(cairn.KindShare, &share.Actor{Node: id, Viewer: f, Applier: f, Now: time.Now, NewID: newID})
 	runtime.Handle(cairn.KindGroup, &group.Actor{Node: id, Viewer: f, Applier: f, Now: time.Now, NewID: newID})
-	go (&wake.Dispatcher{Node: id, Machine: f.machine, Sources: []wake.Source{share.Woken, group.Woken}, Wake: runtime.Wake}).Run(f.Context())
+	go (&wake.Dispatcher{Node: id, Machine: f.machine, Sources: []wake.Source{share.KeysToWake, group.KeysToWake}, Wake: runtime.Wake}).Run(f.Context())
 	f.Cleanup(func() {
 		if err := runtime.Close(context.Background()); err != nil {
 			f.Error(err)

@@ -63,7 +63,7 @@ func (l *limiter) candidateShares(view *fsm.View) (shares []*cairn.Share) {
 		}
 	}
 	for s := range view.Creating() {
-		add(s, view.Misplaced(s))
+		add(s, view.CanPlaceElsewhere(s))
 	}
 	for node := range view.Nodes() {
 		if !node.Draining && node.State != cairn.NodeDown {
@@ -105,18 +105,18 @@ func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareI
 	}
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
-		in.Telemetry.Tried, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
+		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
 			why, err := l.admitStep(ctx, view, s, step)
 			if err != nil {
-				reasons[s.ID] = handover.Undecided(err)
+				reasons[s.ID] = handover.UnknownOutcomeReason(err)
 				return reasons // The next round's linearizable read reveals the outcome.
 			}
-			plan.Waits = cmp.Or(why, plan.Waits)
+			plan.WaitReason = cmp.Or(why, plan.WaitReason)
 		}
-		if plan.Waits != (handover.Reason{}) {
-			reasons[s.ID] = plan.Waits
+		if plan.WaitReason != (handover.Reason{}) {
+			reasons[s.ID] = plan.WaitReason
 		}
 	}
 	return reasons
@@ -166,17 +166,17 @@ func (l *limiter) admitStep(ctx context.Context, view *fsm.View, s *cairn.Share,
 	switch c := step.Command.(type) {
 	case *fsm.PromoteShare:
 		if l.promotions >= maxPromotions {
-			return handover.Waiting(step.Because, "", fmt.Sprintf("it is waiting for a free slot: at most %d promotions run at a time", maxPromotions)), nil
+			return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d promotions run at a time", maxPromotions)), nil
 		}
 		slots, attempt.To = &l.promotions, view.Replica(c.Replica)
 		attempt.ToNode = view.Node(attempt.To.Node)
 	case *fsm.MoveShare:
 		if l.moves >= maxMoves {
-			return handover.Waiting(step.Because, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves)), nil
+			return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves)), nil
 		}
 		slots, attempt.From = &l.moves, view.Replica(c.From)
 		if c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From); err != nil {
-			return handover.Waiting(step.Because, "no pool fits the replica", err.Error()), nil
+			return handover.NewWaitReason(step.Trigger, "no pool fits the replica", err.Error()), nil
 		}
 	case *fsm.PlaceElsewhere:
 		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
@@ -188,14 +188,14 @@ func (l *limiter) admitStep(ctx context.Context, view *fsm.View, s *cairn.Share,
 		return why, fmt.Errorf("%s: needs no admission: %w", step.Action, cairn.ErrInvalid)
 	}
 	attempt.FromNode = view.Node(attempt.From.Node)
-	if old := l.reasons.Of(s.ID); old.Rejected.Equal(attempt) {
+	if old := l.reasons.Get(s.ID); old.Rejected.Equal(attempt) {
 		return old, nil
 	}
 	switch rejected, err := l.propose(ctx, step.Command); {
 	case err != nil:
 		return why, err
 	case rejected != nil:
-		return attempt.Reject(rejected), nil
+		return attempt.RejectionReason(rejected), nil
 	}
 	*slots++
 	if attempt.To != nil {

@@ -12,7 +12,7 @@ import (
 
 func (f *fixture) wantRebalance(state cairn.TaskState, text string) {
 	f.Helper()
-	task := f.View().Describe(f.View().TaskByID("rebalance"))
+	task := f.View().DescribeTask(f.View().TaskByID("rebalance"))
 	if got := task.Step + task.Result + "; " + task.Fault.Message + task.Warnings; task.State != state || !strings.Contains(got, text) {
 		f.Errorf("the rebalance is %s with %q, want %s with %q", task.State, got, state, text)
 	}

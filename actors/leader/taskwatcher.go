@@ -17,7 +17,7 @@ type taskWatcher struct {
 	tasks  share.Stopwatch
 
 	mu        sync.Mutex
-	cancelled map[cairn.ShareID]share.Sighting
+	cancelled map[cairn.ShareID]share.ObservedTask
 }
 
 // handleChanges processes the changes of one log entry, and reports whether the limiter should run.
@@ -51,7 +51,7 @@ func (w *taskWatcher) handleChanges(changes []fsm.Change) (wakeLimiter bool) {
 		if old := running[id].Task; task == nil {
 			delete(w.cancelled, id)
 		} else if old != nil && old.ID == task.ID && isCancelledPromotion(task) {
-			w.cancelled[id] = share.Sighting{Task: task, Since: time.Now()}
+			w.cancelled[id] = share.ObservedTask{Task: task, Since: time.Now()}
 		}
 		w.tasks.Observe(id, task)
 	}

@@ -65,7 +65,7 @@ func (s *subject) stampEpoch(ctx context.Context) error {
 // the live data preserved and then reverted to that sync point.
 func (a activation) ensureLatestData(ctx context.Context) error {
 	row, h := a.want.Replica, a.have
-	if row.Role != cairn.RoleActive || row.Want.Presence != cairn.Present || row.Want.Revert != "" || row.Want.Keep != (cairn.Keep{}) || !h.isReady() || a.hasActiveEpoch() {
+	if row.Role != cairn.RoleActive || row.Want.Presence != cairn.Present || row.Want.Revert != "" || row.Want.Keep != (cairn.Divergence{}) || !h.isReady() || a.hasActiveEpoch() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.stepTimeout(OpRevert))
@@ -79,7 +79,7 @@ func (a activation) ensureLatestData(ctx context.Context) error {
 	}
 	a.cfg.Logger.Warn("the disk dates from when this replica was a standby; preserving its data and continuing from its newest sync point",
 		"replica", a.id, "share", row.Share, "sync_point", newest)
-	return a.syncPoints.requestPreservation(ctx, cairn.Keep{Snapshot: a.syncPoints.unsyncedSnapshotID(newest), Base: newest})
+	return a.syncPoints.requestPreservation(ctx, cairn.Divergence{Snapshot: a.syncPoints.unsyncedSnapshotID(newest), Base: newest})
 }
 
 // differsFromSyncPoint reports whether the live data may differ from the newest sync point. It

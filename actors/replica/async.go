@@ -107,7 +107,7 @@ func (a *asyncStrategy) reportProgress(have *cairn.ReplicaHave, failure error) {
 	}
 	_, isServed := h.findExport("")
 	isQuiescent := !isServed && (h.Object.Sealed || !h.CanSeal) && failure == nil
-	if keep := row.Want.Keep; keep != (cairn.Keep{}) && isQuiescent {
+	if keep := row.Want.Keep; keep != (cairn.Divergence{}) && isQuiescent {
 		snap := h.findSnapshot(keep.Snapshot)
 		if have.Diverged = snap != nil && snap.Ready; have.Diverged || !h.HasWritesAfterBase {
 			have.Kept = keep.Snapshot
@@ -126,7 +126,7 @@ func (a *asyncStrategy) reportProgress(have *cairn.ReplicaHave, failure error) {
 		have.InSync = failure == nil && row.Corrupt.Healthy() && (a.follower.inSync || a.follower.sourceErr != nil && row.State == cairn.ReplicaInSync)
 		// Once the standby is in sync again, the record of its earlier divergence no longer
 		// applies.
-		if have.InSync && row.Want.Keep == (cairn.Keep{}) {
+		if have.InSync && row.Want.Keep == (cairn.Divergence{}) {
 			have.Kept, have.Diverged = "", false
 		}
 	}

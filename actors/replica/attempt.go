@@ -65,7 +65,7 @@ func (a *attempt) converge(ctx context.Context) error {
 		if step.Op.changesData() && !a.isLinearizable {
 			return errNeedsLinearizableView
 		}
-		actors.Doing(ctx, step.String())
+		actors.SetStep(ctx, step.String())
 		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
 		err = a.perform(ctx, step)
 		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from

@@ -51,7 +51,7 @@ func (h *scheduleFixture) runBackupSteps() error {
 	for range 20 {
 		before := h.View().Digest()
 		for s := range h.View().Shares("") {
-			if _, err := shares.Work().Reconcile(h.Context(), string(s.ID)); err != nil {
+			if _, err := shares.LongStepActor().Reconcile(h.Context(), string(s.ID)); err != nil {
 				return err
 			}
 		}

@@ -296,7 +296,7 @@ func (h *chaosRun) loseStandbySnapshot(m *fleetNode) {
 	for r := range v.ReplicasOn(m.id) {
 		holds := func(i *cairn.SnapshotInstance) bool { return v.Snapshot(i.Snapshot).Diverged }
 		instances := slices.Collect(v.InstancesOn(r.ID))
-		if r.Role != cairn.RoleStandby || r.Want.Keep != (cairn.Keep{}) || slices.ContainsFunc(instances, holds) || m.isPartitioned || m.hasCrashed || m.stepsUntilCrash > 0 || m.viewer.old != nil {
+		if r.Role != cairn.RoleStandby || r.Want.Keep != (cairn.Divergence{}) || slices.ContainsFunc(instances, holds) || m.isPartitioned || m.hasCrashed || m.stepsUntilCrash > 0 || m.viewer.old != nil {
 			continue
 		}
 		for _, i := range instances {
@@ -368,11 +368,11 @@ func (h *chaosRun) failOverIfNeeded() {
 	if best.Newest == "" {
 		return
 	}
-	object, back := h.nodes[v.Replica(best.Replica).Node].disk.objects[best.Replica], cairn.Keep{}
+	object, back := h.nodes[v.Replica(best.Replica).Node].disk.objects[best.Replica], cairn.Divergence{}
 	if h.random.IntN(3) == 0 && len(h.images) == 0 { // Revert to a snapshot, as a group failover may.
 		for i := range v.InstancesOn(best.Replica) {
 			if snap := v.Snapshot(i.Snapshot); i.Have == cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
-				back = cairn.Keep{Snapshot: cairn.SnapshotID(fmt.Sprint("newer-", h.count)), Base: snap.ID}
+				back = cairn.Divergence{Snapshot: cairn.SnapshotID(fmt.Sprint("newer-", h.count)), Base: snap.ID}
 			}
 		}
 	}

@@ -20,7 +20,7 @@ import (
 
 // NeedsCopy reports whether the replica has yet to be created by receiving a snapshot, rather than
 // by cloning one in its own pool.
-func Copied(v *fsm.View, row *cairn.Replica) bool {
+func NeedsCopy(v *fsm.View, row *cairn.Replica) bool {
 	if row == nil || row.Role != cairn.RoleActive || row.Want.Source == "" || row.Have.Presence == cairn.Present {
 		return false
 	}
@@ -60,7 +60,7 @@ func checkCopySource(v *fsm.View, share *cairn.Share, row *cairn.Replica) error 
 // FindCopySource returns the replica that sends row its source snapshot, or nil if no replica has
 // the snapshot. It prefers the replica chosen at creation while that replica's node is up. If on is
 // not empty, only replicas on that node qualify.
-func Origin(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Replica) {
+func FindCopySource(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Replica) {
 	for i := range v.InstancesOf(row.Want.Source) {
 		r := v.Replica(i.Replica)
 		if r == nil || i.Have != cairn.Present || i.Want != cairn.Present || on != "" && r.Node != on {
@@ -86,7 +86,7 @@ func (c copier) copySnapshot(ctx context.Context) error {
 	row := c.want.Replica
 	pool := c.pool()
 	receiver, ok := pool.(drivers.Receiver)
-	origin := Origin(c.view, row, "")
+	origin := FindCopySource(c.view, row, "")
 	switch {
 	case !ok || c.cfg.Puller == nil:
 		return fmt.Errorf("pool %s: cannot receive: %w", row.Pool, cairn.ErrNotSupported)
@@ -101,7 +101,7 @@ func (c copier) copySnapshot(ctx context.Context) error {
 		return fmt.Errorf("check for a partial copy: %w", err)
 	}
 	_, localErr, err := fetchSnapshot(ctx, c.cfg.Puller, origin.Node, request, func(offer Offer, r io.Reader) error {
-		actors.Doing(ctx, fmt.Sprintf("receive snapshot %s, about %s, from node %s", offer.Snapshot, cairn.FormatSize(offer.Size), c.nodeName(origin.Node)))
+		actors.SetStep(ctx, fmt.Sprintf("receive snapshot %s, about %s, from node %s", offer.Snapshot, cairn.FormatSize(offer.Size), c.nodeName(origin.Node)))
 		return c.receiveCopy(ctx, receiver, offer, r)
 	})
 	switch {
@@ -174,7 +174,7 @@ func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replic
 	if row.Share != request.Share || row.Epoch != request.Epoch {
 		return Offer{}, nil, fmt.Errorf("replica %s: belongs to share %s in epoch %d on this node: %w", row.ID, row.Share, row.Epoch, cairn.ErrStale)
 	}
-	origin := Origin(view, row, a.cfg.Node)
+	origin := FindCopySource(view, row, a.cfg.Node)
 	if origin == nil {
 		return Offer{}, nil, fmt.Errorf("snapshot %s: is not available here: %w", row.Want.Source, cairn.ErrStale)
 	}

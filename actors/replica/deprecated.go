@@ -1,8 +1,11 @@
 package replica
 
 import (
+	"context"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // Have is the observed state of a replica, as input for [Plan].
@@ -53,3 +56,45 @@ func (h *Have) toObservation() *observation {
 //
 // Deprecated: Use [Actor.Reconcile], which plans the steps and performs them.
 func Plan(w *Want, h *Have) ([]Step, error) { return planSteps(w, h.toObservation()) }
+
+// Deprecated: Use [NeedsCopy].
+func Copied(v *fsm.View, row *cairn.Replica) bool { return NeedsCopy(v, row) }
+
+// Deprecated: Use [FindCopySource].
+func Origin(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Replica) {
+	return FindCopySource(v, row, on)
+}
+
+// Deprecated: Use [TempSnapshot].
+type Frozen = TempSnapshot
+
+// Deprecated: Use [ReportBatcher].
+type Gatherer = ReportBatcher
+
+// Deprecated: Use [NewReportBatcher].
+func NewGatherer(applier Applier) *ReportBatcher { return NewReportBatcher(applier) }
+
+// Deprecated: Use [CreationTime].
+func MadeAt(id string) int64 { return CreationTime(id) }
+
+// Deprecated: Use [IsInternalSnapshot].
+func Internal(id cairn.SnapshotID) bool { return IsInternalSnapshot(id) }
+
+// Deprecated: Use [SyncStateClient].
+type Asker = SyncStateClient
+
+// Deprecated: Use [Locker].
+type Visitor = Locker
+
+// Deprecated: Use [ExclusiveSession].
+type Visit = ExclusiveSession
+
+// Deprecated: Use [Locker.Lock].
+func (v *Locker) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (*ExclusiveSession, error) {
+	return v.Lock(ctx, cuts)
+}
+
+// Deprecated: Use [Locker.WriteDirectly].
+func (v *Locker) Fill(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
+	return v.WriteDirectly(ctx, id, write)
+}

@@ -25,7 +25,7 @@ func isTempSnapshot(id cairn.SnapshotID) bool {
 }
 
 // TempSnapshot is a temporary point-in-time snapshot of a replica.
-type Frozen struct {
+type TempSnapshot struct {
 	At   time.Time
 	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
 	Size int64
@@ -34,7 +34,7 @@ type Frozen struct {
 // Read calls read with a temporary snapshot of a local active replica. Clients keep writing, except
 // that pools without atomic snapshots pause them while the snapshot is created. A deletion or
 // revert of the replica takes precedence over the read.
-func (v *Visitor) Read(ctx context.Context, id cairn.ReplicaID, read func(Frozen) error) error {
+func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSnapshot) error) error {
 	a := v.Actor
 	view, err := a.cfg.Viewer.ReadView(ctx)
 	if err != nil {
@@ -57,20 +57,20 @@ func (v *Visitor) Read(ctx context.Context, id cairn.ReplicaID, read func(Frozen
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == request.Snapshot && s.Ready {
-			return withOpenSnapshot(ctx, pool, id, s, func() error { return read(Frozen{at, s.Root, object.Size}) })
+			return withOpenSnapshot(ctx, pool, id, s, func() error { return read(TempSnapshot{at, s.Root, object.Size}) })
 		}
 	}
 	return fmt.Errorf("replica %s: was reverted meanwhile; try again: %w", id, cairn.ErrStale)
 }
 
 // ReadSnapshot is Read for callers that do not import this package.
-func (v *Visitor) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
-	return v.Read(ctx, id, func(f Frozen) error { return read(f.At, f.Root, f.Size) })
+func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
+	return v.Read(ctx, id, func(f TempSnapshot) error { return read(f.At, f.Root, f.Size) })
 }
 
 // createTempSnapshot locks the replica and creates the snapshot, quiescing clients if the pool
 // requires it.
-func (v *Visitor) createTempSnapshot(ctx context.Context, pool drivers.Pool, request drivers.Cut) error {
+func (v *Locker) createTempSnapshot(ctx context.Context, pool drivers.Pool, request drivers.SnapshotRequest) error {
 	object, err := pool.Stat(ctx, request.Replica)
 	if err != nil {
 		return poolError("stat", err)
@@ -78,7 +78,7 @@ func (v *Visitor) createTempSnapshot(ctx context.Context, pool drivers.Pool, req
 	timeout := min(v.Actor.cfg.StepTimeout+time.Duration(object.Size/minCopyRate)*time.Second, maxCopyDuration)
 	ctx, unlock := context.WithTimeout(ctx, timeout)
 	defer unlock()
-	session, err := v.Enter(ctx, []drivers.Cut{request})
+	session, err := v.Lock(ctx, []drivers.SnapshotRequest{request})
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (v *Visitor) createTempSnapshot(ctx context.Context, pool drivers.Pool, req
 // WriteDirectly calls write to modify a local active replica that has no clients yet, bypassing its
 // exporter. It then has the replica exported again, because exporters count only the bytes written
 // through them. It fails if the replica did not stay active on this node throughout.
-func (v *Visitor) Fill(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
+func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
 	a := v.Actor
 	view, err := a.cfg.Viewer.ReadView(ctx)
 	if err != nil {
@@ -136,7 +136,7 @@ type activeRestore struct {
 // RestoreInto is WriteDirectly for a replica that may be deleted concurrently. Before the deletion,
 // the actor cancels the context of write and waits for write to return, so that no file is created
 // afterwards.
-func (v *Visitor) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
+func (v *Locker) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w := &activeRestore{cancel, make(chan struct{})}
@@ -145,7 +145,7 @@ func (v *Visitor) RestoreInto(ctx context.Context, id cairn.ReplicaID, write fun
 	}
 	defer close(w.done)
 	defer v.Actor.restores.Delete(id)
-	return v.Fill(ctx, id, func(object drivers.Object) error { return write(ctx, object) })
+	return v.WriteDirectly(ctx, id, func(object drivers.Object) error { return write(ctx, object) })
 }
 
 // cancelRestore cancels a running RestoreInto call and waits for it to return. A call that starts
@@ -167,12 +167,12 @@ func (a *Actor) cancelRestore(ctx context.Context, id cairn.ReplicaID) error {
 
 // resolveActiveReplica returns the pool of a local active replica, and a snapshot request with the
 // replica's ID and epoch.
-func (a *Actor) resolveActiveReplica(view *fsm.View, id cairn.ReplicaID) (drivers.Pool, drivers.Cut, error) {
+func (a *Actor) resolveActiveReplica(view *fsm.View, id cairn.ReplicaID) (drivers.Pool, drivers.SnapshotRequest, error) {
 	row := view.Replica(id)
 	if row == nil || row.Node != a.cfg.Node {
-		return nil, drivers.Cut{}, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
+		return nil, drivers.SnapshotRequest{}, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
 	}
-	request := drivers.Cut{Replica: id, Epoch: row.Epoch}
+	request := drivers.SnapshotRequest{Replica: id, Epoch: row.Epoch}
 	pool := a.pools()[row.Pool]
 	if pool == nil {
 		return nil, request, fmt.Errorf("replica %s: %w", id, errPool)

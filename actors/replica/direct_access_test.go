@@ -33,8 +33,8 @@ func TestReadUsesTemporarySnapshot(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	locker := &Visitor{Actor: f.actor, Wake: func(actors.Key) { passes.Go(pass) }}
-	err := locker.Read(t.Context(), "r-a", func(frozen Frozen) error {
+	locker := &Locker{Actor: f.actor, Wake: func(actors.Key) { passes.Go(pass) }}
+	err := locker.Read(t.Context(), "r-a", func(frozen TempSnapshot) error {
 		f.putFile("a", "file", "after")
 		pass()
 		text, err := os.ReadFile(filepath.Join(frozen.Root, "file"))
@@ -74,8 +74,8 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 	f.requestShare("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
 	f.settleShare("a")
-	locker := &Visitor{Actor: f.actor, Wake: func(actors.Key) { f.settleShare("a") }}
-	err := locker.Fill(t.Context(), "r-a", func(object drivers.Object) error {
+	locker := &Locker{Actor: f.actor, Wake: func(actors.Key) { f.settleShare("a") }}
+	err := locker.WriteDirectly(t.Context(), "r-a", func(object drivers.Object) error {
 		file := filepath.Join(object.Root, "large")
 		return errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, object.Size-1))
 	})
@@ -85,7 +85,7 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 	if status, text := f.doHTTP(http.MethodPut, f.fileURL("a", "more"), "two"); status != http.StatusInsufficientStorage {
 		t.Errorf("beyond the size of the share: %d %s", status, text)
 	}
-	if err := locker.Fill(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
+	if err := locker.WriteDirectly(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
 		t.Errorf("what does not fit: %v", err)
 	}
 }
@@ -96,7 +96,7 @@ func TestDeleteStopsRestore(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
 	f.settleShare("a")
-	locker, passed := &Visitor{Actor: f.actor, Wake: func(actors.Key) {}}, make(chan error)
+	locker, passed := &Locker{Actor: f.actor, Wake: func(actors.Key) {}}, make(chan error)
 	err := locker.RestoreInto(t.Context(), "r-a", func(ctx context.Context, object drivers.Object) error {
 		f.mustApply(t, &fsm.DeleteShare{ID: "s-a"})
 		go func() { passed <- f.reconcileOnce("a") }()

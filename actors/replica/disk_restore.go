@@ -16,7 +16,7 @@ import (
 // its predecessor.
 
 // SyncStateClient queries a node for the replication progress of its standbys.
-type Asker interface {
+type SyncStateClient interface {
 	SyncStates(ctx context.Context, node cairn.NodeID, standbys []cairn.ReplicaID) ([]SyncState, error)
 }
 

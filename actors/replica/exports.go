@@ -52,7 +52,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Address:     w.Address,
 				Squash:      w.Squash,
 				Rate:        w.Rate,
-				MultiAttach: w.Share.Volume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
+				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
 	}

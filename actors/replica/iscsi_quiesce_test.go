@@ -18,7 +18,7 @@ type fakeISCSIServer struct {
 	openErr, shutErr error          // Errors for the next Open and Shut calls.
 }
 
-func (s *fakeISCSIServer) Open(_ context.Context, door iscsi.Door) error {
+func (s *fakeISCSIServer) Open(_ context.Context, door iscsi.TargetConfig) error {
 	if err := s.openErr; err != nil {
 		s.openErr = nil
 		return err

@@ -18,7 +18,7 @@ import (
 // Locker gives a caller exclusive access to local replicas, for example to snapshot several of them
 // at one point in time. A replica's only lock is its actor's pass, so the Locker blocks one pass of
 // each replica for the duration of the session.
-type Visitor struct {
+type Locker struct {
 	Actor *Actor
 	Wake  func(actors.Key)
 }
@@ -34,7 +34,7 @@ type lockRequest struct {
 
 // ExclusiveSession holds the locks of a set of replicas. No actor touches them until the session's
 // context ends.
-type Visit struct {
+type ExclusiveSession struct {
 	*Actor
 	replicas []lockedReplica
 	release  []func(context.Context) error
@@ -42,7 +42,7 @@ type Visit struct {
 
 // lockedReplica is one replica of a session, with the state observed when the session started.
 type lockedReplica struct {
-	drivers.Cut
+	drivers.SnapshotRequest
 	*lockRequest
 	pool     drivers.Pool
 	info     drivers.Info
@@ -60,7 +60,7 @@ func (a *Actor) yieldToLockRequest(ctx context.Context, id cairn.ReplicaID) {
 	if g == nil {
 		return
 	}
-	actors.Doing(ctx, "wait for a snapshot of several replicas")
+	actors.SetStep(ctx, "wait for a snapshot of several replicas")
 	close(g.granted)
 	select {
 	case <-g.session.Done():
@@ -79,10 +79,10 @@ func (a *Actor) yieldToLockRequest(ctx context.Context, id cairn.ReplicaID) {
 // It returns cairn.ErrStale if a replica is not active on this node in the given epoch, or if its
 // snapshot is not wanted. It returns ErrExists if a snapshot already exists, and ErrBusy if an
 // actor is occupied with a long operation.
-func (v *Visitor) Enter(ctx context.Context, cuts []drivers.Cut) (*Visit, error) {
-	session := &Visit{Actor: v.Actor}
+func (v *Locker) Lock(ctx context.Context, cuts []drivers.SnapshotRequest) (*ExclusiveSession, error) {
+	session := &ExclusiveSession{Actor: v.Actor}
 	for _, cut := range cuts {
-		c := lockedReplica{Cut: cut, lockRequest: &lockRequest{granted: make(chan struct{}), session: ctx, driverCall: make(chan struct{}, 1)}}
+		c := lockedReplica{SnapshotRequest: cut, lockRequest: &lockRequest{granted: make(chan struct{}), session: ctx, driverCall: make(chan struct{}, 1)}}
 		if !v.Actor.registerLockRequest(cut.Replica, c.lockRequest) {
 			return nil, fmt.Errorf("replica %s: another snapshot of several replicas is being created: %w", cut.Replica, cairn.ErrBusy)
 		}
@@ -118,7 +118,7 @@ func (a *Actor) registerLockRequest(id cairn.ReplicaID, g *lockRequest) bool {
 }
 
 // forEachReplica calls do concurrently for all replicas of the session.
-func (v *Visit) forEachReplica(do func(*lockedReplica) error) error {
+func (v *ExclusiveSession) forEachReplica(do func(*lockedReplica) error) error {
 	var group errgroup.Group
 	for i := range v.replicas {
 		group.Go(func() error { return wrapError(fmt.Sprintf("replica %s", v.replicas[i].Replica), do(&v.replicas[i])) })
@@ -129,7 +129,7 @@ func (v *Visit) forEachReplica(do func(*lockedReplica) error) error {
 // inspectReplica checks that the snapshot can be created and records the replica's pool, protocol
 // and device in c. An existing snapshot is an error: it captures another point in time, and the
 // driver would leave it unchanged.
-func (v *Visit) inspectReplica(ctx context.Context, view *fsm.View, c *lockedReplica) (err error) {
+func (v *ExclusiveSession) inspectReplica(ctx context.Context, view *fsm.View, c *lockedReplica) (err error) {
 	if wanted := view.Instance(c.Snapshot, c.Replica); !isTempSnapshot(c.Snapshot) && (wanted == nil || wanted.Want != cairn.Present) {
 		return fmt.Errorf("snapshot %s: is no longer wanted: %w", c.Snapshot, cairn.ErrStale)
 	}
@@ -174,7 +174,7 @@ func (c *lockedReplica) flush() error {
 
 // atomicGroupPool returns the pool if it can create all snapshots of the session atomically, and
 // otherwise nil. Block devices do not qualify, because an atomic snapshot misses their dirty pages.
-func (v *Visit) atomicGroupPool() drivers.GroupSnapshotter {
+func (v *ExclusiveSession) atomicGroupPool() drivers.GroupSnapshotter {
 	for _, c := range v.replicas {
 		if c.pool != v.replicas[0].pool || c.device != "" {
 			return nil
@@ -191,7 +191,7 @@ func (v *Visit) atomicGroupPool() drivers.GroupSnapshotter {
 // method is used only with pools that have atomic snapshots. alone means that no other node takes
 // part in the snapshot. If it is true and the pool snapshots all replicas atomically, no client is
 // paused.
-func (v *Visit) Hold(ctx context.Context, alone bool) error {
+func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	if alone && v.atomicGroupPool() != nil {
 		return nil
 	}
@@ -231,11 +231,11 @@ func (v *Visit) Hold(ctx context.Context, alone bool) error {
 }
 
 // Cut creates the snapshots of all replicas in the session.
-func (v *Visit) Cut(ctx context.Context) error {
+func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	if pool := v.atomicGroupPool(); pool != nil {
-		var cuts []drivers.Cut
+		var cuts []drivers.SnapshotRequest
 		for _, c := range v.replicas {
-			cuts = append(cuts, c.Cut)
+			cuts = append(cuts, c.SnapshotRequest)
 		}
 		return v.callDriver(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
 	}
@@ -252,7 +252,7 @@ func (v *Visit) Cut(ctx context.Context) error {
 
 // callDriver calls create unless the session has ended. The replicas' actors wait for the call to
 // return.
-func (v *Visit) callDriver(cuts []lockedReplica, create func() error) error {
+func (v *ExclusiveSession) callDriver(cuts []lockedReplica, create func() error) error {
 	for _, c := range cuts {
 		select {
 		case c.driverCall <- struct{}{}:
@@ -272,7 +272,7 @@ func (v *Visit) callDriver(cuts []lockedReplica, create func() error) error {
 }
 
 // Release lets clients continue after Hold. An error means that some may have continued earlier.
-func (v *Visit) Release(ctx context.Context) error {
+func (v *ExclusiveSession) Release(ctx context.Context) error {
 	var group errgroup.Group
 	for _, release := range v.release {
 		group.Go(func() error { return release(ctx) })
@@ -282,27 +282,27 @@ func (v *Visit) Release(ctx context.Context) error {
 
 // Confirm returns nil if the replicas are still active on this node in their epochs. That proves
 // that no other replica can have accepted writes in the meantime.
-func (v *Visit) Confirm(ctx context.Context) error {
+func (v *ExclusiveSession) Confirm(ctx context.Context) error {
 	_, err := v.readActiveView(ctx)
 	return err
 }
 
 // readActiveView returns a linearizable view, or an error unless all replicas are active on this
 // node in it.
-func (v *Visit) readActiveView(ctx context.Context) (*fsm.View, error) {
+func (v *ExclusiveSession) readActiveView(ctx context.Context) (*fsm.View, error) {
 	view, err := v.cfg.Viewer.ReadView(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("confirm that the replicas are active: %w", err)
 	}
 	for _, c := range v.replicas {
-		if err := v.checkActive(view, c.Cut); err != nil {
+		if err := v.checkActive(view, c.SnapshotRequest); err != nil {
 			return nil, err
 		}
 	}
 	return view, nil
 }
 
-func (a *Actor) checkActive(view *fsm.View, cut drivers.Cut) error {
+func (a *Actor) checkActive(view *fsm.View, cut drivers.SnapshotRequest) error {
 	row := view.Replica(cut.Replica)
 	switch {
 	case row == nil || row.Node != a.cfg.Node:

@@ -96,7 +96,7 @@ func (c *copyFleet) verifyMove(snapshot, data string) error {
 	c.Helper()
 	v := c.View()
 	if move := v.Move(fleetShare); move.State != cairn.TaskSucceeded {
-		return fmt.Errorf("the move has not succeeded: %+v, %v", move, v.MoveWaits(move)) //nolint:errorlint // may be nil
+		return fmt.Errorf("the move has not succeeded: %+v, %v", move, v.CheckMoveCanAdvance(move)) //nolint:errorlint // may be nil
 	}
 	moved, err := c.nodes["node-2"].pool.Stat(context.Background(), "r2")
 	if err != nil {

@@ -82,7 +82,7 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 			h.deleteDivergedOfMoveSource()
 			if move := h.View().Move(fleetShare); move.Running() {
 				if !move.Held {
-					h.Errorf("healed, but the move is %s: %v; task %+v", h.View().StepOf(move), h.View().MoveWaits(move), h.View().Task(fleetShare))
+					h.Errorf("healed, but the move is %s: %v; task %+v", h.View().StepOf(move), h.View().CheckMoveCanAdvance(move), h.View().Task(fleetShare))
 				}
 				ended++ // A held move has one extra replica.
 			}
@@ -96,8 +96,8 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 
 // awaitCooldown advances the clock past the cooldown of a move whose promotion was rolled back.
 func (h *chaosRun) awaitCooldown() {
-	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveRests(move) > h.now().UnixNano() {
-		h.elapsed.Add(h.View().MoveRests(move) - h.now().UnixNano())
+	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveCooldownEnd(move) > h.now().UnixNano() {
+		h.elapsed.Add(h.View().MoveCooldownEnd(move) - h.now().UnixNano())
 		for range 4 {
 			h.advanceInterval()
 		}
@@ -109,7 +109,7 @@ func (h *chaosRun) awaitCooldown() {
 func (h *chaosRun) deleteDivergedOfMoveSource() {
 	v := h.View()
 	move := v.Move(fleetShare)
-	if !move.Running() || !errors.Is(v.MoveWaits(move), cairn.ErrInUse) {
+	if !move.Running() || !errors.Is(v.CheckMoveCanAdvance(move), cairn.ErrInUse) {
 		return
 	}
 	for i := range v.InstancesOn(move.From) {

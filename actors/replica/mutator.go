@@ -188,7 +188,7 @@ func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to 
 	switch {
 	case !errors.Is(failure, drivers.ErrOverBudget), !canCompare, m.view.CommandVersion() < fsm.RejectRevertVersion,
 		!task.Running(), task.Kind != cairn.TaskRevert, task.Snapshot != to, snap == nil, snap.GroupSnapshot != "",
-		!m.hasActiveEpoch(), want.Keep != (cairn.Keep{}), want.Back != (cairn.Keep{}):
+		!m.hasActiveEpoch(), want.Keep != (cairn.Divergence{}), want.Back != (cairn.Divergence{}):
 		return failure
 	}
 	// An attempt before a crash may already have reverted the data. The next pass detects that.

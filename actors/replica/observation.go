@@ -100,7 +100,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 			n, err = have.bytesChangedSince(ctx, sender, s.id, have.revertTarget(want.Revert))
 			have.MatchesRevertTarget = n == 0
 		}
-		if want.Keep != (cairn.Keep{}) && err == nil {
+		if want.Keep != (cairn.Divergence{}) && err == nil {
 			n, err = have.bytesChangedSince(ctx, sender, s.id, want.Keep.Base)
 			have.HasWritesAfterBase = n > 0
 		}

@@ -28,7 +28,7 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
 	view := a.cfg.Viewer.View()
-	if row := view.Replica(request.Standby); Copied(view, row) {
+	if row := view.Replica(request.Standby); NeedsCopy(view, row) {
 		return a.offerCopy(ctx, view, row, request)
 	}
 	row, err := a.findActiveReplica(view, request)
@@ -62,7 +62,7 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 		offer.Snapshot, offer.Base = "", ""
 		return offer, nil, nil
 	}
-	spec := drivers.SendSpec{Snapshot: offer.Snapshot, Base: offer.Base, Resume: offer.Resume, Version: request.Version, Exchange: view.Exchange(row, view.Replica(request.Standby))}
+	spec := drivers.SendSpec{Snapshot: offer.Snapshot, Base: offer.Base, Resume: offer.Resume, Version: request.Version, Exchange: view.IsCrossDriver(row, view.Replica(request.Standby))}
 	if offer.Size, err = sender.SendSize(ctx, row.ID, spec); err != nil {
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 	}

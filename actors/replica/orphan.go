@@ -90,7 +90,7 @@ func statOrphan(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (dri
 
 // CreationTime returns the creation time encoded in a replica or snapshot ID, in Unix nanoseconds,
 // or 0 if the ID contains none.
-func MadeAt(id string) int64 {
+func CreationTime(id string) int64 {
 	if point, ok := ParseSyncPoint(cairn.SnapshotID(id)); ok {
 		return point.At.UnixNano()
 	}
@@ -103,7 +103,7 @@ func MadeAt(id string) int64 {
 
 // IsInternalSnapshot reports whether id names a sync point or a temporary snapshot, rather than a
 // user's snapshot.
-func Internal(id cairn.SnapshotID) bool {
+func IsInternalSnapshot(id cairn.SnapshotID) bool {
 	_, point := ParseSyncPoint(id)
 	return point || isTempSnapshot(id)
 }
@@ -164,7 +164,7 @@ func (l leftover) cleanUpPool(ctx context.Context, id cairn.PoolID) error {
 		l.recordOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
 		return nil
 	}
-	actors.Doing(ctx, "delete an incomplete object")
+	actors.SetStep(ctx, "delete an incomplete object")
 	if err := pool.Delete(ctx, l.id, object.Epoch); err != nil {
 		return fmt.Errorf("delete incomplete object without a row: %w", err)
 	}

@@ -106,7 +106,7 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	}
 	wasPresent := w.Replica.Have.Presence == cairn.Present
 	switch {
-	case h.Object == nil && w.Replica.Role == cairn.RoleStandby && w.Replica.Want.Keep != (cairn.Keep{}):
+	case h.Object == nil && w.Replica.Role == cairn.RoleStandby && w.Replica.Want.Keep != (cairn.Divergence{}):
 		// The standby's disk was lost. Before pulling, report that there is no data left to
 		// preserve.
 		return planUnexportAll(h), nil
@@ -131,7 +131,7 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	}
 	steps := planExports(w, h)
 	steps = append(steps, planSeal(w, h)...)
-	if w.Replica.Want.Keep != (cairn.Keep{}) {
+	if w.Replica.Want.Keep != (cairn.Divergence{}) {
 		return append(steps, planDivergedSnapshot(w, h)...), nil
 	}
 	if h.NeedsTuning {

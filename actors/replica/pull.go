@@ -122,7 +122,7 @@ var errSource = errors.New("nothing received")
 // its data or roll back.
 func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receiver, rewind rewinder, l lineage, r io.Reader) error {
 	object, offer := l.object, l.offer
-	actors.Doing(ctx, fmt.Sprintf("receive %s", offer.Snapshot))
+	actors.SetStep(ctx, fmt.Sprintf("receive %s", offer.Snapshot))
 	switch {
 	case l.mustPreserveData():
 		return errStandbyDiverged

@@ -27,7 +27,7 @@ const (
 // the exporter supports it.
 func (w *Want) isReadableStandby() bool {
 	r := w.Replica
-	return w.Readable && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && r.Want.Keep == (cairn.Keep{}) && r.Corrupt.Healthy()
+	return w.Readable && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && r.Want.Keep == (cairn.Divergence{}) && r.Corrupt.Healthy()
 }
 
 // hasPublishedLocations reports whether the row has export locations for the replica's current

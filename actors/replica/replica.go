@@ -59,7 +59,7 @@ type Config struct {
 	Puller Puller
 	// Asker queries the nodes of standbys. It may be nil if no standby can have newer data than a
 	// local active replica.
-	Asker Asker
+	Asker SyncStateClient
 	// Patience multiplies the timeouts for responses from other nodes. The default is 1.
 	Patience int
 	// Hint notifies a node that one of its standbys may have a snapshot to pull. It must not block.

@@ -22,7 +22,7 @@ const (
 
 // ReportBatcher is an Applier that combines concurrent replica reports into one command. Each
 // caller receives the result of its own report. Other commands pass through unchanged.
-type Gatherer struct {
+type ReportBatcher struct {
 	// Timeout bounds each proposal. A proposal continues even if its callers stop waiting.
 	Timeout time.Duration
 
@@ -42,12 +42,12 @@ type pendingReport struct {
 }
 
 // NewReportBatcher returns a ReportBatcher that proposes through applier.
-func NewGatherer(applier Applier) *Gatherer {
-	return &Gatherer{Timeout: 10 * time.Second, applier: applier}
+func NewReportBatcher(applier Applier) *ReportBatcher {
+	return &ReportBatcher{Timeout: 10 * time.Second, applier: applier}
 }
 
 // Apply implements Applier.
-func (g *Gatherer) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+func (g *ReportBatcher) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	report, ok := c.(*fsm.ReportReplica)
 	if !ok {
 		return g.applier.Apply(ctx, meta, c)
@@ -69,7 +69,7 @@ func (g *Gatherer) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm
 }
 
 // sendLoop sends batches until the queue is empty. At most one sendLoop runs at a time.
-func (g *Gatherer) sendLoop() {
+func (g *ReportBatcher) sendLoop() {
 	for {
 		g.mu.Lock()
 		batch := g.waiting
@@ -88,7 +88,7 @@ func (g *Gatherer) sendLoop() {
 }
 
 // sendBatch proposes the batch as one command and delivers each caller's result.
-func (g *Gatherer) sendBatch(batch []*pendingReport) {
+func (g *ReportBatcher) sendBatch(batch []*pendingReport) {
 	ctx, cancel := context.WithTimeout(context.Background(), g.Timeout)
 	defer cancel()
 	c := &fsm.ReportReplicas{Node: batch[0].report.Node, Reports: make([]fsm.ReportReplica, len(batch))}

@@ -52,7 +52,7 @@ func newReport(id string) *fsm.ReportReplica {
 func TestConcurrentReportsAreBatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &slowApplier{}
-		g := NewGatherer(log)
+		g := NewReportBatcher(log)
 		var callers sync.WaitGroup
 		call := func(id string, refused error) {
 			callers.Go(func() {
@@ -89,7 +89,7 @@ func TestConcurrentReportsAreBatched(t *testing.T) {
 
 func TestReportBatcherReturnsErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := NewGatherer(&slowApplier{fail: cairn.ErrUnavailable})
+		g := NewReportBatcher(&slowApplier{fail: cairn.ErrUnavailable})
 		if _, err := g.Apply(t.Context(), fsm.Meta{}, newReport("r1")); !errors.Is(err, cairn.ErrUnavailable) {
 			t.Errorf("report without a leader: %v", err)
 		}

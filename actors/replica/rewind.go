@@ -50,7 +50,7 @@ func (r rewinder) preserveDivergedData(ctx context.Context, l lineage) error {
 	}
 	r.cfg.Logger.Warn("standby has data that the active replica lacks; preserving it before resuming replication",
 		"replica", r.id, "share", r.want.Share.ID, "node", r.want.ActiveNode, "sync_point", newest)
-	return r.syncPoints.requestPreservation(ctx, cairn.Keep{Snapshot: divergedSnapshotID(r.id, newest), Base: l.offer.Base})
+	return r.syncPoints.requestPreservation(ctx, cairn.Divergence{Snapshot: divergedSnapshotID(r.id, newest), Base: l.offer.Base})
 }
 
 // discardCorruptData deletes the data of a corrupt standby, after the active replica has proved
@@ -81,7 +81,7 @@ func (r rewinder) rewindForRefetch(ctx context.Context, l lineage) error {
 	for _, id := range later {
 		if r.want.replicatedSnapshot(id) != nil && !slices.Contains(sendable, id) {
 			if l.divergentSyncPoint() != "" {
-				return r.syncPoints.requestPreservation(ctx, cairn.Keep{})
+				return r.syncPoints.requestPreservation(ctx, cairn.Divergence{})
 			}
 			return fmt.Errorf("must be fetched again from %q on, but has snapshot %s, which the active replica does not have: %w", offer.Base, id, cairn.ErrInUse)
 		}
@@ -106,7 +106,7 @@ func (r rewinder) checkNotInSync() error {
 // replica can send them. It returns the snapshots that were sent.
 func (r rewinder) verifyRefetch(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
 	row := r.want.Replica
-	actors.Doing(ctx, "verify the active replica's data before deleting local snapshots")
+	actors.SetStep(ctx, "verify the active replica's data before deleting local snapshots")
 	request := PullRequest{Share: row.Share, Standby: r.id, Epoch: row.Epoch, Have: slices.Clone(have)}
 	// newest is the newest sync point at the start. Stop after it, because new sync points may keep
 	// appearing.

@@ -111,16 +111,16 @@ func (h *scheduleFixture) runActors() error {
 
 // newLocker returns a Locker whose requests are granted immediately. It runs no pass afterwards, so
 // that crash points keep the same numbers in every run.
-func (f *fixture) newLocker() *Visitor {
+func (f *fixture) newLocker() *Locker {
 	actor := f.actor
-	return &Visitor{Actor: actor, Wake: func(key actors.Key) { go actor.yieldToLockRequest(context.Background(), cairn.ReplicaID(key.ID)) }}
+	return &Locker{Actor: actor, Wake: func(key actors.Key) { go actor.yieldToLockRequest(context.Background(), cairn.ReplicaID(key.ID)) }}
 }
 
 // barrierStorage adapts a Locker to barrier.Storage.
-type barrierStorage struct{ *Visitor }
+type barrierStorage struct{ *Locker }
 
-func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
-	visit, err := v.Visitor.Enter(ctx, cuts)
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
+	visit, err := v.Locker.Lock(ctx, cuts)
 	if err != nil {
 		return nil, err
 	}

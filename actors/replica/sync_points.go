@@ -86,7 +86,7 @@ func (p syncPointManager) revertToReceived(ctx context.Context, newest cairn.Sna
 
 // requestPreservation asks the state machine to set Want.Keep, so that the next plan preserves the
 // data. On success it returns cairn.ErrStale, which restarts the attempt with a new view.
-func (p syncPointManager) requestPreservation(ctx context.Context, divergence cairn.Keep) error {
+func (p syncPointManager) requestPreservation(ctx context.Context, divergence cairn.Divergence) error {
 	err := p.propose(ctx, &fsm.PutAside{Node: p.cfg.Node, Replica: p.id, Epoch: p.want.Replica.Epoch, Keep: divergence})
 	if err != nil {
 		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
@@ -100,14 +100,14 @@ func (p syncPointManager) requestPreservation(ctx context.Context, divergence ca
 // disk that it replaced may have had the only sync point with those writes.
 func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
 	row := p.want.Replica
-	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Keep{}) {
+	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) {
 		return nil
 	}
 	newest := p.have.newestSyncPoint()
 	if differs, err := p.mayDifferFrom(ctx, newest); err != nil || !differs {
 		return err
 	}
-	return p.requestPreservation(ctx, cairn.Keep{Snapshot: p.unsyncedSnapshotID(newest)})
+	return p.requestPreservation(ctx, cairn.Divergence{Snapshot: p.unsyncedSnapshotID(newest)})
 }
 
 // unsyncedSnapshotID returns the ID of the diverged snapshot for writes after the sync point

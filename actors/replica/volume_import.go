@@ -15,7 +15,7 @@ import (
 
 // ReceiveVolume opens the active replica of a local volume, calls wait while clients write to it
 // through its exporter, and flushes it. It returns the first sector.
-func (v *Visitor) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error) {
+func (v *Locker) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error) {
 	err = v.RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) (err error) {
 		sector, err = flushAfterWrite(object.Root, func() error { return wait(ctx) })
 		return err

@@ -67,16 +67,16 @@ func buildWant(v *fsm.View, row *cairn.Replica) *Want {
 	if w.Share == nil { // Defensive: a share normally outlives its replicas.
 		w.Share = &cairn.Share{ID: row.Share}
 	}
-	w.isIncomplete = v.IsIncomplete(row.Share)
+	w.isIncomplete = v.IsRestoreIncomplete(row.Share)
 	versions := false
 	if t := v.TypeOf(w.Share, row); t != nil {
 		versions = t.MountSnapshots && w.Share.Protocol.Traits().Versions
 		w.Specs, w.Fenced, w.Readable = t.Specs, t.Failover == cairn.FailoverAuto, t.Replication == cairn.ReplicationReadable
 	}
-	if w.Share.Volume() {
+	if w.Share.IsVolume() {
 		w.Rate = cairn.RateOf(w.Specs, cairn.ConsumerBackEnd)
 	}
-	w.Address, w.Copied = v.ServiceAddress(row.Share), Copied(v, row)
+	w.Address, w.Copied = v.ServiceAddress(row.Share), NeedsCopy(v, row)
 	w.Uncut = checkCopySource(v, w.Share, row)
 	if w.Share.Protocol.Traits().Squashes {
 		w.Squash = squashFromMetadata(w.Share.Protocol, w.Share.Metadata)
@@ -86,7 +86,7 @@ func buildWant(v *fsm.View, row *cairn.Replica) *Want {
 		snap := v.Snapshot(instance.Snapshot)
 		s := WantSnapshot{
 			SnapshotInstance: instance, Rules: w.collectRules(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
-			Object: v.SnapshotOrigin(instance.Snapshot), Together: v.CutTogether(instance.Snapshot),
+			Object: v.SnapshotOrigin(instance.Snapshot), Together: v.IsInGroupSnapshot(instance.Snapshot),
 		}
 		if versions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
 			s.Version = snap.CreatedAt
@@ -103,7 +103,7 @@ func buildWant(v *fsm.View, row *cairn.Replica) *Want {
 		case row.Role == cairn.RoleActive:
 			w.Standbys = append(w.Standbys, other)
 		case other.ID == w.Share.Active:
-			w.ActiveNode, w.Exchange = other.Node, v.Exchange(other, row)
+			w.ActiveNode, w.Exchange = other.Node, v.IsCrossDriver(other, row)
 			node := v.Node(other.Node)
 			w.ActiveDown = node == nil || node.State == cairn.NodeDown
 		}
@@ -163,5 +163,5 @@ func (w *Want) shouldExport() bool {
 // isWritable reports whether clients may write to the replica.
 func (w *Want) isWritable() bool {
 	r := w.Replica
-	return r.Role == cairn.RoleActive && r.Want.Presence == cairn.Present && !r.Want.Sealed && r.Want.Keep == (cairn.Keep{})
+	return r.Role == cairn.RoleActive && r.Want.Presence == cairn.Present && !r.Want.Sealed && r.Want.Keep == (cairn.Divergence{})
 }

@@ -60,7 +60,7 @@ const callTimeout = 10 * time.Second
 
 // HasBackupPlan reports whether the share is available and has a backup plan that node is
 // responsible for.
-func Planned(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+func HasBackupPlan(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	if s == nil || s.Deleted() || s.Status != cairn.StatusAvailable || s.Backups == (cairn.BackupPlan{}) {
 		return false
 	}
@@ -70,10 +70,10 @@ func Planned(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 
 // KeysToWake yields the keys of the node's backup actors that the changes affect. nil changes mean
 // that anything may have changed.
-func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
+func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		wake := func(id cairn.ShareID) bool {
-			return !Planned(v, v.Share(id), node) || yield(actors.Key{Kind: cairn.KindBackup, ID: string(id)})
+			return !HasBackupPlan(v, v.Share(id), node) || yield(actors.Key{Kind: cairn.KindBackup, ID: string(id)})
 		}
 		for _, change := range changes {
 			if change.Table == fsm.TableShares && !wake(cairn.ShareID(change.Key)) {
@@ -117,9 +117,9 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	due := when.After(max(newestBackupTime(backups), a.cancelledAt), a.Now())
+	due := when.NextDue(max(newestBackupTime(backups), a.cancelledAt), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
-		actors.Doing(ctx, "back up to "+plan.Repository)
+		actors.SetStep(ctx, "back up to "+plan.Repository)
 		if err := a.Store.Make(ctx, plan.Repository, share.ID); err != nil {
 			return actors.Outcome{}, err
 		}
@@ -146,7 +146,7 @@ func (a *Actor) readShare(ctx context.Context, id cairn.ShareID) (*cairn.Share, 
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	if share := view.Share(id); Planned(view, share, a.Node) {
+	if share := view.Share(id); HasBackupPlan(view, share, a.Node) {
 		return share, nil
 	}
 	return nil, nil

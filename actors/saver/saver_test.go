@@ -98,7 +98,7 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}
-	if again := reconcile(); again != 0 || len(slices.Collect(Woken(m.View(), "n1", nil))) > 0 {
+	if again := reconcile(); again != 0 || len(slices.Collect(KeysToWake(m.View(), "n1", nil))) > 0 {
 		t.Errorf("without a plan the actor is requeued after %s", again)
 	}
 	m.mustApply(&fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{When: "1d", Keep: "2", Repository: "offsite"}})
@@ -122,7 +122,7 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 	}
 	wantBackups("while the repository is unavailable", "26 05:20, 28 07:20")
 	woken := func(node cairn.NodeID, changes []fsm.Change) int {
-		return len(slices.Collect(Woken(m.View(), node, changes)))
+		return len(slices.Collect(KeysToWake(m.View(), node, changes)))
 	}
 	if share := []fsm.Change{{Table: fsm.TableShares, Key: "s"}}; woken("n1", share) != 1 || woken("n1", nil) != 1 || woken("n2", share) != 0 || woken("n1", []fsm.Change{}) != 0 {
 		t.Error("woken where the share is not served, or not woken where it is")

@@ -77,9 +77,9 @@ func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
 		return func(err error) { n.withLock(func() { n.health = err }) }
 	})
 	runtime := actors.New(actors.Config{})
-	runtime.Handle(share.KindWork, shares.Work())
+	runtime.Handle(share.KindWork, shares.LongStepActor())
 	go (&wake.Dispatcher{
-		Node: "n1", Machine: n.Machine, Wake: runtime.Wake, Sources: []wake.Source{share.Woken}, Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
+		Node: "n1", Machine: n.Machine, Wake: runtime.Wake, Sources: []wake.Source{share.KeysToWake}, Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
 	}).Run(t.Context())
 	t.Cleanup(func() {
 		if err := runtime.Close(context.Background()); err != nil {

@@ -105,11 +105,11 @@ func (p *planner) taskTimeout(task *cairn.Task) time.Duration {
 // zero value is ready to use.
 type Stopwatch struct {
 	mu   sync.Mutex
-	seen map[cairn.ShareID]Sighting
+	seen map[cairn.ShareID]ObservedTask
 }
 
 // ObservedTask is a task and the time when it was first observed.
-type Sighting struct {
+type ObservedTask struct {
 	Task  *cairn.Task
 	Since time.Time
 }
@@ -127,14 +127,14 @@ func (w *Stopwatch) Observe(id cairn.ShareID, task *cairn.Task) time.Duration {
 		return time.Since(old.Since)
 	}
 	if w.seen == nil {
-		w.seen = make(map[cairn.ShareID]Sighting)
+		w.seen = make(map[cairn.ShareID]ObservedTask)
 	}
-	w.seen[id] = Sighting{task, time.Now()}
+	w.seen[id] = ObservedTask{task, time.Now()}
 	return 0
 }
 
 // Running returns the tasks that were running when they were last observed.
-func (w *Stopwatch) Running() map[cairn.ShareID]Sighting {
+func (w *Stopwatch) Running() map[cairn.ShareID]ObservedTask {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.seen)

@@ -35,7 +35,7 @@ func (p *planner) planLeaseExpiry() {
 
 // importSteps returns the long step of the share's import, once the empty volume has been created.
 func importSteps(view *fsm.View, share *cairn.Share) []Step {
-	if task := view.Importing(share.ID); task != nil && task.Step != cairn.StepCreating {
+	if task := view.RunningImport(share.ID); task != nil && task.Step != cairn.StepCreating {
 		return []Step{{Action: Import, Task: task.ID}}
 	}
 	return nil
@@ -52,7 +52,7 @@ type ReceiveFunc func(ctx context.Context, id cairn.ReplicaID, wait func(context
 func (a *Actor) Importer(receive ReceiveFunc) Worker {
 	return func(ctx context.Context, view *fsm.View, share *cairn.Share, step Step) (actors.Outcome, error) {
 		report := fsm.AdvanceImport{Node: a.Node, Task: step.Task, Replica: share.Active, Step: cairn.StepOpening}
-		if view.Importing(share.ID).Step != cairn.StepOpening {
+		if view.RunningImport(share.ID).Step != cairn.StepOpening {
 			report.Fault = cairn.Fault{Code: cairn.FaultNodeDown, Message: "the volume's node was interrupted, and may have lost data"}
 			return actors.Outcome{}, a.reportImport(ctx, report)
 		}
@@ -84,7 +84,7 @@ func (a *Actor) Importer(receive ReceiveFunc) Worker {
 func (a *Actor) waitForImportData(ctx context.Context, id cairn.ShareID) error {
 	for {
 		view := a.Viewer.View()
-		if task := view.Importing(id); task != nil && task.Step == cairn.StepFinishing && view.Rule(cairn.RuleID(task.Subject)) == nil {
+		if task := view.RunningImport(id); task != nil && task.Step == cairn.StepFinishing && view.Rule(cairn.RuleID(task.Subject)) == nil {
 			return nil
 		}
 		if err := a.sleepScaled(ctx, importPollInterval); err != nil {

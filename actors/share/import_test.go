@@ -83,7 +83,7 @@ func TestPlanImport(t *testing.T) {
 			if !slices.Equal(steps, c.steps) {
 				t.Errorf("steps %q, want %q", steps, c.steps)
 			}
-			if waits := c.node == "n1" && f.View().Importing("v") != nil && len(plan.Steps) == 0; waits && (plan.Again == 0 || plan.Again > cairn.TransferLease) {
+			if waits := c.node == "n1" && f.View().RunningImport("v") != nil && len(plan.Steps) == 0; waits && (plan.Again == 0 || plan.Again > cairn.TransferLease) {
 				t.Errorf("plans again after %s, want the end of the lease at the latest", plan.Again)
 			}
 		})
@@ -115,7 +115,7 @@ func TestImporterCompletesOrFailsImport(t *testing.T) {
 				if advanceTime(time.Second); !c.isRestarted {
 					f.reportVolume()
 					f.mustApply(&fsm.RenewLease{Task: "i", Complete: true})
-					if advanceTime(time.Second); f.View().Importing("v") == nil {
+					if advanceTime(time.Second); f.View().RunningImport("v") == nil {
 						t.Fatal("the import ended while its client could still write")
 					}
 					f.reportVolume()

@@ -68,7 +68,7 @@ type runningStep struct {
 }
 
 // LongStepActor returns the actor for KindWork.
-func (a *Actor) Work() actors.Actor { return longStepActor{a} }
+func (a *Actor) LongStepActor() actors.Actor { return longStepActor{a} }
 
 type longStepActor struct{ *Actor }
 
@@ -76,7 +76,7 @@ type longStepActor struct{ *Actor }
 func (a longStepActor) Reconcile(ctx context.Context, id string) (outcome actors.Outcome, err error) {
 	for _, step := range a.planShare(a.Viewer.View(), id).Long {
 		next, failed := a.runLongStep(ctx, cairn.ShareID(id), step)
-		outcome = actors.Outcome{Again: Sooner(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
+		outcome = actors.Outcome{Again: MinDelay(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
 		err = errors.Join(err, failed)
 	}
 	return outcome, err
@@ -95,7 +95,7 @@ func (a *Actor) runLongStep(ctx context.Context, id cairn.ShareID, step Step) (a
 	var outcome actors.Outcome
 	view, err := a.readView(ctx)
 	if err == nil && a.isStepPlanned(view, id, step) {
-		actors.Doing(ctx, string(step.Action))
+		actors.SetStep(ctx, string(step.Action))
 		outcome, err = worker(ctx, view, view.Share(id), step)
 	}
 	if errors.Is(context.Cause(ctx), ErrInterrupted) {

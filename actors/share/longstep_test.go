@@ -17,10 +17,10 @@ import (
 func (f *fixture) startActor(a *Actor) {
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(cairn.KindShare, a)
-	runtime.Handle(KindWork, a.Work())
+	runtime.Handle(KindWork, a.LongStepActor())
 	go (&wake.Dispatcher{
 		Node: a.Node, Machine: f.machine, Wake: runtime.Wake,
-		Sources: []wake.Source{Woken}, Observers: []func(*fsm.View, []fsm.Change){a.Interrupt},
+		Sources: []wake.Source{KeysToWake}, Observers: []func(*fsm.View, []fsm.Change){a.Interrupt},
 	}).Run(f.Context())
 	f.Cleanup(func() {
 		if err := runtime.Close(context.Background()); err != nil {

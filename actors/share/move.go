@@ -13,19 +13,19 @@ const movePollInterval = time.Minute
 
 // HasRunningMove reports whether the share has a running move that node is responsible for
 // advancing.
-func Moves(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+func HasRunningMove(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return isActiveOn(v, s, node) && isLive(s) && v.Move(s.ID).Running()
 }
 
 // planMove plans the next step of a running move once the replicated state allows it.
 func (p *planner) planMove() {
-	if !Moves(p.view, p.share, p.Node) {
+	if !HasRunningMove(p.view, p.share, p.Node) {
 		return
 	}
 	move := p.view.Move(p.share.ID)
-	cooldown := time.Unix(0, p.view.MoveRests(move)).Sub(p.Now)
+	cooldown := time.Unix(0, p.view.MoveCooldownEnd(move)).Sub(p.Now)
 	switch {
-	case p.view.MoveWaits(move) != nil:
+	case p.view.CheckMoveCanAdvance(move) != nil:
 		p.replanAfter(movePollInterval)
 	case cooldown > 0 && p.view.StepOf(move) == fsm.MovePromotes:
 		p.replanAfter(cooldown)

@@ -30,8 +30,8 @@ type Telemetry struct {
 	DownFor map[cairn.NodeID]time.Duration
 	// LastTarget is the target of the last cancelled promotion. Cooldown is the time until the next
 	// promotion may start.
-	Tried    cairn.ReplicaID
-	Cooldown time.Duration
+	LastTarget cairn.ReplicaID
+	Cooldown   time.Duration
 	// NeedsSpace is true if the share is the oldest in the recycle bin of a nearly full pool.
 	NeedsSpace bool
 }
@@ -55,7 +55,7 @@ func (p *planner) planPlacement() {
 // planRelocation plans to retry a failed share creation in another pool.
 func (p *planner) planRelocation() {
 	age, failing := p.Now.Sub(time.Unix(0, p.share.CreatedAt)), p.Now.Sub(time.Unix(0, p.share.Fault.At))
-	if p.view.Misplaced(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
+	if p.view.CanPlaceElsewhere(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
 		p.addStep(Relocate, &fsm.PlaceElsewhere{
 			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: p.share.Active, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())},
 		})
@@ -90,17 +90,17 @@ func (p *planner) planDrain() {
 		p.setWaitReason(triggerDraining, "a promotion was cancelled",
 			fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", t.Cooldown.Round(time.Second)))
 	case len(ready) == 0:
-		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.Conditions(t.Standbys, "is also draining"))
+		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is also draining"))
 	default:
 		// A planned promotion brings any standby fully up to date, so choose the least loaded node.
 		if len(ready) > 1 {
-			ready = slices.DeleteFunc(ready, func(s handover.Standby) bool { return s.Row.ID == t.Tried })
+			ready = slices.DeleteFunc(ready, func(s handover.Standby) bool { return s.Row.ID == t.LastTarget })
 		}
 		to := slices.MinFunc(ready, func(a, b handover.Standby) int {
 			return cmp.Or(cmp.Compare(t.Load[a.Node.ID], t.Load[b.Node.ID]), cmp.Compare(a.Row.ID, b.Row.ID))
 		})
 		c := &fsm.PromoteShare{Share: p.share.ID, Replica: to.Row.ID, Task: cairn.TaskID(p.NewID())}
-		p.Steps = append(p.Steps, Step{Action: Drain, Command: c, Because: triggerDraining})
+		p.Steps = append(p.Steps, Step{Action: Drain, Command: c, Trigger: triggerDraining})
 	}
 }
 
@@ -135,7 +135,7 @@ func (p *planner) planMoveAway(action Action, from *cairn.Replica, trigger strin
 	case move.Running():
 		p.setWaitReason(trigger, "another replica is moving", "another of its replicas is moving")
 	default:
-		p.Steps = append(p.Steps, Step{Action: action, Because: trigger, Command: &fsm.MoveShare{
+		p.Steps = append(p.Steps, Step{Action: action, Trigger: trigger, Command: &fsm.MoveShare{
 			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())}, Lost: action == Rebuild,
 		}})
 	}
@@ -156,5 +156,5 @@ func (p *planner) waitIfBusy(trigger string) bool {
 
 // setWaitReason records why the share has to wait, unless a reason is already recorded.
 func (p *planner) setWaitReason(trigger, cause, text string) {
-	p.Waits = cmp.Or(p.Waits, handover.Waiting(trigger, cause, text))
+	p.WaitReason = cmp.Or(p.WaitReason, handover.NewWaitReason(trigger, cause, text))
 }

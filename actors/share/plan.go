@@ -36,7 +36,7 @@ type Step struct {
 	// Task is the task that a long step works on, or "" if it has none.
 	Task cairn.TaskID
 	// Trigger is the reason for a step that needs a slot, such as "its node is draining".
-	Because string
+	Trigger string
 }
 
 // Runner identifies the component that runs a plan. Plan returns only the steps that the runner is
@@ -69,7 +69,7 @@ type Decision struct {
 	Steps []Step // Short steps, in the order in which to propose them.
 	Long  []Step // Long steps, which run concurrently with the short steps.
 	// WaitReason explains why a replica that must leave its node cannot leave yet.
-	Waits handover.Reason
+	WaitReason handover.Reason
 	// Outcome holds the delay until the next plan, and the reason if due work is blocked.
 	actors.Outcome
 }
@@ -111,13 +111,13 @@ func (p *planner) addStep(action Action, c fsm.Command) {
 }
 
 // replanAfter requests another plan within d.
-func (p *planner) replanAfter(d time.Duration) { p.Again = Sooner(p.Again, d) }
+func (p *planner) replanAfter(d time.Duration) { p.Again = MinDelay(p.Again, d) }
 
 // replanAt requests another plan by the given wall clock time.
-func (p *planner) replanAt(due time.Time) { p.replanAfter(actors.Until(due, p.Now).Again) }
+func (p *planner) replanAt(due time.Time) { p.replanAfter(actors.RequeueAt(due, p.Now).Again) }
 
 // MinDelay returns the shorter of two delays, treating 0 as infinite.
-func Sooner(a, b time.Duration) time.Duration {
+func MinDelay(a, b time.Duration) time.Duration {
 	if a == 0 || b == 0 {
 		return max(a, b)
 	}
@@ -126,7 +126,7 @@ func Sooner(a, b time.Duration) time.Duration {
 
 // planSnapshots plans the scheduled snapshot if one is due, and the deletion of expired snapshots.
 func (p *planner) planSnapshots() {
-	if !Scheduled(p.view, p.share, p.Node) {
+	if !HasSnapshotSchedule(p.view, p.share, p.Node) {
 		return
 	}
 	when, keep, err := schedule.Parse(p.view.ScheduleOf(p.share))
@@ -142,7 +142,7 @@ func (p *planner) planSnapshots() {
 			taken = append(taken, s)
 		}
 	}
-	if due := when.After(p.share.Scheduled, p.Now); !due.IsZero() {
+	if due := when.NextDue(p.share.Scheduled, p.Now); !due.IsZero() {
 		p.replanAt(due)
 		if !due.After(p.Now) {
 			p.addStep(TakeSnapshot, &fsm.CutScheduled{Node: p.Node, After: p.share.Scheduled, Snapshot: cairn.Snapshot{

@@ -196,7 +196,7 @@ func TestPlanPlacement(t *testing.T) {
 			share := f.View().Share(c.share)
 			c.telemetry.Standbys = handover.Standbys(f.View(), share)
 			plan := Plan(f.View(), share, Input{Runner: ByLimiter, Now: f.now.Add(time.Minute), NewID: f.first.NewID, Telemetry: c.telemetry})
-			got := plan.Waits.Text
+			got := plan.WaitReason.Text
 			if len(plan.Steps) > 0 {
 				got = string(plan.Steps[0].Action)
 			}

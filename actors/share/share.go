@@ -65,7 +65,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	}
 	plan, retry := a.planShare(view, id), false
 	for _, step := range plan.Steps {
-		actors.Doing(ctx, string(step.Action))
+		actors.SetStep(ctx, string(step.Action))
 		rejected, err := a.propose(ctx, step.Command)
 		if err != nil {
 			return actors.Outcome{}, fmt.Errorf("share: %w", err)

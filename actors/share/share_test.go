@@ -198,7 +198,7 @@ func TestRejectedSnapshotIsRetriedLater(t *testing.T) {
 func TestOnlyActiveNodeIsWoken(t *testing.T) {
 	f := newFixture(t)
 	woken := func(node cairn.NodeID, changes ...fsm.Change) string {
-		return fmt.Sprint(slices.Collect(Woken(f.machine.View(), node, changes)))
+		return fmt.Sprint(slices.Collect(KeysToWake(f.machine.View(), node, changes)))
 	}
 	share, kind := fsm.Change{Table: fsm.TableShares, Key: "s"}, fsm.Change{Table: fsm.TableTypes, Key: cairn.DefaultType}
 	if got := woken("n1", share, kind) + woken("n1"); got != "[][]" {

@@ -10,7 +10,7 @@ import (
 
 // HasSnapshotSchedule reports whether the share is available and has a snapshot schedule that node
 // is responsible for.
-func Scheduled(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+func HasSnapshotSchedule(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return isActiveOn(v, s, node) && isLive(s) && v.ScheduleOf(s) != (cairn.Schedule{})
 }
 
@@ -29,16 +29,16 @@ func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !
 // hasShortSteps reports whether Plan may return a short step for the node, either now or later
 // without any change to the state.
 func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return Scheduled(v, s, node) ||
+	return HasSnapshotSchedule(v, s, node) ||
 		isRecycled(s) ||
 		HasDeadline(v.Task(s.ID)) ||
 		len(v.LeasesOf(s)) > 0 ||
-		Moves(v, s, node)
+		HasRunningMove(v, s, node)
 }
 
 // KeysToWake yields the keys of the node's share actors that the changes affect. nil changes mean
 // that anything may have changed.
-func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
+func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range affectedShares(v, node, changes) {
 			s := v.Share(id)

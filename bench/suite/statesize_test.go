@@ -63,7 +63,7 @@ func startSingleVoter(b *testing.B, shares int) *singleVoter {
 	state := buildState(b, shares).machine.Snapshot()
 	after, _ := measureMemory()
 	l.builtHeap = after - before
-	check(b, consensus.Begin(l.dir, state, 1, raft.Server{ID: singleVoterID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
+	check(b, consensus.BootstrapFromSnapshot(l.dir, state, 1, raft.Server{ID: singleVoterID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
 	for range rounds - 1 {
 		l.restoreAndLead(b)
 		check(b, l.engine.Close())
@@ -94,7 +94,7 @@ func (l *singleVoter) restoreAndLead(b *testing.B) {
 	check(b, err)
 	l.restores = append(l.restores, time.Since(began).Seconds())
 	check(b, local.Await(b.Context(), "the leader", func(ctx context.Context) (bool, error) {
-		err := l.engine.Begin(ctx)
+		err := l.engine.BeginTerm(ctx)
 		return err == nil, err
 	}))
 	l.starts = append(l.starts, time.Since(began).Seconds())

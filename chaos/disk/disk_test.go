@@ -67,7 +67,7 @@ func TestDropUnsyncedRevertsWrites(t *testing.T) {
 			must(t, writePattern(f, 0, 'a', 4096, true))
 			must(t, c.after(f))
 			must(t, f.Close())
-			_, err = d.Lose(c.torn)
+			_, err = d.DropUnsynced(c.torn)
 			must(t, err)
 			// Bypass the mount, whose pages the kernel still caches.
 			got, err := os.ReadFile(filepath.Join(backing, "file"))
@@ -223,7 +223,7 @@ func TestSupportsDirPoolOperations(t *testing.T) {
 	if err := withWritableFD(b, func(fd int) error { return unix.IoctlFileClone(fd, int(in.Fd())) }); err == nil {
 		t.Error("FICLONE succeeded, but is documented as unsupported")
 	}
-	if _, err := d.Lose(false); err == nil {
+	if _, err := d.DropUnsynced(false); err == nil {
 		t.Error("a lasting disk has lost what was not synced")
 	}
 }

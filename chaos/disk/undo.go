@@ -87,7 +87,7 @@ func (d *Disk) markSynced(file *os.File) error {
 // DropUnsynced simulates a power failure by reverting all unsynced writes. If torn is set, it keeps
 // the first half of each file's newest write, rounded down to whole sectors. It returns the number
 // of affected files. The writing process must have exited.
-func (d *Disk) Lose(torn bool) (files int, err error) {
+func (d *Disk) DropUnsynced(torn bool) (files int, err error) {
 	if d.dirty == nil {
 		return 0, errors.New("disk: lose: a disk mounted with MountLasting cannot lose data")
 	}

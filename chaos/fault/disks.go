@@ -200,7 +200,7 @@ func cutPower(_ context.Context, w *World, target *local.Server, random *rand.Ra
 	}
 	heal := func(context.Context) error { return ensureRunning(target) }
 	torn := random.IntN(2) == 0
-	files, err := w.Disks.logs[target.Name].Lose(torn)
+	files, err := w.Disks.logs[target.Name].DropUnsynced(torn)
 	w.Log("%s: %d files lost unsynced data, torn: %t", target.Name, files, torn)
 	return heal, err
 }

@@ -107,7 +107,7 @@ func Table() []Fault {
 
 // IsPersistent reports whether the fault harms the cluster until it is healed, so that the
 // cluster's health must show it.
-func (f Fault) Lasting() bool {
+func (f Fault) IsPersistent() bool {
 	return slices.Contains([]string{"kill", "stall", "partition", "mute", "full-pool", "full-log", "hang", "io-error", "pool-hang", "pool-error"}, f.Name)
 }
 

@@ -121,7 +121,7 @@ func TestPoolFaultsAffectOnlyPoolWrites(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(s.Disk(), c.fault), nil, 0o600); err != nil {
 			t.Errorf("%s: the disk of the raft log: %v", c.fault, err)
 		}
-		if _, err := s.Everything(); err != nil {
+		if _, err := s.ListPoolContents(); err != nil {
 			t.Errorf("%s: listing the pool: %v", c.fault, err)
 		}
 		if c.isExpected == nil {
@@ -144,7 +144,7 @@ func TestPoolFaultsAffectOnlyPoolWrites(t *testing.T) {
 	if err := w.Disks.mountPool(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
-	if all, err := s.Everything(); err != nil || len(all) > 0 {
+	if all, err := s.ListPoolContents(); err != nil || len(all) > 0 {
 		t.Errorf("a new disk holds %v (%v)", all, err)
 	}
 }

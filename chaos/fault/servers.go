@@ -140,7 +140,7 @@ func injectPartition(mute, deaf bool) func(context.Context, *World, *local.Serve
 				others = append(others, other.Host)
 			}
 		}
-		return w.Network.Cut(ctx, network.Around(target.Host, others, mute, deaf))
+		return w.Network.Cut(ctx, network.WiresOf(target.Host, others, mute, deaf))
 	}
 }
 

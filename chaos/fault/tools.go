@@ -35,7 +35,7 @@ exec %[1]s "$@"
 // InstallToolWrappers installs fault-injecting wrappers for the tools that NFS servers run for
 // pools, the packet filter fence and service addresses. Call it before the servers first start. It
 // returns the tools' names, or nil if a program that the wrappers need is missing.
-func LayTools(servers []*local.Server) ([]string, error) {
+func InstallToolWrappers(servers []*local.Server) ([]string, error) {
 	for _, needed := range []string{"timeout", "setpriv"} {
 		if _, err := tool.Find(needed); errors.Is(err, cairn.ErrNotSupported) {
 			return nil, nil

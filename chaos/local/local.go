@@ -195,7 +195,7 @@ func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 
 // UseExecutable selects the executable for later commands and new servers, and returns the previous
 // one.
-func (c *Cluster) Use(executable string) (previous string) {
+func (c *Cluster) UseExecutable(executable string) (previous string) {
 	previous, c.config.Executable = c.config.Executable, executable
 	return previous
 }

@@ -260,7 +260,7 @@ const (
 
 // ListPoolContents returns the sorted paths of all objects in the pool and of their snapshots and
 // work files, such as replica/snapshots/snapshot.
-func (s *Server) Everything() ([]string, error) {
+func (s *Server) ListPoolContents() ([]string, error) {
 	all, err := s.Objects()
 	if err != nil {
 		return nil, err

@@ -115,7 +115,7 @@ type Ack struct {
 
 // HasEpoch reports whether the acknowledgement should identify the committing node and epoch. Only
 // WebDAV responses can carry them.
-func (a Ack) Signed() bool { return a.Protocol != NFS && a.Protocol != NBD }
+func (a Ack) HasEpoch() bool { return a.Protocol != NFS && a.Protocol != NBD }
 
 // Hold is a lock that a client took on a file in a share.
 type Hold struct {

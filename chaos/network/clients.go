@@ -33,7 +33,7 @@ func (n *Network) Clients(ctx context.Context, servers int) error {
 			[]string{"ip", "-n", name, "addr", "add", ClientAddress(i) + ClientBits, "dev", ClientInterface},
 			[]string{"ip", "-n", name, "link", "set", ClientInterface, "up"})
 	}
-	return n.All(ctx, commands)
+	return n.RunCommands(ctx, commands)
 }
 
 // ClientAddress returns the address of the i-th server in the client network, counting from 1.

@@ -44,7 +44,7 @@ func openTUN() (*os.File, error) {
 // startDelayLoop routes packets that return from the TUN device to their destination, and starts
 // delayPackets.
 func (n *Network) startDelayLoop(ctx context.Context, file *os.File) error {
-	err := n.All(ctx, [][]string{
+	err := n.RunCommands(ctx, [][]string{
 		{"ip", "link", "set", device, "up"},
 		{"ip", "route", "add", "default", "dev", device, "table", deviceTable},
 		{"ip", "rule", "add", "priority", returnedRule, "iif", device, "lookup", "main"},

@@ -79,7 +79,7 @@ func Address(i int) string { return fmt.Sprintf("10.77.0.%d", i) }
 
 func (n *Network) connectServer(ctx context.Context, i int) error {
 	name, here := fmt.Sprintf("n%d", i), fmt.Sprintf("to-n%d", i)
-	return n.All(ctx, [][]string{
+	return n.RunCommands(ctx, [][]string{
 		{"ip", "netns", "add", name},
 		{"ip", "link", "add", here, "type", "veth", "peer", "name", "out", "netns", name},
 		{"ip", "addr", "add", Gate + "/32", "dev", here},
@@ -129,7 +129,7 @@ type Wire struct{ From, To string }
 
 // WiresOf returns the links from server to the others if outgoing is set, and the reverse links if
 // incoming is set.
-func Around(server string, others []string, outgoing, incoming bool) []Wire {
+func WiresOf(server string, others []string, outgoing, incoming bool) []Wire {
 	var wires []Wire
 	for _, other := range others {
 		if outgoing {
@@ -183,7 +183,7 @@ func (n *Network) updateDropRules(ctx context.Context, change func()) error {
 }
 
 // RunCommands runs commands in order and stops at the first failure.
-func (n *Network) All(ctx context.Context, commands [][]string) error {
+func (n *Network) RunCommands(ctx context.Context, commands [][]string) error {
 	for _, command := range commands {
 		if err := n.runCommand(ctx, command...); err != nil {
 			return err

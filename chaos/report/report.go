@@ -92,7 +92,7 @@ func formatAckCounts(acks []model.Ack) []string {
 // isBeforeTakeover reports whether the old active replica acknowledged the write. It compares
 // epochs, or times if the acknowledgement has no epoch.
 func isBeforeTakeover(ack model.Ack, t model.Takeover) bool {
-	if !ack.Signed() {
+	if !ack.HasEpoch() {
 		return ack.Return <= t.At
 	}
 	return ack.Epoch <= t.From

@@ -80,7 +80,7 @@ const syncPointPrefix = "sync-"
 
 // listPoolObjects returns the contents of a server's pool, excluding sync points.
 func listPoolObjects(s *local.Server) ([]string, error) {
-	all, err := s.Everything()
+	all, err := s.ListPoolContents()
 	return slices.DeleteFunc(all, func(name string) bool {
 		return strings.Contains(name, "/") && strings.HasPrefix(filepath.Base(name), syncPointPrefix)
 	}), err
@@ -112,7 +112,7 @@ func (r *run) expectedObjects(shares []*cairnv1.Share, snapshots []*cairnv1.Snap
 func (r *run) collectSnapshotCopies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
 	for _, share := range r.traffic.Shares() {
 		row := findShare(shares, share.ID)
-		for _, name := range r.traffic.Cuts(share) {
+		for _, name := range r.traffic.Snapshots(share) {
 			i := slices.IndexFunc(snapshots, func(s *cairnv1.Snapshot) bool { return s.GetShare() == share.ID && s.GetName() == name })
 			if i < 0 {
 				f.Copies = append(f.Copies, model.Copy{Share: share.Name, Snapshot: name, Node: "any", Counts: true})

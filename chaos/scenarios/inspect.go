@@ -48,7 +48,7 @@ func (r *run) convergeAndInspect(ctx context.Context, healed time.Duration) erro
 	r.logf("all faults are healed; waiting for the cluster to converge")
 	f := &r.result.Final
 	r.result.History = r.traffic.History()
-	if err := r.traffic.Rest(ctx); err != nil {
+	if err := r.traffic.StopBackgroundWork(ctx); err != nil {
 		f.Transient = append(f.Transient, model.Transient{Resource: "the cluster", State: "not converged: " + err.Error(), For: r.traffic.Now() - healed})
 		return nil // The "settled" check reports this as a violation.
 	}
@@ -226,7 +226,7 @@ func (r *run) retryUntilSettleLimit(ctx context.Context, what string, attempt fu
 // yet converged.
 func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Final) error {
 	for i, share := range r.traffic.Shares() {
-		endpoints, err := r.traffic.Doors(ctx, share)
+		endpoints, err := r.traffic.Endpoints(ctx, share)
 		if err != nil {
 			return err
 		}
@@ -252,7 +252,7 @@ func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Fin
 }
 
 // listRepeatedly lists a share many times, rotating through its endpoints.
-func listRepeatedly(ctx context.Context, share string, endpoints []traffic.Door) (all []model.Listing) {
+func listRepeatedly(ctx context.Context, share string, endpoints []traffic.Endpoint) (all []model.Listing) {
 	const times = 30
 	for n := range times {
 		l := model.Listing{Share: share}

@@ -191,7 +191,7 @@ func (r *run) setUpCluster(ctx context.Context) error {
 		if err := r.listSubvolumes(ctx); err != nil {
 			return err
 		}
-		if r.world.Tools, err = fault.LayTools(r.world.Cluster.Servers()); err != nil {
+		if r.world.Tools, err = fault.InstallToolWrappers(r.world.Cluster.Servers()); err != nil {
 			return err
 		}
 	}
@@ -383,7 +383,7 @@ func (r *run) computeVerdicts() {
 	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
 	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
-	for _, message := range r.traffic.Odd() {
+	for _, message := range r.traffic.UnexpectedErrors() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})
 	}
 	r.result.Verdicts = append(r.result.Verdicts, answers, r.visibility, r.checkForPanics())

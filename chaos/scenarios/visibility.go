@@ -18,7 +18,7 @@ import (
 // reports a new health condition for it. The planned faults are too short for this check.
 func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
 	r.visibility = validate.Verdict{Check: "faults are visible"}
-	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.Lasting() })
+	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.IsPersistent() })
 	if len(lasting) == 0 || r.Earlier != "" { // Earlier versions do not report health.
 		return nil
 	}

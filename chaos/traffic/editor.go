@@ -16,7 +16,7 @@ import (
 type editor struct {
 	worker
 	share         *Share
-	endpoints     []Door
+	endpoints     []Endpoint
 	documentCount int
 	lock          model.Hold
 	token         string // lock token of the open file; "" if none is open
@@ -31,7 +31,7 @@ func (t *Traffic) addEditor(ctx context.Context, share *Share) error {
 		return err
 	}
 	e := &editor{worker: a, share: share}
-	if e.endpoints, err = t.Doors(ctx, share); err != nil {
+	if e.endpoints, err = t.Endpoints(ctx, share); err != nil {
 		return err
 	}
 	t.runs = append(t.runs, func(ctx context.Context) {

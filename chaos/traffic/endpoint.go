@@ -20,9 +20,9 @@ import (
 )
 
 // Endpoint gives access to the files of a share or the records on a volume.
-type Door interface {
+type Endpoint interface {
 	// Put writes a whole file. A nil error means that the server reported all of it as durable.
-	Put(ctx context.Context, name string, content []byte) (By, error)
+	Put(ctx context.Context, name string, content []byte) (Committer, error)
 	Get(ctx context.Context, name string) ([]byte, error)
 	List(ctx context.Context) ([]string, error)
 	Close()
@@ -30,7 +30,7 @@ type Door interface {
 
 // Committer identifies the node and epoch that committed a write. It is zero if the response does
 // not report them.
-type By struct {
+type Committer struct {
 	Node  string
 	Epoch uint64
 }
@@ -48,7 +48,7 @@ const (
 // webdavEndpoint accesses a share over WebDAV through one node.
 type webdavEndpoint struct{ *dav.Client }
 
-func (d webdavEndpoint) Put(ctx context.Context, name string, content []byte) (committer By, err error) {
+func (d webdavEndpoint) Put(ctx context.Context, name string, content []byte) (committer Committer, err error) {
 	header, err := d.PutHeader(ctx, name, bytes.NewReader(content), int64(len(content)))
 	if err == nil {
 		committer.Node = header.Get(webdav.Replica)
@@ -79,26 +79,26 @@ func (d webdavEndpoint) List(ctx context.Context) ([]string, error) {
 // nfsEndpoint accesses a share over NFS. Its responses do not identify the node or epoch.
 type nfsEndpoint struct{ *nfs.Client }
 
-func (d nfsEndpoint) Put(ctx context.Context, name string, content []byte) (By, error) {
-	return By{}, d.Client.Put(ctx, name, content)
+func (d nfsEndpoint) Put(ctx context.Context, name string, content []byte) (Committer, error) {
+	return Committer{}, d.Client.Put(ctx, name, content)
 }
 
 // Endpoints returns a share's advertised endpoints: every node for WebDAV, the service address for
 // NFS, or an attachment for a volume.
-func (t *Traffic) Doors(ctx context.Context, share *Share) ([]Door, error) {
+func (t *Traffic) Endpoints(ctx context.Context, share *Share) ([]Endpoint, error) {
 	switch share.Protocol {
 	case cairn.ProtocolNFS:
 		host, _, _ := strings.Cut(t.config.NFS.Service, "/")
-		return []Door{t.newNFSEndpoint(share, host, putTimeout)}, nil
+		return []Endpoint{t.newNFSEndpoint(share, host, putTimeout)}, nil
 	case cairn.ProtocolNBD:
 		endpoint, err := t.newVolumeEndpoint(share)
-		return []Door{endpoint}, err
+		return []Endpoint{endpoint}, err
 	}
 	nodes, err := t.API().Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
 	if err != nil {
 		return nil, fmt.Errorf("nodes: %w", err)
 	}
-	var endpoints []Door
+	var endpoints []Endpoint
 	for _, node := range nodes.GetNodes() {
 		files, err := dav.New(dav.Config{
 			URL: "https://" + node.GetHttpAddress() + "/shares/" + share.ID, CA: t.config.API.CA, User: share.User, Password: share.Password, Connections: 2, Timeout: putTimeout,
@@ -114,15 +114,15 @@ func (t *Traffic) Doors(ctx context.Context, share *Share) ([]Door, error) {
 
 // directNFSEndpoints returns an NFS endpoint for each node's own address, whether or not that node
 // serves the share.
-func (t *Traffic) directNFSEndpoints(share *Share, timeout time.Duration) []Door {
-	var endpoints []Door
+func (t *Traffic) directNFSEndpoints(share *Share, timeout time.Duration) []Endpoint {
+	var endpoints []Endpoint
 	for _, host := range t.config.NFS.Nodes {
 		endpoints = append(endpoints, t.newNFSEndpoint(share, host, timeout))
 	}
 	return endpoints
 }
 
-func (t *Traffic) newNFSEndpoint(share *Share, host string, timeout time.Duration) Door {
+func (t *Traffic) newNFSEndpoint(share *Share, host string, timeout time.Duration) Endpoint {
 	name := fmt.Sprintf("%s client %d", t.config.Prefix, len(t.endpoints))
 	endpoint := nfsEndpoint{nfs.New(nfs.Config{Address: net.JoinHostPort(host, nfsPort), Path: "/srv/cairn/" + share.ID, Name: name, Timeout: timeout})}
 	t.endpoints = append(t.endpoints, endpoint)
@@ -130,7 +130,7 @@ func (t *Traffic) newNFSEndpoint(share *Share, host string, timeout time.Duratio
 }
 
 // Read reads all files of a share through an endpoint and returns their checksums by path.
-func Read(ctx context.Context, endpoint Door) (map[string]string, error) {
+func Read(ctx context.Context, endpoint Endpoint) (map[string]string, error) {
 	names, err := endpoint.List(ctx)
 	if err != nil {
 		return nil, err

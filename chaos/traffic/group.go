@@ -77,7 +77,7 @@ func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 
 // createGroupMember creates an unreplicated share and returns its endpoints. With NFS, all members
 // but the first use NFS, so that some NFS writes follow writes that another node acknowledged.
-func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Door, err error) {
+func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Endpoint, err error) {
 	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedType(), Zone: zone, Replicas: 1}
 	if t.config.NFS != nil && number > 0 {
 		request.Protocol = string(cairn.ProtocolNFS)
@@ -91,7 +91,7 @@ func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, n
 	if share.Protocol == cairn.ProtocolNFS { // An unreplicated share has no service address.
 		return share, t.directNFSEndpoints(share, 3*nodeProbeTimeout), nil
 	}
-	endpoints, err = t.Doors(ctx, share)
+	endpoints, err = t.Endpoints(ctx, share)
 	return share, endpoints, err
 }
 
@@ -99,7 +99,7 @@ func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, n
 // previous one was acknowledged.
 type roundRobinWriter struct {
 	worker
-	members [][]Door
+	members [][]Endpoint
 	next    int64
 }
 
@@ -166,7 +166,7 @@ func (k *groupAdmin) moveRandomMember(ctx context.Context) error {
 // StopBackgroundWork removes the group's snapshot schedule, cancels moves of its members, and waits
 // for them to end. A move that has already switched roles cannot be cancelled and runs to
 // completion.
-func (t *Traffic) Rest(ctx context.Context) error {
+func (t *Traffic) StopBackgroundWork(ctx context.Context) error {
 	if t.group == "" {
 		return nil
 	}

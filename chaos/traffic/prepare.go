@@ -127,7 +127,7 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 		return err
 	}
 	t.shares = append(t.shares, share)
-	endpoints, err := t.Doors(ctx, share)
+	endpoints, err := t.Endpoints(ctx, share)
 	if err != nil {
 		return err
 	}

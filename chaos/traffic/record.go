@@ -32,7 +32,7 @@ func NewRecord() *Record { return &Record{began: time.Now()} }
 func (r *Record) Now() time.Duration { return time.Since(r.began) }
 
 // SinceStart converts a wall-clock time to the time since the start of the run.
-func (r *Record) On(wall time.Time) time.Duration { return wall.Sub(r.began.Round(0)) }
+func (r *Record) SinceStart(wall time.Time) time.Duration { return wall.Sub(r.began.Round(0)) }
 
 // Fault adds an injected fault to the history.
 func (r *Record) Fault(f model.Fault) {
@@ -51,7 +51,7 @@ func (r *Record) History() model.History {
 }
 
 // UnexpectedErrors returns the errors that no client should ever receive, such as internal errors.
-func (r *Record) Odd() []string {
+func (r *Record) UnexpectedErrors() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.unexpected)

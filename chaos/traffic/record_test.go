@@ -34,8 +34,8 @@ func TestErrorClassification(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			r := NewRecord()
 			op := r.runAndRecord(t.Context(), model.Operation{Kind: model.Get}, func(context.Context) (model.Output, error) { return model.Output{ID: "x"}, test.err })
-			if op.Outcome != test.outcome || op.Output.Refusal != test.refusal || (op.Output.ID == "x") != (test.err == nil) || len(r.Odd()) != test.odd {
-				t.Errorf("%+v, unexpected errors %v", op, r.Odd())
+			if op.Outcome != test.outcome || op.Output.Refusal != test.refusal || (op.Output.ID == "x") != (test.err == nil) || len(r.UnexpectedErrors()) != test.odd {
+				t.Errorf("%+v, unexpected errors %v", op, r.UnexpectedErrors())
 			}
 			if h := r.History(); len(h.Operations) != 1 || h.Operations[0].Return < h.Operations[0].Call {
 				t.Errorf("recorded: %+v", h.Operations)

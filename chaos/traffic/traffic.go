@@ -50,7 +50,7 @@ type Traffic struct {
 	watchers    []*watcher
 	runs        []func(ctx context.Context)
 	apis        []*client.Client
-	endpoints   []Door
+	endpoints   []Endpoint
 
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -150,7 +150,7 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 			w := &writer{worker: a, share: share}
 			if share.Protocol == cairn.ProtocolNFS && second == 1 {
 				w.endpoints = t.directNFSEndpoints(share, nodeProbeTimeout)
-			} else if w.endpoints, err = t.Doors(ctx, share); err != nil {
+			} else if w.endpoints, err = t.Endpoints(ctx, share); err != nil {
 				return err
 			}
 			t.runs = append(t.runs, func(ctx context.Context) { w.runLoop(ctx, w.writeRecord) })
@@ -231,7 +231,7 @@ func (t *Traffic) Sources() []string { return t.config.Sources }
 
 // Snapshots returns the names of a share's snapshots that were reported as available and that no
 // client tried to delete.
-func (t *Traffic) Cuts(share *Share) []string {
+func (t *Traffic) Snapshots(share *Share) []string {
 	for _, k := range t.shareAdmins {
 		if k.share == share {
 			return k.snapshots

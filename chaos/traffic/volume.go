@@ -39,7 +39,7 @@ type volumeEndpoint struct {
 	client *nbd.Client // nil while there is no connection
 }
 
-func (t *Traffic) newVolumeEndpoint(share *Share) (Door, error) {
+func (t *Traffic) newVolumeEndpoint(share *Share) (Endpoint, error) {
 	ca := x509.NewCertPool()
 	if !ca.AppendCertsFromPEM(t.config.API.CA) {
 		return nil, errors.New("the CA of the cluster has no certificate")
@@ -76,12 +76,12 @@ func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client
 }
 
 // Put implements Endpoint.
-func (d *volumeEndpoint) Put(ctx context.Context, name string, content []byte) (By, error) {
+func (d *volumeEndpoint) Put(ctx context.Context, name string, content []byte) (Committer, error) {
 	at, err := strconv.ParseInt(strings.TrimPrefix(name, recordPrefix), 10, 64)
 	if err != nil || headerSize+len(name)+len(content) > blockSize {
-		return By{}, fmt.Errorf("%s: cannot be stored in a block of the volume", name)
+		return Committer{}, fmt.Errorf("%s: cannot be stored in a block of the volume", name)
 	}
-	return By{}, d.withConnection(ctx, func(c *nbd.Client) error {
+	return Committer{}, d.withConnection(ctx, func(c *nbd.Client) error {
 		if (at+1)*blockSize > c.Size {
 			return fmt.Errorf("%s: %w", name, cairn.ErrNoSpace)
 		}

@@ -60,7 +60,7 @@ func (w *watcher) recordEvent(next *cairnv1.FollowEventsResponse) {
 			at = time.Time{} // The report will show an obviously wrong time.
 		}
 		w.stream.Events = append(w.stream.Events, model.Event{
-			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.On(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: e.GetMessage(),
+			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.SinceStart(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: e.GetMessage(),
 		})
 	}
 	w.seen = max(w.seen, next.GetSeq())

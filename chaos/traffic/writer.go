@@ -37,7 +37,7 @@ func Sum(content []byte) string {
 type writer struct {
 	worker
 	share     *Share
-	endpoints []Door
+	endpoints []Endpoint
 	current   int
 }
 

@@ -225,8 +225,8 @@ func TestGroupSnapshotsConsistent(t *testing.T) {
 	cut := func(records ...int64) []model.GroupCut {
 		return []model.GroupCut{{Snapshot: "shop/a", Records: records}}
 	}
-	expectViolation(t, OneMoment(cut()))
-	expectViolation(t, OneMoment(cut(3, 1, 2, 2)))
-	expectViolation(t, OneMoment(cut(1, 4, 2)), "shop/a", "record 4", "not record 3")
-	expectViolation(t, OneMoment(cut(2)), "not record 1")
+	expectViolation(t, GroupSnapshotsConsistent(cut()))
+	expectViolation(t, GroupSnapshotsConsistent(cut(3, 1, 2, 2)))
+	expectViolation(t, GroupSnapshotsConsistent(cut(1, 4, 2)), "shop/a", "record 4", "not record 3")
+	expectViolation(t, GroupSnapshotsConsistent(cut(2)), "not record 1")
 }

@@ -40,7 +40,7 @@ func OneWriter(acks []model.Ack) []Violation {
 
 // acksWithEpoch returns the acknowledgements that should identify their node and epoch.
 func acksWithEpoch(acks []model.Ack) []model.Ack {
-	return slices.DeleteFunc(slices.Clone(acks), func(a model.Ack) bool { return !a.Signed() })
+	return slices.DeleteFunc(slices.Clone(acks), func(a model.Ack) bool { return !a.HasEpoch() })
 }
 
 // findStaleEpochWrites reports acknowledged writes that started after a newer epoch had
@@ -80,7 +80,7 @@ func NothingLost(acks []model.Ack, takeovers []model.Takeover, shares []model.Co
 		for _, ack := range acknowledged[share.Share] {
 			switch sum, exists := share.Files[ack.Path]; {
 			case exists && sum == ack.Sum:
-			case exists && !(!ack.Signed() && isInLossWindow(ack, takeovers)):
+			case exists && !(!ack.HasEpoch() && isInLossWindow(ack, takeovers)):
 				// A sync point may contain a file that was created but not yet written.
 				found = append(found, newViolation(share.Share, "record %d (%s) reads %s, and %s was acknowledged %s",
 					ack.Record, ack.Path, sum, ack.Sum, describeAckSource(ack)))
@@ -103,7 +103,7 @@ func NothingLost(acks []model.Ack, takeovers []model.Takeover, shares []model.Co
 // describeAckSource returns the node and epoch of an acknowledgement, or its protocol if those are
 // unknown.
 func describeAckSource(ack model.Ack) string {
-	if !ack.Signed() {
+	if !ack.HasEpoch() {
 		return "over " + strings.ToUpper(ack.Protocol)
 	}
 	return fmt.Sprintf("by node %s in epoch %d", ack.Node, ack.Epoch)
@@ -114,7 +114,7 @@ func describeAckSource(ack model.Ack) string {
 // Without an epoch, only the time can be checked.
 func isInLossWindow(ack model.Ack, takeovers []model.Takeover) bool {
 	return slices.ContainsFunc(takeovers, func(t model.Takeover) bool {
-		before := ack.Call <= t.At+takeoverTolerance && (!ack.Signed() || ack.Epoch <= t.From)
+		before := ack.Call <= t.At+takeoverTolerance && (!ack.HasEpoch() || ack.Epoch <= t.From)
 		return t.Share == ack.Share && !t.Planned && before && ack.Return >= t.At-t.LeftBehind-takeoverTolerance
 	})
 }

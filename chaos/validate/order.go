@@ -22,7 +22,7 @@ func InOrder(records []int64) (newest int64, err error) {
 
 // GroupSnapshotsConsistent checks that no group snapshot contains a record without all earlier
 // records.
-func OneMoment(cuts []model.GroupCut) []Violation {
+func GroupSnapshotsConsistent(cuts []model.GroupCut) []Violation {
 	var found []Violation
 	for _, cut := range cuts {
 		if _, err := InOrder(cut.Records); err != nil {

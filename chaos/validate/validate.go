@@ -51,7 +51,7 @@ func All(h model.History, f model.Final, l Limits) []Verdict {
 		{"nothing lost", len(h.Acks), NothingLost(h.Acks, h.Takeovers, f.Shares)},
 		{"locks hold", len(h.Holds), LocksHold(h.Holds, h.Takeovers)},
 		{"snapshots whole", len(f.Copies), SnapshotsWhole(f.Copies)},
-		{"groups whole", len(f.Groups), OneMoment(f.Groups)},
+		{"groups whole", len(f.Groups), GroupSnapshotsConsistent(f.Groups)},
 		{"disks and rows", rows, DisksAndRows(f.Pools)},
 		{"same state", len(f.States), SameState(f.States)},
 		{"settled", len(f.Transient), Settled(f.Transient, l.Settle)},

@@ -43,8 +43,8 @@ const transferChunks = 5
 // backupCopier implements saver.Copier for one process on top of the fake repository.
 type backupCopier struct{ *process }
 
-func (p *process) newVisitor() *replica.Visitor {
-	return &replica.Visitor{Actor: p.actor, Wake: p.runtime.Wake}
+func (p *process) newVisitor() *replica.Locker {
+	return &replica.Locker{Actor: p.actor, Wake: p.runtime.Wake}
 }
 
 // Made implements saver.Copier.
@@ -78,7 +78,7 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
 	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
-	err = b.newVisitor().Read(ctx, id, func(frozen replica.Frozen) error {
+	err = b.newVisitor().Read(ctx, id, func(frozen replica.TempSnapshot) error {
 		for n := range transferChunks {
 			time.Sleep(w.randomDuration(scale * time.Second))
 			c, err := b.pool.readSnapshot(id, cairn.SnapshotID(strings.TrimPrefix(frozen.Root, "@")))

@@ -28,10 +28,10 @@ const (
 var hourlySchedule = cairn.Schedule{When: "1h", Keep: "3"}
 
 // barrierStorage gives the snapshot barrier access to a process's replicas.
-type barrierStorage struct{ *replica.Visitor }
+type barrierStorage struct{ *replica.Locker }
 
-func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
-	visit, err := v.Visitor.Enter(ctx, cuts)
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
+	visit, err := v.Locker.Lock(ctx, cuts)
 	if err != nil {
 		return nil, err
 	}

@@ -62,7 +62,7 @@ func (t *nemesis) recoverFromSurvivor(survivor *machine, lost []string) {
 	r.Dial = survivor.dial
 	nodes, err := r.Check(t.t.Context(), lost)
 	survivor.must(err)
-	survivor.must(r.GoOn(nodes))
+	survivor.must(r.ForceSingleVoter(nodes))
 	survivor.must(r.Close())
 }
 

@@ -146,7 +146,7 @@ func (m *machine) boot() *process {
 	p.volumeExporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
 	p.conns = &replication.Connections{Dial: p.member.Dial, Silence: scale * 10 * time.Second}
 	client, hints := replication.NewClient(p.conns.Conn, 0), new(replication.Hints)
-	gatherer := replica.NewGatherer(p.member)
+	gatherer := replica.NewReportBatcher(p.member)
 	gatherer.Timeout *= scale
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
@@ -161,11 +161,11 @@ func (m *machine) boot() *process {
 	p.runtime.Handle(cairn.KindShare, shares)
 	p.runtime.Handle(cairn.KindGroup, &group.Actor{
 		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.newToken, Patience: scale,
-		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.Reach, Patience: scale},
+		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.ReadyConn, Patience: scale},
 	})
 	saver.Register(shares, backupCopier{p}, nil)
 	shares.Workers[share.Import] = shares.Importer(p.receiveImport)
-	p.runtime.Handle(share.KindWork, shares.Work())
+	p.runtime.Handle(share.KindWork, shares.LongStepActor())
 	p.replicationServer = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
 	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wakeActor(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
 	decider = leader.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: scaledFailoverTiming()}, nil)
@@ -182,7 +182,7 @@ func (m *machine) boot() *process {
 		replica.CatchUp(ctx, p.member, scale*500*time.Millisecond)
 		(&wake.Dispatcher{
 			Node: p.self, Machine: p.member.Machine(), Wake: p.wakeActor,
-			Sources:   []wake.Source{replica.Woken, share.Woken, group.Woken},
+			Sources:   []wake.Source{replica.Woken, share.KeysToWake, group.KeysToWake},
 			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
 		}).Run(ctx)
 	})

@@ -15,7 +15,7 @@ func (t *nemesis) startRebalance() {
 	if p == nil {
 		return
 	}
-	if plan := placement.Roles(p.member.View()); len(plan) > 0 {
+	if plan := placement.BalanceRoles(p.member.View()); len(plan) > 0 {
 		c := &fsm.StartRebalance{Task: cairn.TaskID(t.newToken()), Roles: true, Total: int64(len(plan))}
 		result, err := p.member.Apply(t.ctx, t.newMeta(), c)
 		t.logEvent("rebalance", "task %s of %d promotions: %v %v", c.Task, c.Total, err, result.Err)

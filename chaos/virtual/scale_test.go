@@ -121,7 +121,7 @@ func (w *world) areAllSharesServed() bool {
 func (w *world) rebalanceRoles() {
 	var promotions sync.WaitGroup
 	leader := w.leader().member
-	for _, promotion := range placement.Roles(leader.View()) {
+	for _, promotion := range placement.BalanceRoles(leader.View()) {
 		promotions.Go(func() {
 			result, err := leader.Apply(w.t.Context(), w.newMeta(), &fsm.PromoteShare{Share: promotion.Share.ID, Replica: promotion.To.ID, Task: cairn.TaskID(w.newToken())})
 			if err := errors.Join(err, result.Err); err != nil {

@@ -81,7 +81,7 @@ func (e *Engine) batchLimits() (entries, commands int) {
 // BeginTerm makes a new leader ready to serve. It commits an entry in the leader's term and waits
 // until all earlier entries are applied. Until then the leader does not know the commit index and
 // must not serve reads.
-func (e *Engine) Begin(ctx context.Context) error {
+func (e *Engine) BeginTerm(ctx context.Context) error {
 	i := e.instance.Load()
 	term := i.CurrentTerm()
 	if err := e.commitBarrier(ctx); err != nil {
@@ -181,7 +181,7 @@ func translateRaftError(err error) error {
 // transfer is stuck. Its goroutine exits with the engine's context.
 func (e *Engine) watchTransfer() {
 	go func() {
-		if e.transfer.Refused(e.ctx) {
+		if e.transfer.DetectStuck(e.ctx) {
 			select {
 			case e.restarts <- "a leadership transfer never finished, and every write was rejected":
 			default: // A restart is already pending.

@@ -13,7 +13,7 @@ import (
 // BootstrapFromSnapshot creates the Raft stores of a single-voter cluster that starts from state,
 // followed by commands. dir must not exist yet. After an error it may be incomplete and must be
 // discarded.
-func Begin(dir string, state *fsm.Snapshot, term uint64, self raft.Server, logger *slog.Logger, commands ...[]byte) error {
+func BootstrapFromSnapshot(dir string, state *fsm.Snapshot, term uint64, self raft.Server, logger *slog.Logger, commands ...[]byte) error {
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, Logger(logger))
 	if err != nil {
 		return fmt.Errorf("raft snapshots: %w", err)
@@ -30,9 +30,9 @@ func Begin(dir string, state *fsm.Snapshot, term uint64, self raft.Server, logge
 	if err := sink.Close(); err != nil {
 		return fmt.Errorf("raft snapshot: %w", err)
 	}
-	log, err := OpenStopped(dir, logger)
+	log, err := OpenOffline(dir, logger)
 	if err != nil {
 		return err
 	}
-	return errors.Join(log.GoOn(servers.Servers, commands...), log.Close())
+	return errors.Join(log.ForceConfiguration(servers.Servers, commands...), log.Close())
 }

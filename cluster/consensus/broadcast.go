@@ -18,7 +18,7 @@ func (e *Engine) scheduleCommitBroadcast() { e.commitTimer.Reset(commitBroadcast
 
 // BroadcastCommitNow sends a scheduled commit notification immediately, because a reader on another
 // node is about to wait for it.
-func (e *Engine) SpreadNow() {
+func (e *Engine) BroadcastCommitNow() {
 	if e.commitTimer.Stop() {
 		e.broadcastCommit()
 	}

@@ -28,7 +28,7 @@ func TestReadAfterWriteAtAFollower(t *testing.T) {
 			began, maxWait := time.Now(), commitBroadcastDelay
 			if i%2 == 1 { // Simulate a follower's ReadIndex request.
 				synctest.Wait()
-				leader.SpreadNow()
+				leader.BroadcastCommitNow()
 				maxWait = 0
 			}
 			index, err := leader.ReadIndex(t.Context())

@@ -175,7 +175,7 @@ func (e *Engine) forwardLeadership(i *instance) {
 			emit(now)
 		case <-i.leader:
 			e.changed.fire()
-		case <-i.transport.Succeeded():
+		case <-i.transport.SuccessorChanged():
 			e.changed.fire()
 		case <-i.done:
 			if leads {

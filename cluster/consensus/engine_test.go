@@ -92,7 +92,7 @@ func openEngineWithTiming(t *testing.T, id, dir, at string, bootstrap *raft.Conf
 		for {
 			select {
 			case leads := <-e.Terms():
-				for leads && !errors.Is(e.Begin(e.ctx), ErrNotLeader) && !e.Leading() && e.ctx.Err() == nil {
+				for leads && !errors.Is(e.BeginTerm(e.ctx), ErrNotLeader) && !e.Leading() && e.ctx.Err() == nil {
 				}
 			case <-e.ctx.Done():
 				return

@@ -13,7 +13,7 @@ import (
 )
 
 // OfflineLog gives access to the Raft log of a node whose server is not running.
-type Stopped struct {
+type OfflineLog struct {
 	Last guard.Point // index and term of the newest entry
 
 	stores  *stores
@@ -23,8 +23,8 @@ type Stopped struct {
 
 // OpenOffline opens a node's stores and replays all entries, committed or not. It returns
 // cairn.ErrInUse while the node's server runs.
-func OpenStopped(dir string, logger *slog.Logger) (_ *Stopped, err error) {
-	s := &Stopped{machine: fsm.New()}
+func OpenOffline(dir string, logger *slog.Logger) (_ *OfflineLog, err error) {
+	s := &OfflineLog{machine: fsm.New()}
 	if s.stores, err = openStores(&Config{Dir: dir, Machine: s.machine, Logger: logger}, make(chan struct{})); err != nil {
 		return nil, err
 	}
@@ -34,7 +34,7 @@ func OpenStopped(dir string, logger *slog.Logger) (_ *Stopped, err error) {
 	return s, nil
 }
 
-func (s *Stopped) restoreSnapshot() error {
+func (s *OfflineLog) restoreSnapshot() error {
 	snapshots, err := s.stores.snapshots.List()
 	if err != nil || len(snapshots) == 0 {
 		return err
@@ -47,7 +47,7 @@ func (s *Stopped) restoreSnapshot() error {
 	return errors.Join(s.machine.Restore(source), source.Close())
 }
 
-func (s *Stopped) replayLog() error {
+func (s *OfflineLog) replayLog() error {
 	last, err := s.stores.logs.LastIndex()
 	if err != nil {
 		return err
@@ -69,10 +69,10 @@ func (s *Stopped) replayLog() error {
 }
 
 // View returns the state after all entries in the log.
-func (s *Stopped) View() *fsm.View { return s.machine.View() }
+func (s *OfflineLog) View() *fsm.View { return s.machine.View() }
 
 // Servers returns the newest configuration in the log.
-func (s *Stopped) Servers() []raft.Server { return s.servers.Servers }
+func (s *OfflineLog) Servers() []raft.Server { return s.servers.Servers }
 
 // termGap exceeds the number of terms that other nodes can have started since this node last heard
 // from them. Skipping that many terms prevents two leaders in one term.
@@ -81,7 +81,7 @@ const termGap = 1000
 // ForceConfiguration atomically appends a new configuration and commands, as a leader of a later
 // term would. If this node is the only voter, it becomes leader on startup and commits them along
 // with all earlier entries.
-func (s *Stopped) GoOn(servers []raft.Server, commands ...[]byte) error {
+func (s *OfflineLog) ForceConfiguration(servers []raft.Server, commands ...[]byte) error {
 	term, err := s.stores.vote.GetUint64(keyTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) { // A new log has no term yet.
 		return fmt.Errorf("raft term: %w", err)
@@ -105,4 +105,4 @@ func (s *Stopped) GoOn(servers []raft.Server, commands ...[]byte) error {
 }
 
 // Close closes the stores.
-func (s *Stopped) Close() error { return s.stores.close() }
+func (s *OfflineLog) Close() error { return s.stores.close() }

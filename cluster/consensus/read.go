@@ -51,7 +51,7 @@ func (e *Engine) confirmLeadership(ctx context.Context, i *instance, term uint64
 		}
 	}
 	for {
-		acked, changed := i.ledger.Heard(), e.LeaderChanged()
+		acked, changed := i.ledger.NextAck(), e.LeaderChanged()
 		if !i.isLeaderIn(term) {
 			return ErrNotLeader
 		}

@@ -17,7 +17,7 @@ const positionExchangeEvery = 16
 func (e *Engine) runPositionExchange() {
 	for i := 0; ; i++ {
 		if i%positionExchangeEvery == 0 || e.rewind.Behind() {
-			e.rewind.Tell(e.instance.Load().transport)
+			e.rewind.ExchangePositions(e.instance.Load().transport)
 		}
 		select {
 		case <-time.After(e.config.Timing.Heartbeat):
@@ -29,7 +29,7 @@ func (e *Engine) runPositionExchange() {
 
 // LostEntries returns the number of log entries that this node had lost to a disk rollback when it
 // started. It waits until the other voters have been queried.
-func (e *Engine) Forgot(ctx context.Context) uint64 { return e.rewind.Forgot(ctx) }
+func (e *Engine) LostEntries(ctx context.Context) uint64 { return e.rewind.LostEntries(ctx) }
 
 // Position implements guard.Member.
 func (e *Engine) Position() (own guard.Position, ok bool) {

@@ -65,7 +65,7 @@ func (w *virtualCluster) startNode(id string) *Engine {
 		for {
 			select {
 			case leads := <-e.Terms():
-				for leads && !errors.Is(e.Begin(e.ctx), ErrNotLeader) && !e.Leading() && e.ctx.Err() == nil {
+				for leads && !errors.Is(e.BeginTerm(e.ctx), ErrNotLeader) && !e.Leading() && e.ctx.Err() == nil {
 				}
 			case <-e.ctx.Done():
 				return

@@ -146,7 +146,7 @@ func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 		began := time.Now()
 		release()
 		for proven := false; !proven; {
-			heard := first.ledger.Heard()
+			heard := first.ledger.NextAck()
 			proof, ok := first.ledger.Proof(term, []raft.ServerID{"n1", "n2", "n3"}, first.id)
 			if proven = ok && proof.Since(start); !proven {
 				<-heard
@@ -372,7 +372,7 @@ func TestStuckTransfer(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		if !transfer.Refused(ctx) {
+		if !transfer.DetectStuck(ctx) {
 			t.Error("a leader that refuses every write was not noticed")
 		}
 		restartStuckMember(t, members, stuck, timeout)

@@ -62,7 +62,7 @@ func (t *Transport) Successor() (id raft.ServerID, address raft.ServerAddress, o
 }
 
 // SuccessorChanged returns a channel that receives a value when Successor has a new result.
-func (t *Transport) Succeeded() <-chan struct{} { return t.inbox.successorChanged }
+func (t *Transport) SuccessorChanged() <-chan struct{} { return t.inbox.successorChanged }
 
 func (i *inbox) close() { i.once.Do(func() { close(i.closed) }) }
 

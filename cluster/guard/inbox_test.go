@@ -203,7 +203,7 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 			t.Errorf("the successor is %q at %q: %v, want c", id, address, ok)
 		}
 		select {
-		case <-n.guarding.Succeeded():
+		case <-n.guarding.SuccessorChanged():
 		default:
 			t.Error("the new successor was not signaled")
 		}

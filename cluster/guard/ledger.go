@@ -60,7 +60,7 @@ func (l *Ledger) recordAck(id raft.ServerID, term uint64, mark Mark) {
 
 // NextAck returns a channel that is closed by the next acknowledgement. To avoid a lost wakeup,
 // call NextAck, then check Proof, then receive.
-func (l *Ledger) Heard() <-chan struct{} {
+func (l *Ledger) NextAck() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.nextAck

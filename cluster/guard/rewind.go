@@ -90,7 +90,7 @@ func (r *Rewind) Behind() bool {
 
 // LostEntries returns the number of log entries that peers had recorded for this node but that it
 // lacked at startup. It waits until the peers have been queried.
-func (r *Rewind) Forgot(ctx context.Context) uint64 {
+func (r *Rewind) LostEntries(ctx context.Context) uint64 {
 	select {
 	case <-r.firstExchangeDone:
 	case <-ctx.Done():
@@ -103,7 +103,7 @@ func (r *Rewind) Forgot(ctx context.Context) uint64 {
 // ExchangePositions sends this node's position to the voters that do not have it yet, and processes
 // their reports. Call it at startup and periodically, more often while Behind is true. It waits for
 // responses for at most RewindTiming.Answer.
-func (r *Rewind) Tell(t *Transport) {
+func (r *Rewind) ExchangePositions(t *Transport) {
 	defer r.once.Do(func() { close(r.firstExchangeDone) })
 	own, ok := r.member.Position()
 	servers := r.member.Servers()

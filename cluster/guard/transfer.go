@@ -25,7 +25,7 @@ type Transfer struct {
 // DetectStuck must be called when a transfer caused a write to be rejected. It probes until the
 // rejections stop (false) or outlast Limit (true). While one call is probing, other calls return
 // false immediately.
-func (t *Transfer) Refused(ctx context.Context) (stuck bool) {
+func (t *Transfer) DetectStuck(ctx context.Context) (stuck bool) {
 	if !t.watching.CompareAndSwap(false, true) {
 		return false
 	}

@@ -84,7 +84,7 @@ const adminTTL = 5 * 365 * 24 * time.Hour
 // Bootstrap creates the identity of a new cluster's first node: the CA, the cluster's keys, and
 // certificates for the node and the first administrator. It commits them to the data directory,
 // from which LoadAdmin reads the administrator's certificate.
-func Found(dataDir, nodeName, clusterName string, hosts []string, timeoutScale int, now time.Time) (*Identity, error) {
+func Bootstrap(dataDir, nodeName, clusterName string, hosts []string, timeoutScale int, now time.Time) (*Identity, error) {
 	if err := cairn.CheckName("node", nodeName); err != nil {
 		return nil, err
 	}

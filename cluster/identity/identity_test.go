@@ -24,7 +24,7 @@ import (
 
 func bootstrapIdentity(t *testing.T, dir string) (*identity.Identity, identity.Bundle) {
 	t.Helper()
-	id, err := identity.Found(dir, "n1", "demo", []string{"127.0.0.1", "n1.example"}, 3, time.Now())
+	id, err := identity.Bootstrap(dir, "n1", "demo", []string{"127.0.0.1", "n1.example"}, 3, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestBootstrapRejectsUsedDirectory(t *testing.T) {
 			if err := test.prepare(broken); err != nil {
 				t.Fatal(err)
 			}
-			_, err := identity.Found(broken, "n1", "demo", nil, 0, time.Now())
+			_, err := identity.Bootstrap(broken, "n1", "demo", nil, 0, time.Now())
 			if !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.text) || strings.Contains(err.Error(), "\n") {
 				t.Errorf("got %v, want %v with %q in one line", err, test.want, test.text)
 			}

@@ -13,7 +13,7 @@ import (
 
 // Restored is the identity of a node whose cluster is restored from a backup. It exists only in
 // memory until Commit.
-type Remade struct {
+type Restored struct {
 	*Identity
 	Admin cairn.User // new administrator; Commit stores the certificate for LoadAdmin
 
@@ -26,7 +26,7 @@ const restoredAdminName = "restored"
 
 // Restore creates a node's identity from the CAs and keys of a backup. g needs no certificate or
 // addresses.
-func Remake(node *cairn.Node, incarnation int64, g Grant, hosts []string, now time.Time) (*Remade, error) {
+func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now time.Time) (*Restored, error) {
 	trusted, err := g.parseCAs()
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
@@ -56,14 +56,14 @@ func Remake(node *cairn.Node, incarnation int64, g Grant, hosts []string, now ti
 	if err != nil {
 		return nil, err
 	}
-	r := &Remade{Identity: i, Admin: *i.Founder, bundle: bundle}
+	r := &Restored{Identity: i, Admin: *i.Founder, bundle: bundle}
 	i.Founder = nil // The restored state is already initialised.
 	return r, nil
 }
 
 // Commit writes the identity to the data directory, after calling createLog to create the Raft log
 // there. It first deletes a log left by an interrupted attempt.
-func (r *Remade) Commit(dataDir string, createLog func(raft string) error) error {
+func (r *Restored) Commit(dataDir string, createLog func(raft string) error) error {
 	unfinished, raft := filepath.Join(identityDir(dataDir)+".tmp", fileRestore), filepath.Join(dataDir, "raft")
 	if _, err := os.Lstat(unfinished); err == nil {
 		if err := os.RemoveAll(raft); err != nil {

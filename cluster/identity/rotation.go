@@ -133,7 +133,7 @@ func (i *Identity) Adopt(hosts []string, now time.Time) error {
 
 // CommitAuthority makes the successor the current CA if it has the given fingerprint, which comes
 // from the replicated state. A stale fingerprint changes nothing.
-func (i *Identity) Settle(fingerprint string) error {
+func (i *Identity) CommitAuthority(fingerprint string) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
 	if next := i.Successor(); next != nil && next.Fingerprint() == fingerprint {

@@ -33,7 +33,7 @@ func TestReplaceAuthority(t *testing.T) {
 	if id.Authority() != first || id.Issuer() != first || !bytes.Equal(id.Secret(), secret) || !trustsCA(id, first) || !trustsCA(id, next) {
 		t.Error("another authority is the cluster's before it was decided, or one of them is not trusted")
 	}
-	if err := id.Settle(first.Fingerprint()); err != nil || id.Successor() == nil {
+	if err := id.CommitAuthority(first.Fingerprint()); err != nil || id.Successor() == nil {
 		t.Errorf("a state from before the decision: %v, successor %v", err, id.Successor())
 	}
 	before := issueNodeCert(t, first, id)
@@ -43,10 +43,10 @@ func TestReplaceAuthority(t *testing.T) {
 	if err := id.Renew(before.der, before.key); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("a renewal by a leader that has not changed over: %v", err)
 	}
-	if err := id.Settle(next.Fingerprint()); err != nil {
+	if err := id.CommitAuthority(next.Fingerprint()); err != nil {
 		t.Fatal(err)
 	}
-	if err := id.Settle(first.Fingerprint()); err != nil {
+	if err := id.CommitAuthority(first.Fingerprint()); err != nil {
 		t.Errorf("an old state: %v", err)
 	}
 	loaded, err := identity.Load(dir)
@@ -88,7 +88,7 @@ func TestCrashDuringCARotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := readIdentityFiles(t, dir)
-	if err := id.Settle(next.Fingerprint()); err != nil {
+	if err := id.CommitAuthority(next.Fingerprint()); err != nil {
 		t.Fatal(err)
 	}
 	after := readIdentityFiles(t, dir)
@@ -120,7 +120,7 @@ func TestCrashDuringCARotation(t *testing.T) {
 		if done := n > 0; trustsCA(id, next) != true || (id.Authority().Fingerprint() == next.Fingerprint()) != done {
 			t.Errorf("after %d files: the authority is %s", n, id.Authority().Fingerprint())
 		}
-		if err := id.Settle(next.Fingerprint()); err != nil {
+		if err := id.CommitAuthority(next.Fingerprint()); err != nil {
 			t.Errorf("after %d files: %v", n, err)
 		}
 		for name, data := range readIdentityFiles(t, crashed) {
@@ -185,7 +185,7 @@ func TestRestoreDuringCARotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	restored, err := identity.Remake(&cairn.Node{ID: id.Node, Name: id.Name}, 1, identity.Grant{
+	restored, err := identity.Restore(&cairn.Node{ID: id.Node, Name: id.Name}, 1, identity.Grant{
 		Cluster: id.Cluster, AuthorityPEM: certificates, SignerPEM: keys, GossipKey: id.GossipKey, ClusterKey: id.ClusterKey,
 	}, nil, time.Now())
 	if err != nil {
@@ -205,7 +205,7 @@ func TestRestoreDuringCARotation(t *testing.T) {
 	if err := loaded.Adopt(nil, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	if err := loaded.Settle(next.Fingerprint()); err != nil || loaded.Authority().Fingerprint() != next.Fingerprint() || bytes.Equal(loaded.Secret(), id.Secret()) {
+	if err := loaded.CommitAuthority(next.Fingerprint()); err != nil || loaded.Authority().Fingerprint() != next.Fingerprint() || bytes.Equal(loaded.Secret(), id.Secret()) {
 		t.Errorf("%v, the authority is %s", err, loaded.Authority().Fingerprint())
 	}
 }

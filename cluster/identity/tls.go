@@ -19,7 +19,7 @@ const (
 // ServerConfig returns the TLS configuration for serving as this node. auth sets the client
 // certificate policy.
 func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *tls.Config {
-	return i.Trusting(&tls.Config{
+	return i.WithClientCAs(&tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: protocols,
 		ClientAuth: auth,
@@ -43,7 +43,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 
 // WithClientCAs makes config verify clients against the CAs that are trusted at the time of each
 // handshake, and returns config. Later changes to config have no effect.
-func (i *Identity) Trusting(config *tls.Config) *tls.Config {
+func (i *Identity) WithClientCAs(config *tls.Config) *tls.Config {
 	base := config.Clone()
 	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		now := base.Clone()

@@ -122,7 +122,7 @@ func (t *Table) getOrCreate(node cairn.NodeID) *nodeLease {
 // whether the node may be granted a lease. It may not while it is fenced, while its lease is
 // withheld, or before it has applied the required index. Only a fenced node must give up a lease
 // that it still holds.
-func (t *Table) Heard(node cairn.NodeID, applied uint64) (grant, fenced bool) {
+func (t *Table) RecordHeartbeat(node cairn.NodeID, applied uint64) (grant, fenced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.getOrCreate(node)
@@ -132,7 +132,7 @@ func (t *Table) Heard(node cairn.NodeID, applied uint64) (grant, fenced bool) {
 
 // SinceHeartbeat returns the time since the node's last heartbeat, or since the start of the term
 // if there was none.
-func (t *Table) Silent(node cairn.NodeID) time.Duration {
+func (t *Table) SinceHeartbeat(node cairn.NodeID) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.clock() - t.getOrCreate(node).lastHeartbeat
@@ -141,7 +141,7 @@ func (t *Table) Silent(node cairn.NodeID) time.Duration {
 // FenceIfSilent fences a node that is committed as up if its heartbeats have stopped for longer
 // than TTL + Margin. It reports whether the node is fenced, in which case the caller must commit
 // that it is down. The node then gets no lease until RecordCommit marks it as up.
-func (t *Table) Condemn(node cairn.NodeID) bool {
+func (t *Table) FenceIfSilent(node cairn.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.getOrCreate(node)
@@ -153,7 +153,7 @@ func (t *Table) Condemn(node cairn.NodeID) bool {
 
 // HasReturned reports whether a node that is committed as down sends heartbeats again, in which
 // case the caller should commit that it is up. The node stays fenced until RecordCommit.
-func (t *Table) Back(node cairn.NodeID) bool {
+func (t *Table) HasReturned(node cairn.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.getOrCreate(node)
@@ -163,7 +163,7 @@ func (t *Table) Back(node cairn.NodeID) bool {
 
 // RecordCommit records that the log entry at index marked the node as up or down. Marking it as up
 // lifts the fence.
-func (t *Table) Settle(node cairn.NodeID, up bool, index uint64) {
+func (t *Table) RecordCommit(node cairn.NodeID, up bool, index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.getOrCreate(node)

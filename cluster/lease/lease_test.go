@@ -58,11 +58,11 @@ func TestNewTermWaitsOutEarlierLeases(t *testing.T) {
 	c := &fakeClock{now: time.Hour}
 	table := lease.NewTable(terms, c.read, 0)
 	c.now += terms.TTL + terms.Margin
-	if table.Condemn("n1") {
+	if table.FenceIfSilent("n1") {
 		t.Error("fenced before the earlier leader's lease had certainly expired")
 	}
 	c.now++
-	if !table.Condemn("n1") {
+	if !table.FenceIfSilent("n1") {
 		t.Error("not fenced after the lease and margin had passed")
 	}
 }
@@ -71,30 +71,30 @@ func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
 	c := &fakeClock{}
 	table := lease.NewTable(terms, c.read, 7)
 	c.now = time.Second
-	if grant, fenced := table.Heard("n1", 6); grant || fenced {
+	if grant, fenced := table.RecordHeartbeat("n1", 6); grant || fenced {
 		t.Errorf("a node that has not applied all entries before the term: granted %v, fenced %v", grant, fenced)
 	}
-	if grant, _ := table.Heard("n1", 7); !grant {
+	if grant, _ := table.RecordHeartbeat("n1", 7); !grant {
 		t.Fatal("denied a healthy node")
 	}
 	c.now += terms.TTL + terms.Margin + 1
-	if !table.Condemn("n1") {
+	if !table.FenceIfSilent("n1") {
 		t.Fatal("a silent node was not fenced")
 	}
-	if grant, fenced := table.Heard("n1", 8); grant || !fenced {
+	if grant, fenced := table.RecordHeartbeat("n1", 8); grant || !fenced {
 		t.Error("granted between the decision and its commit")
 	}
-	if !table.Back("n1") {
+	if !table.HasReturned("n1") {
 		t.Error("heard again, and not noticed")
 	}
-	if grant, _ := table.Heard("n1", 8); grant {
+	if grant, _ := table.RecordHeartbeat("n1", 8); grant {
 		t.Error("granted before its return was committed")
 	}
-	table.Settle("n1", true, 9)
-	if grant, _ := table.Heard("n1", 8); grant {
+	table.RecordCommit("n1", true, 9)
+	if grant, _ := table.RecordHeartbeat("n1", 8); grant {
 		t.Error("granted to a node that does not know that it was down")
 	}
-	if grant, _ := table.Heard("n1", 9); !grant {
+	if grant, _ := table.RecordHeartbeat("n1", 9); !grant {
 		t.Error("refused after its return was committed")
 	}
 }
@@ -107,28 +107,28 @@ func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
 			t.Error("said that a node which is up holds no lease")
 		}
 	}
-	if grant, fenced := table.Heard("n1", 8); grant || fenced {
+	if grant, fenced := table.RecordHeartbeat("n1", 8); grant || fenced {
 		t.Errorf("withheld twice: granted %v, fenced %v", grant, fenced)
 	}
 	table.Release("n1", 9)
-	if grant, _ := table.Heard("n1", 9); grant {
+	if grant, _ := table.RecordHeartbeat("n1", 9); grant {
 		t.Error("granted while it is withheld by another one")
 	}
 	table.Release("n1", 0)
-	if grant, _ := table.Heard("n1", 8); grant {
+	if grant, _ := table.RecordHeartbeat("n1", 8); grant {
 		t.Error("granted to a node that does not know what was decided meanwhile")
 	}
-	if grant, _ := table.Heard("n1", 9); !grant {
+	if grant, _ := table.RecordHeartbeat("n1", 9); !grant {
 		t.Error("refused after it knew")
 	}
 	c.now += terms.TTL + terms.Margin + 1
-	table.Condemn("n1")
+	table.FenceIfSilent("n1")
 	if table.Withhold("n1") {
 		t.Error("reported that a fenced node may hold a lease")
 	}
 	table.Forget("n1")
 	table.Release("n1", 10)
-	if grant, _ := table.Heard("n1", 9); !grant {
+	if grant, _ := table.RecordHeartbeat("n1", 9); !grant {
 		t.Error("a node that was forgotten is still withheld, or not granted its lease")
 	}
 }
@@ -137,10 +137,10 @@ func TestDownNodeStaysDownUntilHeartbeat(t *testing.T) {
 	c := &fakeClock{now: time.Hour}
 	table := lease.NewTable(terms, c.read, 0)
 	c.now += time.Second
-	if table.Back("n1") {
+	if table.HasReturned("n1") {
 		t.Error("the beginning of a term was taken for a heartbeat")
 	}
-	if grant, _ := table.Heard("n1", 9); grant {
+	if grant, _ := table.RecordHeartbeat("n1", 9); grant {
 		t.Error("a node that is down was granted a lease")
 	}
 }
@@ -196,7 +196,7 @@ func simulateLeases(t *testing.T, random *rand.Rand) {
 				to = old
 			}
 			sent := c.now - time.Duration(random.Int64N(int64(50*time.Millisecond)))
-			granted, _ := to.table.Heard(node, applied)
+			granted, _ := to.table.RecordHeartbeat(node, applied)
 			granted = granted && (to != current || !down)
 			responses = append(responses, heartbeatResponse{
 				arrives: c.now + time.Duration(random.Int64N(int64(3*time.Second))), sent: sent, age: c.now - to.proof, granted: granted,
@@ -212,16 +212,16 @@ func simulateLeases(t *testing.T, random *rand.Rand) {
 			applied += random.Uint64N(log - applied + 1)
 		}
 		switch {
-		case !down && current.table.Condemn(node):
+		case !down && current.table.FenceIfSilent(node):
 			down = true
 			log++
 			if left := holder.Left(c.now); left > 0 {
 				t.Errorf("declared down while it held a lease for another %s", left)
 			}
-		case down && current.table.Back(node):
+		case down && current.table.HasReturned(node):
 			log++
 			up = log
-			current.table.Settle(node, true, up)
+			current.table.RecordCommit(node, true, up)
 			down = false
 		}
 		if holder.Left(c.now) > 0 && applied < up {

@@ -19,7 +19,7 @@ import (
 // echoes.
 func startMux(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, string) {
 	t.Helper()
-	id, err := identity.Found(t.TempDir(), "n1", "demo", []string{"127.0.0.1"}, 0, time.Now())
+	id, err := identity.Bootstrap(t.TempDir(), "n1", "demo", []string{"127.0.0.1"}, 0, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestRoutesByALPN(t *testing.T) {
 func TestInvalidHandshakesAreRejected(t *testing.T) {
 	refused := make(chan error, 16)
 	id, address := startMux(t, func(_ net.Addr, why error) { refused <- why })
-	other, err := identity.Found(t.TempDir(), "n1", "demo", nil, 0, time.Now())
+	other, err := identity.Bootstrap(t.TempDir(), "n1", "demo", nil, 0, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -57,7 +57,7 @@ func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
 
 // ReplayCommand returns the create command without any placement. That is sufficient to replay an
 // idempotency token.
-func (c *Creation) Repeat() fsm.Command {
+func (c *Creation) ReplayCommand() fsm.Command {
 	share := c.Share
 	share.Format = cmp.Or(share.Format, cairn.FormatFiles)
 	return c.buildCommand(share, make([]cairn.PoolID, c.Replicas))
@@ -110,7 +110,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if _, err := cairn.ParseSquash(share.Protocol, share.Metadata); err != nil {
 		return nil, err
 	}
-	c.fenced = kind.NeedsGate(share.Protocol)
+	c.fenced = kind.NeedsNetworkFence(share.Protocol)
 	if c.Address != "" && !c.fenced {
 		return nil, fmt.Errorf("service address %.60q: needs protocol nfs or iscsi, and a type with failover=auto: %w", c.Address, cairn.ErrNotSupported)
 	}
@@ -179,7 +179,7 @@ func (c *Creation) inheritFromSource(v *fsm.View, share *cairn.Share, names Reso
 			return nil, err
 		}
 		size, from, share.CopyOf, share.Source = origin.Size, origin.Name, origin.ID, c.Cut
-		if origin.Volume() {
+		if origin.IsVolume() {
 			from = origin.Ref().String()
 		}
 	default:

@@ -97,7 +97,7 @@ func checkZeroOnDelete(req Request, c Candidate) string {
 // checkCapacity applies Manila's rule for thin pools: provisioned space may exceed the disk's size
 // by at most the over-subscription ratio.
 func checkCapacity(req Request, c Candidate) string {
-	left := c.Pool.Room(c.Provisioned)
+	left := c.Pool.Available(c.Provisioned)
 	if req.Size <= left {
 		return ""
 	}

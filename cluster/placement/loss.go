@@ -23,7 +23,7 @@ type Loss struct {
 // SimulateNodeLoss predicts what happens to the replicas on the given nodes if those nodes are lost
 // permanently. The result is ordered by project and share name. candidates lists all pools. Each
 // replacement replica reduces the capacity available to later ones.
-func Lose(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []Loss) {
+func SimulateNodeLoss(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []Loss) {
 	left := slices.DeleteFunc(slices.Clone(candidates), func(c Candidate) bool { return slices.Contains(nodes, c.Pool.Node) })
 	for share := range v.Shares("") {
 		var lost, others []*cairn.Replica

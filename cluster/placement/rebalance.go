@@ -16,7 +16,7 @@ type Change struct {
 // Rebalance returns the plan of BalanceRoles if roles is true, and that of Balance otherwise.
 func Rebalance(v *fsm.View, free func(cairn.PoolID) int64, roles bool) (plan []Change) {
 	if roles {
-		for _, turn := range Roles(v) {
+		for _, turn := range BalanceRoles(v) {
 			plan = append(plan, Change{turn.Share, turn.To.ID, turn.From.Pool, turn.To.Pool})
 		}
 		return plan

@@ -10,7 +10,7 @@ import (
 
 // RoleChange is a planned promotion that evens out the number of active replicas per node. To
 // replaces From as the active replica. No data is copied.
-type Turn struct {
+type RoleChange struct {
 	Share    *cairn.Share
 	From, To *cairn.Replica
 }
@@ -18,7 +18,7 @@ type Turn struct {
 // route holds all possible role changes from one node to another.
 type route struct {
 	from, to cairn.NodeID
-	changes  []Turn
+	changes  []RoleChange
 	// Shared counters of the two nodes' active replicas. With a map lookup instead,
 	// BenchmarkBalanceRoles takes over 90 s instead of 1.2 s.
 	fromActive, toActive *int
@@ -27,11 +27,11 @@ type route struct {
 // BalanceRoles returns a sequence of promotions after which no node has two or more active replicas
 // more than a node that could take one over. This restores a node's load after it was drained or
 // down. Each share changes at most once.
-func Roles(v *fsm.View) []Turn {
+func BalanceRoles(v *fsm.View) []RoleChange {
 	return selectRoleChanges(collectRoutes(v))
 }
 
-func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (changes []Turn) {
+func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (changes []RoleChange) {
 	counts := make(map[cairn.NodeID]*int)
 	count := func(node cairn.NodeID) *int {
 		if counts[node] == nil {
@@ -94,7 +94,7 @@ func collectRoutes(v *fsm.View) (activeCounts map[cairn.NodeID]int, routes []rou
 				at[key] = len(routes)
 				routes = append(routes, route{from: active.Node, to: r.Node})
 			}
-			routes[at[key]].changes = append(routes[at[key]].changes, Turn{share, active, r})
+			routes[at[key]].changes = append(routes[at[key]].changes, RoleChange{share, active, r})
 		}
 	}
 	slices.SortFunc(routes, func(a, b route) int { return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.to, b.to)) })

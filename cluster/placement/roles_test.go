@@ -23,7 +23,7 @@ func (f *testCluster) markStandbysInSync(t testing.TB) {
 }
 
 func describeRoleChanges(v *fsm.View) (texts []string) {
-	for _, turn := range Roles(v) {
+	for _, turn := range BalanceRoles(v) {
 		texts = append(texts, fmt.Sprintf("%s from %s to %s", turn.Share.ID, turn.From.Node, turn.To.Node))
 	}
 	return texts
@@ -69,8 +69,8 @@ func TestBalanceRolesProperties(t *testing.T) {
 		}
 		f.markStandbysInSync(t)
 		v := f.machine.View()
-		turns := Roles(v)
-		if again := Roles(v); !reflect.DeepEqual(turns, again) {
+		turns := BalanceRoles(v)
+		if again := BalanceRoles(v); !reflect.DeepEqual(turns, again) {
 			r.Fatalf("another answer: %v, then %v", turns, again)
 		}
 		serves := map[cairn.NodeID]int{}
@@ -120,7 +120,7 @@ func BenchmarkBalanceRoles(b *testing.B) {
 			at := i % len(routes)
 			r := &routes[at]
 			r.from, r.to = node(empty+at%(nodes-empty)), node(at/(nodes-empty))
-			r.changes = append(r.changes, Turn{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
+			r.changes = append(r.changes, RoleChange{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
 			serves[r.from]++
 		}
 		if turns := selectRoleChanges(serves, routes); len(turns) < shares/5 {

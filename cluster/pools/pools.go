@@ -58,7 +58,7 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 // checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
 // pool in an empty mount point would fill the system disk.
 func (p *Pool) checkMounted() error {
-	_, own, err := Used(p.dataDir, p.Config.Name)
+	_, own, err := WasUsed(p.dataDir, p.Config.Name)
 	if err != nil || !own {
 		return err
 	}
@@ -93,7 +93,7 @@ type Set []*Pool
 // there to read it. The caller must close the set even after an error.
 func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Config, logger *slog.Logger) (pools Set, err error) {
 	for _, config := range configs {
-		used, _, err := Used(dataDir, config.Name)
+		used, _, err := WasUsed(dataDir, config.Name)
 		if err != nil {
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}

@@ -50,7 +50,7 @@ func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Poo
 }
 
 // Row queries the driver, and returns the pool's row for the replicated state.
-func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.Keeper) (cairn.Pool, error) {
+func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.FencedExporter) (cairn.Pool, error) {
 	driver := p.Driver()
 	info, err := driver.Info(ctx)
 	if err != nil {
@@ -72,7 +72,7 @@ func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exp
 	for _, protocol := range protocols {
 		if gate := gates[protocol]; gate == nil {
 			continue
-		} else if unfit := gate.Unfit(); unfit != nil {
+		} else if unfit := gate.SupportError(); unfit != nil {
 			info.Notes = append(info.Notes, fmt.Sprintf("no automatic failover over %s: %v", protocol, unfit))
 		} else {
 			fit++
@@ -88,6 +88,6 @@ func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exp
 		Capabilities: capabilities,
 		Protocols:    protocols,
 		Total:        info.Total,
-		Notes:        fsm.FitNotes(info.Notes),
+		Notes:        fsm.LimitPoolNotes(info.Notes),
 	}, nil
 }

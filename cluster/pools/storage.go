@@ -186,7 +186,7 @@ const ownFileSystem = "own file system\n"
 // its own file system. A node that lost its data directory and rejoined has no marker file. WasUsed
 // then consults the pools that the cluster reported at the join. Otherwise the node would mistake
 // an empty mount point for a new pool.
-func Used(dataDir, name string) (used, own bool, err error) {
+func WasUsed(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {
 		return err == nil, string(data) == ownFileSystem, err
@@ -195,11 +195,11 @@ func Used(dataDir, name string) (used, own bool, err error) {
 	if errors.Is(err, cairn.ErrNotFound) {
 		return false, false, nil
 	}
-	return err == nil && Former(id, name) != nil, false, err
+	return err == nil && FindFormerPool(id, name) != nil, false, err
 }
 
 // FindFormerPool returns the named pool among those that the node had before it rejoined, or nil.
-func Former(id *cluster.Identity, name string) *cairn.Pool {
+func FindFormerPool(id *cluster.Identity, name string) *cairn.Pool {
 	for i := range id.Pools {
 		if id.Pools[i].Name == name {
 			return &id.Pools[i]

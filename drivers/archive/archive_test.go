@@ -40,7 +40,7 @@ func newTree(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "tree")
 	must(t, os.Mkdir(path, 0o755))
-	t.Cleanup(func() { must(t, tree.Remove(context.WithoutCancel(t.Context()), unix.AT_FDCWD, path, tree.Freely)) })
+	t.Cleanup(func() { must(t, tree.Remove(context.WithoutCancel(t.Context()), unix.AT_FDCWD, path, tree.DoAlways)) })
 	return path
 }
 
@@ -69,7 +69,7 @@ func sendAndApply(t *testing.T, d archive.Diff, to string, label archive.Label, 
 	must(t, d.Write(t.Context(), &stream, label, version))
 	r, err := archive.Open(&stream, label)
 	must(t, err)
-	missing, err := r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
+	missing, err := r.Apply(t.Context(), mustOpenDir(t, to), tree.DoAlways)
 	if err != nil || missing != (archive.Missing{}) {
 		t.Fatalf("Apply: %+v, %v", missing, err)
 	}
@@ -111,7 +111,7 @@ func TestLargeFileSendsOnlyChanges(t *testing.T) {
 		}
 		r, err := archive.Open(&stream, label)
 		must(t, err)
-		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
+		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.DoAlways)
 		must(t, err)
 		want, err := os.ReadFile(file)
 		must(t, err)

@@ -202,7 +202,9 @@ func readXattrs(fd, version int) (map[string][]byte, error) {
 	return tree.SomeAttributes(fd, func(name string) bool { return isTransferredXattr(name, version) })
 }
 
-func isTransferredXattr(name string, version int) bool { return version == Exact || tree.Travels(name) }
+func isTransferredXattr(name string, version int) bool {
+	return version == Exact || tree.IsPreservedXattr(name)
+}
 
 // Enter implements tree.Visitor.
 func (c *comparison) Enter(name string, dir *tree.Dir, names []string) error {

@@ -70,7 +70,7 @@ func TestDiskStreamAppliesToFile(t *testing.T) {
 		must(t, d.Write(t.Context(), &stream, label))
 		r, err := archive.Open(&stream, label)
 		must(t, err)
-		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
+		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.DoAlways)
 		must(t, err)
 		if got, err := os.ReadFile(filepath.Join(to, "disk")); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("%v: the file has %d bytes, and differs from the volume with %d (%v)", label, len(got), len(data), err)

@@ -113,7 +113,7 @@ func (o *op) copyTree(from, to string) error {
 			return err
 		}
 		defer target.Release()
-		return tree.Copier{Do: tree.Freely, Reflink: true}.Copy(o.ctx, source, target)
+		return tree.Copier{Do: tree.DoAlways, Reflink: true}.Copy(o.ctx, source, target)
 	})
 	if err != nil {
 		return err

@@ -38,7 +38,7 @@ func runChangeNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action 
 
 // runQuery runs f, which does not modify the replica. An empty id refers to the pool itself.
 func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
-	return calls.Look(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
+	return calls.Inspect(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
 // undoAfterError calls remove to clean up after a call that failed with err; see calls.Undo.

@@ -63,7 +63,7 @@ func (o *op) receiveFiles(path string, spec drivers.ReceiveSpec, r io.Reader) (l
 	defer files.Release()
 	var missing archive.Missing
 	err = o.runStep("receive files", func() error {
-		missing, err = stream.Apply(o.ctx, files, tree.While(o.ctx))
+		missing, err = stream.Apply(o.ctx, files, tree.DoUntilCancelled(o.ctx))
 		return err
 	})
 	if err != nil {

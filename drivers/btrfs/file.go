@@ -64,7 +64,7 @@ func (o *op) removePath(path string) error {
 		return err
 	}
 	return o.runStep("remove directory "+filepath.Base(path), func() error {
-		if err := tree.Remove(o.ctx, unix.AT_FDCWD, path, tree.Freely); err != nil {
+		if err := tree.Remove(o.ctx, unix.AT_FDCWD, path, tree.DoAlways); err != nil {
 			return err
 		}
 		return pooldir.Sync(filepath.Dir(path))

@@ -13,13 +13,13 @@ import (
 
 // Measure returns the space usage that quotas have recorded. Without quotas, the caller must add up
 // the files.
-func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
-	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
+func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		ids, err := pooldir.Candidates(p.path, p.poolID)
 		if err != nil {
 			return nil, err
 		}
-		all := make(map[cairn.ReplicaID]drivers.Holding)
+		all := make(map[cairn.ReplicaID]drivers.ReplicaUsage)
 		for _, id := range ids {
 			if err := ctx.Err(); err != nil {
 				return nil, err
@@ -29,7 +29,7 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 			if err != nil || !f.isReady() { // Calls on this replica report the error.
 				continue
 			}
-			usage := drivers.Holding{Amount: o.subvolumeUsage(f, f.data, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			usage := drivers.ReplicaUsage{Amount: o.subvolumeUsage(f, f.data, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
 			usage.Exclusive = drivers.Unknown
 			for _, s := range f.snapshots {
 				usage.Snapshots[s.id] = o.subvolumeUsage(f, s.subvolume, o.replicaPath("snapshots", string(s.id)))

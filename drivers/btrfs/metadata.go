@@ -60,7 +60,7 @@ func (m *metadata) quotaLimit() int64 {
 func (m *metadata) exportPath(subvolume string) string {
 	files := filepath.Join(subvolume, "files")
 	if m.Volume {
-		return image.In(files)
+		return image.Path(files)
 	}
 	return files
 }

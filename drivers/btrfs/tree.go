@@ -100,7 +100,7 @@ func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader
 	}
 	defer top.Release()
 	err = o.runStep("receive tree", func() error {
-		missing, err := stream.Apply(o.ctx, top, tree.While(o.ctx))
+		missing, err := stream.Apply(o.ctx, top, tree.DoUntilCancelled(o.ctx))
 		if err == nil && missing != (archive.Missing{}) {
 			err = fmt.Errorf("tree of files: without %s: %w", missing, cairn.ErrNotSupported)
 		}

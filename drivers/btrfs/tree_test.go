@@ -150,7 +150,7 @@ func TestLongPaths(t *testing.T) {
 			{"back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
 			// The kernel removes the tree from the top, so the stream has no long path.
 			{"the long path is gone", func() {
-				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, inRoot(strings.Repeat("d", 100)), tree.Freely))
+				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, inRoot(strings.Repeat("d", 100)), tree.DoAlways))
 			}, false},
 			{"short paths again", func() { p.writeNestedFile(short, "five") }, false},
 		}

@@ -9,7 +9,7 @@ import (
 
 // RunWithContext runs do, which may hang on a disk or in the kernel, in its own goroutine. If ctx
 // is done first, it returns cairn.ErrTimeout and do keeps running.
-func Within(ctx context.Context, do func() error) error {
+func RunWithContext(ctx context.Context, do func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- do() }()
 	select {

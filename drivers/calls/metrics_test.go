@@ -19,7 +19,7 @@ func TestTotalsCountByOperationAndOutcome(t *testing.T) {
 	}
 	late, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	_, _ = Look(late, c, "", "info", func() (int, error) { return 0, nil }) // The timeout must be counted too.
+	_, _ = Inspect(late, c, "", "info", func() (int, error) { return 0, nil }) // The timeout must be counted too.
 	got := make(map[Kind]uint64)
 	for kind, total := range c.Totals {
 		got[kind] = total.Calls

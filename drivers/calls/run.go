@@ -27,13 +27,13 @@ func Change[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string,
 
 // Inspect runs the read-only function f. Only one Inspect runs at a time per ID, so that hung calls
 // do not pile up. The empty ID stands for the pool itself.
-func Look[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+func Inspect[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
 	return runInstrumented(ctx, c, "look "+string(id), id, op, f)
 }
 
 // RunUnlocked runs the read-only function f without a lock, concurrently with any other call. The
 // empty ID stands for the pool itself.
-func Beside[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+func RunUnlocked[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
 	return runInstrumented(ctx, c, "", id, op, f)
 }
 
@@ -47,7 +47,7 @@ func Measure[T any](ctx context.Context, c *Calls, f func() (T, error)) (T, erro
 func Send(ctx context.Context, c *Calls, id cairn.ReplicaID, op string, w io.Writer, f func(w io.Writer) error) error {
 	guarded := &closableWriter{w: w}
 	defer guarded.close()
-	_, err := Beside(ctx, c, id, op, func() (struct{}, error) { return struct{}{}, f(guarded) })
+	_, err := RunUnlocked(ctx, c, id, op, func() (struct{}, error) { return struct{}{}, f(guarded) })
 	return err
 }
 

@@ -38,7 +38,7 @@ func TestErrorsNameOperationAndWrapSentinel(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			_, err := Look(t.Context(), &c, tt.id, "look", func() (int, error) { return 0, tt.cause })
+			_, err := Inspect(t.Context(), &c, tt.id, "look", func() (int, error) { return 0, tt.cause })
 			if !errors.Is(err, tt.want) || !errors.Is(err, tt.cause) && tt.cause != nil || !strings.HasPrefix(err.Error(), tt.text) {
 				t.Errorf("%v; want %v, and %q", err, tt.want, tt.text)
 			}
@@ -64,8 +64,8 @@ func TestOnlyChangeWaitsForChange(t *testing.T) {
 			waits bool
 		}{
 			{"change", Change[int], true},
-			{"look", Look[int], false},
-			{"beside", Beside[int], false},
+			{"look", Inspect[int], false},
+			{"beside", RunUnlocked[int], false},
 		}
 		for _, tt := range tests {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -49,7 +49,7 @@ func mutate(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f fun
 // inspect runs the read-only function f without taking a lock. An empty ID stands for the pool
 // itself.
 func inspect[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
-	return calls.Beside(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
+	return calls.RunUnlocked(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
 // rollBack calls remove to clean up after the failure err; see calls.Undo.

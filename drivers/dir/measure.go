@@ -14,13 +14,13 @@ import (
 // Measure returns the usage that is known without a tree walk: from project quotas, and from the
 // allocated blocks of volumes. For all other directories, including snapshots, which belong to no
 // project, it returns the path for the caller to walk.
-func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
-	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
+func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		ids, err := pooldir.Candidates(p.path, p.poolID)
 		if err != nil {
 			return nil, err
 		}
-		all := make(map[cairn.ReplicaID]drivers.Holding)
+		all := make(map[cairn.ReplicaID]drivers.ReplicaUsage)
 		for _, id := range ids {
 			if err := ctx.Err(); err != nil {
 				return nil, err
@@ -30,7 +30,7 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 			if err != nil || !f.isReady() { // Stat reports the error to callers that request this replica.
 				continue
 			}
-			holding := drivers.Holding{Amount: o.dirUsage(f, filepath.Join(o.replicaDir(id), "data"), f.Project), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			holding := drivers.ReplicaUsage{Amount: o.dirUsage(f, filepath.Join(o.replicaDir(id), "data"), f.Project), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
 			snapshots, err := o.listSnapshots()
 			if err != nil {
 				continue

@@ -179,7 +179,7 @@ func (o *op) replicaToObject(f replicaState) (drivers.Object, error) {
 // the disk image in it.
 func (m *marker) exportRoot(data string) string {
 	if m.Volume {
-		return image.In(data)
+		return image.Path(data)
 	}
 	return data
 }

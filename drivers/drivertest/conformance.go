@@ -407,7 +407,7 @@ func (c *poolCase) epochCalls(id cairn.ReplicaID, epoch uint64) []Action {
 			return err
 		}},
 		{Name: "CreateGroupSnapshot", Offered: isGroupSnapshotter, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
-			return p.(drivers.GroupSnapshotter).CreateGroupSnapshot(ctx, []drivers.Cut{{Replica: id, Epoch: epoch, Snapshot: "s1"}})
+			return p.(drivers.GroupSnapshotter).CreateGroupSnapshot(ctx, []drivers.SnapshotRequest{{Replica: id, Epoch: epoch, Snapshot: "s1"}})
 		}},
 		{Name: "Abandon", Offered: isReceiver, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 			return p.(drivers.Receiver).Abandon(ctx, id, epoch)

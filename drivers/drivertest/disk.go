@@ -180,7 +180,7 @@ func (s imageStorage) Plant(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return image.In(root), image.Make(root, gib)
+	return image.Path(root), image.Make(root, gib)
 }
 
 func (s imageStorage) PlantSnapshot(id cairn.ReplicaID, name string) error {
@@ -190,7 +190,7 @@ func (s imageStorage) PlantSnapshot(id cairn.ReplicaID, name string) error {
 func (s imageStorage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	foreign, debris, err := s.Storage.Survey(objects)
 	for name, root := range foreign {
-		foreign[name] = image.In(root)
+		foreign[name] = image.Path(root)
 	}
 	return foreign, debris, err
 }

@@ -42,7 +42,7 @@ type fakeStream struct {
 }
 
 // CreateGroupSnapshot implements drivers.GroupSnapshotter.
-func (p *fakePool) CreateGroupSnapshot(ctx context.Context, members []drivers.Cut) error {
+func (p *fakePool) CreateGroupSnapshot(ctx context.Context, members []drivers.SnapshotRequest) error {
 	existing := 0
 	for _, member := range members {
 		m, err := p.readMark(member.Replica)

@@ -44,7 +44,7 @@ func (c *poolCase) testMeasure() {
 	}
 }
 
-func (c *poolCase) mustMeasure() map[cairn.ReplicaID]drivers.Holding {
+func (c *poolCase) mustMeasure() map[cairn.ReplicaID]drivers.ReplicaUsage {
 	c.Helper()
 	all, err := c.p.(drivers.Measurer).Measure(c.ctx)
 	c.must(err)

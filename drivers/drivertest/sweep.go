@@ -66,7 +66,7 @@ var scenarios = []scenario{
 	{
 		"group snapshot",
 		[]Action{createAction("r1", 1, gib), fillAction("r1", "one"), createAction("r2", 1, gib), fillAction("r2", "two")},
-		groupSnapshotAction(drivers.Cut{Replica: "r1", Epoch: actionEpoch, Snapshot: "s1"}, drivers.Cut{Replica: "r2", Epoch: actionEpoch, Snapshot: "s2"}),
+		groupSnapshotAction(drivers.SnapshotRequest{Replica: "r1", Epoch: actionEpoch, Snapshot: "s1"}, drivers.SnapshotRequest{Replica: "r2", Epoch: actionEpoch, Snapshot: "s2"}),
 		"r1",
 	},
 	{"receive", withSnapshot, transferAction("r1", "r2", actionEpoch, "s1", ""), "r2"},

@@ -32,7 +32,7 @@ func unsealAction(id cairn.ReplicaID, epoch uint64) Action {
 	}}
 }
 
-func groupSnapshotAction(members ...drivers.Cut) Action {
+func groupSnapshotAction(members ...drivers.SnapshotRequest) Action {
 	return Action{Name: fmt.Sprint("group snapshot ", members), Offered: isGroupSnapshotter, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.GroupSnapshotter).CreateGroupSnapshot(ctx, members)
 	}}
@@ -121,7 +121,7 @@ func (failingReader) Read([]byte) (int, error) { return 0, errConnectionLost }
 
 func (c *poolCase) testGroupSnapshotIsAtomic() {
 	grouper := c.p.(drivers.GroupSnapshotter)
-	members := []drivers.Cut{{Replica: "r2", Epoch: 1, Snapshot: "g2"}, {Replica: "r1", Epoch: 1, Snapshot: "g1"}}
+	members := []drivers.SnapshotRequest{{Replica: "r2", Epoch: 1, Snapshot: "g2"}, {Replica: "r1", Epoch: 1, Snapshot: "g1"}}
 	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"))
 	before := c.observePool()
 	c.expectErrorIs("CreateGroupSnapshot with a replica that is absent", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrNotFound)

@@ -154,7 +154,7 @@ func (t Tree) removeContents(root string) error {
 		if name == t.Except {
 			continue
 		}
-		if err := tree.Remove(context.Background(), top.FD(), name, tree.Freely); err != nil {
+		if err := tree.Remove(context.Background(), top.FD(), name, tree.DoAlways); err != nil {
 			return err
 		}
 	}

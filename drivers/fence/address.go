@@ -45,7 +45,7 @@ const announcements = 10
 
 // AddOrRenew adds the address or extends its lifetime, unless wanted returns false under the lock.
 // It returns cairn.ErrExists if the address is configured outside of Cairn.
-func (a *Addresses) Hold(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
+func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a.mu.Lock()

@@ -13,7 +13,7 @@ import (
 // Export implements drivers.Exporter. An export that needs fencing is served only behind the gate.
 // For such an export it returns cairn.ErrNotSupported if this machine cannot create a gate, and
 // cairn.ErrUnavailable if the gate must be created while the node has no lease.
-func (k *Keeper) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	if !needsFencing(spec) {
 		locations, err := k.config.Exporter.Export(ctx, spec)
 		if err == nil {
@@ -21,7 +21,7 @@ func (k *Keeper) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.E
 		}
 		return locations, err
 	}
-	if cause := k.Unfit(); cause != nil {
+	if cause := k.SupportError(); cause != nil {
 		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, errNoGate(cause))
 	}
 	k.beginExport(spec)
@@ -39,7 +39,7 @@ func (k *Keeper) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.E
 // Unexport removes an export. It removes the service address first, because a client that gets no
 // response retries and finds the next server, whereas a client that is told that the share is gone
 // gives up.
-func (k *Keeper) Unexport(ctx context.Context, id drivers.ExportID) error {
+func (k *FencedExporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	k.setAddress(ctx, id, netip.Prefix{})
 	if err := k.config.Exporter.Unexport(ctx, id); err != nil {
 		return err
@@ -49,17 +49,17 @@ func (k *Keeper) Unexport(ctx context.Context, id drivers.ExportID) error {
 }
 
 // Exports implements drivers.Exporter.
-func (k *Keeper) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
+func (k *FencedExporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	return k.config.Exporter.Exports(ctx)
 }
 
 // Fence implements drivers.Exporter.
-func (k *Keeper) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
+func (k *FencedExporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	return k.config.Exporter.Fence(ctx, id, below)
 }
 
 // CheckPool implements drivers.PoolChecker.
-func (k *Keeper) CheckPool(info drivers.Info) error {
+func (k *FencedExporter) CheckPool(info drivers.Info) error {
 	if checker, ok := k.config.Exporter.(drivers.PoolChecker); ok {
 		return checker.CheckPool(info)
 	}
@@ -68,7 +68,7 @@ func (k *Keeper) CheckPool(info drivers.Info) error {
 
 // Close closes the wrapped exporter. It leaves the gate and the addresses to expire, which also
 // fences a server that Cairn cannot stop.
-func (k *Keeper) Close() error {
+func (k *FencedExporter) Close() error {
 	if closer, ok := k.config.Exporter.(io.Closer); ok {
 		return closer.Close()
 	}
@@ -76,7 +76,7 @@ func (k *Keeper) Close() error {
 }
 
 // beginExport records that spec may be reachable from now on.
-func (k *Keeper) beginExport(spec drivers.ExportSpec) {
+func (k *FencedExporter) beginExport(spec drivers.ExportSpec) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.pending[spec.ID] = spec
@@ -85,13 +85,13 @@ func (k *Keeper) beginExport(spec drivers.ExportSpec) {
 	}
 }
 
-func (k *Keeper) endExport(id drivers.ExportID) {
+func (k *FencedExporter) endExport(id drivers.ExportID) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.pending, id)
 }
 
-func (k *Keeper) untrackExport(ctx context.Context, id drivers.ExportID) {
+func (k *FencedExporter) untrackExport(ctx context.Context, id drivers.ExportID) {
 	k.setAddress(ctx, id, netip.Prefix{})
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -102,7 +102,7 @@ func (k *Keeper) untrackExport(ctx context.Context, id drivers.ExportID) {
 
 // setAddress records the service address of a fenced export and removes its previous one. A failed
 // removal is only logged, because the address expires anyway.
-func (k *Keeper) setAddress(ctx context.Context, id drivers.ExportID, address netip.Prefix) {
+func (k *FencedExporter) setAddress(ctx context.Context, id drivers.ExportID, address netip.Prefix) {
 	k.mu.Lock()
 	old, known := k.fenced[id]
 	if known {
@@ -118,7 +118,7 @@ func (k *Keeper) setAddress(ctx context.Context, id drivers.ExportID, address ne
 }
 
 // desiredAddresses returns the set of service addresses that must be assigned to this node.
-func (k *Keeper) desiredAddresses() map[netip.Prefix]bool {
+func (k *FencedExporter) desiredAddresses() map[netip.Prefix]bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	all := make(map[netip.Prefix]bool)
@@ -131,14 +131,14 @@ func (k *Keeper) desiredAddresses() map[netip.Prefix]bool {
 }
 
 // isIdle reports whether no known export needs fencing.
-func (k *Keeper) isIdle() bool {
+func (k *FencedExporter) isIdle() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return len(k.fenced) == 0 && len(k.pending) == 0
 }
 
 // listFencedExports returns the current and pending exports that need fencing.
-func (k *Keeper) listFencedExports(ctx context.Context) ([]drivers.ExportSpec, error) {
+func (k *FencedExporter) listFencedExports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	k.mu.Lock()
 	var all []drivers.ExportSpec
 	for _, spec := range k.pending {

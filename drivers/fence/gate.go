@@ -62,7 +62,7 @@ func (g *Gate) Check(ctx context.Context) error {
 
 // Create atomically creates or replaces the table. If open is set, the gate passes all traffic
 // without a timeout, as if there were no table. Otherwise it is closed.
-func (g *Gate) Make(ctx context.Context, open bool) error {
+func (g *Gate) Create(ctx context.Context, open bool) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if _, err := g.runNft(ctx, g.tableScript(open)); err != nil {
@@ -180,7 +180,7 @@ func (g *Gate) openWithTicket(ctx context.Context, lease Lease, before string, v
 }
 
 // IsIntact reports whether the table still exists and is unchanged since Create.
-func (g *Gate) Whole(ctx context.Context) (bool, error) {
+func (g *Gate) IsIntact(ctx context.Context) (bool, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	shape, _, err := g.inspectTable(ctx)

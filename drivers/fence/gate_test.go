@@ -81,7 +81,7 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	}
 	checkIntact := func(want bool) {
 		t.Helper()
-		if got, err := g.Whole(ctx); err != nil || got != want {
+		if got, err := g.IsIntact(ctx); err != nil || got != want {
 			t.Errorf("whole %t, %v; want %t", got, err, want)
 		}
 	}
@@ -99,9 +99,9 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	checkIntact(false)
 	_, err := g.Renew(ctx, hour)
 	check("renew what is not there", err, errGateLost)
-	check("make", g.Make(ctx, true), nil)
+	check("make", g.Create(ctx, true), nil)
 	isOpen(true)
-	check("make again", g.Make(ctx, false), nil)
+	check("make again", g.Create(ctx, false), nil)
 	checkIntact(true)
 	isOpen(false)
 	_, err = g.Renew(ctx, hour)
@@ -136,22 +136,22 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	for _, address := range []string{"10.0.0.9/24", "fd00::9/64"} {
 		prefix := netip.MustParsePrefix(address)
 		for range 2 {
-			check("hold", a.Hold(ctx, prefix, 1500*time.Second, func() bool { return wanted }), nil)
+			check("hold", a.AddOrRenew(ctx, prefix, 1500*time.Second, func() bool { return wanted }), nil)
 		}
 		check("drop", a.Drop(ctx, prefix), nil)
 		check("drop what is not there", a.Drop(ctx, prefix), nil)
 	}
 	wanted = false
-	check("hold what is not wanted any more", a.Hold(ctx, address, time.Second, func() bool { return wanted }), nil)
+	check("hold what is not wanted any more", a.AddOrRenew(ctx, address, time.Second, func() bool { return wanted }), nil)
 	yes := func() bool { return true }
-	check("foreign address", a.Hold(ctx, netip.MustParsePrefix("10.0.0.1/24"), time.Second, yes), cairn.ErrExists)
-	check("no interface", a.Hold(ctx, netip.MustParsePrefix("10.9.0.9/24"), time.Second, yes), cairn.ErrPrecondition)
+	check("foreign address", a.AddOrRenew(ctx, netip.MustParsePrefix("10.0.0.1/24"), time.Second, yes), cairn.ErrExists)
+	check("no interface", a.AddOrRenew(ctx, netip.MustParsePrefix("10.9.0.9/24"), time.Second, yes), cairn.ErrPrecondition)
 	check("foreign address is not dropped", a.Drop(ctx, netip.MustParsePrefix("10.0.0.1/24")), nil)
 	if announced != 4 {
 		t.Errorf("announced %d times", announced)
 	}
 	b := &Addresses{Runner: run, Interface: "nope", Logger: a.Logger}
-	err = b.Hold(ctx, address, time.Second, yes)
+	err = b.AddOrRenew(ctx, address, time.Second, yes)
 	var exit *tool.ExitError
 	if !errors.As(err, &exit) {
 		t.Errorf("no such interface: %v", err)

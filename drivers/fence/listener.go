@@ -16,7 +16,7 @@ import (
 // returns 0 if Cairn's server is not running. Cairn does not control what such a process serves,
 // and the gate would let clients reach it. Any other error means that the listener could not be
 // identified.
-func Foreign(port uint16, own func() int) error {
+func CheckPortOwner(port uint16, own func() int) error {
 	listening, err := listeningSocketInodes(port)
 	if err != nil {
 		return err

@@ -17,18 +17,18 @@ func TestCheckPortOwner(t *testing.T) {
 	}
 	port := uint16(listener.Addr().(*net.TCPAddr).Port)
 	self, notRunning, parent := os.Getpid, func() int { return 0 }, os.Getppid
-	if err := Foreign(port, self); err != nil {
+	if err := CheckPortOwner(port, self); err != nil {
 		t.Errorf("our own: %v", err)
 	}
 	for name, own := range map[string]func() int{"server not running": notRunning, "another process": parent, "one that has ended": func() int { return 1 << 30 }} {
-		if err := Foreign(port, own); !errors.Is(err, cairn.ErrInUse) {
+		if err := CheckPortOwner(port, own); !errors.Is(err, cairn.ErrInUse) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if err := listener.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := Foreign(port, notRunning); err != nil {
+	if err := CheckPortOwner(port, notRunning); err != nil {
 		t.Errorf("no listener: %v", err)
 	}
 }

@@ -42,7 +42,7 @@ func TestFenceHelperProcess(t *testing.T) {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	spec := newFencedSpec("r1", 1)
 	server := &fakeServer{}
-	k, err := NewKeeper(t.Context(), Config{
+	k, err := NewFencedExporter(t.Context(), Config{
 		Exporter: server, Guard: server, Gate: &Gate{Runner: tool.NewMachine(), Table: "cairn_nfs", Port: 2049},
 		Addresses: &Addresses{Runner: tool.NewMachine(), Announce: Announce, Logger: logger},
 		Lease:     func() time.Duration { return holder.Left(lease.Boottime()) }, Settle: func(context.Context) error { return nil }, Logger: logger,

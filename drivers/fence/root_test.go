@@ -220,7 +220,7 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 		for _, server := range servers {
 			n.waitForReachability(server, true)
 		}
-		if err := g.Make(t.Context(), false); err != nil {
+		if err := g.Create(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		for _, server := range servers {
@@ -252,11 +252,11 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 				n.waitForReachability(server, false)
 			}
 		}
-		if whole, err := g.Whole(t.Context()); err != nil || !whole {
+		if whole, err := g.IsIntact(t.Context()); err != nil || !whole {
 			t.Errorf("whole %t, %v", whole, err)
 		}
 		n.mustRun("nft", "flush", "chain", "inet", "cairn_nfs", "refused")
-		if whole, err := g.Whole(t.Context()); err != nil || whole {
+		if whole, err := g.IsIntact(t.Context()); err != nil || whole {
 			t.Errorf("a chain was flushed: whole %t, %v", whole, err)
 		}
 		for range 2 {
@@ -275,7 +275,7 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		g := n.gate
-		if err := g.Make(t.Context(), false); err != nil {
+		if err := g.Create(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		stopped := func(context.Context) error {
@@ -328,7 +328,7 @@ func TestRootClosedGateResetsLateReply(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer server.Close()
-		if err := n.gate.Make(t.Context(), false); err != nil {
+		if err := n.gate.Create(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := fmt.Fprintln(server, "done"); err != nil {
@@ -410,7 +410,7 @@ func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
 					n.runInClientNamespace("ip", "neighbour", "replace", prefix.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "eth0", "nud", "stale")
 				}
 				a.assigned = nil // Restart the limited announcements, as the link may still be coming up.
-				if err := a.Hold(t.Context(), prefix, time.Minute, yes); err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
+				if err := a.AddOrRenew(t.Context(), prefix, time.Minute, yes); err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
 					t.Fatal(err)
 				}
 				return strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", prefix.Addr().String()), card.HardwareAddr.String())
@@ -425,13 +425,13 @@ func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
 			}
 		}
 		mine := netip.MustParsePrefix("10.0.0.1/24")
-		if err := a.Hold(t.Context(), mine, time.Minute, yes); !errors.Is(err, cairn.ErrExists) {
+		if err := a.AddOrRenew(t.Context(), mine, time.Minute, yes); !errors.Is(err, cairn.ErrExists) {
 			t.Errorf("a foreign address: %v, want cairn.ErrExists", err)
 		}
 		if err := a.Drop(t.Context(), mine); err != nil || !strings.Contains(n.mustRun("ip", "-j", "address", "show"), "10.0.0.1") {
 			t.Errorf("a foreign address was removed: %v", err)
 		}
-		if err := a.Hold(t.Context(), netip.MustParsePrefix("10.9.0.9/24"), time.Minute, yes); !errors.Is(err, cairn.ErrPrecondition) {
+		if err := a.AddOrRenew(t.Context(), netip.MustParsePrefix("10.9.0.9/24"), time.Minute, yes); !errors.Is(err, cairn.ErrPrecondition) {
 			t.Errorf("no interface: %v, want cairn.ErrPrecondition", err)
 		}
 	})

@@ -23,7 +23,7 @@ import (
 //
 // Only the change from closed to open needs verification. While the gate is open the lease has not
 // expired, so no export can have been taken over.
-type Keeper struct {
+type FencedExporter struct {
 	config    Config
 	supported chan struct{} // closed once this machine can create a gate
 
@@ -52,18 +52,18 @@ const (
 	open
 )
 
-var _ drivers.Exporter = (*Keeper)(nil)
+var _ drivers.Exporter = (*FencedExporter)(nil)
 
 const checkInterval = 5 * time.Second
 
 // NewFencedExporter returns an exporter that takes over the exports of an earlier process. When it
 // returns, those that need fencing are behind a closed gate, or have been removed if this machine
 // cannot create one.
-func NewKeeper(ctx context.Context, config Config) (*Keeper, error) {
+func NewFencedExporter(ctx context.Context, config Config) (*FencedExporter, error) {
 	if config.Every <= 0 {
 		config.Every = 100 * time.Millisecond
 	}
-	k := &Keeper{
+	k := &FencedExporter{
 		config: config, supported: make(chan struct{}), pending: make(map[drivers.ExportID]drivers.ExportSpec), fenced: make(map[drivers.ExportID]netip.Prefix),
 		withholdTables: make(map[string]bool),
 	}
@@ -80,7 +80,7 @@ func NewKeeper(ctx context.Context, config Config) (*Keeper, error) {
 	switch {
 	case k.supportErr == nil && len(leftover) > 0:
 		k.state = closed
-		err = config.Gate.Make(ctx, false)
+		err = config.Gate.Create(ctx, false)
 	case k.supportErr == nil:
 		err = config.Gate.Remove(ctx)
 	default:
@@ -95,17 +95,17 @@ func NewKeeper(ctx context.Context, config Config) (*Keeper, error) {
 }
 
 // SupportError returns why this node cannot fence exports, or nil if it can.
-func (k *Keeper) Unfit() error {
+func (k *FencedExporter) SupportError() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.supportErr
 }
 
 // Supported returns a channel that is closed once this node can fence exports.
-func (k *Keeper) Fit() <-chan struct{} { return k.supported }
+func (k *FencedExporter) Supported() <-chan struct{} { return k.supported }
 
 // Run maintains the gate and the service addresses until ctx is done.
-func (k *Keeper) Run(ctx context.Context) {
+func (k *FencedExporter) Run(ctx context.Context) {
 	ticker := time.NewTicker(k.config.Every)
 	defer ticker.Stop()
 	for {
@@ -120,14 +120,14 @@ func (k *Keeper) Run(ctx context.Context) {
 
 // reconcile updates the gate, and renews the service addresses whenever it has opened or renewed
 // the gate.
-func (k *Keeper) reconcile(ctx context.Context) {
-	if k.Unfit() != nil {
+func (k *FencedExporter) reconcile(ctx context.Context) {
+	if k.SupportError() != nil {
 		k.recheckSupport(ctx)
 		return
 	}
 	if timeout := k.reconcileGate(ctx); timeout > 0 {
 		for address := range k.desiredAddresses() {
-			if err := k.config.Addresses.Hold(ctx, address, timeout, func() bool { return k.desiredAddresses()[address] }); err != nil {
+			if err := k.config.Addresses.AddOrRenew(ctx, address, timeout, func() bool { return k.desiredAddresses()[address] }); err != nil {
 				k.config.Logger.Warn("cannot add or renew a service address", "address", address, "error", err)
 			}
 		}
@@ -136,7 +136,7 @@ func (k *Keeper) reconcile(ctx context.Context) {
 
 // recheckSupport periodically checks whether this machine can create a gate after all. nft may have
 // failed or timed out only temporarily at startup.
-func (k *Keeper) recheckSupport(ctx context.Context) {
+func (k *FencedExporter) recheckSupport(ctx context.Context) {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	now := time.Now()
@@ -159,7 +159,7 @@ func (k *Keeper) recheckSupport(ctx context.Context) {
 
 // reconcileGate performs the state change or renewal that is due. It returns the gate's new
 // timeout, or 0 if it has neither opened nor renewed the gate.
-func (k *Keeper) reconcileGate(ctx context.Context) time.Duration {
+func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	var timeout time.Duration
@@ -185,7 +185,7 @@ func (k *Keeper) reconcileGate(ctx context.Context) time.Duration {
 }
 
 // recordResult stores err for Err, and logs it unless it repeats the previous error.
-func (k *Keeper) recordResult(ctx context.Context, err error) {
+func (k *FencedExporter) recordResult(ctx context.Context, err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -200,7 +200,7 @@ func (k *Keeper) recordResult(ctx context.Context, err error) {
 }
 
 // Err returns why the last attempt to open, renew or close the gate failed, or nil.
-func (k *Keeper) Err() error {
+func (k *FencedExporter) Err() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lastErr
@@ -208,7 +208,7 @@ func (k *Keeper) Err() error {
 
 // closeGate closes the gate and removes the service addresses after the lease has expired. The
 // kernel has already closed the gate, or is about to.
-func (k *Keeper) closeGate(ctx context.Context) error {
+func (k *FencedExporter) closeGate(ctx context.Context) error {
 	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
 		return err
 	}
@@ -222,7 +222,7 @@ func (k *Keeper) closeGate(ctx context.Context) error {
 	return nil
 }
 
-func (k *Keeper) countFencedExports() int {
+func (k *FencedExporter) countFencedExports() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return len(k.fenced)
@@ -230,7 +230,7 @@ func (k *Keeper) countFencedExports() int {
 
 // checkBypass returns an error if the server has started to listen on a port that the gate does not
 // cover.
-func (k *Keeper) checkBypass() error {
+func (k *FencedExporter) checkBypass() error {
 	if k.state == absent {
 		return nil
 	}
@@ -242,7 +242,7 @@ func (k *Keeper) checkBypass() error {
 
 // unexportFenced closes the gate and removes the exports that need fencing, because clients can
 // bypass the gate. It is repeated until no such export is left or the bypass is gone.
-func (k *Keeper) unexportFenced(ctx context.Context, cause error) error {
+func (k *FencedExporter) unexportFenced(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
@@ -258,7 +258,7 @@ func (k *Keeper) unexportFenced(ctx context.Context, cause error) error {
 
 // renewGate extends an open gate when that is due. If the gate has closed anyway, because the
 // renewal was late or the table was modified, the state becomes closed, and reopenGate takes over.
-func (k *Keeper) renewGate(ctx context.Context) (time.Duration, error) {
+func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	now := time.Now()
 	if now.Before(k.renewAt) {
 		return 0, nil
@@ -275,12 +275,12 @@ func (k *Keeper) renewGate(ctx context.Context) (time.Duration, error) {
 
 // checkIntegrity periodically verifies that the table is unchanged and that the exporter's own
 // server is behind it.
-func (k *Keeper) checkIntegrity(ctx context.Context, now time.Time) error {
+func (k *FencedExporter) checkIntegrity(ctx context.Context, now time.Time) error {
 	if !now.After(k.checkAt) {
 		return nil
 	}
 	k.checkAt = now.Add(checkInterval)
-	if intact, err := k.config.Gate.Whole(ctx); err != nil {
+	if intact, err := k.config.Gate.IsIntact(ctx); err != nil {
 		return err
 	} else if !intact {
 		k.state = closed
@@ -294,7 +294,7 @@ func (k *Keeper) checkIntegrity(ctx context.Context, now time.Time) error {
 }
 
 // checkListener returns an error if the server behind the gate is not the exporter's own.
-func (k *Keeper) checkListener() error {
+func (k *FencedExporter) checkListener() error {
 	if k.config.Foreign == nil {
 		return nil
 	}
@@ -303,7 +303,7 @@ func (k *Keeper) checkListener() error {
 
 // scheduleRenewal sets the time of the next renewal unless err is set, and passes the result
 // through.
-func (k *Keeper) scheduleRenewal(timeout time.Duration, err error) (time.Duration, error) {
+func (k *FencedExporter) scheduleRenewal(timeout time.Duration, err error) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
@@ -312,11 +312,11 @@ func (k *Keeper) scheduleRenewal(timeout time.Duration, err error) (time.Duratio
 }
 
 // reopenGate opens a closed gate if this node may still serve all the exports behind it.
-func (k *Keeper) reopenGate(ctx context.Context) (time.Duration, error) {
-	if intact, err := k.config.Gate.Whole(ctx); err != nil {
+func (k *FencedExporter) reopenGate(ctx context.Context) (time.Duration, error) {
+	if intact, err := k.config.Gate.IsIntact(ctx); err != nil {
 		return 0, err
 	} else if !intact {
-		if err := k.config.Gate.Make(ctx, false); err != nil {
+		if err := k.config.Gate.Create(ctx, false); err != nil {
 			return 0, err
 		}
 	}
@@ -331,7 +331,7 @@ func (k *Keeper) reopenGate(ctx context.Context) (time.Duration, error) {
 
 // verifyExports returns nil if the gate covers the server and this node may serve every export that
 // needs fencing. The gate's ticket limits how long that result is valid.
-func (k *Keeper) verifyExports(ctx context.Context) error {
+func (k *FencedExporter) verifyExports(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := errors.Join(k.config.Gate.CheckPorts(), k.checkListener()); err != nil {
@@ -354,13 +354,13 @@ func (k *Keeper) verifyExports(ctx context.Context) error {
 
 // ensureGate creates the gate for the first export that needs it. The gate starts open, so that
 // clients of other shares are not interrupted.
-func (k *Keeper) ensureGate(ctx context.Context) error {
+func (k *FencedExporter) ensureGate(ctx context.Context) error {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	if k.state != absent {
 		return k.checkBypass()
 	}
-	if err := k.config.Gate.Make(ctx, true); err != nil {
+	if err := k.config.Gate.Create(ctx, true); err != nil {
 		return err
 	}
 	_, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyExports))
@@ -372,7 +372,7 @@ func (k *Keeper) ensureGate(ctx context.Context) error {
 }
 
 // removeGateIfUnused removes the gate once no export needs it.
-func (k *Keeper) removeGateIfUnused(ctx context.Context) error {
+func (k *FencedExporter) removeGateIfUnused(ctx context.Context) error {
 	specs, err := k.listFencedExports(ctx)
 	if err != nil {
 		return err

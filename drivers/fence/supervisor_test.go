@@ -25,7 +25,7 @@ const ttl = 2 * time.Second
 type fakeNode struct {
 	t            *testing.T
 	filter       *fakeNetfilter
-	exporter     *Keeper
+	exporter     *FencedExporter
 	mu           sync.Mutex
 	leaseExpiry  time.Time // expiry of the lease
 	exports      map[drivers.ExportID]drivers.ExportSpec
@@ -46,7 +46,7 @@ func newFakeNode(t *testing.T) *fakeNode {
 func (w *fakeNode) startProcess() {
 	w.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	keeper, err := NewKeeper(w.t.Context(), Config{
+	keeper, err := NewFencedExporter(w.t.Context(), Config{
 		Exporter: w, Guard: w, Gate: &Gate{Runner: w.filter, Table: "cairn_nfs", Port: 2049},
 		Addresses: &Addresses{Runner: w.filter, Announce: func(string, netip.Addr) error { w.announce++; return nil }, Logger: logger},
 		Lease:     w.remainingLease, Settle: w.catchUpWithCluster, Logger: logger,
@@ -401,7 +401,7 @@ func TestFencedExportFailsWithoutNft(t *testing.T) {
 	w := newFakeNode(t)
 	w.exports[newFencedSpec("r1", 1).ID] = newFencedSpec("r1", 1)
 	logger := slog.New(slog.DiscardHandler)
-	k, err := NewKeeper(t.Context(), Config{
+	k, err := NewFencedExporter(t.Context(), Config{
 		Exporter: w, Guard: w, Gate: &Gate{Runner: missingToolsRunner{}, Table: "cairn_nfs", Port: 2049}, Addresses: &Addresses{Runner: missingToolsRunner{}, Logger: logger},
 		Lease: w.remainingLease, Settle: w.catchUpWithCluster, Logger: logger,
 	})
@@ -429,7 +429,7 @@ func TestRecoversFromTemporaryNftFailure(t *testing.T) {
 		w.exports[newFencedSpec("r1", 1).ID] = newFencedSpec("r1", 1)
 		broken := &failingRunner{fakeNetfilter: w.filter, err: tool.NewExitError(tool.Cmd{Name: "nft"}, 1, nil, []byte("unknown failure"))}
 		logger := slog.New(slog.DiscardHandler)
-		k, err := NewKeeper(t.Context(), Config{
+		k, err := NewFencedExporter(t.Context(), Config{
 			Exporter: w, Guard: w, Gate: &Gate{Runner: broken, Table: "cairn_nfs", Port: 2049}, Addresses: &Addresses{Runner: broken, Logger: logger},
 			Lease: w.remainingLease, Settle: w.catchUpWithCluster, Logger: logger,
 		})
@@ -448,16 +448,16 @@ func TestRecoversFromTemporaryNftFailure(t *testing.T) {
 			_, err := k.Export(ctx, newFencedSpec("r1", 1))
 			return err
 		}
-		if time.Sleep(2 * checkInterval); k.Unfit() == nil || !errors.Is(try(), cairn.ErrNotSupported) || len(w.exports) > 0 {
+		if time.Sleep(2 * checkInterval); k.SupportError() == nil || !errors.Is(try(), cairn.ErrNotSupported) || len(w.exports) > 0 {
 			t.Errorf("without a gate it is served: %v", w.exports)
 		}
 		broken.stopFailing()
 		select {
-		case <-k.Fit():
+		case <-k.Supported():
 		case <-time.After(2 * checkInterval):
 			t.Fatal("nft works, and the node has not noticed")
 		}
-		if err := errors.Join(k.Unfit(), try()); err != nil || len(w.exports) != 1 {
+		if err := errors.Join(k.SupportError(), try()); err != nil || len(w.exports) != 1 {
 			t.Errorf("with a gate it is not served: %v", err)
 		}
 		if open, err := k.config.Gate.IsOpen(ctx); !open || err != nil {

@@ -11,13 +11,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-var _ drivers.Withholder = (*Keeper)(nil)
+var _ drivers.Withholder = (*FencedExporter)(nil)
 
 // Withhold pauses the server's clients by dropping all its packets, including local ones, which TCP
 // later retransmits. The kernel ends the pause after limit, even if this process hangs or dies.
 // Each call uses its own table. A table that was never removed contains only an empty set, and a
 // later call replaces it.
-func (k *Keeper) Withhold(ctx context.Context, limit time.Duration) (release func(context.Context) error, err error) {
+func (k *FencedExporter) Withhold(ctx context.Context, limit time.Duration) (release func(context.Context) error, err error) {
 	g := k.config.Gate
 	if err := g.CheckPorts(); err != nil {
 		return nil, fmt.Errorf("pause clients of %s: %w", k.config.Protocol, err)
@@ -61,7 +61,7 @@ table inet %[1]s {
 }
 
 // reserveWithholdTable returns a table name that no other call uses until unreserve is called.
-func (k *Keeper) reserveWithholdTable() (name string, unreserve func()) {
+func (k *FencedExporter) reserveWithholdTable() (name string, unreserve func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i := 0; ; i++ {

@@ -20,7 +20,7 @@ func TestRootWithholdPausesClients(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.startEchoServer()
 		server := &fakeServer{}
-		k, err := NewKeeper(t.Context(), Config{Exporter: server, Guard: server, Gate: n.gate, Logger: slog.New(slog.DiscardHandler), Protocol: cairn.ProtocolNFS})
+		k, err := NewFencedExporter(t.Context(), Config{Exporter: server, Guard: server, Gate: n.gate, Logger: slog.New(slog.DiscardHandler), Protocol: cairn.ProtocolNFS})
 		if err != nil {
 			t.Fatal(err)
 		}

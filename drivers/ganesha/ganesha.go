@@ -165,7 +165,7 @@ func (e *Exporter) validateAndExport(ctx context.Context, spec drivers.ExportSpe
 	if err := e.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 		return err
 	}
-	if err := calls.Within(ctx, func() error { return checkRoot(spec.Root) }); err != nil {
+	if err := calls.RunWithContext(ctx, func() error { return checkRoot(spec.Root) }); err != nil {
 		return err
 	}
 	return e.applyOrRollBack(ctx, spec)

@@ -69,7 +69,7 @@ func (r reloadState) isComplete(allListed bool) bool {
 
 // supervise keeps Ganesha running until ctx is done.
 func (s *server) supervise(ctx context.Context) {
-	tool.Keep(ctx, time.Second, s.runOnce, func(err error, pause time.Duration) {
+	tool.Supervise(ctx, time.Second, s.runOnce, func(err error, pause time.Duration) {
 		s.logger.Error("ganesha: exited; its shares are not served until it restarts", "error", err, "restart_in", pause)
 	})
 }

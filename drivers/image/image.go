@@ -20,7 +20,7 @@ import (
 const fileName = "disk"
 
 // Path returns the path of the image file in dir.
-func In(dir string) string { return filepath.Join(dir, fileName) }
+func Path(dir string) string { return filepath.Join(dir, fileName) }
 
 // Make creates an empty image in dir, which must not have one. It syncs the file but not the
 // directory.
@@ -35,9 +35,9 @@ func Grow(dir string, size int64) error {
 }
 
 func openAndGrow(dir string, size int64, flags int) (err error) {
-	f, err := os.OpenFile(In(dir), os.O_WRONLY|unix.O_NOFOLLOW|flags, 0o600)
+	f, err := os.OpenFile(Path(dir), os.O_WRONLY|unix.O_NOFOLLOW|flags, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s is missing: %w", In(dir), cairn.ErrCorrupt)
+		return fmt.Errorf("%s is missing: %w", Path(dir), cairn.ErrCorrupt)
 	} else if err != nil {
 		return err
 	}
@@ -60,18 +60,18 @@ func openAndGrow(dir string, size int64, flags int) (err error) {
 // image is missing.
 func Size(dir string) (size, used int64, err error) {
 	var st unix.Stat_t
-	if err := unix.Lstat(In(dir), &st); err != nil {
-		return 0, 0, &fs.PathError{Op: "lstat", Path: In(dir), Err: err}
+	if err := unix.Lstat(Path(dir), &st); err != nil {
+		return 0, 0, &fs.PathError{Op: "lstat", Path: Path(dir), Err: err}
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return 0, 0, fmt.Errorf("%s: is not a regular file: %w", In(dir), cairn.ErrCorrupt)
+		return 0, 0, fmt.Errorf("%s: is not a regular file: %w", Path(dir), cairn.ErrCorrupt)
 	}
 	return st.Size, st.Blocks * 512, nil
 }
 
 // Detect reports whether dir contains an image and nothing else, and returns the image's size.
 // ignored lists entries that the file system adds by itself.
-func Found(dir string, ignored ...string) (size int64, ok bool, err error) {
+func Detect(dir string, ignored ...string) (size int64, ok bool, err error) {
 	entries, err := os.ReadDir(dir)
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return slices.Contains(ignored, e.Name()) })
 	if err != nil || len(entries) != 1 || entries[0].Name() != fileName || !entries[0].Type().IsRegular() {
@@ -83,7 +83,7 @@ func Found(dir string, ignored ...string) (size int64, ok bool, err error) {
 
 // Check verifies that an unmanaged directory contains only an image, of exactly the given size.
 func Check(dir string, size int64, ignored ...string) error {
-	actual, ok, err := Found(dir, ignored...)
+	actual, ok, err := Detect(dir, ignored...)
 	if err != nil {
 		return err
 	}
@@ -92,9 +92,9 @@ func Check(dir string, size int64, ignored ...string) error {
 	}
 	switch {
 	case actual > size:
-		return fmt.Errorf("%s has %d bytes, more than %d: %w", In(dir), actual, size, cairn.ErrDataLoss)
+		return fmt.Errorf("%s has %d bytes, more than %d: %w", Path(dir), actual, size, cairn.ErrDataLoss)
 	case actual < size:
-		return fmt.Errorf("%s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", In(dir), actual, size, cairn.ErrPrecondition)
+		return fmt.Errorf("%s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", Path(dir), actual, size, cairn.ErrPrecondition)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // TargetConfig describes an iSCSI target and the disk that it exports.
-type Door struct {
+type TargetConfig struct {
 	Target
 	Disk Disk
 	Root string // path of the backing file or block device
@@ -39,7 +39,7 @@ type Server interface {
 	// Open creates or updates a target so that it admits exactly the configured hosts. An existing
 	// target of that name has the same disk, size and epoch. When Open returns, the sessions of
 	// removed hosts are closed. The other hosts keep their access.
-	Open(ctx context.Context, cfg Door) error
+	Open(ctx context.Context, cfg TargetConfig) error
 	// Shut removes a target and waits for its in-flight requests. It succeeds if the target does
 	// not exist.
 	Shut(ctx context.Context, name string) error
@@ -79,7 +79,7 @@ type Exporter struct {
 // export holds the most recently requested spec and the targets that may exist for it.
 type export struct {
 	spec      drivers.ExportSpec
-	targets   []Door
+	targets   []TargetConfig
 	isApplied bool // the targets match spec
 	paused    bool // paused by Quiesce and not exported again since
 }
@@ -179,15 +179,15 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		if err := e.checkCurrent(x, spec); err != nil {
 			return err
 		}
-		wanted := make([]Door, len(targets))
+		wanted := make([]TargetConfig, len(targets))
 		for i, target := range targets {
-			wanted[i] = Door{
+			wanted[i] = TargetConfig{
 				Target: target, Disk: DiskOf(spec), Root: spec.Root, FileID: disk.fileID, Epoch: spec.Epoch,
 				Size: disk.size, SectorSize: spec.SectorSize, DeviceSectorSize: disk.deviceSectorSize,
 			}
 		}
 		_, canGrow := e.config.Server.(Pauser)
-		if err := x.removeTargets(ctx, e.config.Server, func(old Door) bool { return old.Size > disk.size || old.Size < disk.size && !canGrow }); err != nil {
+		if err := x.removeTargets(ctx, e.config.Server, func(old TargetConfig) bool { return old.Size > disk.size || old.Size < disk.size && !canGrow }); err != nil {
 			return err
 		}
 		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {
@@ -271,7 +271,7 @@ func (e *Exporter) evictOtherReplicas(ctx context.Context, spec drivers.ExportSp
 	return nil
 }
 
-func matchAll(Door) bool { return true }
+func matchAll(TargetConfig) bool { return true }
 
 // revokeAccess closes the sessions of hosts that have no rule any more. If the epoch or the disk
 // has changed, it closes all sessions.
@@ -284,7 +284,7 @@ func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.E
 		}
 		switch {
 		case len(remaining) == 0:
-			if err := x.removeTargets(ctx, server, func(d Door) bool { return d.Name == cfg.Name }); err != nil {
+			if err := x.removeTargets(ctx, server, func(d TargetConfig) bool { return d.Name == cfg.Name }); err != nil {
 				return err
 			}
 		case len(remaining) < len(cfg.Hosts):
@@ -298,7 +298,7 @@ func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.E
 	return nil
 }
 
-func (x *export) removeTargets(ctx context.Context, server Server, match func(Door) bool) error {
+func (x *export) removeTargets(ctx context.Context, server Server, match func(TargetConfig) bool) error {
 	for _, cfg := range slices.Clone(x.targets) {
 		if !match(cfg) {
 			continue
@@ -306,14 +306,14 @@ func (x *export) removeTargets(ctx context.Context, server Server, match func(Do
 		if err := server.Shut(ctx, cfg.Name); err != nil {
 			return err
 		}
-		x.targets = slices.DeleteFunc(x.targets, func(d Door) bool { return d.Name == cfg.Name })
+		x.targets = slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name })
 	}
 	return nil
 }
 
-func (x *export) openTargets(ctx context.Context, server Server, wanted []Door) error {
+func (x *export) openTargets(ctx context.Context, server Server, wanted []TargetConfig) error {
 	for _, cfg := range wanted {
-		x.targets = append(slices.DeleteFunc(x.targets, func(d Door) bool { return d.Name == cfg.Name }), cfg)
+		x.targets = append(slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name }), cfg)
 		if err := server.Open(ctx, cfg); err != nil {
 			return err
 		}
@@ -402,7 +402,7 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 		e.mu.Lock()
 		x.isApplied = x.isApplied && x.spec.Epoch >= below
 		e.mu.Unlock()
-		return x.removeTargets(ctx, e.config.Server, func(d Door) bool { return d.Epoch < below })
+		return x.removeTargets(ctx, e.config.Server, func(d TargetConfig) bool { return d.Epoch < below })
 	})
 	if err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)

@@ -84,5 +84,5 @@ func TestLabLibiscsiSuite(t *testing.T) {
 	t.Cleanup(func() {
 		mustRunShell(t, "cd %s/%s; echo 0 >tpgt_1/enable; rm tpgt_1/lun/lun_1/disk; rmdir tpgt_1/lun/lun_1 tpgt_1/np/* tpgt_1; cd ..; rmdir %[1]s/%[2]s", root, target)
 	})
-	iscsitest.Compare(t, at[0], "iscsi://127.0.0.1:3260/iqn.2020-01.org.example:bare/1", one, two)
+	iscsitest.CompareWithBareDisk(t, at[0], "iscsi://127.0.0.1:3260/iqn.2020-01.org.example:bare/1", one, two)
 }

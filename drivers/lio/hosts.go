@@ -40,7 +40,7 @@ func aclPaths(acl string) []string {
 
 // configureACL creates or updates a host's ACL. It sets the password last. The kernel rejects
 // logins until then, so write protection is in place before the host can connect.
-func (s *Server) configureACL(cfg iscsi.Door, host iscsi.Host) error {
+func (s *Server) configureACL(cfg iscsi.TargetConfig, host iscsi.Host) error {
 	group := portalGroupPath(cfg.Name)
 	acl := group + "/acls/" + host.Initiator
 	lun := mappedLUNPath(acl)
@@ -69,7 +69,7 @@ func (s *Server) configureACL(cfg iscsi.Door, host iscsi.Host) error {
 //
 // The holder of a reservation keeps its ACL, without a password. Removing the ACL would release the
 // reservation, and let fenced hosts write.
-func (s *Server) revokeIfDetached(ctx context.Context, cfg iscsi.Door, initiator string) error {
+func (s *Server) revokeIfDetached(ctx context.Context, cfg iscsi.TargetConfig, initiator string) error {
 	group := portalGroupPath(cfg.Name)
 	acl := group + "/acls/" + initiator
 	password, err := s.readAttr(acl + "/auth/password")

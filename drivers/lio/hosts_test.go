@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-func mustOpenTarget(t *testing.T, s *Server, cfg iscsi.Door) {
+func mustOpenTarget(t *testing.T, s *Server, cfg iscsi.TargetConfig) {
 	t.Helper()
 	if err := s.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)

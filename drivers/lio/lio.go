@@ -153,7 +153,7 @@ func (s *Server) ensureLink(to, name string) error {
 
 // Open implements iscsi.Server. It changes an existing target in place, because the kernel drops a
 // host's persistent reservations with the host's ACL.
-func (s *Server) Open(ctx context.Context, cfg iscsi.Door) error {
+func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
 	if err := s.adoptRetained(ctx, cfg); err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (s *Server) Pause(_ context.Context, name string) error {
 func portalGroupPath(target string) string { return "iscsi/" + target + "/tpgt_1" }
 
 // createTarget creates a target. The target accepts logins only when it is complete.
-func (s *Server) createTarget(ctx context.Context, cfg iscsi.Door) error {
+func (s *Server) createTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
 	err := s.ensureTarget(cfg)
 	if err != nil { // An incomplete target would block the next attempt.
 		err = errors.Join(err, s.Shut(ctx, cfg.Name))
@@ -195,7 +195,7 @@ func (s *Server) createTarget(ctx context.Context, cfg iscsi.Door) error {
 }
 
 // ensureTarget creates the missing parts of a target and enables it.
-func (s *Server) ensureTarget(cfg iscsi.Door) error {
+func (s *Server) ensureTarget(cfg iscsi.TargetConfig) error {
 	disk, err := s.ensureBackstore(cfg)
 	if err != nil {
 		return err
@@ -234,7 +234,7 @@ func lunPath(dir string) string { return fmt.Sprintf("%s/lun/lun_%d", dir, iscsi
 
 // ensureBackstore creates or resizes the volume's disk object and returns its path. Both targets of
 // a volume share it, because the kernel opens a device only once.
-func (s *Server) ensureBackstore(cfg iscsi.Door) (string, error) {
+func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 	kind, control := "fileio", fmt.Sprintf("fd_dev_name=%s,fd_dev_size=%d,fd_buffered_io=1", cfg.Root, cfg.Size)
 	device, err := s.files.Device(cfg.Root)
 	switch {
@@ -284,7 +284,7 @@ func (s *Server) ensureBackstore(cfg iscsi.Door) (string, error) {
 
 // checkBackingPath returns cairn.ErrInUse if the existing disk object uses a path other than
 // cfg.Root.
-func (s *Server) checkBackingPath(dir string, cfg iscsi.Door) error {
+func (s *Server) checkBackingPath(dir string, cfg iscsi.TargetConfig) error {
 	at, err := s.readAttr(dir + "/udev_path")
 	if err == nil && at != cfg.Root {
 		err = fmt.Errorf("%s: is still served from %s: %w", cfg.Disk.Serial, at, cairn.ErrInUse)

@@ -18,8 +18,8 @@ func newServer(t *testing.T, files Files) (*Server, error) {
 	return New(t.Context(), Config{Listen: listen, Files: files, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 }
 
-func newTargetConfig(hosts ...string) iscsi.Door {
-	cfg := iscsi.Door{Target: iscsi.Target{Name: iscsi.Prefix + "v1"}, Disk: iscsi.Disk{Serial: "v1"}, Root: "/pool/v1/disk", Size: 1 << 20, Epoch: 1}
+func newTargetConfig(hosts ...string) iscsi.TargetConfig {
+	cfg := iscsi.TargetConfig{Target: iscsi.Target{Name: iscsi.Prefix + "v1"}, Disk: iscsi.Disk{Serial: "v1"}, Root: "/pool/v1/disk", Size: 1 << 20, Epoch: 1}
 	for _, name := range hosts {
 		cfg.Hosts = append(cfg.Hosts, iscsi.Host{Initiator: "iqn.2020-01.org.example:" + name, CHAP: cairn.AttachmentCHAP(cairn.RuleID(name), "secret")})
 	}
@@ -51,7 +51,7 @@ func TestOpenAndShutTargets(t *testing.T) {
 	}
 	writers, readers := newTargetConfig("web1"), newTargetConfig("web2")
 	readers.Name, readers.ReadOnly = readers.Name+".ro", true
-	for _, cfg := range []iscsi.Door{writers, readers, newTargetConfig("web1", "web3"), newTargetConfig("web3")} {
+	for _, cfg := range []iscsi.TargetConfig{writers, readers, newTargetConfig("web1", "web3"), newTargetConfig("web3")} {
 		if err := s.Open(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func TestRecoveryAfterEveryStep(t *testing.T) {
 // sweepCrashPoints simulates a crash at each configfs call in turn. It checks that the next process
 // removes all of Cairn's objects and leaves foreign ones alone.
 func sweepCrashPoints(t *testing.T, files func() Files, disk string) {
-	newConfig := func(hosts ...string) iscsi.Door {
+	newConfig := func(hosts ...string) iscsi.TargetConfig {
 		newConfig := newTargetConfig(hosts...)
 		newConfig.Root = disk
 		return newConfig

@@ -25,7 +25,7 @@ type retainedTarget struct {
 
 // diskAlias returns the epoch and file ID that are stored as a disk's alias. A later process reuses
 // the disk only if they match.
-func diskAlias(cfg iscsi.Door) string {
+func diskAlias(cfg iscsi.TargetConfig) string {
 	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
 
@@ -76,7 +76,7 @@ func (s *Server) isRetained(serial string) bool {
 
 // adoptRetained ends the retention of the disk in cfg. It keeps the retained target only if its
 // name, epoch and file match cfg.
-func (s *Server) adoptRetained(ctx context.Context, cfg iscsi.Door) error {
+func (s *Server) adoptRetained(ctx context.Context, cfg iscsi.TargetConfig) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, ok := s.retained[cfg.Disk.Serial]

@@ -12,14 +12,14 @@ import (
 func TestRestartRetainsReservation(t *testing.T) {
 	const holderFile = "core/fileio_3260/v1/pr/res_holder"
 	for name, test := range map[string]struct {
-		change   func(*iscsi.Door)
+		change   func(*iscsi.TargetConfig)
 		wantKept bool
 	}{
-		"same volume":   {func(*iscsi.Door) {}, true},
-		"another epoch": {func(d *iscsi.Door) { d.Epoch++ }, false},
-		"replaced file": {func(d *iscsi.Door) { d.FileID = "other" }, false},
-		"only readers":  {func(d *iscsi.Door) { d.Name += ".ro" }, false},
-		"too late":      {func(*iscsi.Door) { time.Sleep(retainFor + time.Second) }, false},
+		"same volume":   {func(*iscsi.TargetConfig) {}, true},
+		"another epoch": {func(d *iscsi.TargetConfig) { d.Epoch++ }, false},
+		"replaced file": {func(d *iscsi.TargetConfig) { d.FileID = "other" }, false},
+		"only readers":  {func(d *iscsi.TargetConfig) { d.Name += ".ro" }, false},
+		"too late":      {func(*iscsi.TargetConfig) { time.Sleep(retainFor + time.Second) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -33,12 +33,12 @@ func TestLabReservations(t *testing.T) {
 		}
 	})
 	start := func() *iscsi.Exporter { return newExporter(t, allowAllGuard{}) }
-	iscsitest.Reservations(t, start(), spec, start)
+	iscsitest.CheckReservations(t, start(), spec, start)
 }
 
 func TestLabInitiatorCase(t *testing.T) {
 	spec := newVolume(t)
-	iscsitest.Capitals(t, newExporter(t, allowAllGuard{}), spec)
+	iscsitest.CheckInitiatorCase(t, newExporter(t, allowAllGuard{}), spec)
 }
 
 // TestLabSectorSize checks each sector size on a file and on devices with small and large sectors.
@@ -52,7 +52,7 @@ func TestLabSectorSize(t *testing.T) {
 			spec.Root = loop
 		}
 		for _, spec.SectorSize = range []int64{0, 512, 4096} {
-			if got, want := iscsitest.SectorSize(t, e, spec), cmp.Or(spec.SectorSize, device, 512); got.SectorSize != want {
+			if got, want := iscsitest.CheckSectorSize(t, e, spec), cmp.Or(spec.SectorSize, device, 512); got.SectorSize != want {
 				t.Errorf("sector size %d on device sectors of %d: hosts see %d, want %d", spec.SectorSize, device, got.SectorSize, want)
 			}
 		}

@@ -33,7 +33,7 @@ func mutate(ctx context.Context, p *store, id cairn.ReplicaID, what string, f fu
 
 // inspect runs the read-only function f. An empty ID stands for the pool itself.
 func inspect[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
-	return calls.Look(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
+	return calls.Inspect(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
 // lvPath returns the "group/name" path by which LVM's tools identify a logical volume.

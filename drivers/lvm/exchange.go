@@ -45,7 +45,7 @@ func (o *op) sendDisk(snap, base volume, label archive.Label, w io.Writer) (err 
 		return err
 	}
 	defer func() { err = errors.Join(err, done()) }()
-	d := archive.Disk{Name: image.In(""), Data: uncachedReader{f}}
+	d := archive.Disk{Name: image.Path(""), Data: uncachedReader{f}}
 	if d.Size, err = snap.logicalSize(); err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (o *op) openArchive(spec drivers.ReceiveSpec, r io.Reader) (incomingArchive
 	if o.files != nil {
 		return incomingArchive{spec.Size, func(v *volume) error { return o.writeFiles(*v, stream) }}, nil
 	}
-	disk, err := stream.Disk(image.In(""))
+	disk, err := stream.Disk(image.Path(""))
 	if err != nil {
 		return incomingArchive{}, err
 	}
@@ -254,7 +254,7 @@ func (o *op) writeFiles(v volume, stream *archive.Reader) (err error) {
 		return err
 	}
 	defer top.Release()
-	missing, err := stream.Apply(o.ctx, top, tree.While(o.ctx))
+	missing, err := stream.Apply(o.ctx, top, tree.DoUntilCancelled(o.ctx))
 	if err == nil && missing != (archive.Missing{}) {
 		o.log.Warn("lvm: some data from the pool of another driver could not be stored", "replica", o.id, "missing", missing)
 	}

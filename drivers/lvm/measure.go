@@ -13,8 +13,8 @@ import (
 
 // Measure returns the space used by all replicas, with two runs of lvs. LVM reports no usage for
 // inactive thin volumes, and snapshots are active only while they are being read.
-func (p *store) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
-	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
+func (p *store) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		o := &op{store: p, ctx: ctx}
 		listed, err := o.listVolumes()
 		if err != nil {
@@ -24,12 +24,12 @@ func (p *store) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holdin
 		if err != nil {
 			return nil, err
 		}
-		all := make(map[cairn.ReplicaID]drivers.Holding)
+		all := make(map[cairn.ReplicaID]drivers.ReplicaUsage)
 		err = o.forEachReplica(listed, func(replicaOp *op, f replicaVolumes) error {
 			if !f.isReady() {
 				return nil
 			}
-			holding := drivers.Holding{Amount: replicaOp.volumeUsage(f.head, allocated), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			holding := drivers.ReplicaUsage{Amount: replicaOp.volumeUsage(f.head, allocated), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
 			for _, v := range f.snapshots {
 				if v.tags["state"] == "" {
 					holding.Snapshots[cairn.SnapshotID(v.tags["snapshot"])] = replicaOp.volumeUsage(v, allocated)

@@ -29,7 +29,7 @@ func newThickFixture(t *testing.T, step drivertest.Step) (fixture, *lvm.Thick) {
 func TestInvalidThickSnapshotIsRejected(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	must(t, p.OpenSnapshot(t.Context(), "r1", "s1"))
-	must(t, l.sim.Lose("r1+s1"))
+	must(t, l.sim.InvalidateSnapshot("r1+s1"))
 	l.checkError("OpenSnapshot", p.OpenSnapshot(t.Context(), "r1", "s1"), cairn.ErrCorrupt, "no longer valid")
 	l.checkError("Revert", p.Revert(t.Context(), "r1", 1, "s1"), cairn.ErrCorrupt, "no longer valid")
 	_, err := p.Clone(t.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib, Format: cairn.FormatBlock}, "r1", "s1")

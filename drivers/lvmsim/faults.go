@@ -107,7 +107,7 @@ func (l *LVM) FillGroupMetadata(percent int) {
 }
 
 // InvalidateSnapshot marks a thick snapshot invalid, as the kernel does after a disk error.
-func (l *LVM) Lose(name string) error {
+func (l *LVM) InvalidateSnapshot(name string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	v := l.findVolume(name)

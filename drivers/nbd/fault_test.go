@@ -146,7 +146,7 @@ func (f *faultFixture) testPowerLoss() {
 	f.must(one.expectSuccess())
 	f.must(one.write(8192, "lost"))
 	f.killServer()
-	_, err := f.disk.Lose(false)
+	_, err := f.disk.DropUnsynced(false)
 	f.must(err)
 	f.checkOnDisk(0, "flushed on another connection")
 	f.checkOnDisk(4096, "FUA")

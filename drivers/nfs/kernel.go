@@ -149,7 +149,7 @@ var caches = [...]string{"auth.unix.ip", "auth.unix.gid", "nfsd.fh", "nfsd.expor
 // flushCaches makes the server drop its cached rpc.mountd responses and close the files that it
 // keeps open between requests, as "exportfs -f" does.
 func (k kernel) flushCaches(ctx context.Context) error {
-	return calls.Within(ctx, func() error {
+	return calls.RunWithContext(ctx, func() error {
 		until := strconv.FormatInt(time.Now().Unix()+1, 10) // Old kernels need a timestamp; new ones accept any number.
 		for _, cache := range caches {
 			if err := writeControlFile(filepath.Join("/proc/net/rpc", cache, "flush"), until); err != nil {
@@ -246,7 +246,7 @@ func isBusy(err error) bool {
 // and expires the lease of each NFSv4 client with state on the file system. Linux 6.9 and later
 // revoke that state themselves, so leases survive there.
 func (k kernel) revokeClientState(ctx context.Context, path string, device mounts.Device) error {
-	return calls.Within(ctx, func() error {
+	return calls.RunWithContext(ctx, func() error {
 		if err := writeControlFile(filepath.Join(k.nfsd, "unlock_filesystem"), path+"\n"); err != nil {
 			return err
 		}

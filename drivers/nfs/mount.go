@@ -48,7 +48,7 @@ func makeMountPrivate(point string) error {
 // system.
 func (k kernel) deviceOfRoot(ctx context.Context, root string) (mounts.Device, error) {
 	var stat unix.Statx_t
-	err := calls.Within(ctx, func() error {
+	err := calls.RunWithContext(ctx, func() error {
 		dir, err := os.OpenFile(root, unix.O_DIRECTORY|unix.O_RDONLY, 0)
 		if err != nil {
 			return err

@@ -81,7 +81,7 @@ func inspectUnmanagedDir(ctx context.Context, dir string, used func(context.Cont
 	case len(filepath.Base(dir)) == 36 && strings.Count(filepath.Base(dir), "-") == 4:
 		return object, fmt.Errorf("is named like a replica, whose ownership mark may have been lost")
 	}
-	size, ok, err := image.Found(dir)
+	size, ok, err := image.Detect(dir)
 	if err != nil || ok {
 		return drivers.Foreign{Format: cairn.FormatBlock, Size: size}, err
 	}

@@ -48,7 +48,7 @@ func Connect(ctx context.Context, location, user, password string, from netip.Ad
 }
 
 // CheckReadable returns nil if this machine can list the root of the share at location as a guest.
-func Reach(ctx context.Context, location string) error {
+func CheckReadable(ctx context.Context, location string) error {
 	session, share, err := Connect(ctx, location, "", "", netip.Addr{})
 	if err != nil {
 		return fmt.Errorf("%s: %w", location, err)

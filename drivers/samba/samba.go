@@ -186,7 +186,7 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	}
 	var mount bindMount
 	var limit quota
-	err = calls.Within(ctx, func() (err error) {
+	err = calls.RunWithContext(ctx, func() (err error) {
 		if mount, err = e.prepareRoot(spec); err == nil {
 			limit, err = detectQuota(spec)
 		}

@@ -45,7 +45,7 @@ type server struct {
 
 // superviseDaemon keeps smbd running until ctx is done.
 func (s *server) superviseDaemon(ctx context.Context) {
-	tool.Keep(ctx, time.Second, s.runProcess, func(err error, pause time.Duration) {
+	tool.Supervise(ctx, time.Second, s.runProcess, func(err error, pause time.Duration) {
 		s.logger.Error("samba: smbd exited; SMB shares are unavailable until it restarts", "error", err, "restart_in", pause)
 	})
 }
@@ -56,7 +56,7 @@ func (s *server) runProcess(ctx context.Context) error {
 	if err := checkDependencies(ctx, s.binary); err != nil {
 		return s.recordExit(err)
 	}
-	if err := fence.Foreign(s.port, func() int { return 0 }); err != nil {
+	if err := fence.CheckPortOwner(s.port, func() int { return 0 }); err != nil {
 		return s.recordExit(err)
 	}
 	if err := s.resetStateDirs(); err != nil {

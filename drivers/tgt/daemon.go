@@ -30,7 +30,7 @@ type daemon struct {
 // target is the state of one target in tgtd.
 type target struct {
 	id     int32
-	config iscsi.Door // Hosts lists every host that may have an account
+	config iscsi.TargetConfig // Hosts lists every host that may have an account
 	// hasDisk is set while the target and its disk exist.
 	hasDisk bool
 	// isServing is set if the last openTarget succeeded and no pause has followed.
@@ -107,7 +107,7 @@ func (d *daemon) findTarget(name string) *target {
 
 // allocateTarget registers a new target with a fresh ID. IDs are never reused, because a host that
 // is logging in to the old target would end up in the new one.
-func (d *daemon) allocateTarget(cfg iscsi.Door) *target {
+func (d *daemon) allocateTarget(cfg iscsi.TargetConfig) *target {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.lastID++
@@ -118,7 +118,7 @@ func (d *daemon) allocateTarget(cfg iscsi.Door) *target {
 
 // openTarget creates or updates a target. It keeps an existing target if it can, because the
 // target's disk holds the persistent reservations.
-func (d *daemon) openTarget(ctx context.Context, cfg iscsi.Door) error {
+func (d *daemon) openTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
 	t := d.findTarget(cfg.Name)
 	if t != nil {
 		kept, err := d.updateTarget(ctx, t, cfg)
@@ -155,7 +155,7 @@ func (d *daemon) openTarget(ctx context.Context, cfg iscsi.Door) error {
 
 // updateTarget applies the size in cfg and removes the hosts that cfg lacks. It returns false if
 // the target must be re-created instead.
-func (d *daemon) updateTarget(ctx context.Context, t *target, cfg iscsi.Door) (kept bool, err error) {
+func (d *daemon) updateTarget(ctx context.Context, t *target, cfg iscsi.TargetConfig) (kept bool, err error) {
 	if !t.hasDisk || t.config.Root != cfg.Root || t.config.Epoch != cfg.Epoch {
 		return false, nil
 	}

@@ -22,7 +22,7 @@ func TestNativeLibiscsiSuite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	iscsitest.Compare(t, at[0], createBareDisk(t, spec.Rules[0].Initiator, second.Initiator), spec.Rules[0], second)
+	iscsitest.CompareWithBareDisk(t, at[0], createBareDisk(t, spec.Rules[0].Initiator, second.Initiator), spec.Rules[0], second)
 }
 
 // createBareDisk creates a thin-provisioned disk with otherwise default tgtd settings, and returns
@@ -31,7 +31,7 @@ func createBareDisk(t *testing.T, initiators ...string) string {
 	t.Helper()
 	s, at := newServer(t)
 	spec := newVolumeSpec(t)
-	cfg := iscsi.Door{Target: iscsi.Target{Name: "iqn.2020-01.org.example:bare"}, Root: spec.Root, Size: spec.Size, Disk: iscsi.DiskOf(spec)}
+	cfg := iscsi.TargetConfig{Target: iscsi.Target{Name: "iqn.2020-01.org.example:bare"}, Root: spec.Root, Size: spec.Size, Disk: iscsi.DiskOf(spec)}
 	if err := s.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)
 	}

@@ -59,7 +59,7 @@ type Server struct {
 	changed chan struct{} // closed and replaced whenever a field below changes
 	started bool
 	// wanted holds the targets to restore when tgtd restarts.
-	wanted  map[string]iscsi.Door
+	wanted  map[string]iscsi.TargetConfig
 	daemon  *daemon // the running tgtd; nil until it has restored the targets
 	process *tool.Process
 	failure error // why tgtd is down; nil before and during a start
@@ -81,7 +81,7 @@ func New(config Config) (*Server, error) {
 		return nil, fmt.Errorf("tgt: state directory: %w", err)
 	}
 	config.Binary = cmp.Or(config.Binary, "tgtd")
-	s := &Server{config: config, changed: make(chan struct{}), wanted: make(map[string]iscsi.Door)}
+	s := &Server{config: config, changed: make(chan struct{}), wanted: make(map[string]iscsi.TargetConfig)}
 	s.running, s.cancel = context.WithCancel(context.Background())
 	return s, nil
 }
@@ -117,7 +117,7 @@ func (s *Server) PID() int {
 
 // Open implements iscsi.Server. If tgtd is not running, it returns cairn.ErrUnavailable with tgtd's
 // last log lines.
-func (s *Server) Open(ctx context.Context, cfg iscsi.Door) error {
+func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
 	if !isSafePath(cfg.Root) {
 		return fmt.Errorf("tgtd cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
 	}
@@ -214,7 +214,7 @@ func (s *Server) waitForDaemon(ctx context.Context) (*daemon, error) {
 
 // superviseDaemon keeps tgtd running until the server is closed.
 func (s *Server) superviseDaemon() {
-	tool.Keep(s.running, initialBackoff, s.runAndRecordFailure, func(err error, pause time.Duration) {
+	tool.Supervise(s.running, initialBackoff, s.runAndRecordFailure, func(err error, pause time.Duration) {
 		s.config.Logger.Error("tgtd has ended; iSCSI volumes are unavailable until it restarts", "error", err, "restart_in", pause)
 	})
 }
@@ -302,7 +302,7 @@ func (s *Server) restoreTargets(ctx context.Context, d *daemon) error {
 	}
 	for {
 		s.mu.Lock()
-		var next *iscsi.Door
+		var next *iscsi.TargetConfig
 		for name, cfg := range s.wanted {
 			if !d.hasTarget(name) {
 				next = &cfg

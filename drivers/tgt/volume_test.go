@@ -14,13 +14,13 @@ import (
 func TestNativeReservations(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	e, _ := newExporter(t, allowAllGuard{})
-	iscsitest.Reservations(t, e, newVolumeSpec(t), nil)
+	iscsitest.CheckReservations(t, e, newVolumeSpec(t), nil)
 }
 
 func TestNativeInitiatorCase(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	e, _ := newExporter(t, allowAllGuard{})
-	iscsitest.Capitals(t, e, newVolumeSpec(t))
+	iscsitest.CheckInitiatorCase(t, e, newVolumeSpec(t))
 }
 
 func TestNativeSectorSize(t *testing.T) {
@@ -29,7 +29,7 @@ func TestNativeSectorSize(t *testing.T) {
 	for size, want := range map[int64]int64{0: 512, 512: 512, 4096: 4096} {
 		spec := newVolumeSpec(t)
 		spec.SectorSize = size
-		if got := iscsitest.SectorSize(t, e, spec); got.SectorSize != want || !got.CanDiscard {
+		if got := iscsitest.CheckSectorSize(t, e, spec); got.SectorSize != want || !got.CanDiscard {
 			t.Errorf("file with sector size %d: %+v; want sectors of %d, and discards", size, got, want)
 		}
 	}
@@ -54,7 +54,7 @@ func TestNativeBlockDevice(t *testing.T) {
 		}
 	})
 	e, _ := newExporter(t, allowAllGuard{})
-	if got := iscsitest.SectorSize(t, e, spec); got.CanDiscard {
+	if got := iscsitest.CheckSectorSize(t, e, spec); got.CanDiscard {
 		t.Errorf("%+v: discards are offered on a block device", got)
 	}
 }

@@ -16,7 +16,7 @@ import (
 // signals readiness by writing a line to stdout, which StartDetached returns. Its stderr goes to
 // log, and becomes the error if the process exits before it is ready. If ctx is done first, the
 // process is killed.
-func Leave(ctx context.Context, name string, args []string, log *os.File) (string, error) {
+func StartDetached(ctx context.Context, name string, args []string, log *os.File) (string, error) {
 	stdout, in, err := os.Pipe()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", name, err)

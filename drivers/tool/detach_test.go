@@ -23,7 +23,7 @@ func TestStartDetached(t *testing.T) {
 		defer log.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
-		return tool.Leave(ctx, "sh", []string{"-c", script}, log)
+		return tool.StartDetached(ctx, "sh", []string{"-c", script}, log)
 	}
 	t.Run("keeps running", func(t *testing.T) {
 		line, err := start("echo $$; exec sleep 60", time.Minute)

@@ -45,7 +45,7 @@ func TestChildEnvironmentIsFiltered(t *testing.T) {
 				return "", err
 			}
 			defer log.Close()
-			return tool.Leave(t.Context(), "sh", []string{"-c", script}, log)
+			return tool.StartDetached(t.Context(), "sh", []string{"-c", script}, log)
 		},
 	} {
 		if got, err := start(); err != nil || strings.TrimSpace(got) != want {

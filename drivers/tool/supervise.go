@@ -15,7 +15,7 @@ const (
 // Supervise calls run repeatedly, with exponential backoff starting at initialDelay, until ctx is
 // done. run must run a program until it exits, and return the reason. report is called for each
 // unexpected exit, with the delay before the restart.
-func Keep(ctx context.Context, initialDelay time.Duration, run func(context.Context) error, report func(err error, pause time.Duration)) {
+func Supervise(ctx context.Context, initialDelay time.Duration, run func(context.Context) error, report func(err error, pause time.Duration)) {
 	pause := initialDelay
 	for ctx.Err() == nil {
 		started := time.Now()

@@ -38,7 +38,7 @@ func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error 
 // IsPreservedXattr reports whether an extended attribute is part of the data and must be copied.
 // That applies to the user and trusted namespaces, POSIX ACLs, Samba's Windows ACLs, and
 // capabilities. All other attributes belong to the kernel.
-func Travels(name string) bool {
+func IsPreservedXattr(name string) bool {
 	switch name {
 	case "system.posix_acl_access", "system.posix_acl_default", "security.capability", "security.NTACL":
 		return true
@@ -48,7 +48,7 @@ func Travels(name string) bool {
 
 // Attributes returns the extended attributes of the open file or directory fd for which
 // IsPreservedXattr is true.
-func Attributes(fd int) (map[string][]byte, error) { return SomeAttributes(fd, Travels) }
+func Attributes(fd int) (map[string][]byte, error) { return SomeAttributes(fd, IsPreservedXattr) }
 
 // SomeAttributes returns the extended attributes of fd whose names satisfy wanted.
 func SomeAttributes(fd int, wanted func(name string) bool) (map[string][]byte, error) {

@@ -17,7 +17,7 @@ import (
 type Do func(step string, change func() error) error
 
 // DoUntilCancelled returns a Do that performs changes until ctx is done.
-func While(ctx context.Context) Do {
+func DoUntilCancelled(ctx context.Context) Do {
 	return func(_ string, change func() error) error {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -27,7 +27,7 @@ func While(ctx context.Context) Do {
 }
 
 // DoAlways is a Do that performs every change.
-func Freely(_ string, change func() error) error { return change() }
+func DoAlways(_ string, change func() error) error { return change() }
 
 // Remove recursively removes the named entry in the directory at, which may be unix.AT_FDCWD. It
 // succeeds if the entry does not exist, and adds the permissions needed to empty directories. It

@@ -93,7 +93,7 @@ func TestWalkDoesNotFollowSwappedSymlink(t *testing.T) {
 	if err == nil {
 		t.Error("a directory that became a link is no error")
 	}
-	must(t, tree.Remove(t.Context(), unix.AT_FDCWD, filepath.Join(root, "tree"), tree.Freely))
+	must(t, tree.Remove(t.Context(), unix.AT_FDCWD, filepath.Join(root, "tree"), tree.DoAlways))
 	if _, err := os.Lstat(filepath.Join(outside, "kept")); err != nil {
 		t.Errorf("outside: %v", err)
 	}
@@ -145,7 +145,7 @@ func TestACLXattrsArePreserved(t *testing.T) {
 		"user.cairn.properties": true, "trusted.x": true, "system.posix_acl_access": true, "system.posix_acl_default": true, "security.capability": true,
 		"security.NTACL": true, "security.selinux": false, "security.ima": false, "system.nfs4_acl": false,
 	} {
-		if got := tree.Travels(name); got != want {
+		if got := tree.IsPreservedXattr(name); got != want {
 			t.Errorf("Travels(%s) = %t", name, got)
 		}
 	}

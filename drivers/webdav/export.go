@@ -122,7 +122,7 @@ func (x *export) emptyStaging(ctx context.Context, prefix string) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := tree.Remove(ctx, int(x.stagingDir.Fd()), entry.Name(), tree.Freely); err != nil {
+		if err := tree.Remove(ctx, int(x.stagingDir.Fd()), entry.Name(), tree.DoAlways); err != nil {
 			return fmt.Errorf("staging: %w", err)
 		}
 	}

@@ -89,7 +89,7 @@ func (x *export) removeLeftover(e *leftover) error {
 		}
 		e.counted, e.bytes, e.overhead = true, size.Own, own+below
 	}
-	if err := tree.Remove(x.ctx, staging, e.name, tree.Freely); err != nil {
+	if err := tree.Remove(x.ctx, staging, e.name, tree.DoAlways); err != nil {
 		return err
 	}
 	if e.committed {

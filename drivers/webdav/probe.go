@@ -14,7 +14,7 @@ const maxListing = 1 << 20
 
 // Probe checks that a client with the given user and password can list the directory at url. It
 // returns cairn.ErrUnavailable if the server does not respond with a WebDAV listing.
-func Reach(ctx context.Context, client *http.Client, url, user, password string) error {
+func Probe(ctx context.Context, client *http.Client, url, user, password string) error {
 	request, err := http.NewRequestWithContext(ctx, "PROPFIND", url, nil)
 	if err != nil {
 		return fmt.Errorf("%s: %w", url, err)

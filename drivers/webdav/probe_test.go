@@ -24,16 +24,16 @@ func TestProbeNeedsExportAndPassword(t *testing.T) {
 		t.Fatal(err)
 	}
 	url := server.URL + "/shares/clone/"
-	if err := Reach(t.Context(), server.Client(), url, "drill", "secret"); err != nil {
+	if err := Probe(t.Context(), server.Client(), url, "drill", "secret"); err != nil {
 		t.Error(err)
 	}
-	if err := Reach(t.Context(), server.Client(), url, "drill", "wrong"); !errors.Is(err, cairn.ErrUnavailable) {
+	if err := Probe(t.Context(), server.Client(), url, "drill", "wrong"); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("wrong password: %v", err)
 	}
 	if err := f.e.Unexport(context.Background(), spec.ID); err != nil {
 		t.Fatal(err)
 	}
-	if err := Reach(t.Context(), server.Client(), url, "drill", "secret"); !errors.Is(err, cairn.ErrUnavailable) {
+	if err := Probe(t.Context(), server.Client(), url, "drill", "secret"); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("not served any more: %v", err)
 	}
 }

@@ -265,7 +265,7 @@ func (o *op) unmanagedObjects(rows []row) (all []drivers.Foreign, err error) {
 		case parents[dataset]:
 			object.Unfit = "has child datasets"
 		case r["mounted"] == "yes":
-			if size, ok, err := image.Found(r["mountpoint"], zfsEntry); err == nil && ok {
+			if size, ok, err := image.Detect(r["mountpoint"], zfsEntry); err == nil && ok {
 				object.Format, object.Size = cairn.FormatBlock, size
 			}
 		}

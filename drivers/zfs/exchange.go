@@ -127,7 +127,7 @@ func (o *op) unpackArchive(dir string, stream *archive.Reader) error {
 		return err
 	}
 	defer top.Release()
-	missing, err := stream.Apply(o.ctx, top, tree.While(o.ctx))
+	missing, err := stream.Apply(o.ctx, top, tree.DoUntilCancelled(o.ctx))
 	if err == nil && missing != (archive.Missing{}) {
 		o.log.Warn("some data from another driver's pool was not received", "replica", o.id, "missing", missing)
 	}

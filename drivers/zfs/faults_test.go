@@ -356,7 +356,7 @@ func testStaleHoldsAreReleased(f *fixture) {
 func testGroupSnapshotIsAtomic(f *fixture) {
 	f.mustCreate("r1", nil)
 	f.mustCreate("r2", nil)
-	must(f.T, f.p.CreateGroupSnapshot(f.Context(), []drivers.Cut{{Replica: "r1", Epoch: 1, Snapshot: "s1"}, {Replica: "r2", Epoch: 1, Snapshot: "s2"}}))
+	must(f.T, f.p.CreateGroupSnapshot(f.Context(), []drivers.SnapshotRequest{{Replica: "r1", Epoch: 1, Snapshot: "s1"}, {Replica: "r2", Epoch: 1, Snapshot: "s2"}}))
 	f.mustSnapshot("r2", "later")
 	if a, b := f.getProperty("createtxg", "r1@s1"), f.getProperty("createtxg", "r2@s2"); a != b || b == f.getProperty("createtxg", "r2@later") {
 		f.Errorf("transaction groups of one group snapshot: %s and %s", a, b)

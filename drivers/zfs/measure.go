@@ -14,8 +14,8 @@ var measureColumns = []string{"name", "used", "referenced", "cairn:pool", "cairn
 
 // Measure returns the space used by every ready replica and its snapshots. It runs a single "zfs
 // list".
-func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
-	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
+func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		o := &op{Pool: p, ctx: ctx}
 		if err := o.checkHealth(); err != nil {
 			return nil, err
@@ -27,12 +27,12 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 		if err := o.checkParent(rows[0]); err != nil {
 			return nil, err
 		}
-		all := make(map[cairn.ReplicaID]drivers.Holding)
+		all := make(map[cairn.ReplicaID]drivers.ReplicaUsage)
 		for id, rows := range o.groupByReplica(rows[1:]) {
 			if state(rows[0]["cairn:state"]) != stateReady {
 				continue
 			}
-			usage := drivers.Holding{
+			usage := drivers.ReplicaUsage{
 				Amount:    drivers.Amount{Bytes: rows[0].intValue("referenced"), Exclusive: drivers.Unknown},
 				Snapshots: make(map[cairn.SnapshotID]drivers.Amount),
 			}

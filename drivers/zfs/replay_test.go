@@ -40,7 +40,7 @@ func runLifecycle(f *fixture, comment func(string)) {
 	}
 	thick := spec("r2")
 	thick.Specs = map[string]string{"zfs:thick": "true", "zfs:snapshot_reserve_percent": "20", "zfs:compression": "lz4"}
-	group := []drivers.Cut{{Replica: "r1", Epoch: 2, Snapshot: "g1"}, {Replica: "r2", Epoch: 2, Snapshot: "g2"}}
+	group := []drivers.SnapshotRequest{{Replica: "r1", Epoch: 2, Snapshot: "g1"}, {Replica: "r2", Epoch: 2, Snapshot: "g2"}}
 	var stream []byte
 
 	try("stat of what is absent", cairn.ErrNotFound, func() error { _, err := f.p.Stat(ctx, "r1"); return err })

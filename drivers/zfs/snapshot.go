@@ -45,9 +45,9 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 
 // CreateGroupSnapshot takes all snapshots with one command, which the kernel runs in one
 // transaction group.
-func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.Cut) error {
+func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.SnapshotRequest) error {
 	requests = slices.Clone(requests)
-	slices.SortFunc(requests, func(a, b drivers.Cut) int { return strings.Compare(string(a.Replica), string(b.Replica)) })
+	slices.SortFunc(requests, func(a, b drivers.SnapshotRequest) int { return strings.Compare(string(a.Replica), string(b.Replica)) })
 	for i, request := range requests {
 		if err := cairn.CheckName("snapshot", string(request.Snapshot)); err != nil {
 			return fmt.Errorf("group snapshot: %w", err)
@@ -61,7 +61,7 @@ func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.Cut) 
 
 // lockAndSnapshot recursively acquires the replicas' locks in order, and then takes the snapshots.
 // ops holds the replicas that are locked so far.
-func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.Cut, ops []*op) error {
+func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotRequest, ops []*op) error {
 	if len(ops) < len(requests) {
 		return runChangeNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
 			return p.lockAndSnapshot(ctx, requests, append(ops, o))

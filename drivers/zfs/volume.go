@@ -47,7 +47,7 @@ func isVolume(format cairn.Format) bool { return format == cairn.FormatBlock }
 // dataPath returns the path to export for a dataset or snapshot that is mounted at dir.
 func (f observation) dataPath(dir string) string {
 	if f.isVolume() {
-		return image.In(dir)
+		return image.Path(dir)
 	}
 	return dir
 }

@@ -45,7 +45,7 @@ func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string)
 		return "", fmt.Errorf("local block device: %w", err)
 	}
 	defer func() { _ = log.Close() }() // The relay has its own file descriptor.
-	if device, err = tool.Leave(ctx, self, relayArgs, log); err != nil && ctx.Err() == nil {
+	if device, err = tool.StartDetached(ctx, self, relayArgs, log); err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("%w: %w", ErrRelay, err)
 	}
 	return device, err

@@ -44,7 +44,7 @@ func (s *Actors) GetActorStatus(_ context.Context, request *peerv1.GetActorStatu
 
 // StatusFunc returns a function that fetches the status of a replica's actor from the node that
 // hosts the replica.
-func (s *Actors) Explain(peers Dialer, self cairn.NodeID) func(context.Context, cairn.NodeID, cairn.ReplicaID) (server.ActorStatus, error) {
+func (s *Actors) StatusFunc(peers Dialer, self cairn.NodeID) func(context.Context, cairn.NodeID, cairn.ReplicaID) (server.ActorStatus, error) {
 	return func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (server.ActorStatus, error) {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()

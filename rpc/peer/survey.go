@@ -80,11 +80,11 @@ func mergeOrphans(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, 
 }
 
 func orphanToPB(o drivers.Object) *peerv1.ForeignObject {
-	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: o.Label, Sealed: o.Sealed, CreatedAt: replica.MadeAt(string(o.ID))}
+	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: o.Label, Sealed: o.Sealed, CreatedAt: replica.CreationTime(string(o.ID))}
 	slices.SortFunc(o.Snapshots, func(a, b drivers.SnapshotObject) int { return cmp.Compare(a.Order, b.Order) })
 	for _, snap := range o.Snapshots {
 		if id := string(snap.ID); snap.Ready {
-			orphan.Snapshots = append(orphan.Snapshots, &peerv1.OrphanSnapshot{Id: id, At: replica.MadeAt(id), Internal: replica.Internal(snap.ID)})
+			orphan.Snapshots = append(orphan.Snapshots, &peerv1.OrphanSnapshot{Id: id, At: replica.CreationTime(id), Internal: replica.IsInternalSnapshot(snap.ID)})
 		}
 	}
 	return &peerv1.ForeignObject{Key: string(o.ID), Name: string(o.ID), Format: string(o.Format), Size: o.Size, Orphan: orphan}

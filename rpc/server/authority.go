@@ -38,7 +38,7 @@ func (s *clusterService) GetAuthority(ctx context.Context, req *pb.GetAuthorityR
 		})
 	}
 	if callerOf(ctx).user.Role == cairn.UserAdmin {
-		response.UsersBehind = v.Behind(s.nowNanos())
+		response.UsersBehind = v.UsersWithOldCA(s.nowNanos())
 	}
 	return response, nil
 }

@@ -44,7 +44,7 @@ func checkRepositoryName(name string) error { return cairn.CheckName("repository
 // available or the node is down.
 func servingNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	if share.Status != cairn.StatusAvailable {
-		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), cairn.ShownStatus(share, v.Task(share.ID)), cairn.ErrPrecondition)
+		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), cairn.DisplayStatus(share, v.Task(share.ID)), cairn.ErrPrecondition)
 	}
 	active := v.Replica(share.Active)
 	if node := v.Node(active.Node); node == nil || node.State == cairn.NodeDown {
@@ -107,8 +107,8 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	if err != nil {
 		return nil, err
 	}
-	if !strings.HasSuffix(share.Name, cairn.Restoring) {
-		return nil, fmt.Errorf("%s: was not created by a restore, because its name does not end with %s: %w", share.Ref(), cairn.Restoring, cairn.ErrPrecondition)
+	if !strings.HasSuffix(share.Name, cairn.RestoreSuffix) {
+		return nil, fmt.Errorf("%s: was not created by a restore, because its name does not end with %s: %w", share.Ref(), cairn.RestoreSuffix, cairn.ErrPrecondition)
 	}
 	node, err := servingNode(v, share)
 	if err != nil {

@@ -58,7 +58,7 @@ func TestRestoreRejectsShareInUse(t *testing.T) {
 	c.createShare(api, "docs", gib)
 	c.reconcileReplicas()
 	_, err := api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{Share: "docs", Repository: "offsite", Id: "4bba301e"})
-	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), cairn.Restoring) {
+	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), cairn.RestoreSuffix) {
 		t.Errorf("into a share that is in use: %v", err)
 	}
 }

@@ -84,7 +84,7 @@ const maxNodeDown = time.Minute
 // it returns the task immediately.
 func (s *Server) waitForCopyTask(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
 	if task := out.view.TaskByID(out.task); noWait && task != nil {
-		return out.view, out.view.Describe(task), nil
+		return out.view, out.view.DescribeTask(task), nil
 	}
 	for {
 		// Start each round with a linearizable read. Otherwise a partitioned node would wait
@@ -191,7 +191,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				}
 				return wrap(cmd), nil
 			},
-			replay: func(string) fsm.Command { return wrap(c.Repeat()) },
+			replay: func(string) fsm.Command { return wrap(c.ReplayCommand()) },
 		})
 		if start.Fallback > 0 || !errors.Is(err, cairn.ErrQuota) && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrNoSpace) {
 			break

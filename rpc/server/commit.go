@@ -85,7 +85,7 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 			return outcome{}, err
 		}
 	}
-	if fsm.IsTask(cmd) {
+	if fsm.NeedsTaskID(cmd) {
 		meta.Task = cairn.TaskID(newID())
 	}
 	if c.mutation.GetDryRun() {

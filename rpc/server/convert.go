@@ -42,7 +42,7 @@ func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 	out := &pb.Share{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
-		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.ShownStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
+		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.DisplayStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
 		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: formatTimestamp(s.CreatedAt),
 	}
 	if s.CopyOf != "" {
@@ -260,7 +260,7 @@ func amountsPB(l cairn.Limits) *pb.Amounts {
 func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 	usage, own := v.Usage(q.Project), q.Volumes
 	return &pb.Quota{
-		Project: string(q.Project), Limits: amountsPB(q.Limits), Usage: amountsPB(fsm.Counted(usage, q)), VolumeUsage: amountsPB(usage.Volumes),
+		Project: string(q.Project), Limits: amountsPB(q.Limits), Usage: amountsPB(fsm.ShareQuotaUsage(usage, q)), VolumeUsage: amountsPB(usage.Volumes),
 		VolumeLimits: &pb.VolumeLimits{
 			Volumes: ownLimitPB(own.Volumes), Bytes: ownLimitPB(own.Bytes), Snapshots: ownLimitPB(own.Snapshots), SnapshotBytes: ownLimitPB(own.SnapshotBytes),
 		},

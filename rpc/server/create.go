@@ -133,7 +133,7 @@ func (s *Server) commitCreation(ctx context.Context, m *pb.Mutation, c *creation
 			return cmd, err
 		},
 		build:  func(v *fsm.View) (fsm.Command, error) { return s.planCreation(v, c) },
-		replay: func(string) fsm.Command { return c.Repeat() },
+		replay: func(string) fsm.Command { return c.ReplayCommand() },
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
 		return out, fmt.Errorf("share %s: another share with that name was deleted concurrently; try again: %w", c.Share.Name, cairn.ErrBusy)

@@ -86,7 +86,7 @@ func (c *caller) findDeletedShare(v *fsm.View, text, project string) (*cairn.Sha
 	}
 	if isID(name) {
 		s := v.Share(cairn.ShareID(strings.ToLower(name)))
-		if s != nil && c.canSee(s.Project) && s.Bin.At != 0 && s.Status == cairn.StatusAvailable && (s.Volume() || kind == cairn.KindShare) {
+		if s != nil && c.canSee(s.Project) && s.Bin.At != 0 && s.Status == cairn.StatusAvailable && (s.IsVolume() || kind == cairn.KindShare) {
 			return s, nil
 		}
 		return nil, fmt.Errorf("%s %s: is not in the recycle bin: %w", kind, name, cairn.ErrNotFound)

@@ -55,7 +55,7 @@ func (f *facts) addFault(topic string, q *explainer, fault cairn.Fault) {
 func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
-	f.add("status", "%s (Manila: %s)", cairn.ShownStatus(s, task), cairn.ManilaStatus(s, task))
+	f.add("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
 	q.addConditions(&f, q.view.ShareConditions(s))
 	f.addFault("fault", q, s.Fault)
 	if task != nil {
@@ -87,7 +87,7 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 	progress := q.describeProgress(active)
 	switch {
 	case task.Running() && (task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskImport):
-		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.ShownStatus(s, task), q.formatAge(task.StartedAt), task.Step, progress)
+		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.DisplayStatus(s, task), q.formatAge(task.StartedAt), task.Step, progress)
 	case task.Running():
 		return fmt.Sprintf(" has been %s for %s: %s", taskVerb[task.Kind], q.formatAge(task.StartedAt), progress)
 	case s.Status == cairn.StatusCreating:
@@ -183,7 +183,7 @@ func (q *explainer) pendingChanges(s *cairn.Share) (out []string) {
 	for rule := range q.view.RulesOf(s.ID, "") {
 		if rule.State != cairn.RuleActive {
 			what := "access of " + string(rule.Kind)
-			if s.Volume() {
+			if s.IsVolume() {
 				what = "the attachment to host"
 			}
 			out = append(out, fmt.Sprintf("%s %s (%s)", what, rule.Who, rule.State))

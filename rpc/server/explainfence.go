@@ -12,7 +12,7 @@ import (
 func (q *explainer) addNetworkFence(f *facts, s *cairn.Share) {
 	shareType, address := q.view.Type(s.Type), q.view.ServiceAddress(s.ID)
 	active := q.view.Replica(s.Active)
-	if shareType == nil || !shareType.NeedsGate(s.Protocol) || active == nil {
+	if shareType == nil || !shareType.NeedsNetworkFence(s.Protocol) || active == nil {
 		return
 	}
 	f.add("fence", "the packet filter of node %s admits clients only while the node holds a lease; on the node: nft list table inet cairn_%s", nodeName(q.view, active.Node), s.Protocol)

@@ -57,7 +57,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 			}
 			return command(creation), nil
 		},
-		replay: func(string) fsm.Command { return command(c.Repeat()) },
+		replay: func(string) fsm.Command { return command(c.ReplayCommand()) },
 	})
 	if err != nil {
 		return nil, err
@@ -114,5 +114,5 @@ func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseReques
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RenewLeaseResponse{Task: taskPB(out.view.Describe(task))}, nil
+	return &pb.RenewLeaseResponse{Task: taskPB(out.view.DescribeTask(task))}, nil
 }

@@ -64,7 +64,7 @@ func (s *Server) placeMove(v *fsm.View, share *cairn.Share, from *cairn.Replica,
 		if err != nil {
 			return "", "", err
 		}
-		if sourcePool := v.Pool(from.Pool); named.ID == from.Pool || v.Move(share.ID).Running() || named.Driver != want.Driver && !fsm.Exchanges(sourcePool, named) {
+		if sourcePool := v.Pool(from.Pool); named.ID == from.Pool || v.Move(share.ID).Running() || named.Driver != want.Driver && !fsm.CanMoveAcrossDrivers(sourcePool, named) {
 			return named.ID, "", nil
 		}
 		want.Driver = named.Driver
@@ -152,7 +152,7 @@ func (q *explainer) addMove(f *facts, s *cairn.Share) string {
 		return ""
 	}
 	targetPool, progress := poolName(q.view, move.Target), string(q.view.StepOf(move))
-	switch waits := q.view.MoveWaits(move); {
+	switch waits := q.view.CheckMoveCanAdvance(move); {
 	case progress == string(fsm.MoveHeld):
 		progress = "its new replica is in sync"
 		if state := q.sync[move.To]; state != nil && state.Pause > 0 {
@@ -161,8 +161,8 @@ func (q *explainer) addMove(f *facts, s *cairn.Share) string {
 		progress += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
 	case progress == string(fsm.MoveCopies):
 		progress = cmp.Or(q.describeLag(q.view.Replica(move.To)), progress)
-	case q.view.MoveRests(move) > q.now.UnixNano():
-		progress = "its promotion was cancelled; next attempt " + q.formatTimeUntil(time.Unix(0, q.view.MoveRests(move)))
+	case q.view.MoveCooldownEnd(move) > q.now.UnixNano():
+		progress = "its promotion was cancelled; next attempt " + q.formatTimeUntil(time.Unix(0, q.view.MoveCooldownEnd(move)))
 	case waits != nil && !errors.Is(waits, cairn.ErrStale):
 		progress += " is blocked: " + waits.Error()
 	}

@@ -102,7 +102,7 @@ func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossR
 		nodes = append(nodes, node.ID)
 	}
 	response := &pb.SimulateLossResponse{}
-	for _, loss := range placement.Lose(v, nodes, s.placementCandidates(v)) {
+	for _, loss := range placement.SimulateNodeLoss(v, nodes, s.placementCandidates(v)) {
 		row := &pb.LostReplica{
 			Project: string(loss.Share.Project), Share: loss.Share.Name, Format: string(loss.Share.Format), Pool: poolName(v, loss.Lost.Pool),
 			Automatic: loss.Automatic(v), Reason: loss.Reason,

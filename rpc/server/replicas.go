@@ -287,7 +287,7 @@ func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *
 // promotionBlocker returns why a standby could not take over even if it were in sync, or "" if it
 // could.
 func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
-	switch err := v.CheckServes(r); {
+	switch err := v.CheckCanServe(r); {
 	case !r.Corrupt.Healthy():
 		return "is corrupt"
 	case err != nil:
@@ -336,5 +336,5 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 			task = running
 		}
 	}
-	return &pb.PromoteShareResponse{Share: response, Event: after.LastEvent(), Task: taskPB(after.Describe(task)), LeftBehindMs: window.Milliseconds()}, err
+	return &pb.PromoteShareResponse{Share: response, Event: after.LastEvent(), Task: taskPB(after.DescribeTask(task)), LeftBehindMs: window.Milliseconds()}, err
 }

@@ -87,7 +87,7 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 		return nil, fmt.Errorf("%s: name or ID is missing: %w", kind, cairn.ErrInvalid)
 	}
 	if isID(text) {
-		if s := v.Share(cairn.ShareID(strings.ToLower(text))); s != nil && !s.Bin.Closed && c.canSee(s.Project) && (s.Volume() || !volume) {
+		if s := v.Share(cairn.ShareID(strings.ToLower(text))); s != nil && !s.Bin.Closed && c.canSee(s.Project) && (s.IsVolume() || !volume) {
 			return s, nil
 		}
 		return nil, fmt.Errorf("%s %s: %w", kind, text, cairn.ErrNotFound)
@@ -99,7 +99,7 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 	var found []*cairn.Share
 	files, block := v.ShareByName(in, cairn.FormatFiles, text), v.ShareByName(in, cairn.FormatBlock, text)
 	for _, s := range []*cairn.Share{files, block} {
-		if s != nil && s.Volume() == volume {
+		if s != nil && s.IsVolume() == volume {
 			found = append(found, s)
 		}
 	}
@@ -120,7 +120,7 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 // requestName returns the name by which requests refer to a share: NAME, or volume/NAME for a
 // volume.
 func requestName(s *cairn.Share) string {
-	if s.Volume() {
+	if s.IsVolume() {
 		return s.Ref().String()
 	}
 	return s.Name

@@ -127,7 +127,7 @@ func (s *snapshotService) nextDueAt(plan cairn.Schedule, last int64) string {
 	if err != nil {
 		return ""
 	}
-	next := when.After(last, time.Unix(0, s.nowNanos()))
+	next := when.NextDue(last, time.Unix(0, s.nowNanos()))
 	if next.IsZero() {
 		return ""
 	}

@@ -54,7 +54,7 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	}
 	rows := func(yield func(*cairn.Share) bool) {
 		for share := range filter(all, callerOf(ctx).canSeeShare) {
-			if (format == "" || share.Volume() == (format == cairn.FormatBlock)) && !yield(share) {
+			if (format == "" || share.IsVolume() == (format == cairn.FormatBlock)) && !yield(share) {
 				return
 			}
 		}

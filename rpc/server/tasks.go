@@ -55,7 +55,7 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 		return cmp.Or(cmp.Compare(taskStateSortKey(a), taskStateSortKey(b)), cmp.Compare(b.StartedAt, a.StartedAt), cmp.Compare(a.Share, b.Share), cmp.Compare(a.ID, b.ID))
 	})
 	rows = slices.CompactFunc(rows, func(a, b *cairn.Task) bool { return a.ID == b.ID })
-	tasks, next, err := paginate(slices.Values(rows), req.GetPageSize(), req.GetPageToken(), taskPageKey, func(t *cairn.Task) *pb.Task { return taskPB(v.Describe(t)) })
+	tasks, next, err := paginate(slices.Values(rows), req.GetPageSize(), req.GetPageToken(), taskPageKey, func(t *cairn.Task) *pb.Task { return taskPB(v.DescribeTask(t)) })
 	s.addTaskProgress(ctx, v, tasks...)
 	return &pb.ListTasksResponse{Tasks: tasks, NextPageToken: next}, err
 }
@@ -193,7 +193,7 @@ func (s *taskService) GetTask(ctx context.Context, req *pb.GetTaskRequest) (*pb.
 	if task == nil {
 		return nil, fmt.Errorf("share %s: has never had a task: %w", share.Name, cairn.ErrNotFound)
 	}
-	response := &pb.GetTaskResponse{Task: taskPB(v.Describe(task))}
+	response := &pb.GetTaskResponse{Task: taskPB(v.DescribeTask(task))}
 	s.addTaskProgress(ctx, v, response.GetTask())
 	return response, nil
 }
@@ -233,7 +233,7 @@ func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, s
 	v, err := s.viewForRead(ctx, nil) // Read linearizably first, because this node may not have applied the task yet.
 	for ; err == nil; err = callerOf(ctx).revalidate(v, s.nowNanos()) {
 		task, err := callerOf(ctx).findTask(v, id)
-		if task = v.Describe(task); err != nil || !task.Running() || stop(task) {
+		if task = v.DescribeTask(task); err != nil || !task.Running() || stop(task) {
 			return v, task, err
 		}
 		select {
@@ -283,7 +283,7 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 		row.State, row.EndedAt = cairn.TaskCancelled, s.nowNanos()
 		task = &row
 	}
-	return &pb.CancelTaskResponse{Task: taskPB(out.view.Describe(task))}, nil
+	return &pb.CancelTaskResponse{Task: taskPB(out.view.DescribeTask(task))}, nil
 }
 
 // taskPB returns the task that the change started or joined. It returns nil if there is none, or
@@ -292,7 +292,7 @@ func (o outcome) taskPB() *pb.Task {
 	if o.isDryRun || o.task == "" {
 		return nil
 	}
-	return taskPB(o.view.Describe(o.view.TaskByID(o.task)))
+	return taskPB(o.view.DescribeTask(o.view.TaskByID(o.task)))
 }
 
 // taskPB converts a task, which may be nil. To include a running task's step, pass it through

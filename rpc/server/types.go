@@ -102,7 +102,7 @@ func parseSpec(row *cairn.ShareType, key, value string) error {
 		return nil
 	}
 	if key == cairn.SpecBin {
-		if _, err := cairn.BinTime(map[string]string{key: value}); err != nil {
+		if _, err := cairn.RecycleRetention(map[string]string{key: value}); err != nil {
 			return err
 		}
 	}

@@ -28,7 +28,7 @@ func (c *caller) findVolume(v *fsm.View, text, project string) (*cairn.Share, er
 		text = string(cairn.KindVolume) + "/" + text
 	}
 	share, err := c.findShare(v, text, project)
-	if err == nil && !share.Volume() {
+	if err == nil && !share.IsVolume() {
 		return nil, fmt.Errorf("%s: is not a volume: %w", share.Ref(), cairn.ErrInvalid)
 	}
 	return share, err
@@ -158,7 +158,7 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 // addAttachments explains which hosts a volume is attached to, and why other hosts cannot attach
 // it.
 func (q *explainer) addAttachments(f *facts, s *cairn.Share) {
-	if !s.Volume() {
+	if !s.IsVolume() {
 		return
 	}
 	rules := slices.Collect(q.view.RulesOf(s.ID, ""))
@@ -201,7 +201,7 @@ func (q *explainer) hostsDetachedByFailover(s *cairn.Share) (hosts []string) {
 // attachmentSuffix returns the summary clause that follows "is available" and names the volume's
 // hosts.
 func (q *explainer) attachmentSuffix(s *cairn.Share) string {
-	if !s.Volume() {
+	if !s.IsVolume() {
 		return ""
 	}
 	var hosts []string

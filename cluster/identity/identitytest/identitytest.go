@@ -12,9 +12,9 @@ import (
 )
 
 // Bootstrap creates the identity of a first node, including the CA that signs for other nodes.
-func Found(t testing.TB) *identity.Identity {
+func Bootstrap(t testing.TB) *identity.Identity {
 	t.Helper()
-	founder, err := identity.Found(t.TempDir(), "founder", "lab", nil, 0, time.Now())
+	founder, err := identity.Bootstrap(t.TempDir(), "founder", "lab", nil, 0, time.Now())
 	must(t, err)
 	return founder
 }

@@ -148,7 +148,7 @@ func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o man
 		return nil, err
 	}
 	o.Types = r.flags.project == manifest.AllProjects
-	return manifest.Compare(want, manifest.Current(listing), o)
+	return manifest.Compare(want, manifest.FromListing(listing), o)
 }
 
 func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
@@ -172,7 +172,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 		}
 	}
 	for _, c := range plan.Changes {
-		if _, err := r.sendChange(ctx, c, true); err != nil && !c.Expects(err) {
+		if _, err := r.sendChange(ctx, c, true); err != nil && !c.IsExpectedError(err) {
 			return changeError(c, err)
 		}
 	}

@@ -51,7 +51,7 @@ node from a partitioned one: power off the lost nodes first, and never start the
 		if dryRun {
 			return nil
 		}
-		if err := recovery.GoOn(nodes); err != nil {
+		if err := recovery.ForceSingleVoter(nodes); err != nil {
 			return err
 		}
 		a.notef("start this node with: cairn server --config %s; then remove each lost node with: cairn node remove NODE --force", path)

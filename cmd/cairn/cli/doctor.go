@@ -34,7 +34,7 @@ func (a *App) checkConfiguration(ctx context.Context, path string) error {
 		}
 	}
 	if len(problems) == 0 {
-		a.notef("%s%s is good", node.SupervisorOf(a.Getenv).LinePrefix(a.Stderr, slog.LevelInfo), path)
+		a.notef("%s%s is good", node.SupervisorFromEnv(a.Getenv).LinePrefix(a.Stderr, slog.LevelInfo), path)
 		return nil
 	}
 	last := len(problems) - 1

@@ -29,7 +29,7 @@ func (a *App) newExportCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			data, err := manifest.Current(listing).Encode()
+			data, err := manifest.FromListing(listing).Encode()
 			if err != nil {
 				return err
 			}

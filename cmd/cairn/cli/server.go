@@ -77,7 +77,7 @@ server itself lacks the capability to load modules.`,
 		hangups := make(chan os.Signal, 1)
 		signal.Notify(hangups, syscall.SIGHUP)
 		defer signal.Stop(hangups)
-		return node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorOf(a.Getenv))
+		return node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorFromEnv(a.Getenv))
 	})
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit without starting a server")
 	cmd.Flags().BoolVar(&loadModules, "load-modules", false, "load the kernel modules that the configuration needs, and exit")

@@ -124,7 +124,7 @@ func (a *App) serverParts(in *bundleOptions) []support.Part {
 	}
 	return []support.Part{
 		{Name: "configuration.txt", About: "configuration of the server on this machine", Get: ifConfigValid(func(context.Context) ([]byte, error) {
-			return []byte(config.Disclose()), nil
+			return []byte(config.RedactedString()), nil
 		})},
 		{Name: "doctor.txt", About: "results of cairn doctor for this machine", Get: ifConfigValid(func(ctx context.Context) ([]byte, error) {
 			findings := doctor.Run(ctx, append(doctor.Server(config), doctor.Machine(config)...))

@@ -39,12 +39,12 @@ func (n *Node) announceLoop(ctx context.Context) error {
 
 // announceWhenFenceReady requests a new announcement once a network fence that was unusable becomes
 // usable.
-func (n *Node) announceWhenFenceReady(ctx context.Context, gate *fence.Keeper) {
-	if gate.Unfit() == nil {
+func (n *Node) announceWhenFenceReady(ctx context.Context, gate *fence.FencedExporter) {
+	if gate.SupportError() == nil {
 		return
 	}
 	select {
-	case <-gate.Fit():
+	case <-gate.Supported():
 		n.requestAnnouncement()
 	case <-ctx.Done():
 	}
@@ -126,9 +126,9 @@ func (n *Node) announceOnce(ctx context.Context) error {
 // that has just rejoined receives no state until it has announced itself, so it uses the pool
 // records from its join response.
 func (n *Node) lookupPoolRow(ctx context.Context, id cairn.PoolID) *cairn.Pool {
-	if n.member.Blank() {
+	if n.member.HasEmptyLog() {
 		_, name := id.Split()
-		return pools.Former(n.member.Identity(), name)
+		return pools.FindFormerPool(n.member.Identity(), name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()

@@ -35,7 +35,7 @@ func auditWebDAV(state viewer, record func(audit.Entry), next http.Handler) http
 		switch parts := strings.SplitN(r.URL.Path, "/", 5); { // File names must not appear in the audit log.
 		case len(parts) > 3 && strings.HasPrefix(r.URL.Path, gateway.FilesPath):
 			e.Resource = map[string]string{string(cairn.KindShare): parts[2] + "/" + parts[3]}
-		case gateway.IsFolder(r.URL.Path): // A virtual folder above the shares names no resource.
+		case gateway.IsIndexPath(r.URL.Path): // A virtual folder above the shares names no resource.
 		case len(parts) > 2:
 			e.Resource = map[string]string{strings.TrimSuffix(parts[1], "s"): parts[2]}
 		}

@@ -37,7 +37,7 @@ func (c *BackupConfig) check(name string) error {
 
 // newBackupService connects the node's repositories to its share actor, and returns the service for
 // the API and for other nodes.
-func newBackupService(n *Node, visitor *replica.Visitor, shares *share.Actor) *backup.Service {
+func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *backup.Service {
 	id := n.member.Identity()
 	store := &backup.Store{
 		Node: id.Name, Repositories: make(map[string]backup.Repository), Replicas: visitor,

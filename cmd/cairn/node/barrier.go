@@ -12,11 +12,11 @@ import (
 )
 
 // barrierStorage gives snapshot barriers access to this node's replicas.
-type barrierStorage struct{ *replica.Visitor }
+type barrierStorage struct{ *replica.Locker }
 
 // Enter implements barrier.Storage.
-func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
-	visit, err := v.Visitor.Enter(ctx, cuts)
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
+	visit, err := v.Locker.Lock(ctx, cuts)
 	if err != nil {
 		return nil, err
 	}
@@ -25,9 +25,9 @@ func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.
 
 // newBarrier creates both sides of the protocol that snapshots several replicas at one point in
 // time: the coordinator, and the server that takes part in barriers of other nodes.
-func newBarrier(member *cluster.Node, visitor *replica.Visitor) (*barrier.Coordinator, *barrier.Server) {
+func newBarrier(member *cluster.Node, visitor *replica.Locker) (*barrier.Coordinator, *barrier.Server) {
 	id := member.Identity()
-	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.Reach, Patience: id.Patience}
+	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.ReadyConn, Patience: id.Patience}
 	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {
 		caller, err := cluster.Caller(ctx)
 		if err == nil && member.View().Node(caller) == nil {

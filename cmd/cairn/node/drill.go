@@ -34,7 +34,7 @@ func newDriller(config Config, member *cluster.Node, actor *replica.Actor, repl 
 	}}
 	clients := map[cairn.Protocol]replica.DrillClient{cairn.ProtocolWebDAV: {
 		Reach: func(ctx context.Context, url, user, password string) error {
-			return webdav.Reach(ctx, files, url, user, password)
+			return webdav.Probe(ctx, files, url, user, password)
 		},
 	}}
 	if config.NBD != nil {
@@ -50,13 +50,13 @@ func newDriller(config Config, member *cluster.Node, actor *replica.Actor, repl 
 		// The exporter was created with the same addresses, so they are valid.
 		addresses, _ := serviceAddresses("nfs", config.NFS.Addresses, config.advertisedAddress(config.Listen))
 		clients[cairn.ProtocolNFS] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
-			return compound.Reach(ctx, url)
+			return compound.Probe(ctx, url)
 		}}
 	}
 	if config.SMB != nil {
 		addresses, _ := config.SMB.serviceAddresses(config)
 		clients[cairn.ProtocolSMB] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
-			return samba.Reach(ctx, url)
+			return samba.CheckReadable(ctx, url)
 		}}
 	}
 	return &replica.Driller{Actor: actor, Source: repl.client.Content, Wake: wake, Clients: clients}

@@ -144,7 +144,7 @@ func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(p
 
 // newFencedNFSExporter puts a packet filter fence in front of an NFS exporter, because the NFS
 // server keeps running if this process stops.
-func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.Keeper, error) {
+func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.FencedExporter, error) {
 	tools := tool.NewMachine()
 	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: cmp.Or(config.NFS.Port, ganesha.DefaultConfig().Port)}
 	if config.NFS.Server == NFSKernel {
@@ -152,7 +152,7 @@ func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.E
 	}
 	var checkListener func() error
 	if own, ok := exporter.(*ganesha.Exporter); ok {
-		checkListener = func() error { return fence.Foreign(gate.Port, own.PID) }
+		checkListener = func() error { return fence.CheckPortOwner(gate.Port, own.PID) }
 	}
 	keeper, err := newFencedExporter(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: checkListener, Guard: guard, Gate: gate, Logger: logger}, config.NFS.Interface, member)
 	return keeper, prefixError("nfs", err)
@@ -160,11 +160,11 @@ func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.E
 
 // newFencedExporter completes c with the settings common to all protocols and creates the fenced
 // exporter.
-func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.Keeper, error) {
+func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.FencedExporter, error) {
 	c.Addresses = &fence.Addresses{Runner: c.Gate.Runner, Interface: device, Announce: fence.Announce, Logger: c.Logger}
 	c.Lease = member.LeaseLeft
 	c.Settle = func(ctx context.Context) error { _, err := member.ReadView(ctx); return err }
-	return fence.NewKeeper(ctx, c)
+	return fence.NewFencedExporter(ctx, c)
 }
 
 func prefixError(prefix string, err error) error {

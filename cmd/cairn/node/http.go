@@ -41,7 +41,7 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 		switch path := r.URL.Path; {
 		// A ServeMux would redirect paths with dots or double slashes, but the exporter must
 		// validate those paths itself.
-		case gateway.IsFolder(path):
+		case gateway.IsIndexPath(path):
 			admission.WithWriteTimeout(handlers.folders).ServeHTTP(w, r)
 		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, gateway.FilesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):
 			handlers.shares.ServeHTTP(w, r)
@@ -82,7 +82,7 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 // tlsConfigForClients returns a server TLS configuration in which a client certificate is optional,
 // but is verified against the cluster's CA if present.
 func tlsConfigForClients(id *cluster.Identity, certs *certSelector, minVersion uint16, protocols ...string) *tls.Config {
-	return id.Trusting(&tls.Config{
+	return id.WithClientCAs(&tls.Config{
 		MinVersion:     minVersion,
 		NextProtos:     protocols,
 		ClientAuth:     tls.VerifyClientCertIfGiven,

@@ -99,7 +99,7 @@ func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPo
 	if err != nil {
 		return nil, nil, err
 	}
-	return server, func() error { return fence.Foreign(listen[0].Port(), server.PID) }, nil
+	return server, func() error { return fence.CheckPortOwner(listen[0].Port(), server.PID) }, nil
 }
 
 func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt.Config {
@@ -137,7 +137,7 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	}
 	n.fences[cairn.ProtocolISCSI] = gate
 	n.exporters[cairn.ProtocolISCSI] = struct {
-		*fence.Keeper
+		*fence.FencedExporter
 		drivers.Quiescer
 	}{gate, exporter}
 	return nil

@@ -70,7 +70,7 @@ type Node struct {
 	loops     loops.Tracker
 	fencer    *replica.Fencer
 	// fences holds the packet filter fences of the exporters whose servers outlive this process.
-	fences  map[cairn.Protocol]*fence.Keeper
+	fences  map[cairn.Protocol]*fence.FencedExporter
 	volumes *volumeServer // nil if NBD is disabled
 	gauges
 	replicator   *replicator
@@ -163,9 +163,9 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.credentials.cluster = id
 	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
 	files := webdav.New(webdav.Config{
-		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: gateway.Named(n.member),
+		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
 	})
-	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.Keeper)
+	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.FencedExporter)
 	nfsExporter, err := openNFS(n.config, guard, n.logger)
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	}
 	n.replicator = newReplicator(n.member)
 	actor := replica.New(replica.Config{
-		Node: self, Viewer: n.member, Applier: replica.NewGatherer(n.member), Pools: n.pools.Drivers(),
+		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
 		Exporters: n.exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.Record(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
@@ -210,19 +210,19 @@ func (n *Node) assemble(ctx context.Context) error {
 		return prefixError("log", err)
 	}
 	n.runtime = actors.New(actors.Config{Logger: n.logger, PassTimeout: saver.MaxDuration})
-	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.Within(copyLimit), actor), n.shareOfReplica))
-	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.Within(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
+	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.FixedLimit(copyLimit), actor), n.shareOfReplica))
+	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.FixedLimit(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
 	shares := &share.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: id.Patience,
 		Workers: make(map[share.Action]share.Worker),
 	}
-	n.runtime.Handle(share.KindWork, shares.Work())
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), shares),
+	n.runtime.Handle(share.KindWork, shares.LongStepActor())
+	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.FixedLimit(decisionLimit), shares),
 		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
-	visitor := &replica.Visitor{Actor: actor, Wake: n.runtime.Wake}
+	visitor := &replica.Locker{Actor: actor, Wake: n.runtime.Wake}
 	shares.Workers[share.Import] = shares.Importer(visitor.ReceiveVolume)
 	coordinator, barrierServer := newBarrier(n.member, visitor)
-	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &group.Actor{
+	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.FixedLimit(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
 	}))
@@ -231,7 +231,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.traces = traces
 	n.waker = &wake.Dispatcher{
 		Node: self, Machine: n.member.Machine(),
-		Sources:   []wake.Source{replica.Woken, share.Woken, group.Woken},
+		Sources:   []wake.Source{replica.Woken, share.KeysToWake, group.KeysToWake},
 		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt},
 		Wake: func(key actors.Key) {
 			actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
@@ -257,7 +257,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
-		Explain: explainer.Explain(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
+		Explain: explainer.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
 		Storage: storage,
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,

@@ -93,4 +93,4 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 }
 
 // PoolUsed calls [pools.Used].
-func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.Used(dataDir, name) }
+func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.WasUsed(dataDir, name) }

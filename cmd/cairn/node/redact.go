@@ -21,7 +21,7 @@ var publicKeys = []string{
 
 // RedactedString lists the keys that are set in a validated configuration, one per line. It omits
 // values that may be secret.
-func (c Config) Disclose() string {
+func (c Config) RedactedString() string {
 	var out strings.Builder
 	writeRedacted(&out, "", "", reflect.ValueOf(c))
 	return out.String()

@@ -53,7 +53,7 @@ pool[1].zfs.create is set
 pool[1].over_subscription_percent = 100
 backup is set
 `
-	if got := config.Disclose(); got != want {
+	if got := config.RedactedString(); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 	for _, change := range [][2]string{

@@ -35,7 +35,7 @@ func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
 
 // openSMB creates the SMB exporter. It needs a packet filter fence, because Samba is a separate
 // process.
-func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, used func(drivers.ExportID) int64, logger *slog.Logger) (*fence.Keeper, error) {
+func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, used func(drivers.ExportID) int64, logger *slog.Logger) (*fence.FencedExporter, error) {
 	addresses, err := config.SMB.serviceAddresses(config)
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 	}
 	return newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolSMB, Exporter: exporter, Guard: guard, Logger: logger,
-		Foreign: func() error { return fence.Foreign(settings.Port, exporter.PID) },
+		Foreign: func() error { return fence.CheckPortOwner(settings.Port, exporter.PID) },
 		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: fenceTableName(cairn.ProtocolSMB), Port: settings.Port},
 	}, config.SMB.Interface, member)
 }

@@ -127,7 +127,7 @@ func TestJournalPriorities(t *testing.T) {
 			stat.Ino++
 		}
 		env := map[string]string{"JOURNAL_STREAM": fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)}
-		supervisor := SupervisorOf(func(name string) string { return env[name] })
+		supervisor := SupervisorFromEnv(func(name string) string { return env[name] })
 		logger := supervisor.newLogger(LogConfig{Level: "debug", Format: tt.format}, out, new(slog.LevelVar)).With("node", "n1").WithGroup("g")
 		for _, level := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError} {
 			logger.Log(t.Context(), level, "two\nlines")

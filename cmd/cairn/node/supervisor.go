@@ -74,7 +74,7 @@ type Supervisor struct {
 
 // SupervisorFromEnv reads the supervisor's settings from the environment variables that systemd
 // sets.
-func SupervisorOf(getenv func(string) string) Supervisor {
+func SupervisorFromEnv(getenv func(string) string) Supervisor {
 	s := Supervisor{Socket: getenv("NOTIFY_SOCKET"), journalStream: getenv("JOURNAL_STREAM")}
 	micros, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
 	if pid := getenv("WATCHDOG_PID"); err == nil && (pid == "" || pid == strconv.Itoa(os.Getpid())) {

@@ -31,7 +31,7 @@ func TestSupervisorWatchdog(t *testing.T) {
 		return string(text[:n])
 	}
 	env := map[string]string{"NOTIFY_SOCKET": socket, "WATCHDOG_USEC": "30000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
-	s := SupervisorOf(func(name string) string { return env[name] })
+	s := SupervisorFromEnv(func(name string) string { return env[name] })
 	ctx, cancel := context.WithCancel(t.Context())
 	ended, probes := make(chan struct{}), make(chan struct{}, 3)
 	for range 3 {
@@ -61,7 +61,7 @@ func TestSupervisorWatchdog(t *testing.T) {
 	<-ended
 
 	env["WATCHDOG_PID"] = "1" // The watchdog belongs to a parent process.
-	if s := SupervisorOf(func(name string) string { return env[name] }); s.Watchdog != 0 {
+	if s := SupervisorFromEnv(func(name string) string { return env[name] }); s.Watchdog != 0 {
 		t.Errorf("the watchdog of another process is taken for ours: %v", s.Watchdog)
 	}
 	if err := (Supervisor{}).notify("READY=1"); err != nil {

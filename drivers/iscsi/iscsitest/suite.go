@@ -24,7 +24,7 @@ var suites = []string{
 // CompareWithBareDisk fails the test if iscsi-test-cu reports different numbers of failures for a
 // Cairn volume and for a bare disk, which is a plain LUN of the same server without authentication.
 // The suite logs in as the hosts one and two, so both disks must admit them.
-func Compare(t *testing.T, volume cairn.ExportLocation, bare string, one, two cairn.AccessRule) {
+func CompareWithBareDisk(t *testing.T, volume cairn.ExportLocation, bare string, one, two cairn.AccessRule) {
 	t.Helper()
 	chap := cairn.AttachmentCHAP(one.ID, drivertest.VolumeSecret(one.ID))
 	ours := strings.Replace(volume.URL, "://", "://"+chap.User+"%"+chap.Password+"@", 1)

@@ -46,7 +46,7 @@ func checkWriteStatus(t *testing.T, what string, s *Session, want byte) {
 // CheckReservations checks that a persistent reservation keeps fencing a host through every change
 // of an exported volume. spec.Root must be a file. restart returns the exporter of a new process.
 // It is nil for a server that loses reservations on a restart and ties registrations to a session.
-func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, restart func() *iscsi.Exporter) {
+func CheckReservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, restart func() *iscsi.Exporter) {
 	const key = 7
 	holder, fenced, third := drivertest.VolumeRule("holder", cairn.AccessRW), drivertest.VolumeRule("fenced", cairn.AccessRW), drivertest.VolumeRule("third", cairn.AccessRW)
 	spec.Rules = []cairn.AccessRule{holder, fenced}
@@ -105,7 +105,7 @@ func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, rest
 
 // CheckInitiatorCase checks that a host whose initiator name has upper-case letters can log in with
 // that name and with its lower-case form.
-func Capitals(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) {
+func CheckInitiatorCase(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) {
 	rule, other := drivertest.VolumeRule("db1", cairn.AccessRW), drivertest.VolumeRule("db2", cairn.AccessRW)
 	rule.Initiator = "iqn.1991-05.com.microsoft:WIN-DB1"
 	lower := rule
@@ -126,7 +126,7 @@ func Capitals(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) {
 
 // CheckSectorSize checks that hosts see spec.SectorSize and can address the volume's last sector
 // with it. It removes the export and returns the capacity that hosts saw.
-func SectorSize(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) Capacity {
+func CheckSectorSize(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) Capacity {
 	t.Helper()
 	session := mustConnect(t, mustExport(t, e, spec), spec.Rules[0])
 	got, err := session.Capacity()

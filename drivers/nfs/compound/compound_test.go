@@ -112,7 +112,7 @@ func TestIsDirectory(t *testing.T) {
 }
 
 func TestProbeRejectsHostName(t *testing.T) {
-	if err := Reach(t.Context(), "n1:/srv"); !errors.Is(err, cairn.ErrInvalid) {
+	if err := Probe(t.Context(), "n1:/srv"); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("a name: %v, want cairn.ErrInvalid", err)
 	}
 }

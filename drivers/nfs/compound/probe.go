@@ -35,7 +35,7 @@ func Walk(path ...string) []*Args {
 // permission is not required. location is host:/path or nfs://host:port/path, where host is an IP
 // address. Probe returns cairn.ErrInvalid for any other form, and cairn.ErrUnavailable if the
 // server does not respond or the lookup fails.
-func Reach(ctx context.Context, location string) error {
+func Probe(ctx context.Context, location string) error {
 	address, path, err := parseLocation(location)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", location, cairn.ErrInvalid, err)

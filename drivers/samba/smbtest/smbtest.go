@@ -121,7 +121,7 @@ func (c *Client) Write(ctx context.Context, at cairn.ExportLocation, name string
 
 // RestrictToOwner sets a file's ACL so that only its owner has access, as the Security tab in
 // Windows would.
-func (c *Client) Keep(ctx context.Context, at cairn.ExportLocation, name string) error {
+func (c *Client) RestrictToOwner(ctx context.Context, at cairn.ExportLocation, name string) error {
 	return c.withShare(ctx, at, func(share *smb2.Share) error {
 		now, err := share.SecurityInfo(name, smb2.OwnerSecurityInformation)
 		if err != nil {

@@ -211,7 +211,7 @@ func TestReporter(t *testing.T) {
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: resize: no space")
 		},
 		"an actor that is blocked fails": func(f *fixture) {
-			actor := f.tracker.Actor(cairn.LoopSchedule, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
+			actor := f.tracker.Actor(cairn.LoopSchedule, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
 			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
 				f.Fatal(err)
 			}
@@ -220,7 +220,7 @@ func TestReporter(t *testing.T) {
 		"an actor that panics fails": func(f *fixture) {
 			func() {
 				defer func() { _ = recover() }()
-				_, _ = f.tracker.Actor(cairn.LoopReconcile, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
+				_, _ = f.tracker.Actor(cairn.LoopReconcile, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
 			}()
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
 		},

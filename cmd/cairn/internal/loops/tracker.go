@@ -102,7 +102,7 @@ func (t *Tracker) Actor(loop cairn.Loop, limit func(id string) time.Duration, ac
 }
 
 // FixedLimit returns a limit function for Tracker.Actor that gives every ID the same limit.
-func Within(limit time.Duration) func(id string) time.Duration {
+func FixedLimit(limit time.Duration) func(id string) time.Duration {
 	return func(string) time.Duration { return limit }
 }
 

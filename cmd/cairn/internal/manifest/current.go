@@ -30,7 +30,7 @@ type Listing struct {
 
 // FromListing converts a listing to a manifest of the cluster's current state. It omits objects
 // that are being deleted.
-func Current(l Listing) *Manifest {
+func FromListing(l Listing) *Manifest {
 	m := &Manifest{}
 	snapshots, backups := map[[2]string]scheduleSpec{}, map[[2]string]scheduleSpec{}
 	for _, s := range l.Schedules {

@@ -60,7 +60,7 @@ func parseAndCompare(text string, l Listing, o Options) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Compare(want, Current(l), o)
+	return Compare(want, FromListing(l), o)
 }
 
 // TestGolden runs the data-driven commands "export" and "plan [prune] [types] [member]". The output
@@ -82,7 +82,7 @@ func TestGolden(t *testing.T) {
 			var out strings.Builder
 			for _, c := range plan.Changes {
 				mark := ""
-				if c.Expects(cairn.ErrNotFound) {
+				if c.IsExpectedError(cairn.ErrNotFound) {
 					mark = " ?"
 				}
 				fmt.Fprintf(&out, "stage %d, line %d: %s%s\n", c.Stage, c.Line, c, mark)
@@ -97,7 +97,7 @@ func TestGolden(t *testing.T) {
 
 func exportYAML(t rapid.TB, l Listing) string {
 	t.Helper()
-	data, err := Current(l).Encode()
+	data, err := FromListing(l).Encode()
 	if err != nil {
 		t.Fatal(err)
 	}

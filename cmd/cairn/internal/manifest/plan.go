@@ -68,7 +68,7 @@ func (c Change) Object() string {
 
 // IsExpectedError reports whether earlier changes of the plan may resolve err, an error from a dry
 // run of this change.
-func (c Change) Expects(err error) bool {
+func (c Change) IsExpectedError(err error) bool {
 	return slices.ContainsFunc(c.dependsOn, func(target error) bool { return errors.Is(err, target) })
 }
 

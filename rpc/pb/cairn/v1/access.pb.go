@@ -28,7 +28,7 @@ type AccessTarget struct {
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// ID or name of a snapshot of that share; empty means the share itself.
 	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -88,7 +88,7 @@ func (x *AccessTarget) GetProject() string {
 // AccessRule grants one client, or a range of them, a level of access.
 type AccessRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// "ip", "user" or "cert".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -96,9 +96,10 @@ type AccessRule struct {
 	Who string `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
 	// "rw" or "ro".
 	Level string `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
-	// Manila's state: queued_to_apply, applying, active, queued_to_update, updating, queued_to_deny, denying or error.
+	// Manila's state: queued_to_apply, applying, active, queued_to_update, updating, queued_to_deny,
+	// denying or error.
 	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// The name that a user logs in with over SMB; empty for other rules.
 	Login         string `protobuf:"bytes,7,opt,name=login,proto3" json:"login,omitempty"`
@@ -185,12 +186,12 @@ func (x *AccessRule) GetLogin() string {
 	return ""
 }
 
-// NewPassword is shown once.
+// NewPassword is a generated password. It is returned only once.
 type NewPassword struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The user.
 	Who string `protobuf:"bytes,1,opt,name=who,proto3" json:"who,omitempty"`
-	// What to type. Cairn keeps only a salted hash of it.
+	// The password in clear text. Cairn stores only a salted hash of it.
 	Password      string `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -243,9 +244,9 @@ func (x *NewPassword) GetPassword() string {
 // AllowAccessRequest describes the rule.
 type AllowAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// What is opened.
+	// The share or snapshot to grant access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// "ip", "user" or "cert".
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -329,9 +330,9 @@ type AllowAccessResponse struct {
 	Rule *AccessRule `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
 	// Set for a new user rule.
 	Password *NewPassword `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -395,18 +396,18 @@ func (x *AllowAccessResponse) GetTask() *Task {
 	return nil
 }
 
-// DenyAccessRequest names the rule to take away.
+// DenyAccessRequest names the rule to remove.
 type DenyAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// What is closed.
+	// The share or snapshot to revoke access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// ID of the rule, or empty if kind and who are given.
 	Rule string `protobuf:"bytes,3,opt,name=rule,proto3" json:"rule,omitempty"`
-	// With who: instead of the ID.
+	// Kind of the rule. Together with who, it identifies the rule instead of its ID.
 	Kind string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
-	// With kind: instead of the ID.
+	// Client of the rule. Together with kind, it identifies the rule instead of its ID.
 	Who           string `protobuf:"bytes,5,opt,name=who,proto3" json:"who,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -477,14 +478,14 @@ func (x *DenyAccessRequest) GetWho() string {
 	return ""
 }
 
-// DenyAccessResponse says which rule goes.
+// DenyAccessResponse identifies the rule that is being removed.
 type DenyAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The rule's ID; it is in ListAccess until it is enforced everywhere.
+	// The rule's ID. ListAccess returns the rule until its removal is enforced everywhere.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -541,14 +542,14 @@ func (x *DenyAccessResponse) GetTask() *Task {
 	return nil
 }
 
-// SetAccessRequest is a whole set.
+// SetAccessRequest holds the complete set of rules for a target.
 type SetAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// What is opened to exactly these.
+	// The share or snapshot whose rules are replaced.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// Only kind, who and level count.
+	// The new rules. Only kind, who and level are used.
 	Rules         []*AccessRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -608,13 +609,13 @@ func (x *SetAccessRequest) GetRules() []*AccessRule {
 // SetAccessResponse holds the set.
 type SetAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The rules, those on their way out included.
+	// All rules, including those that are being removed.
 	Rules []*AccessRule `protobuf:"bytes,1,rep,name=rules,proto3" json:"rules,omitempty"`
-	// One for each user that is new.
+	// One password for each new user.
 	Passwords []*NewPassword `protobuf:"bytes,2,rep,name=passwords,proto3" json:"passwords,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -681,7 +682,7 @@ func (x *SetAccessResponse) GetTask() *Task {
 // ResetPasswordRequest names a user rule.
 type ResetPasswordRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// A share or snapshot that the user has access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
@@ -747,11 +748,12 @@ type ResetPasswordResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent in a dry run.
 	Password *NewPassword `protobuf:"bytes,1,opt,name=password,proto3" json:"password,omitempty"`
-	// The shares and snapshots that the password opens, by ID. It is enforced on each when the user's rule there is active.
+	// The shares and snapshots that the password gives access to, by ID. It takes effect on each one
+	// when the user's rule there is active.
 	Targets []*AccessTarget `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -818,9 +820,9 @@ func (x *ResetPasswordResponse) GetTask() *Task {
 // ListAccessRequest names the target.
 type ListAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whose rules.
+	// The share or snapshot whose rules are listed.
 	Target *AccessTarget `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

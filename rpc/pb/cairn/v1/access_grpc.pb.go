@@ -30,17 +30,19 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AccessService says who may reach a share or a mounted snapshot. A target without rules is reached by nobody.
+// AccessService controls which clients may access a share or a mounted snapshot. A target without
+// rules is not accessible.
 type AccessServiceClient interface {
-	// AllowAccess adds one rule, or changes the level of the one that the client has. For a new user it makes a password, which is shown
-	// in this answer only.
+	// AllowAccess adds a rule, or changes the level of the client's existing rule. For a new user it
+	// generates a password, which is returned only in this response.
 	AllowAccess(ctx context.Context, in *AllowAccessRequest, opts ...grpc.CallOption) (*AllowAccessResponse, error)
-	// DenyAccess takes one rule away; it is enforced for clients that are connected, too.
+	// DenyAccess removes a rule. The removal also applies to clients that are already connected.
 	DenyAccess(ctx context.Context, in *DenyAccessRequest, opts ...grpc.CallOption) (*DenyAccessResponse, error)
-	// SetAccess makes the given rules the whole set, in one step.
+	// SetAccess atomically replaces all rules of a target.
 	SetAccess(ctx context.Context, in *SetAccessRequest, opts ...grpc.CallOption) (*SetAccessResponse, error)
-	// ResetPassword gives a user a new password, which is shown in this response only. The old one stops working, and SMB sessions
-	// that used it end. An SMB user has one password for all SMB shares of a project.
+	// ResetPassword generates a new password for a user, and returns it only in this response. The
+	// old password stops working, and SMB sessions that used it end. An SMB user has one password for
+	// all SMB shares of a project.
 	ResetPassword(ctx context.Context, in *ResetPasswordRequest, opts ...grpc.CallOption) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(ctx context.Context, in *ListAccessRequest, opts ...grpc.CallOption) (*ListAccessResponse, error)
@@ -108,17 +110,19 @@ func (c *accessServiceClient) ListAccess(ctx context.Context, in *ListAccessRequ
 // All implementations must embed UnimplementedAccessServiceServer
 // for forward compatibility.
 //
-// AccessService says who may reach a share or a mounted snapshot. A target without rules is reached by nobody.
+// AccessService controls which clients may access a share or a mounted snapshot. A target without
+// rules is not accessible.
 type AccessServiceServer interface {
-	// AllowAccess adds one rule, or changes the level of the one that the client has. For a new user it makes a password, which is shown
-	// in this answer only.
+	// AllowAccess adds a rule, or changes the level of the client's existing rule. For a new user it
+	// generates a password, which is returned only in this response.
 	AllowAccess(context.Context, *AllowAccessRequest) (*AllowAccessResponse, error)
-	// DenyAccess takes one rule away; it is enforced for clients that are connected, too.
+	// DenyAccess removes a rule. The removal also applies to clients that are already connected.
 	DenyAccess(context.Context, *DenyAccessRequest) (*DenyAccessResponse, error)
-	// SetAccess makes the given rules the whole set, in one step.
+	// SetAccess atomically replaces all rules of a target.
 	SetAccess(context.Context, *SetAccessRequest) (*SetAccessResponse, error)
-	// ResetPassword gives a user a new password, which is shown in this response only. The old one stops working, and SMB sessions
-	// that used it end. An SMB user has one password for all SMB shares of a project.
+	// ResetPassword generates a new password for a user, and returns it only in this response. The
+	// old password stops working, and SMB sessions that used it end. An SMB user has one password for
+	// all SMB shares of a project.
 	ResetPassword(context.Context, *ResetPasswordRequest) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error)

@@ -24,18 +24,19 @@ const (
 // ShareType is a set of extra specs with a name.
 type ShareType struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique.
+	// Unique name of the type.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Free text.
+	// Free-form description.
 	Description string `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
 	// "files" or "block".
 	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
-	// Extra specs: driver, replication_type (readable: standbys are read, over WebDAV; dr: they are not), failover (manual or auto), max_rpo (a time such as 30s: how much
-	// an automatic failover may leave behind), and the booleans snapshot_support,
-	// create_share_from_snapshot_support, revert_to_snapshot_support and mount_snapshot_support; further ones must be
-	// driver-qualified, such as zfs:compression.
+	// Extra specs: driver; replication_type (readable: clients can read standbys over WebDAV; dr:
+	// they cannot); failover (manual or auto); max_rpo (a duration such as 30s: the most recent
+	// writes that an automatic failover may lose); and the booleans snapshot_support,
+	// create_share_from_snapshot_support, revert_to_snapshot_support and mount_snapshot_support.
+	// Driver-specific keys need the driver's prefix, such as zfs:compression.
 	Specs map[string]string `protobuf:"bytes,4,rep,name=specs,proto3" json:"specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt     string `protobuf:"bytes,5,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -109,9 +110,9 @@ func (x *ShareType) GetCreatedAt() string {
 // CreateTypeRequest describes the type.
 type CreateTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name, description, format and specs count.
+	// The new type. Only name, description, format and specs are used.
 	Type          *ShareType `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -207,10 +208,10 @@ func (x *CreateTypeResponse) GetType() *ShareType {
 	return nil
 }
 
-// ListTypesRequest has no selection.
+// ListTypesRequest has no filters.
 type ListTypesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -302,9 +303,9 @@ func (x *ListTypesResponse) GetTypes() []*ShareType {
 // GetTypeRequest names a type.
 type GetTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name.
+	// Name of the type.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -403,9 +404,9 @@ func (x *GetTypeResponse) GetType() *ShareType {
 // DeleteTypeRequest names a type.
 type DeleteTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name.
+	// Name of the type.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -492,22 +493,23 @@ func (*DeleteTypeResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
-// Quota is limits and usage of one project.
+// Quota holds the limits and usage of one project.
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The project.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
-	// What it may have; -1 means unlimited.
+	// The project's limits; -1 means unlimited.
 	Limits *Amounts `protobuf:"bytes,2,opt,name=limits,proto3" json:"limits,omitempty"`
-	// What it has, without the volumes that have a limit of their own.
+	// The project's usage, excluding volumes where they have a separate limit.
 	Usage *Amounts `protobuf:"bytes,3,opt,name=usage,proto3" json:"usage,omitempty"`
-	// What volumes it may have; -1 means unlimited. What is absent has no limit of its own: volumes count against that of shares.
+	// Separate limits for volumes; -1 means unlimited. Where a limit is absent, volumes count against
+	// the limit for shares.
 	VolumeLimits *VolumeLimits `protobuf:"bytes,4,opt,name=volume_limits,json=volumeLimits,proto3" json:"volume_limits,omitempty"`
-	// What volumes it has.
+	// Usage by the project's volumes.
 	VolumeUsage *Amounts `protobuf:"bytes,5,opt,name=volume_usage,json=volumeUsage,proto3" json:"volume_usage,omitempty"`
-	// What its members may add to the replicated state; -1 means unlimited.
+	// Limits on what the project may add to the replicated state; -1 means unlimited.
 	FootprintLimits *Footprint `protobuf:"bytes,6,opt,name=footprint_limits,json=footprintLimits,proto3" json:"footprint_limits,omitempty"`
-	// What it has there.
+	// The project's current part of the replicated state.
 	Footprint     *Footprint `protobuf:"bytes,7,opt,name=footprint,proto3" json:"footprint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -595,9 +597,10 @@ func (x *Quota) GetFootprint() *Footprint {
 // Footprint is a project's part of the state that every node keeps in memory.
 type Footprint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number of shares and volumes, also in the recycle bin, snapshots, access rules, attachments, groups and group snapshots.
+	// Number of shares and volumes (including those in the recycle bin), snapshots, access rules,
+	// attachments, groups and group snapshots.
 	Records int64 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
-	// Length of their names, descriptions and metadata.
+	// Total length of their names, descriptions and metadata.
 	MetadataBytes int64 `protobuf:"varint,2,opt,name=metadata_bytes,json=metadataBytes,proto3" json:"metadata_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -647,16 +650,16 @@ func (x *Footprint) GetMetadataBytes() int64 {
 	return 0
 }
 
-// VolumeLimits bounds volumes apart from file shares.
+// VolumeLimits limits volumes separately from file shares.
 type VolumeLimits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of volumes.
 	Volumes *int64 `protobuf:"varint,1,opt,name=volumes,proto3,oneof" json:"volumes,omitempty"`
-	// Sum of their sizes.
+	// Total size of the volumes in bytes.
 	Bytes *int64 `protobuf:"varint,2,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
-	// Number of their snapshots.
+	// Number of volume snapshots.
 	Snapshots *int64 `protobuf:"varint,3,opt,name=snapshots,proto3,oneof" json:"snapshots,omitempty"`
-	// Sum of the sizes of these.
+	// Total size of the volume snapshots in bytes.
 	SnapshotBytes *int64 `protobuf:"varint,4,opt,name=snapshot_bytes,json=snapshotBytes,proto3,oneof" json:"snapshot_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -720,16 +723,16 @@ func (x *VolumeLimits) GetSnapshotBytes() int64 {
 	return 0
 }
 
-// Amounts counts what quotas bound.
+// Amounts holds the quantities that quotas limit.
 type Amounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of shares.
 	Shares int64 `protobuf:"varint,1,opt,name=shares,proto3" json:"shares,omitempty"`
-	// Sum of their sizes.
+	// Total size of the shares in bytes.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Number of snapshots.
 	Snapshots int64 `protobuf:"varint,3,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// Sum of their shares' sizes.
+	// Total size of the snapshots in bytes. Each counts with the size of its share.
 	SnapshotBytes int64 `protobuf:"varint,4,opt,name=snapshot_bytes,json=snapshotBytes,proto3" json:"snapshot_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -798,7 +801,7 @@ type GetQuotaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty means the caller's project.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -897,29 +900,30 @@ func (x *GetQuotaResponse) GetQuota() *Quota {
 // SetQuotaRequest changes the limits that are set.
 type SetQuotaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The project.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// Number of shares; -1 means unlimited.
 	Shares *int64 `protobuf:"varint,3,opt,name=shares,proto3,oneof" json:"shares,omitempty"`
-	// Bytes; -1 means unlimited.
+	// Total size of shares in bytes; -1 means unlimited.
 	Bytes *int64 `protobuf:"varint,4,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// Number of snapshots; -1 means unlimited.
 	Snapshots *int64 `protobuf:"varint,5,opt,name=snapshots,proto3,oneof" json:"snapshots,omitempty"`
-	// Bytes; -1 means unlimited.
+	// Total size of snapshots in bytes; -1 means unlimited.
 	SnapshotBytes *int64 `protobuf:"varint,6,opt,name=snapshot_bytes,json=snapshotBytes,proto3,oneof" json:"snapshot_bytes,omitempty"`
-	// Number of volumes; -1 means unlimited, and -2 that they count among the shares again, as they do until this is set.
+	// Number of volumes. -1 means unlimited. -2 restores the default, in which volumes count against
+	// the limit for shares.
 	Volumes *int64 `protobuf:"varint,7,opt,name=volumes,proto3,oneof" json:"volumes,omitempty"`
-	// Bytes of volumes; likewise.
+	// Total size of volumes in bytes; -1 and -2 as for volumes.
 	VolumeBytes *int64 `protobuf:"varint,8,opt,name=volume_bytes,json=volumeBytes,proto3,oneof" json:"volume_bytes,omitempty"`
-	// Number of snapshots of volumes; likewise.
+	// Number of volume snapshots; -1 and -2 as for volumes.
 	VolumeSnapshots *int64 `protobuf:"varint,9,opt,name=volume_snapshots,json=volumeSnapshots,proto3,oneof" json:"volume_snapshots,omitempty"`
-	// Bytes of snapshots of volumes; likewise.
+	// Total size of volume snapshots in bytes; -1 and -2 as for volumes.
 	VolumeSnapshotBytes *int64 `protobuf:"varint,10,opt,name=volume_snapshot_bytes,json=volumeSnapshotBytes,proto3,oneof" json:"volume_snapshot_bytes,omitempty"`
 	// Records of the project's Footprint; -1 means unlimited, and -2 the default.
 	Records *int64 `protobuf:"varint,11,opt,name=records,proto3,oneof" json:"records,omitempty"`
-	// Metadata bytes of the project's Footprint; likewise.
+	// Metadata bytes of the project's Footprint; -1 means unlimited, and -2 the default.
 	MetadataBytes *int64 `protobuf:"varint,12,opt,name=metadata_bytes,json=metadataBytes,proto3,oneof" json:"metadata_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1085,10 +1089,10 @@ func (x *SetQuotaResponse) GetQuota() *Quota {
 	return nil
 }
 
-// ListQuotasRequest has no selection.
+// ListQuotasRequest has no filters.
 type ListQuotasRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1180,17 +1184,17 @@ func (x *ListQuotasResponse) GetQuotas() []*Quota {
 // ListTasksRequest selects tasks.
 type ListTasksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty means the caller's project; "*" means all, for callers who are bound to no project.
+	// Empty means the caller's project. "*" means all projects, for callers who are not bound to one.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
-	// Only running ones.
+	// List only running tasks.
 	Running bool `protobuf:"varint,2,opt,name=running,proto3" json:"running,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
-	// At most so many; 0 means 1000.
+	// Maximum number of results; 0 means 1000.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous answer.
+	// The next_page_token of the previous response.
 	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Also every ended task that is retained.
+	// Also list all ended tasks that are still retained.
 	All bool `protobuf:"varint,6,opt,name=all,proto3" json:"all,omitempty"`
 	// Only the tasks of the share with this ID or name.
 	Share         string `protobuf:"bytes,7,opt,name=share,proto3" json:"share,omitempty"`
@@ -1337,9 +1341,9 @@ type GetTaskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or name of the share.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
 	// ID of the task, instead of share.
 	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
@@ -1456,9 +1460,11 @@ type WaitTaskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of the task.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Task.etag as last seen: the call returns when the task has ended or has another one. Empty: when it has ended or is blocked.
+	// The last Task.etag that the caller saw. The call returns when the task has ended or its etag
+	// differs. If empty, the call returns when the task has ended or is blocked.
 	Etag string `protobuf:"bytes,2,opt,name=etag,proto3" json:"etag,omitempty"`
-	// The longest wait, in milliseconds: up to 60000; 0 means 20000. The call returns before its own deadline.
+	// The longest wait, in milliseconds: up to 60000; 0 means 20000. The call returns before its own
+	// deadline.
 	TimeoutMs     int64 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1564,11 +1570,11 @@ func (x *WaitTaskResponse) GetTask() *Task {
 // CancelTaskRequest names a task or a share.
 type CancelTaskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// ID of the task, instead of share.
 	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
@@ -1680,16 +1686,16 @@ func (x *CancelTaskResponse) GetTask() *Task {
 	return nil
 }
 
-// User is a client certificate.
+// User is the holder of a client certificate.
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique.
+	// Unique name of the user.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// admin, operator, member or reader.
 	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
-	// Of a member, and of a reader of one project.
+	// The project of a member, or of a reader who is limited to one project.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt     string `protobuf:"bytes,4,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1756,13 +1762,13 @@ func (x *User) GetExpiresAt() string {
 // CreateUserRequest holds a certificate signing request.
 type CreateUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name, role and project count.
+	// The user. Only name, role and project are used.
 	User *User `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	// PKCS #10, DER. The private key stays with the caller.
 	Csr []byte `protobuf:"bytes,3,opt,name=csr,proto3" json:"csr,omitempty"`
-	// Days that the certificate is good for; 0 means 365, at most 3650.
+	// Validity of the certificate in days; 0 means 365, at most 3650.
 	TtlDays       int64 `protobuf:"varint,4,opt,name=ttl_days,json=ttlDays,proto3" json:"ttl_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1831,9 +1837,9 @@ type CreateUserResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The user.
 	User *User `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// PEM.
+	// The user's certificate (PEM).
 	Certificate string `protobuf:"bytes,2,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA, PEM; two certificates while it is being replaced.
+	// The cluster's CA certificate (PEM). There are two during a CA rotation.
 	Ca            string `protobuf:"bytes,3,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1890,10 +1896,10 @@ func (x *CreateUserResponse) GetCa() string {
 	return ""
 }
 
-// ListUsersRequest has no selection.
+// ListUsersRequest has no filters.
 type ListUsersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1985,9 +1991,9 @@ func (x *ListUsersResponse) GetUsers() []*User {
 // DeleteUserRequest names a user.
 type DeleteUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name.
+	// Name of the user.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2077,9 +2083,9 @@ func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
 // RefreshUserRequest holds the caller's certificate.
 type RefreshUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// PEM.
+	// The caller's current certificate (PEM).
 	Certificate   string `protobuf:"bytes,2,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2129,10 +2135,10 @@ func (x *RefreshUserRequest) GetCertificate() string {
 	return ""
 }
 
-// RefreshUserResponse holds what replaces it.
+// RefreshUserResponse holds the re-signed certificate.
 type RefreshUserResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// PEM.
+	// The new certificate (PEM).
 	Certificate string `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// The certificates of the cluster's CA, PEM.
 	Ca            string `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
@@ -2224,9 +2230,9 @@ func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
 // CreateLoginResponse holds the link, which is a secret.
 type CreateLoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Open it in a browser.
+	// The URL to open in a browser.
 	Url string `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt     string `protobuf:"bytes,2,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2276,30 +2282,30 @@ func (x *CreateLoginResponse) GetExpiresAt() string {
 	return ""
 }
 
-// Event is something that happened.
+// Event is one entry of the event log.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Counts without gaps from 1.
+	// Sequence number. It starts at 1 and has no gaps.
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	// Raft index of its cause.
+	// Raft index of the command that caused the event.
 	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	// RFC 3339.
+	// Time of the event (RFC 3339).
 	At string `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
 	// Such as "share.created".
 	Kind string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
 	// Project of the resource; empty if it has none.
 	Project string `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
-	// kind/name.
+	// The resource, as kind/name.
 	Resource string `protobuf:"bytes,6,opt,name=resource,proto3" json:"resource,omitempty"`
 	// ID of the resource.
 	Id string `protobuf:"bytes,7,opt,name=id,proto3" json:"id,omitempty"`
-	// One line for people.
+	// Human-readable description in one line.
 	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
-	// Who asked for the change; empty if the cluster made it by itself.
+	// The user who requested the change; empty if the cluster initiated it.
 	User string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
-	// IP address that the user asked from.
+	// IP address of the user's request.
 	Address string `protobuf:"bytes,10,opt,name=address,proto3" json:"address,omitempty"`
-	// Interface that the user asked by, such as "grpc".
+	// Interface of the user's request, such as "grpc".
 	Via           string `protobuf:"bytes,11,opt,name=via,proto3" json:"via,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2415,21 +2421,21 @@ func (x *Event) GetVia() string {
 // ListEventsRequest selects events.
 type ListEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those after this sequence number.
+	// List only events after this sequence number.
 	After uint64 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
-	// At most so many; 0 means 1000.
+	// Maximum number of results; 0 means 1000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// Only of resources with this ID.
+	// Select only the events of the resource with this ID.
 	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
-	// Empty means the caller's project, or with an ID whichever the caller may see; "*" means all, for callers who are bound to
-	// no project.
+	// Empty means the caller's project or, if id is set, any project that the caller may see. "*"
+	// means all projects, for callers who are not bound to one.
 	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,5,opt,name=read,proto3" json:"read,omitempty"`
-	// Only those at or after this time, RFC 3339.
+	// List only events at or after this time (RFC 3339).
 	Since string `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
-	// Only the history of this resource, kind/name or kind/ID, which may be deleted by now. That of a share or volume includes its
-	// snapshots and replicas.
+	// List only the history of this resource, given as kind/name or kind/ID. The resource may have
+	// been deleted. The history of a share or volume includes its snapshots and replicas.
 	Resource      string `protobuf:"bytes,7,opt,name=resource,proto3" json:"resource,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2521,10 +2527,11 @@ type ListEventsResponse struct {
 	Events []*Event `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	// Sequence number of the newest event in the cluster.
 	Newest uint64 `protobuf:"varint,2,opt,name=newest,proto3" json:"newest,omitempty"`
-	// The resource that was asked for, as kind/ID. Empty from nodes that do not know the field resource: they list all events.
+	// The requested resource, as kind/ID. Empty if the node does not support the request field
+	// resource and has listed all events.
 	Resource string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
-	// No selected event after this sequence number has been evicted. Each project retains its own newest events, so a list of all
-	// projects has gaps before it.
+	// No selected event after this sequence number has been evicted. Each project retains its own
+	// newest events, so a list of all projects has gaps before it.
 	CompleteAfter uint64 `protobuf:"varint,4,opt,name=complete_after,json=completeAfter,proto3" json:"complete_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2588,15 +2595,15 @@ func (x *ListEventsResponse) GetCompleteAfter() uint64 {
 	return 0
 }
 
-// FollowEventsRequest says where to begin.
+// FollowEventsRequest selects events and a starting point.
 type FollowEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Events after this sequence number; 0 means from the oldest that is kept.
+	// Stream the events after this sequence number; 0 starts at the oldest retained event.
 	After uint64 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
-	// Only of resources with this ID.
+	// Select only the events of the resource with this ID.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Empty means the caller's project, or with an ID whichever the caller may see; "*" means all, for callers who are bound to
-	// no project.
+	// Empty means the caller's project or, if id is set, any project that the caller may see. "*"
+	// means all projects, for callers who are not bound to one.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Only the history of this resource, as in ListEventsRequest.
 	Resource      string `protobuf:"bytes,4,opt,name=resource,proto3" json:"resource,omitempty"`
@@ -2662,12 +2669,12 @@ func (x *FollowEventsRequest) GetResource() string {
 	return ""
 }
 
-// FollowEventsResponse is one event, or a sign of life.
+// FollowEventsResponse is one event, or a heartbeat.
 type FollowEventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Absent in a sign of life.
+	// The event; absent in a heartbeat.
 	Event *Event `protobuf:"bytes,1,opt,name=event,proto3" json:"event,omitempty"`
-	// All events up to here have been considered: resume from here.
+	// All events up to this sequence number have been processed. Use it to resume.
 	Seq           uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,15 +29,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// TypeService is the catalogue of share types.
+// TypeService manages share types.
 type TypeServiceClient interface {
-	// CreateType adds a share type. The same name with the same content is the same type.
+	// CreateType adds a share type. Repeating it with the same name and content returns the existing
+	// type.
 	CreateType(ctx context.Context, in *CreateTypeRequest, opts ...grpc.CallOption) (*CreateTypeResponse, error)
 	// ListTypes returns the types in order of name.
 	ListTypes(ctx context.Context, in *ListTypesRequest, opts ...grpc.CallOption) (*ListTypesResponse, error)
 	// GetType returns one type.
 	GetType(ctx context.Context, in *GetTypeRequest, opts ...grpc.CallOption) (*GetTypeResponse, error)
-	// DeleteType removes a type that no share has.
+	// DeleteType removes a type that no share uses.
 	DeleteType(ctx context.Context, in *DeleteTypeRequest, opts ...grpc.CallOption) (*DeleteTypeResponse, error)
 }
 
@@ -93,15 +94,16 @@ func (c *typeServiceClient) DeleteType(ctx context.Context, in *DeleteTypeReques
 // All implementations must embed UnimplementedTypeServiceServer
 // for forward compatibility.
 //
-// TypeService is the catalogue of share types.
+// TypeService manages share types.
 type TypeServiceServer interface {
-	// CreateType adds a share type. The same name with the same content is the same type.
+	// CreateType adds a share type. Repeating it with the same name and content returns the existing
+	// type.
 	CreateType(context.Context, *CreateTypeRequest) (*CreateTypeResponse, error)
 	// ListTypes returns the types in order of name.
 	ListTypes(context.Context, *ListTypesRequest) (*ListTypesResponse, error)
 	// GetType returns one type.
 	GetType(context.Context, *GetTypeRequest) (*GetTypeResponse, error)
-	// DeleteType removes a type that no share has.
+	// DeleteType removes a type that no share uses.
 	DeleteType(context.Context, *DeleteTypeRequest) (*DeleteTypeResponse, error)
 	mustEmbedUnimplementedTypeServiceServer()
 }
@@ -256,11 +258,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// QuotaService bounds what projects may have.
+// QuotaService limits the resources of projects.
 type QuotaServiceClient interface {
 	// GetQuota returns limits and usage of a project.
 	GetQuota(ctx context.Context, in *GetQuotaRequest, opts ...grpc.CallOption) (*GetQuotaResponse, error)
-	// SetQuota changes limits. What a project has already stays.
+	// SetQuota changes limits. Existing resources are not affected.
 	SetQuota(ctx context.Context, in *SetQuotaRequest, opts ...grpc.CallOption) (*SetQuotaResponse, error)
 	// ListQuotas returns every project that has limits or usage.
 	ListQuotas(ctx context.Context, in *ListQuotasRequest, opts ...grpc.CallOption) (*ListQuotasResponse, error)
@@ -308,11 +310,11 @@ func (c *quotaServiceClient) ListQuotas(ctx context.Context, in *ListQuotasReque
 // All implementations must embed UnimplementedQuotaServiceServer
 // for forward compatibility.
 //
-// QuotaService bounds what projects may have.
+// QuotaService limits the resources of projects.
 type QuotaServiceServer interface {
 	// GetQuota returns limits and usage of a project.
 	GetQuota(context.Context, *GetQuotaRequest) (*GetQuotaResponse, error)
-	// SetQuota changes limits. What a project has already stays.
+	// SetQuota changes limits. Existing resources are not affected.
 	SetQuota(context.Context, *SetQuotaRequest) (*SetQuotaResponse, error)
 	// ListQuotas returns every project that has limits or usage.
 	ListQuotas(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error)
@@ -445,15 +447,17 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// TaskService looks at operations on shares.
+// TaskService lists, awaits and cancels long-running operations.
 type TaskServiceClient interface {
-	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each share.
+	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each
+	// share.
 	ListTasks(ctx context.Context, in *ListTasksRequest, opts ...grpc.CallOption) (*ListTasksResponse, error)
 	// GetTask returns a task by its ID, or the newest task that locks or moves a share.
 	GetTask(ctx context.Context, in *GetTaskRequest, opts ...grpc.CallOption) (*GetTaskResponse, error)
-	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not an error of this call.
+	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not
+	// an error of this call.
 	WaitTask(ctx context.Context, in *WaitTaskRequest, opts ...grpc.CallOption) (*WaitTaskResponse, error)
-	// CancelTask gives up a task that can be given up without loss.
+	// CancelTask cancels a task, if that is possible without data loss.
 	CancelTask(ctx context.Context, in *CancelTaskRequest, opts ...grpc.CallOption) (*CancelTaskResponse, error)
 }
 
@@ -509,15 +513,17 @@ func (c *taskServiceClient) CancelTask(ctx context.Context, in *CancelTaskReques
 // All implementations must embed UnimplementedTaskServiceServer
 // for forward compatibility.
 //
-// TaskService looks at operations on shares.
+// TaskService lists, awaits and cancels long-running operations.
 type TaskServiceServer interface {
-	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each share.
+	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each
+	// share.
 	ListTasks(context.Context, *ListTasksRequest) (*ListTasksResponse, error)
 	// GetTask returns a task by its ID, or the newest task that locks or moves a share.
 	GetTask(context.Context, *GetTaskRequest) (*GetTaskResponse, error)
-	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not an error of this call.
+	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not
+	// an error of this call.
 	WaitTask(context.Context, *WaitTaskRequest) (*WaitTaskResponse, error)
-	// CancelTask gives up a task that can be given up without loss.
+	// CancelTask cancels a task, if that is possible without data loss.
 	CancelTask(context.Context, *CancelTaskRequest) (*CancelTaskResponse, error)
 	mustEmbedUnimplementedTaskServiceServer()
 }
@@ -674,17 +680,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// UserService is who may talk to the cluster.
+// UserService manages the users of the cluster and their certificates.
 type UserServiceClient interface {
-	// CreateUser signs a client certificate. A user that exists gets a new certificate, and the old one ends.
+	// CreateUser signs a client certificate. For an existing user, it issues a new certificate and
+	// revokes the old one.
 	CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*CreateUserResponse, error)
 	// ListUsers returns the users in order of name.
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
-	// DeleteUser revokes a user's certificate at once.
+	// DeleteUser revokes a user's certificate immediately.
 	DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error)
-	// CreateLogin makes a link that logs the caller in to the console, in a browser. It works once, for a minute.
+	// CreateLogin creates a link that logs the caller in to the web console. The link works once, and
+	// expires after a minute.
 	CreateLogin(ctx context.Context, in *CreateLoginRequest, opts ...grpc.CallOption) (*CreateLoginResponse, error)
-	// RefreshUser has the CA that is replacing the cluster's sign the caller's certificate, too. Key, serial number and end stay as they are.
+	// RefreshUser re-signs the caller's certificate with the new CA during a CA rotation. The key,
+	// serial number and expiry do not change.
 	RefreshUser(ctx context.Context, in *RefreshUserRequest, opts ...grpc.CallOption) (*RefreshUserResponse, error)
 }
 
@@ -750,17 +759,20 @@ func (c *userServiceClient) RefreshUser(ctx context.Context, in *RefreshUserRequ
 // All implementations must embed UnimplementedUserServiceServer
 // for forward compatibility.
 //
-// UserService is who may talk to the cluster.
+// UserService manages the users of the cluster and their certificates.
 type UserServiceServer interface {
-	// CreateUser signs a client certificate. A user that exists gets a new certificate, and the old one ends.
+	// CreateUser signs a client certificate. For an existing user, it issues a new certificate and
+	// revokes the old one.
 	CreateUser(context.Context, *CreateUserRequest) (*CreateUserResponse, error)
 	// ListUsers returns the users in order of name.
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
-	// DeleteUser revokes a user's certificate at once.
+	// DeleteUser revokes a user's certificate immediately.
 	DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error)
-	// CreateLogin makes a link that logs the caller in to the console, in a browser. It works once, for a minute.
+	// CreateLogin creates a link that logs the caller in to the web console. The link works once, and
+	// expires after a minute.
 	CreateLogin(context.Context, *CreateLoginRequest) (*CreateLoginResponse, error)
-	// RefreshUser has the CA that is replacing the cluster's sign the caller's certificate, too. Key, serial number and end stay as they are.
+	// RefreshUser re-signs the caller's certificate with the new CA during a CA rotation. The key,
+	// serial number and expiry do not change.
 	RefreshUser(context.Context, *RefreshUserRequest) (*RefreshUserResponse, error)
 	mustEmbedUnimplementedUserServiceServer()
 }
@@ -939,12 +951,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// EventService is the history of what happened.
+// EventService provides the cluster's event log.
 type EventServiceClient interface {
 	// ListEvents returns events after a sequence number, oldest first.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
-	// FollowEvents streams events, ordered and without gaps. A reader that is too slow, or that asks for events which are no
-	// longer kept, is told so with an error and never skipped silently; it resumes with the last sequence number that it saw.
+	// FollowEvents streams events in order and without gaps. A reader that is too slow, or requests
+	// events that are no longer retained, gets an error: events are never skipped silently. To
+	// resume, pass the last sequence number that was received.
 	FollowEvents(ctx context.Context, in *FollowEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowEventsResponse], error)
 }
 
@@ -989,12 +1002,13 @@ type EventService_FollowEventsClient = grpc.ServerStreamingClient[FollowEventsRe
 // All implementations must embed UnimplementedEventServiceServer
 // for forward compatibility.
 //
-// EventService is the history of what happened.
+// EventService provides the cluster's event log.
 type EventServiceServer interface {
 	// ListEvents returns events after a sequence number, oldest first.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
-	// FollowEvents streams events, ordered and without gaps. A reader that is too slow, or that asks for events which are no
-	// longer kept, is told so with an error and never skipped silently; it resumes with the last sequence number that it saw.
+	// FollowEvents streams events in order and without gaps. A reader that is too slow, or requests
+	// events that are no longer retained, gets an error: events are never skipped silently. To
+	// resume, pass the last sequence number that was received.
 	FollowEvents(*FollowEventsRequest, grpc.ServerStreamingServer[FollowEventsResponse]) error
 	mustEmbedUnimplementedEventServiceServer()
 }

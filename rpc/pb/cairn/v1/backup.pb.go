@@ -21,32 +21,33 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Backup is a share as it was at one moment.
+// Backup is a point-in-time copy of a share.
 type Backup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Names it in its repository.
+	// ID of the backup within its repository.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
-	// Name of the share then; volume/NAME of a volume.
+	// Name of the share at the time of the backup; volume/NAME for a volume.
 	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of the share then.
+	// Project of the share at the time of the backup.
 	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	// ID of the share.
 	ShareId string `protobuf:"bytes,5,opt,name=share_id,json=shareId,proto3" json:"share_id,omitempty"`
 	// webdav, nfs, nbd or iscsi.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// Name of its type.
+	// Name of the share's type.
 	Type string `protobuf:"bytes,7,opt,name=type,proto3" json:"type,omitempty"`
 	// Size of the share, bytes.
 	Size int64 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// Host name of the machine that made it.
+	// Host name of the machine that created the backup.
 	Host string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
-	// Of one that has just been made: what was read, bytes. In a list: the space that its files need, or 0 if that was not recorded.
+	// For a backup that was just created, the bytes that were read. In a list, the space that its
+	// files need, or 0 if that was not recorded.
 	Bytes int64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// How much of that was new to the repository, bytes; only of one that has just been made.
+	// Bytes that were new to the repository. Set only for a backup that was just created.
 	Stored        int64 `protobuf:"varint,12,opt,name=stored,proto3" json:"stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -166,16 +167,16 @@ func (x *Backup) GetStored() int64 {
 	return 0
 }
 
-// CreateBackupRequest says what goes where.
+// CreateBackupRequest names a share and a repository.
 type CreateBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,4,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Return when the task has started.
 	NoWait        bool `protobuf:"varint,5,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
@@ -253,7 +254,7 @@ type CreateBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The backup; absent with no_wait, and in a dry run.
 	Backup *Backup `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`
-	// Its result is the backup's ID. Absent while a node runs an earlier release.
+	// The backup task. Its result is the backup's ID. Absent while a node runs an earlier release.
 	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -308,7 +309,7 @@ type ListBackupsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
-	// Only those of this project; "*" means of all; empty means the caller's.
+	// The project whose backups are listed; "*" means all, and empty means the caller's.
 	Project       string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -420,7 +421,8 @@ type DeleteBackupRequest struct {
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// ID of the backup.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Dry run. The deletion is no command of the cluster, so a repeated request fails with NOT_FOUND.
+	// Only dry_run applies. The deletion is not a replicated command, so a repeated request fails
+	// with NOT_FOUND.
 	Mutation      *Mutation `protobuf:"bytes,3,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -514,28 +516,31 @@ func (*DeleteBackupResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
-// RestoreBackupRequest says what goes where.
+// RestoreBackupRequest names a backup and describes the new share.
 type RestoreBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For clients of earlier releases, instead of name: ID of an empty share whose name ends with ".restore". That restore has no task.
+	// For clients of earlier releases, instead of name: ID of an empty share whose name ends with
+	// ".restore". That restore has no task.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
 	// ID of the backup.
 	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,4,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Name of the new share or volume.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
-	// Its project; empty means the caller's.
+	// Project of the new share; empty means the caller's.
 	Project string `protobuf:"bytes,6,opt,name=project,proto3" json:"project,omitempty"`
-	// Bytes; 0 means as in the backup, with extra space during the restore if that is needed.
+	// Size in bytes. 0 means the size in the backup, with extra space during the restore if
+	// necessary.
 	Size int64 `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
-	// Empty means as in the backup.
+	// Share type; empty means the type in the backup.
 	Type string `protobuf:"bytes,8,opt,name=type,proto3" json:"type,omitempty"`
-	// Empty means as in the backup.
+	// Protocol; empty means the protocol in the backup.
 	Protocol string `protobuf:"bytes,9,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// The backup as ListBackups returned it. Without it, the leader needs the repository to look it up.
+	// The backup as ListBackups returned it. Without it, the leader needs the repository to look it
+	// up.
 	Backup *Backup `protobuf:"bytes,10,opt,name=backup,proto3" json:"backup,omitempty"`
 	// Return when the task has started.
 	NoWait        bool `protobuf:"varint,11,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
@@ -653,7 +658,7 @@ func (x *RestoreBackupRequest) GetNoWait() bool {
 // RestoreBackupResponse holds the new share.
 type RestoreBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What may differ from the original, one line each.
+	// Ways in which the restored data may differ from the original, one line each.
 	Warnings []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The share; absent if the request has no name.
 	Share *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
@@ -714,16 +719,16 @@ func (x *RestoreBackupResponse) GetTask() *Task {
 	return nil
 }
 
-// BackupPlan says when a share is backed up.
+// BackupPlan is the backup schedule of a share.
 type BackupPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the share; volume/NAME of a volume.
+	// Name of the share; volume/NAME for a volume.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Its project.
+	// Project of the share.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// An interval such as 1d, or a line of cron.
+	// An interval such as 1d, or a cron expression.
 	When string `protobuf:"bytes,3,opt,name=when,proto3" json:"when,omitempty"`
-	// Which of the backups that it has made stay, as of a schedule for snapshots.
+	// Retention of the plan's backups, in the format of Schedule.keep.
 	Keep string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
 	// Name of the repository.
 	Repository    string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
@@ -796,14 +801,15 @@ func (x *BackupPlan) GetRepository() string {
 	return ""
 }
 
-// PlanBackupsRequest describes the plan. Without when, keep and repository the share has none any more; its backups stay.
+// PlanBackupsRequest describes the plan. If when, keep and repository are empty, the share's plan
+// is removed and its backups are retained.
 type PlanBackupsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// See BackupPlan.
 	When string `protobuf:"bytes,4,opt,name=when,proto3" json:"when,omitempty"`
@@ -890,7 +896,7 @@ func (x *PlanBackupsRequest) GetRepository() string {
 // PlanBackupsResponse holds the plan.
 type PlanBackupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The plan; absent if it was ended.
+	// The plan; absent if it was removed.
 	Plan          *BackupPlan `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -933,12 +939,12 @@ func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
 	return nil
 }
 
-// ListBackupPlansRequest says whose.
+// ListBackupPlansRequest selects a project.
 type ListBackupPlansRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only of this project; "*" means of all; empty means the caller's.
+	// The project whose plans are listed; "*" means all, and empty means the caller's.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

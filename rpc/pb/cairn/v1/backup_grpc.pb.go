@@ -31,18 +31,21 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupService keeps copies of shares and volumes outside the cluster, in repositories of restic that the nodes' configurations name.
+// BackupService stores backups of shares and volumes outside the cluster, in restic repositories
+// that are configured on the nodes.
 type BackupServiceClient interface {
-	// CreateBackup backs a share up as it is now, from the node that serves it. It returns when the backup is complete, unless no_wait is set.
-	// The backup continues if the caller goes away. The backups of one share run one after the other.
+	// CreateBackup backs up the current contents of a share, from the node that serves it. It returns
+	// when the backup is complete, unless no_wait is set. The backup continues if the caller
+	// disconnects. Backups of one share run sequentially.
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (*CreateBackupResponse, error)
-	// ListBackups returns the backups in a repository, as the node that is asked finds them.
+	// ListBackups returns the backups in a repository, as seen from the node that handles the call.
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
-	// DeleteBackup removes a backup, and what no other one needs of it.
+	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
-	// RestoreBackup creates a share from a backup. It returns when the share is available, unless no_wait is set. If the restore fails, the share is deleted.
+	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
+	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(ctx context.Context, in *RestoreBackupRequest, opts ...grpc.CallOption) (*RestoreBackupResponse, error)
-	// PlanBackups says when a share is backed up, and which of these backups stay.
+	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have one.
 	ListBackupPlans(ctx context.Context, in *ListBackupPlansRequest, opts ...grpc.CallOption) (*ListBackupPlansResponse, error)
@@ -120,18 +123,21 @@ func (c *backupServiceClient) ListBackupPlans(ctx context.Context, in *ListBacku
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
 //
-// BackupService keeps copies of shares and volumes outside the cluster, in repositories of restic that the nodes' configurations name.
+// BackupService stores backups of shares and volumes outside the cluster, in restic repositories
+// that are configured on the nodes.
 type BackupServiceServer interface {
-	// CreateBackup backs a share up as it is now, from the node that serves it. It returns when the backup is complete, unless no_wait is set.
-	// The backup continues if the caller goes away. The backups of one share run one after the other.
+	// CreateBackup backs up the current contents of a share, from the node that serves it. It returns
+	// when the backup is complete, unless no_wait is set. The backup continues if the caller
+	// disconnects. Backups of one share run sequentially.
 	CreateBackup(context.Context, *CreateBackupRequest) (*CreateBackupResponse, error)
-	// ListBackups returns the backups in a repository, as the node that is asked finds them.
+	// ListBackups returns the backups in a repository, as seen from the node that handles the call.
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
-	// DeleteBackup removes a backup, and what no other one needs of it.
+	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
-	// RestoreBackup creates a share from a backup. It returns when the share is available, unless no_wait is set. If the restore fails, the share is deleted.
+	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
+	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error)
-	// PlanBackups says when a share is backed up, and which of these backups stay.
+	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have one.
 	ListBackupPlans(context.Context, *ListBackupPlansRequest) (*ListBackupPlansResponse, error)

@@ -21,10 +21,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// GetHealthRequest selects the resources to judge.
+// GetHealthRequest selects the resources to evaluate.
 type GetHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only the shares, volumes and groups of this project. Empty or "*" is everything that the caller may see.
+	// Only the shares, volumes and groups of this project. Empty or "*" is everything that the caller
+	// may see.
 	Project       string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -70,14 +71,15 @@ func (x *GetHealthRequest) GetProject() string {
 // GetHealthResponse is the verdict and its reasons.
 type GetHealthResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of: healthy, degraded, at_risk, unavailable. A node or pool that is unavailable counts as degraded here: the
-	// conditions of the shares on it say whether data is affected.
+	// One of: healthy, degraded, at_risk, unavailable. A node or pool that is unavailable counts as
+	// degraded here: the conditions of the shares on it say whether data is affected.
 	Health string `protobuf:"bytes,1,opt,name=health,proto3" json:"health,omitempty"`
-	// What is wrong: first with the cluster, its nodes and its pools, then the worst of the rest. At most 200.
+	// The problems: first those of the cluster, its nodes and its pools, then the most severe of the
+	// rest. At most 200.
 	Conditions []*Condition `protobuf:"bytes,2,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// How many more conditions there are.
 	Omitted int64 `protobuf:"varint,3,opt,name=omitted,proto3" json:"omitted,omitempty"`
-	// What was judged: cluster/NAME or project/NAME.
+	// The scope of the result: cluster/NAME or project/NAME.
 	Scope         string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -185,19 +187,19 @@ type GetClusterStatusResponse struct {
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Name of the cluster.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Name of the node that answers.
+	// Name of the responding node.
 	AnsweredBy string `protobuf:"bytes,3,opt,name=answered_by,json=answeredBy,proto3" json:"answered_by,omitempty"`
 	// Name of the leader; empty if there is none.
 	Leader string `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	// Raft term.
 	Term uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
-	// Last entry that the answering node applied.
+	// Index of the last log entry that the responding node applied.
 	AppliedIndex uint64 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// Digest of its state at that entry, hex.
+	// Digest of the node's state at that entry, in hex.
 	Digest string `protobuf:"bytes,7,opt,name=digest,proto3" json:"digest,omitempty"`
 	// True if two nodes disagreed at the same entry. Take a support bundle before anything else.
 	Diverged bool `protobuf:"varint,8,opt,name=diverged,proto3" json:"diverged,omitempty"`
-	// Members.
+	// The nodes in the Raft configuration.
 	Members       []*Member `protobuf:"bytes,9,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -305,9 +307,9 @@ type Member struct {
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// leader, voter or non-voter.
 	Role string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
-	// up or down, as the leader decided; without a leader a node that does not answer is down.
+	// up or down, as the leader decided. Without a leader, a node that does not respond is down.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// Clock of the node minus the leader's, milliseconds; only the leader knows.
+	// The node's clock minus the leader's, in milliseconds. Only the leader reports it.
 	ClockOffsetMs int64 `protobuf:"varint,5,opt,name=clock_offset_ms,json=clockOffsetMs,proto3" json:"clock_offset_ms,omitempty"`
 	// Last log entry that the leader knows the node to have.
 	LastIndex     uint64 `protobuf:"varint,6,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
@@ -392,7 +394,7 @@ type TransferLeadershipRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of a node; empty means any other voter.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation      *Mutation `protobuf:"bytes,2,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -442,7 +444,7 @@ func (x *TransferLeadershipRequest) GetMutation() *Mutation {
 	return nil
 }
 
-// TransferLeadershipResponse says who leads.
+// TransferLeadershipResponse names the new leader.
 type TransferLeadershipResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the new leader.
@@ -493,7 +495,7 @@ type WhyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind/name or kind/id, such as share/backups, snapshot/…, node/n1, pool/n1/data.
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -543,12 +545,12 @@ func (x *WhyRequest) GetProject() string {
 	return ""
 }
 
-// WhyResponse explains.
+// WhyResponse explains the state of a resource.
 type WhyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One sentence that sums it up.
+	// A one-sentence summary.
 	Summary string `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
-	// What it rests on, most important first.
+	// The facts behind the summary, most important first.
 	Lines         []*WhyLine `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -658,7 +660,7 @@ type GetHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// kind/name or kind/id, such as share/backups or pool/n1/data.
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -708,10 +710,10 @@ func (x *GetHistoryRequest) GetProject() string {
 	return ""
 }
 
-// GetHistoryResponse has what nodes have noted. Nodes that do not answer are left out.
+// GetHistoryResponse holds the nodes' measurements. Nodes that do not respond are omitted.
 type GetHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How full it was first, then its standbys.
+	// The usage series, followed by the lag series of the standbys.
 	Series        []*History `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -754,20 +756,20 @@ func (x *GetHistoryResponse) GetSeries() []*History {
 	return nil
 }
 
-// History is a day of numbers.
+// History is one day of samples.
 type History struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "used", in bytes; or "behind", in seconds: of a standby, how much it lacked.
+	// "used" for space usage in bytes, or "behind" for a standby's lag in seconds.
 	What string `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"`
-	// "node/pool" that it was measured on.
+	// The measured pool, as "node/pool".
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	// RFC 3339, of the first number.
+	// Time of the first sample (RFC 3339).
 	BeganAt string `protobuf:"bytes,3,opt,name=began_at,json=beganAt,proto3" json:"began_at,omitempty"`
-	// Between two numbers.
+	// Interval between samples.
 	StepSeconds int64 `protobuf:"varint,4,opt,name=step_seconds,json=stepSeconds,proto3" json:"step_seconds,omitempty"`
-	// The oldest first; -1 is not known.
+	// The samples, oldest first; -1 means unknown.
 	Values []float64 `protobuf:"fixed64,5,rep,packed,name=values,proto3" json:"values,omitempty"`
-	// Bytes: size of the share, volume or pool now.
+	// Current size of the share, volume or pool in bytes.
 	Size          int64 `protobuf:"varint,6,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -848,13 +850,13 @@ func (x *History) GetSize() int64 {
 // ExplainPlacementRequest describes a share as CreateShareRequest does.
 type ExplainPlacementRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Bytes.
+	// Size in bytes.
 	Size int64 `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
 	// Empty means "default".
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	// Empty means the first one that a pool serves, as in CreateShareRequest.
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// Only pools of nodes in this zone.
+	// Restricts placement to the nodes in this zone.
 	Zone string `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
 	// As in CreateShareRequest.
 	Near []string `protobuf:"bytes,5,rep,name=near,proto3" json:"near,omitempty"`
@@ -941,7 +943,7 @@ type ExplainPlacementResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "node/pool" that would be chosen; empty if none.
 	Chosen string `protobuf:"bytes,1,opt,name=chosen,proto3" json:"chosen,omitempty"`
-	// Best first, refused ones last.
+	// The best pool first, and rejected pools last.
 	Verdicts      []*PlacementVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -991,22 +993,22 @@ func (x *ExplainPlacementResponse) GetVerdicts() []*PlacementVerdict {
 	return nil
 }
 
-// PlacementVerdict is what the scheduler thinks of one pool.
+// PlacementVerdict is the result of evaluating one pool.
 type PlacementVerdict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Whether every filter let it pass.
+	// True if the pool passed every filter.
 	Accepted bool `protobuf:"varint,2,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// The filter that refused it.
+	// The filter that rejected the pool.
 	Filter string `protobuf:"bytes,3,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Why, in one line.
+	// The reason for the rejection, in one line.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Sum of weighed terms; higher is better.
+	// Weighted sum of the terms; higher is better.
 	Score float64 `protobuf:"fixed64,5,opt,name=score,proto3" json:"score,omitempty"`
-	// How the score came about.
+	// The terms of the score.
 	Terms []*PlacementTerm `protobuf:"bytes,6,rep,name=terms,proto3" json:"terms,omitempty"`
-	// What to know of a pool that is accepted, such as that it promises more than it has.
+	// A warning about an accepted pool, such as that it is overcommitted.
 	Note          string `protobuf:"bytes,7,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1096,9 +1098,9 @@ type PlacementTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the weigher.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 0 to 1.
+	// The weigher's result, from 0 to 1.
 	Value float64 `protobuf:"fixed64,2,opt,name=value,proto3" json:"value,omitempty"`
-	// What it is multiplied with.
+	// The factor applied to value.
 	Weight        float64 `protobuf:"fixed64,3,opt,name=weight,proto3" json:"weight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1247,7 +1249,7 @@ func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
 	return nil
 }
 
-// LostReplica is a replica that would be lost, and what becomes of its share.
+// LostReplica is a replica that would be lost, with the effect on its share.
 type LostReplica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Project of the share.
@@ -1258,13 +1260,14 @@ type LostReplica struct {
 	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
 	// "node/pool" of the replica.
 	Pool string `protobuf:"bytes,4,opt,name=pool,proto3" json:"pool,omitempty"`
-	// "node/pool" of the replica that serves the share then; empty if no complete one is left: the data is lost.
+	// "node/pool" of the replica that would serve the share afterwards. Empty if no complete replica
+	// remains, which means that the data is lost.
 	Active string `protobuf:"bytes,5,opt,name=active,proto3" json:"active,omitempty"`
-	// True if nobody has to do anything for that.
+	// True if the share would stay available, or fail over, without an operator.
 	Automatic bool `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`
-	// "node/pool" that has room for another replica in its place; empty if none has.
+	// "node/pool" that could host a replacement replica; empty if there is none.
 	NewPool string `protobuf:"bytes,7,opt,name=new_pool,json=newPool,proto3" json:"new_pool,omitempty"`
-	// Why none has.
+	// Why no pool can host a replacement.
 	Reason        string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1356,10 +1359,11 @@ func (x *LostReplica) GetReason() string {
 	return ""
 }
 
-// PlanRebalanceRequest says what is to be even.
+// PlanRebalanceRequest selects what to balance.
 type PlanRebalanceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many shares each node serves, by changes of roles that copy nothing; else how full pools are, by moves.
+	// If true, balance the number of active replicas per node by promotions, which copy no data.
+	// Otherwise balance pool utilization by moves.
 	Roles         bool `protobuf:"varint,1,opt,name=roles,proto3" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1402,10 +1406,10 @@ func (x *PlanRebalanceRequest) GetRoles() bool {
 	return false
 }
 
-// PlanRebalanceResponse has the moves or the changes of roles, to be made one after the other.
+// PlanRebalanceResponse lists the moves or promotions in execution order.
 type PlanRebalanceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty if all is even, as far as copies can be moved or take over.
+	// The plan; empty if no move or promotion would improve the balance.
 	Shifts        []*Shift `protobuf:"bytes,1,rep,name=shifts,proto3" json:"shifts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1448,10 +1452,10 @@ func (x *PlanRebalanceResponse) GetShifts() []*Shift {
 	return nil
 }
 
-// StartRebalanceRequest selects what is to be even.
+// StartRebalanceRequest selects what to balance.
 type StartRebalanceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// As in PlanRebalanceRequest.
 	Roles         bool `protobuf:"varint,2,opt,name=roles,proto3" json:"roles,omitempty"`
@@ -1506,9 +1510,9 @@ func (x *StartRebalanceRequest) GetRoles() bool {
 // StartRebalanceResponse has the plan and its task.
 type StartRebalanceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty if all is even, or if the task was running already.
+	// The plan; empty if the cluster is balanced, or if the task was already running.
 	Shifts []*Shift `protobuf:"bytes,1,rep,name=shifts,proto3" json:"shifts,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and if all is even.
+	// The task to pass to WaitTask. Absent in a dry run, and if the cluster is balanced.
 	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1558,24 +1562,24 @@ func (x *StartRebalanceResponse) GetTask() *Task {
 	return nil
 }
 
-// Shift is a copy of a share that would better be in another pool, or be active.
+// Shift is one step of a rebalance: a replica moves to another pool, or becomes active.
 type Shift struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The share's ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Its project.
+	// The share's project.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// Its name.
+	// The share's name.
 	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
 	// "files" or "block".
 	Format string `protobuf:"bytes,4,opt,name=format,proto3" json:"format,omitempty"`
-	// Bytes.
+	// The share's size in bytes.
 	Size int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	// ID of the copy that is to move or to take over.
+	// ID of the replica to move or promote.
 	Replica string `protobuf:"bytes,6,opt,name=replica,proto3" json:"replica,omitempty"`
-	// "node/pool" where the copy is, or the active one.
+	// "node/pool" of the replica to move, or of the currently active replica.
 	From string `protobuf:"bytes,7,opt,name=from,proto3" json:"from,omitempty"`
-	// "node/pool" where it would better be.
+	// "node/pool" of the destination, or of the replica to promote.
 	To            string `protobuf:"bytes,8,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1667,10 +1671,10 @@ func (x *Shift) GetTo() string {
 	return ""
 }
 
-// GetAuthorityRequest has no selection.
+// GetAuthorityRequest has no filters.
 type GetAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1713,12 +1717,12 @@ func (x *GetAuthorityRequest) GetRead() *Read {
 	return nil
 }
 
-// GetAuthorityResponse holds one certificate, or two while the CA is being replaced.
+// GetAuthorityResponse holds one certificate, or two during a CA rotation.
 type GetAuthorityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The CA of the nodes' certificates first, then the one that replaces it.
+	// The CA that signed the nodes' certificates, followed by its replacement.
 	Authorities []*Authority `protobuf:"bytes,1,rep,name=authorities,proto3" json:"authorities,omitempty"`
-	// Users whose certificates the new CA has not signed yet; only for administrators.
+	// Users whose certificates the new CA has not signed yet. Only administrators get this list.
 	UsersBehind   []string `protobuf:"bytes,2,rep,name=users_behind,json=usersBehind,proto3" json:"users_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1771,13 +1775,13 @@ func (x *GetAuthorityResponse) GetUsersBehind() []string {
 // Authority is a certificate authority of the cluster.
 type Authority struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// PEM.
+	// The CA's certificate (PEM).
 	Certificate string `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// SHA-256 of the certificate (DER), hex.
 	Fingerprint string `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,3,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt     string `protobuf:"bytes,4,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1841,10 +1845,10 @@ func (x *Authority) GetExpiresAt() string {
 	return ""
 }
 
-// ReplaceAuthorityRequest has no selection.
+// ReplaceAuthorityRequest has no parameters.
 type ReplaceAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation      *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1924,12 +1928,12 @@ func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
-// FinishAuthorityRequest says whether anybody may lose access.
+// FinishAuthorityRequest specifies whether users may lose access.
 type FinishAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Also if there are users whose certificates the new CA has not signed.
+	// Finish even if the new CA has not signed every user's certificate.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2019,9 +2023,9 @@ func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
 // Node is a machine of the cluster.
 type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Unique.
+	// Unique name of the node.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// host:port of gRPC, Raft and data.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
@@ -2029,27 +2033,28 @@ type Node struct {
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	// Failure domain.
 	Zone string `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
-	// From the node's configuration.
+	// Labels from the node's configuration.
 	Labels map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// up or down, as the leader decided; without a leader a node that does not answer is down.
+	// up or down, as the leader decided. Without a leader, a node that does not respond is down.
 	State string `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	// No new replicas.
+	// True if the node is draining, and accepts no new replicas.
 	Draining bool `protobuf:"varint,8,opt,name=draining,proto3" json:"draining,omitempty"`
 	// leader, voter or non-voter; empty if it is not a member yet.
 	RaftRole string `protobuf:"bytes,9,opt,name=raft_role,json=raftRole,proto3" json:"raft_role,omitempty"`
 	// Number of replicas that it hosts.
 	Replicas int64 `protobuf:"varint,10,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// Newest command version that it understands.
+	// Newest command version that the node supports.
 	CommandVersion uint32 `protobuf:"varint,11,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
-	// RFC 3339.
+	// When the node joined (RFC 3339).
 	JoinedAt string `protobuf:"bytes,12,opt,name=joined_at,json=joinedAt,proto3" json:"joined_at,omitempty"`
-	// The cluster has gone on without it. It comes back only with a new data directory, by a token with rejoin.
+	// True if the cluster has declared the node lost. It can return only with a new data directory
+	// and a rejoin token.
 	Lost bool `protobuf:"varint,13,opt,name=lost,proto3" json:"lost,omitempty"`
-	// Of its program, such as v1.2.0; empty while the leader has not heard of it.
+	// Program version of the node, such as v1.2.0; empty until the leader has heard from the node.
 	Version string `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
 	// One of: healthy, degraded, at_risk, unavailable.
 	Health string `protobuf:"bytes,15,opt,name=health,proto3" json:"health,omitempty"`
-	// Why it is not healthy, worst first.
+	// The reasons why the resource is not healthy, most severe first.
 	Conditions    []*Condition `protobuf:"bytes,16,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2197,17 +2202,18 @@ func (x *Node) GetConditions() []*Condition {
 	return nil
 }
 
-// CreateNodeTokenRequest names the machine to be.
+// CreateNodeTokenRequest names the future node.
 type CreateNodeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Name of the node.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Seconds that the token is good for; 0 means one hour, at most a day.
+	// Validity of the token in seconds; 0 means one hour, at most a day.
 	TtlSeconds int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	// The node is a member that has lost its data directory: the machine becomes that node again, with its pools and shares. It must be down.
-	// From now on it is lost, and its old data directory is refused.
+	// The token is for a member that has lost its data directory. The joining machine becomes that
+	// node again, with its pools and shares. The node must be down. It is marked as lost immediately,
+	// and its old data directory is rejected from then on.
 	Rejoin        bool `protobuf:"varint,4,opt,name=rejoin,proto3" json:"rejoin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2271,14 +2277,14 @@ func (x *CreateNodeTokenRequest) GetRejoin() bool {
 	return false
 }
 
-// CreateNodeTokenResponse holds the token, shown once.
+// CreateNodeTokenResponse holds the token, which is returned only once.
 type CreateNodeTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For `cairn node join`.
+	// The token to pass to `cairn node join`.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// ID of the token.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt     string `protobuf:"bytes,3,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2335,10 +2341,10 @@ func (x *CreateNodeTokenResponse) GetExpiresAt() string {
 	return ""
 }
 
-// ListNodeTokensRequest has no selection.
+// ListNodeTokensRequest has no filters.
 type ListNodeTokensRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2381,7 +2387,7 @@ func (x *ListNodeTokensRequest) GetRead() *Read {
 	return nil
 }
 
-// ListNodeTokensResponse holds the open tokens.
+// ListNodeTokensResponse holds the unused tokens.
 type ListNodeTokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In order of name.
@@ -2430,11 +2436,11 @@ func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
 // NodeToken is a token without its secret.
 type NodeToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Name of the node that may join.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt     string `protobuf:"bytes,3,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2494,9 +2500,9 @@ func (x *NodeToken) GetExpiresAt() string {
 // DeleteNodeTokenRequest names a token.
 type DeleteNodeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID of the token to take back.
+	// ID of the token to revoke.
 	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2583,10 +2589,10 @@ func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
-// ListNodesRequest has no selection.
+// ListNodesRequest has no filters.
 type ListNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2678,9 +2684,9 @@ func (x *ListNodesResponse) GetNodes() []*Node {
 // GetNodeRequest names a node.
 type GetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name or ID.
+	// Name or ID of the node.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2735,7 +2741,7 @@ type GetNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node.
 	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Its pools.
+	// The node's pools.
 	Pools         []*Pool `protobuf:"bytes,2,rep,name=pools,proto3" json:"pools,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2788,9 +2794,9 @@ func (x *GetNodeResponse) GetPools() []*Pool {
 // DrainNodeRequest names a node.
 type DrainNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name or ID.
+	// Name or ID of the node.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// Allow new replicas again.
 	Undo          bool `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"`
@@ -2849,14 +2855,16 @@ func (x *DrainNodeRequest) GetUndo() bool {
 	return false
 }
 
-// DrainNodeResponse says what is left on it.
+// DrainNodeResponse lists the shares that remain on the node.
 type DrainNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node.
 	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Names of the shares that have a replica there. If they are too many for a message, the last text is "and N more".
+	// Names of the shares that have a replica on the node. If the list is truncated, its last entry
+	// is "and N more".
 	Shares []string `protobuf:"bytes,2,rep,name=shares,proto3" json:"shares,omitempty"`
-	// Of shares whose only copy is there: why one cannot be copied to another node now. It is tried again while the node drains.
+	// For shares whose only replica is on the node, why it cannot be copied to another node now. The
+	// cluster retries while the node drains.
 	Staying       []string `protobuf:"bytes,3,rep,name=staying,proto3" json:"staying,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2916,11 +2924,12 @@ func (x *DrainNodeResponse) GetStaying() []string {
 // RemoveNodeRequest names a node.
 type RemoveNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name or ID.
+	// Name or ID of the node.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Also if it holds the only copy of shares. They are forgotten; the data on its disks stays as it is.
+	// Remove the node even if it has the only replica of some shares. The cluster forgets those
+	// shares. The data on the node's disks is not touched.
 	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2977,10 +2986,11 @@ func (x *RemoveNodeRequest) GetForce() bool {
 	return false
 }
 
-// RemoveNodeResponse says what was lost.
+// RemoveNodeResponse lists the lost shares.
 type RemoveNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Shares whose only copy was there. If they are too many for a message, the last text is "and N more".
+	// Shares whose only replica was on the node. If the list is truncated, its last entry is "and N
+	// more".
 	LostShares    []string `protobuf:"bytes,1,rep,name=lost_shares,json=lostShares,proto3" json:"lost_shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3026,7 +3036,7 @@ func (x *RemoveNodeResponse) GetLostShares() []string {
 // CheckNodeStopRequest names a node.
 type CheckNodeStopRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name or ID.
+	// Name or ID of the node.
 	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3074,7 +3084,7 @@ type CheckNodeStopResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if nothing would be lost or interrupted.
 	Ok bool `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
-	// One line for each thing that would.
+	// One line for each loss or interruption that stopping the node would cause.
 	Reasons       []string `protobuf:"bytes,2,rep,name=reasons,proto3" json:"reasons,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3124,42 +3134,42 @@ func (x *CheckNodeStopResponse) GetReasons() []string {
 	return nil
 }
 
-// Pool is a place for replicas on a node.
+// Pool is storage for replicas on one node.
 type Pool struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "node/pool" with names.
+	// Names of the node and the pool, as "node/pool".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Name of the node.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Such as "dir".
+	// Name of the driver, such as "dir".
 	Driver string `protobuf:"bytes,3,opt,name=driver,proto3" json:"driver,omitempty"`
-	// What it can do.
+	// The features that the pool supports.
 	Capabilities []string `protobuf:"bytes,4,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
-	// How shares on it can be reached.
+	// The protocols over which the pool's shares can be exported.
 	Protocols []string `protobuf:"bytes,5,rep,name=protocols,proto3" json:"protocols,omitempty"`
-	// Bytes.
+	// Total capacity in bytes.
 	Total int64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
-	// Bytes, as the leader last heard; -1 if not known.
+	// Free bytes, as last reported to the leader; -1 if unknown.
 	Free int64 `protobuf:"varint,7,opt,name=free,proto3" json:"free,omitempty"`
-	// Bytes promised to shares.
+	// Bytes provisioned to shares.
 	Provisioned int64 `protobuf:"varint,8,opt,name=provisioned,proto3" json:"provisioned,omitempty"`
-	// Bytes that may be promised: (total - reserved) * over-subscription.
+	// Bytes that may be provisioned: (total - reserved) * over-subscription.
 	Provisionable int64 `protobuf:"varint,9,opt,name=provisionable,proto3" json:"provisionable,omitempty"`
-	// Never promised.
+	// Percentage of the capacity that is never provisioned.
 	ReservedPercent int64 `protobuf:"varint,10,opt,name=reserved_percent,json=reservedPercent,proto3" json:"reserved_percent,omitempty"`
-	// 100 means none.
+	// Over-subscription ratio in percent; 100 means no over-subscription.
 	OverSubscriptionPercent int64 `protobuf:"varint,11,opt,name=over_subscription_percent,json=overSubscriptionPercent,proto3" json:"over_subscription_percent,omitempty"`
-	// No new replicas.
+	// True if the pool accepts no new replicas.
 	Frozen bool `protobuf:"varint,12,opt,name=frozen,proto3" json:"frozen,omitempty"`
-	// Absent if healthy.
+	// The current fault; absent if healthy.
 	Fault *Fault `protobuf:"bytes,13,opt,name=fault,proto3" json:"fault,omitempty"`
-	// Number of replicas on it.
+	// Number of replicas in the pool.
 	Replicas int64 `protobuf:"varint,14,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// What the operator should know of it, such as who enforces sizes; plain sentences of the driver.
+	// Notes from the driver for the operator, such as how sizes are enforced.
 	Notes []string `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty"`
 	// One of: healthy, degraded, at_risk, unavailable.
 	Health string `protobuf:"bytes,16,opt,name=health,proto3" json:"health,omitempty"`
-	// Why it is not healthy, worst first.
+	// The reasons why the resource is not healthy, most severe first.
 	Conditions    []*Condition `protobuf:"bytes,17,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3314,10 +3324,10 @@ func (x *Pool) GetConditions() []*Condition {
 	return nil
 }
 
-// ListPoolsRequest has no selection.
+// ListPoolsRequest has no filters.
 type ListPoolsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3409,9 +3419,9 @@ func (x *ListPoolsResponse) GetPools() []*Pool {
 // GetPoolRequest names a pool.
 type GetPoolRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3510,9 +3520,9 @@ func (x *GetPoolResponse) GetPool() *Pool {
 // FreezePoolRequest names a pool.
 type FreezePoolRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Allow new replicas again.
 	Thaw          bool `protobuf:"varint,3,opt,name=thaw,proto3" json:"thaw,omitempty"`
@@ -3617,12 +3627,13 @@ func (x *FreezePoolResponse) GetPool() *Pool {
 	return nil
 }
 
-// ReplacePoolRequest names a pool whose disk is lost. The new disk is where the old one was.
+// ReplacePoolRequest names a pool whose disk is lost. The new disk must be at the old one's
+// location.
 type ReplacePoolRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool          string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3672,16 +3683,17 @@ func (x *ReplacePoolRequest) GetPool() string {
 	return ""
 }
 
-// ReplacePoolResponse says what becomes of what was on the old disk.
+// ReplacePoolResponse describes the effect on the replicas of the old disk.
 type ReplacePoolResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pool.
 	Pool *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Shares whose only copy was there, as "project/name". They stay, with a fault.
+	// Shares whose only replica was on the disk, as "project/name". They remain, with a fault.
 	LostShares []string `protobuf:"bytes,2,rep,name=lost_shares,json=lostShares,proto3" json:"lost_shares,omitempty"`
-	// Shares whose active replica was there, and that go on from another copy, without what that one lacks.
+	// Shares whose active replica was on the disk. They fail over to another replica, and lose the
+	// writes that it had not received.
 	TakenOver []string `protobuf:"bytes,3,rep,name=taken_over,json=takenOver,proto3" json:"taken_over,omitempty"`
-	// Number of other replicas that are fetched anew.
+	// Number of other replicas that are copied again.
 	Refetched     int64 `protobuf:"varint,4,opt,name=refetched,proto3" json:"refetched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3748,11 +3760,11 @@ func (x *ReplacePoolResponse) GetRefetched() int64 {
 // ListPoolObjectsRequest names a pool.
 type ListPoolObjectsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// At most so many; 0 means 100, and 1000 is the most. There may be fewer on a page that is not the last one.
+	// Maximum number of objects; 0 means 100, at most 1000. Any page may have fewer.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous answer.
+	// The next_page_token of the previous response.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3812,7 +3824,7 @@ func (x *ListPoolObjectsRequest) GetPageToken() string {
 // ListPoolObjectsResponse is one page.
 type ListPoolObjectsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In order of name; snapshots are behind the ID of their replica.
+	// In order of name. Snapshots sort after the ID of their replica.
 	Objects []*PoolObject `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
@@ -3876,11 +3888,11 @@ func (x *ListPoolObjectsResponse) GetOrphansFault() string {
 // DeletePoolObjectRequest names an orphan.
 type DeletePoolObjectRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Its name in the pool.
+	// The orphan's name in the pool.
 	Object        string `protobuf:"bytes,3,opt,name=object,proto3" json:"object,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3937,16 +3949,16 @@ func (x *DeletePoolObjectRequest) GetObject() string {
 	return ""
 }
 
-// DeletePoolObjectResponse says what is lost.
+// DeletePoolObjectResponse describes the deleted orphan.
 type DeletePoolObjectResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The orphan.
 	Object *PoolObject `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"`
-	// ID of a share that exists until the data is deleted; GetShare says NOT_FOUND when it is gone.
+	// ID of a temporary share that exists until the data is deleted. GetShare then returns NOT_FOUND.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4010,22 +4022,23 @@ func (x *DeletePoolObjectResponse) GetTask() *Task {
 	return nil
 }
 
-// PoolObject is something on a pool that is not managed.
+// PoolObject is an unmanaged object in a pool.
 type PoolObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As ManageShare and ManageSnapshot want it.
+	// The name to pass to ManageShare or ManageSnapshot.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "files", or "block" for what can become a volume.
+	// "files", or "block" for an object that can become a volume.
 	Format string `protobuf:"bytes,2,opt,name=format,proto3" json:"format,omitempty"`
-	// Bytes: the size of a disk image, which is also that of its volume, and else what the data takes; -1 if it takes too long to count that.
+	// Size in bytes. For a disk image it is the image's size, which its volume also gets. Otherwise
+	// it is the space that the data uses, or -1 if measuring that would take too long.
 	Size int64 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	// Of a snapshot: the share that it is of, as ManageSnapshot takes it, such as docs or volume/db.
+	// For a snapshot, its share in the form that ManageSnapshot accepts, such as docs or volume/db.
 	Share string `protobuf:"bytes,4,opt,name=share,proto3" json:"share,omitempty"`
 	// Project of that share.
 	Project string `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
-	// Why it cannot be managed as it is; empty if it can.
+	// Why the object cannot be managed in its current state; empty if it can.
 	Unfit string `protobuf:"bytes,6,opt,name=unfit,proto3" json:"unfit,omitempty"`
-	// "node/pool".
+	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,7,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Set if it is an orphan.
 	Orphan        *Orphan `protobuf:"bytes,8,opt,name=orphan,proto3" json:"orphan,omitempty"`
@@ -4119,23 +4132,28 @@ func (x *PoolObject) GetOrphan() *Orphan {
 	return nil
 }
 
-// Orphan is a replica that the cluster does not know, with its data: its node was removed by force, or the state of the cluster was restored from
-// an older backup.
+// Orphan is a replica that has data but is unknown to the cluster. Its node was removed by force,
+// or the cluster's state was restored from an older backup.
 type Orphan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the replica was made; empty if its identifier does not tell.
+	// When the replica was created; empty if its ID does not encode that.
 	CreatedAt string `protobuf:"bytes,1,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// When its newest snapshot was cut, also by replication; empty if it has none or that is not known. It may have been written to later.
+	// When the orphan's newest snapshot or sync point was taken; empty if there is none or the time
+	// is unknown. The orphan may contain later writes.
 	NewestSnapshotAt string `protobuf:"bytes,2,opt,name=newest_snapshot_at,json=newestSnapshotAt,proto3" json:"newest_snapshot_at,omitempty"`
-	// Number of snapshots that become those of the new share.
+	// Number of snapshots that the new share would get.
 	Snapshots int32 `protobuf:"varint,3,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// Identifiers of all of its snapshots. Orphans with one in common are copies of the same share.
+	// IDs of all the orphan's snapshots. Orphans that have one in common are replicas of the same
+	// share.
 	SnapshotIds []string `protobuf:"bytes,4,rep,name=snapshot_ids,json=snapshotIds,proto3" json:"snapshot_ids,omitempty"`
-	// A share that has one of them, as "project/name": the orphan is an old copy of it.
+	// An existing share that has one of these snapshots, as "project/name". The orphan is an old
+	// replica of it.
 	CopyOf string `protobuf:"bytes,5,opt,name=copy_of,json=copyOf,proto3" json:"copy_of,omitempty"`
-	// "project/name" of its share when the replica was made; empty if the pool does not know it.
+	// "project/name" of the share when the replica was created; empty if the pool has no record of
+	// it.
 	FormerShare string `protobuf:"bytes,6,opt,name=former_share,json=formerShare,proto3" json:"former_share,omitempty"`
-	// It was certainly a standby. Its share goes on from its newest snapshot.
+	// True if the orphan is known to have been a standby. A share created from it starts at its
+	// newest snapshot.
 	Standby       bool `protobuf:"varint,7,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -37,32 +37,41 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ClusterService looks at the cluster as a whole.
+// ClusterService inspects and manages the cluster as a whole.
 type ClusterServiceClient interface {
-	// GetClusterStatus returns leader, voters, nodes and the state digest as this node sees them. Answers without a quorum.
+	// GetClusterStatus returns the leader, voters, nodes and state digest as this node sees them. It
+	// works without a quorum.
 	GetClusterStatus(ctx context.Context, in *GetClusterStatusRequest, opts ...grpc.CallOption) (*GetClusterStatusResponse, error)
-	// GetHealth returns one verdict and what is wrong, for the cluster or for one project. Answers without a quorum.
+	// GetHealth returns the overall health and the current problems of the cluster or of one project.
+	// It works without a quorum.
 	GetHealth(ctx context.Context, in *GetHealthRequest, opts ...grpc.CallOption) (*GetHealthResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*TransferLeadershipResponse, error)
-	// Why explains the state of a resource: its task, who holds it, what is being waited for, the last error.
+	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
+	// the last error.
 	Why(ctx context.Context, in *WhyRequest, opts ...grpc.CallOption) (*WhyResponse, error)
-	// GetHistory returns how full a share, a volume, or the pools of a node were over the last day, and how far standbys were behind.
+	// GetHistory returns the last day's space usage of a share, a volume or a node's pools, and the
+	// replication lag of standbys.
 	GetHistory(ctx context.Context, in *GetHistoryRequest, opts ...grpc.CallOption) (*GetHistoryResponse, error)
 	// ExplainPlacement shows each pool's verdict for a share that would be created.
 	ExplainPlacement(ctx context.Context, in *ExplainPlacementRequest, opts ...grpc.CallOption) (*ExplainPlacementResponse, error)
-	// SimulateLoss says what would become of the shares on nodes that were lost for good. It changes nothing.
+	// SimulateLoss predicts the effect on shares if the given nodes were lost permanently. It changes
+	// nothing.
 	SimulateLoss(ctx context.Context, in *SimulateLossRequest, opts ...grpc.CallOption) (*SimulateLossResponse, error)
-	// PlanRebalance says which copies to move so that pools are equally full, or which are to take over so that nodes serve equally many shares.
-	// It changes nothing: StartRebalance does.
+	// PlanRebalance returns the replica moves that would even out pool utilization, or the promotions
+	// that would even out the number of active replicas per node. It changes nothing: see
+	// StartRebalance.
 	PlanRebalance(ctx context.Context, in *PlanRebalanceRequest, opts ...grpc.CallOption) (*PlanRebalanceResponse, error)
-	// StartRebalance starts a task that carries out such a plan, or returns the running one if it is of the same kind.
+	// StartRebalance starts a task that executes a rebalance plan. If a rebalance of the same kind is
+	// running, it returns that task.
 	StartRebalance(ctx context.Context, in *StartRebalanceRequest, opts ...grpc.CallOption) (*StartRebalanceResponse, error)
-	// GetAuthority returns the certificates of the cluster's CA, by which clients know its nodes.
+	// GetAuthority returns the certificates of the cluster's CA, which clients use to verify nodes.
 	GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error)
-	// ReplaceAuthority makes a new CA. Certificates that it signs count from then on, beside those of the old one. All nodes must be up.
+	// ReplaceAuthority starts a CA rotation. It creates a new CA, which is trusted in addition to the
+	// old one. All nodes must be up.
 	ReplaceAuthority(ctx context.Context, in *ReplaceAuthorityRequest, opts ...grpc.CallOption) (*ReplaceAuthorityResponse, error)
-	// FinishAuthority ends that: nodes show certificates of the new CA, and what only the old one has signed counts no more. All nodes must be up.
+	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
+	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(ctx context.Context, in *FinishAuthorityRequest, opts ...grpc.CallOption) (*FinishAuthorityResponse, error)
 }
 
@@ -198,32 +207,41 @@ func (c *clusterServiceClient) FinishAuthority(ctx context.Context, in *FinishAu
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 //
-// ClusterService looks at the cluster as a whole.
+// ClusterService inspects and manages the cluster as a whole.
 type ClusterServiceServer interface {
-	// GetClusterStatus returns leader, voters, nodes and the state digest as this node sees them. Answers without a quorum.
+	// GetClusterStatus returns the leader, voters, nodes and state digest as this node sees them. It
+	// works without a quorum.
 	GetClusterStatus(context.Context, *GetClusterStatusRequest) (*GetClusterStatusResponse, error)
-	// GetHealth returns one verdict and what is wrong, for the cluster or for one project. Answers without a quorum.
+	// GetHealth returns the overall health and the current problems of the cluster or of one project.
+	// It works without a quorum.
 	GetHealth(context.Context, *GetHealthRequest) (*GetHealthResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*TransferLeadershipResponse, error)
-	// Why explains the state of a resource: its task, who holds it, what is being waited for, the last error.
+	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
+	// the last error.
 	Why(context.Context, *WhyRequest) (*WhyResponse, error)
-	// GetHistory returns how full a share, a volume, or the pools of a node were over the last day, and how far standbys were behind.
+	// GetHistory returns the last day's space usage of a share, a volume or a node's pools, and the
+	// replication lag of standbys.
 	GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error)
 	// ExplainPlacement shows each pool's verdict for a share that would be created.
 	ExplainPlacement(context.Context, *ExplainPlacementRequest) (*ExplainPlacementResponse, error)
-	// SimulateLoss says what would become of the shares on nodes that were lost for good. It changes nothing.
+	// SimulateLoss predicts the effect on shares if the given nodes were lost permanently. It changes
+	// nothing.
 	SimulateLoss(context.Context, *SimulateLossRequest) (*SimulateLossResponse, error)
-	// PlanRebalance says which copies to move so that pools are equally full, or which are to take over so that nodes serve equally many shares.
-	// It changes nothing: StartRebalance does.
+	// PlanRebalance returns the replica moves that would even out pool utilization, or the promotions
+	// that would even out the number of active replicas per node. It changes nothing: see
+	// StartRebalance.
 	PlanRebalance(context.Context, *PlanRebalanceRequest) (*PlanRebalanceResponse, error)
-	// StartRebalance starts a task that carries out such a plan, or returns the running one if it is of the same kind.
+	// StartRebalance starts a task that executes a rebalance plan. If a rebalance of the same kind is
+	// running, it returns that task.
 	StartRebalance(context.Context, *StartRebalanceRequest) (*StartRebalanceResponse, error)
-	// GetAuthority returns the certificates of the cluster's CA, by which clients know its nodes.
+	// GetAuthority returns the certificates of the cluster's CA, which clients use to verify nodes.
 	GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error)
-	// ReplaceAuthority makes a new CA. Certificates that it signs count from then on, beside those of the old one. All nodes must be up.
+	// ReplaceAuthority starts a CA rotation. It creates a new CA, which is trusted in addition to the
+	// old one. All nodes must be up.
 	ReplaceAuthority(context.Context, *ReplaceAuthorityRequest) (*ReplaceAuthorityResponse, error)
-	// FinishAuthority ends that: nodes show certificates of the new CA, and what only the old one has signed counts no more. All nodes must be up.
+	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
+	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(context.Context, *FinishAuthorityRequest) (*FinishAuthorityResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }
@@ -583,23 +601,25 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// NodeService is who belongs to the cluster.
+// NodeService manages the cluster's membership.
 type NodeServiceClient interface {
-	// CreateNodeToken makes a token that lets one machine join under the given name, once.
+	// CreateNodeToken creates a single-use token that lets a machine join under the given name.
 	CreateNodeToken(ctx context.Context, in *CreateNodeTokenRequest, opts ...grpc.CallOption) (*CreateNodeTokenResponse, error)
 	// ListNodeTokens returns tokens that were not used and have not expired.
 	ListNodeTokens(ctx context.Context, in *ListNodeTokensRequest, opts ...grpc.CallOption) (*ListNodeTokensResponse, error)
-	// DeleteNodeToken takes a token back.
+	// DeleteNodeToken revokes a token.
 	DeleteNodeToken(ctx context.Context, in *DeleteNodeTokenRequest, opts ...grpc.CallOption) (*DeleteNodeTokenResponse, error)
 	// ListNodes returns the nodes in order of name.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
 	// GetNode returns one node.
 	GetNode(ctx context.Context, in *GetNodeRequest, opts ...grpc.CallOption) (*GetNodeResponse, error)
-	// DrainNode stops new replicas from being placed on a node, or (undo) allows them again, and lists what it still holds.
+	// DrainNode stops the placement of new replicas on a node, or allows it again with undo. It lists
+	// the shares that remain on the node.
 	DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeResponse, error)
-	// RemoveNode takes a node out of the cluster. With replicas on it, only by force: what is lost is listed.
+	// RemoveNode removes a node from the cluster. A node that has replicas requires force, and the
+	// response lists the lost shares.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
-	// CheckNodeStop says whether stopping a node now would cost the quorum or the service of shares.
+	// CheckNodeStop reports whether stopping a node now would break the quorum or interrupt shares.
 	CheckNodeStop(ctx context.Context, in *CheckNodeStopRequest, opts ...grpc.CallOption) (*CheckNodeStopResponse, error)
 }
 
@@ -695,23 +715,25 @@ func (c *nodeServiceClient) CheckNodeStop(ctx context.Context, in *CheckNodeStop
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
 //
-// NodeService is who belongs to the cluster.
+// NodeService manages the cluster's membership.
 type NodeServiceServer interface {
-	// CreateNodeToken makes a token that lets one machine join under the given name, once.
+	// CreateNodeToken creates a single-use token that lets a machine join under the given name.
 	CreateNodeToken(context.Context, *CreateNodeTokenRequest) (*CreateNodeTokenResponse, error)
 	// ListNodeTokens returns tokens that were not used and have not expired.
 	ListNodeTokens(context.Context, *ListNodeTokensRequest) (*ListNodeTokensResponse, error)
-	// DeleteNodeToken takes a token back.
+	// DeleteNodeToken revokes a token.
 	DeleteNodeToken(context.Context, *DeleteNodeTokenRequest) (*DeleteNodeTokenResponse, error)
 	// ListNodes returns the nodes in order of name.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
 	// GetNode returns one node.
 	GetNode(context.Context, *GetNodeRequest) (*GetNodeResponse, error)
-	// DrainNode stops new replicas from being placed on a node, or (undo) allows them again, and lists what it still holds.
+	// DrainNode stops the placement of new replicas on a node, or allows it again with undo. It lists
+	// the shares that remain on the node.
 	DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error)
-	// RemoveNode takes a node out of the cluster. With replicas on it, only by force: what is lost is listed.
+	// RemoveNode removes a node from the cluster. A node that has replicas requires force, and the
+	// response lists the lost shares.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
-	// CheckNodeStop says whether stopping a node now would cost the quorum or the service of shares.
+	// CheckNodeStop reports whether stopping a node now would break the quorum or interrupt shares.
 	CheckNodeStop(context.Context, *CheckNodeStopRequest) (*CheckNodeStopResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }
@@ -969,20 +991,23 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PoolService is where replicas live.
+// PoolService manages the storage pools that hold replicas.
 type PoolServiceClient interface {
 	// ListPools returns the pools in order of node and name.
 	ListPools(ctx context.Context, in *ListPoolsRequest, opts ...grpc.CallOption) (*ListPoolsResponse, error)
 	// GetPool returns one pool.
 	GetPool(ctx context.Context, in *GetPoolRequest, opts ...grpc.CallOption) (*GetPoolResponse, error)
-	// FreezePool stops new replicas on a pool, or (thaw) allows them again. What is there goes on.
+	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
+	// Existing replicas are not affected.
 	FreezePool(ctx context.Context, in *FreezePoolRequest, opts ...grpc.CallOption) (*FreezePoolResponse, error)
-	// ReplacePool makes an empty pool of a new disk, in place of one that is lost. A dry run says what that costs.
+	// ReplacePool creates an empty pool on a new disk, in place of a lost one. A dry run reports the
+	// effect on shares.
 	ReplacePool(ctx context.Context, in *ReplacePoolRequest, opts ...grpc.CallOption) (*ReplacePoolResponse, error)
-	// ListPoolObjects returns what is on a pool and not managed: directories, datasets, disk images, snapshots that others have cut of
-	// shares, and orphans. ManageShare and ManageSnapshot take them under management.
+	// ListPoolObjects returns the unmanaged objects in a pool: directories, datasets, disk images,
+	// snapshots of shares that were taken outside Cairn, and orphans. ManageShare and ManageSnapshot
+	// adopt them.
 	ListPoolObjects(ctx context.Context, in *ListPoolObjectsRequest, opts ...grpc.CallOption) (*ListPoolObjectsResponse, error)
-	// DeletePoolObject deletes an orphan with its snapshots. A dry run says what is lost.
+	// DeletePoolObject deletes an orphan with its snapshots. A dry run reports what would be lost.
 	DeletePoolObject(ctx context.Context, in *DeletePoolObjectRequest, opts ...grpc.CallOption) (*DeletePoolObjectResponse, error)
 }
 
@@ -1058,20 +1083,23 @@ func (c *poolServiceClient) DeletePoolObject(ctx context.Context, in *DeletePool
 // All implementations must embed UnimplementedPoolServiceServer
 // for forward compatibility.
 //
-// PoolService is where replicas live.
+// PoolService manages the storage pools that hold replicas.
 type PoolServiceServer interface {
 	// ListPools returns the pools in order of node and name.
 	ListPools(context.Context, *ListPoolsRequest) (*ListPoolsResponse, error)
 	// GetPool returns one pool.
 	GetPool(context.Context, *GetPoolRequest) (*GetPoolResponse, error)
-	// FreezePool stops new replicas on a pool, or (thaw) allows them again. What is there goes on.
+	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
+	// Existing replicas are not affected.
 	FreezePool(context.Context, *FreezePoolRequest) (*FreezePoolResponse, error)
-	// ReplacePool makes an empty pool of a new disk, in place of one that is lost. A dry run says what that costs.
+	// ReplacePool creates an empty pool on a new disk, in place of a lost one. A dry run reports the
+	// effect on shares.
 	ReplacePool(context.Context, *ReplacePoolRequest) (*ReplacePoolResponse, error)
-	// ListPoolObjects returns what is on a pool and not managed: directories, datasets, disk images, snapshots that others have cut of
-	// shares, and orphans. ManageShare and ManageSnapshot take them under management.
+	// ListPoolObjects returns the unmanaged objects in a pool: directories, datasets, disk images,
+	// snapshots of shares that were taken outside Cairn, and orphans. ManageShare and ManageSnapshot
+	// adopt them.
 	ListPoolObjects(context.Context, *ListPoolObjectsRequest) (*ListPoolObjectsResponse, error)
-	// DeletePoolObject deletes an orphan with its snapshots. A dry run says what is lost.
+	// DeletePoolObject deletes an orphan with its snapshots. A dry run reports what would be lost.
 	DeletePoolObject(context.Context, *DeletePoolObjectRequest) (*DeletePoolObjectResponse, error)
 	mustEmbedUnimplementedPoolServiceServer()
 }

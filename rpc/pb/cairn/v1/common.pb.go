@@ -21,13 +21,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Mutation goes with every request that changes something.
+// Mutation holds the options of every request that changes something.
 type Mutation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An idempotency token, up to 128 characters. A request that is sent again with its token has no second effect and gets
-	// the answer of the first. The client library fills it in.
+	// An idempotency token of up to 128 characters. A request that is repeated with the same token
+	// has no further effect, and gets the original response. The client library sets it
+	// automatically.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	// Check everything on the leader by the same code path, and change nothing.
+	// Run all checks on the leader, through the same code path, but change nothing.
 	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -77,12 +78,14 @@ func (x *Mutation) GetDryRun() bool {
 	return false
 }
 
-// Read says how fresh an answer has to be.
+// Read holds the options of a read request.
 type Read struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Answer from the node's own copy, which may be old, instead of a linearizable read. Works without a quorum.
+	// Respond from the node's local state, which may be stale, instead of doing a linearizable read.
+	// This works without a quorum.
 	Stale bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
-	// Also ask the nodes what they measure: Share.usage, Snapshot.usage and Replica.lag_ms. Those of a node that does not answer within a second are absent.
+	// Also query the nodes for Share.usage, Snapshot.usage and Replica.lag_ms. These fields are
+	// absent for a node that does not respond within a second.
 	Usage         bool `protobuf:"varint,2,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -132,14 +135,16 @@ func (x *Read) GetUsage() bool {
 	return false
 }
 
-// Usage is how much data something holds, as its node has measured it.
+// Usage is the space that a share or snapshot uses, as measured by its node.
 type Usage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Bytes, those that are shared with snapshots or clones included. Of a share this is what its size limits.
+	// Bytes used, including those shared with snapshots or clones. A share's size limits this value.
 	Bytes int64 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// When it was measured, RFC 3339: seconds ago, or longer where files have to be counted.
+	// Time of the measurement (RFC 3339). It is seconds old, or older on pools that have to count
+	// files.
 	At string `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
-	// Of a snapshot: bytes that only it holds, so that deleting it frees as much. Absent if the pool cannot tell.
+	// For a snapshot, the bytes that only it references, which deleting it would free. Absent if the
+	// pool cannot determine them.
 	Exclusive     *int64 `protobuf:"varint,3,opt,name=exclusive,proto3,oneof" json:"exclusive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -196,14 +201,15 @@ func (x *Usage) GetExclusive() int64 {
 	return 0
 }
 
-// Fault says why a resource is not healthy. It goes away by itself when the resource is healthy again.
+// Fault explains why a resource is not healthy. It clears automatically when the resource recovers.
 type Fault struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of: missing, no_space, in_use, export, data_loss, foreign, timeout, pool, node_down, unknown, unsupported.
+	// One of: missing, no_space, in_use, export, data_loss, foreign, timeout, pool, node_down,
+	// unknown, unsupported.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	// One line for people: what, why.
+	// Human-readable description of the problem and its cause, in one line.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// When it was first seen, RFC 3339.
+	// When the fault was first observed (RFC 3339).
 	At            string `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -381,11 +387,11 @@ func (x *Condition) GetNextStep() string {
 // ExportLocation is where clients reach a share or a mounted snapshot.
 type ExportLocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Such as https://10.0.0.1:7452/shares/0199…/.
+	// The location, such as https://10.0.0.1:7452/shares/0199…/.
 	Url string `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
-	// The one to try first.
+	// True for the location that clients should try first.
 	Preferred bool `protobuf:"varint,2,opt,name=preferred,proto3" json:"preferred,omitempty"`
-	// Only reading is possible there.
+	// True if the location is read-only.
 	ReadOnly      bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -442,10 +448,11 @@ func (x *ExportLocation) GetReadOnly() bool {
 	return false
 }
 
-// Task is an operation that continues after its request is committed. An ended task is retained for 24 hours.
+// Task is an operation that continues after its request is committed. An ended task is retained for
+// 24 hours.
 type Task struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The share's ID. Empty if the task spans several shares.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
@@ -453,49 +460,55 @@ type Task struct {
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	// running, succeeded, failed or cancelled.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// Wanted size in bytes, of extend and shrink.
+	// For extend and shrink, the requested size in bytes.
 	Size int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	// Snapshot ID, of revert.
+	// For revert, the ID of the snapshot.
 	Snapshot string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Why it failed, or why it makes no progress.
+	// Why the task failed, or why it makes no progress.
 	Fault *Fault `protobuf:"bytes,7,opt,name=fault,proto3" json:"fault,omitempty"`
-	// RFC 3339.
+	// Start time (RFC 3339).
 	StartedAt string `protobuf:"bytes,8,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
-	// RFC 3339; empty while it runs.
+	// When the task ended (RFC 3339); empty while it runs.
 	EndedAt string `protobuf:"bytes,9,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
-	// Replica ID, of promote and move: the one that becomes active, or replaces another one.
+	// For promote and move, the ID of the replica that becomes active or replaces another one.
 	Replica string `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"`
-	// What a running task does now. Of a move: copying, in sync (it waits for CutOverShare), cutting over, or removing the old copy.
+	// The current step of a running task. The steps of a move are "copying", "in sync" (waiting for
+	// CutOverShare), "cutting over" and "removing the old copy".
 	Step string `protobuf:"bytes,11,opt,name=step,proto3" json:"step,omitempty"`
-	// Of a running task that copies data, from TaskService: bytes of the transfer under way, and the estimate of all; 0 if there is none.
+	// Bytes received in the current transfer of a task that copies data; 0 if there is none. Only
+	// TaskService sets it.
 	Received int64 `protobuf:"varint,12,opt,name=received,proto3" json:"received,omitempty"`
-	// See received.
+	// Estimated total bytes of the current transfer. See received.
 	Total int64 `protobuf:"varint,13,opt,name=total,proto3" json:"total,omitempty"`
-	// Of a move: why the share could not be made where it was placed first; empty of every other one.
+	// For a move that follows a failed creation, why the share could not be created in its first
+	// pool. Otherwise empty.
 	Reason string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Of a running move, from TaskService: estimate of how long clients will wait when the new copy takes over, milliseconds; 0 if that is not known.
+	// For a running move, the estimated client pause at the cut-over, in milliseconds; 0 if unknown.
+	// Only TaskService sets it.
 	PauseMs int64 `protobuf:"varint,15,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
-	// Empty if the task belongs to the cluster.
+	// Project of the task; empty if the task belongs to the cluster.
 	Project string `protobuf:"bytes,16,opt,name=project,proto3" json:"project,omitempty"`
-	// ID of the snapshot, access rule, attachment, replica or group snapshot that it changes.
+	// ID of the snapshot, access rule, attachment, replica or group snapshot that the task changes.
 	Subject string `protobuf:"bytes,17,opt,name=subject,proto3" json:"subject,omitempty"`
 	// ID of the task that this one is a part of.
 	Parent string `protobuf:"bytes,18,opt,name=parent,proto3" json:"parent,omitempty"`
 	// The task is running, but waits for a user: for CutOverShare, or because of the fault.
 	Blocked bool `protobuf:"varint,19,opt,name=blocked,proto3" json:"blocked,omitempty"`
-	// What it produced, such as the ID of a backup.
+	// The task's output, such as the ID of a backup.
 	Result string `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	// Problems that did not fail it.
+	// Problems that did not make the task fail.
 	Warnings []string `protobuf:"bytes,21,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Opaque; changes with state, step, fault and blocked. See WaitTaskRequest.
 	Etag string `protobuf:"bytes,22,opt,name=etag,proto3" json:"etag,omitempty"`
-	// Of backup and restore.
+	// For backup and restore, the name of the repository.
 	Repository string `protobuf:"bytes,23,opt,name=repository,proto3" json:"repository,omitempty"`
 	// ID of the backup that is restored.
 	Backup string `protobuf:"bytes,24,opt,name=backup,proto3" json:"backup,omitempty"`
-	// RFC 3339: when it expires unless its client continues. Empty if it depends on no client.
+	// When the task expires unless its client renews the lease (RFC 3339). Empty if the task depends
+	// on no client.
 	Deadline string `protobuf:"bytes,25,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// Name of the share when the task started. Empty for moves, and for tasks that an earlier version started.
+	// Name of the share when the task started. Empty for moves, and for tasks that an earlier version
+	// started.
 	ShareName     string `protobuf:"bytes,26,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

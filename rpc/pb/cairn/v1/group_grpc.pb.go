@@ -36,9 +36,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// GroupService is the life of groups: shares and volumes that belong together, such as those of one database.
+// GroupService manages groups: shares and volumes that belong together, such as those of one
+// database.
 type GroupServiceClient interface {
-	// CreateGroup makes a group of shares and volumes. The same name with the same members is the same group; with others it is ALREADY_EXISTS.
+	// CreateGroup creates a group of shares and volumes. If the name exists with the same members, it
+	// returns that group, and with other members ALREADY_EXISTS.
 	CreateGroup(ctx context.Context, in *CreateGroupRequest, opts ...grpc.CallOption) (*CreateGroupResponse, error)
 	// GetGroup returns one group with its members.
 	GetGroup(ctx context.Context, in *GetGroupRequest, opts ...grpc.CallOption) (*GetGroupResponse, error)
@@ -46,21 +48,25 @@ type GroupServiceClient interface {
 	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (*ListGroupsResponse, error)
 	// UpdateGroup adds and removes members, renames a group, or changes its description and metadata.
 	UpdateGroup(ctx context.Context, in *UpdateGroupRequest, opts ...grpc.CallOption) (*UpdateGroupResponse, error)
-	// DeleteGroup removes a group. Refused while it has members, unless these and their data are deleted, too.
+	// DeleteGroup removes a group. It fails while the group has members, unless the request also
+	// deletes them and their data.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
-	// CreateGroupSnapshot cuts a snapshot of each member, all at one point in time: a write that was sent because another one had been answered
-	// is in none of them without that one. Clients are held meanwhile, for half a second at most. If that does not do, nothing is kept.
+	// CreateGroupSnapshot takes a crash-consistent snapshot of all members: if the snapshots contain
+	// a write, they contain every write that was acknowledged before it was sent. Clients are
+	// quiesced for at most half a second. If that is not enough, no snapshot is retained.
 	CreateGroupSnapshot(ctx context.Context, in *CreateGroupSnapshotRequest, opts ...grpc.CallOption) (*CreateGroupSnapshotResponse, error)
 	// GetGroupSnapshot returns one snapshot of a group.
 	GetGroupSnapshot(ctx context.Context, in *GetGroupSnapshotRequest, opts ...grpc.CallOption) (*GetGroupSnapshotResponse, error)
-	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest first.
+	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest
+	// first.
 	ListGroupSnapshots(ctx context.Context, in *ListGroupSnapshotsRequest, opts ...grpc.CallOption) (*ListGroupSnapshotsResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error)
-	// RevertGroup takes the data of all members back to a snapshot of the group, which must be the newest of each. If one cannot be reverted, none
-	// is.
+	// RevertGroup reverts all members to a group snapshot, which must be the newest snapshot of each
+	// member. If one member cannot be reverted, none is.
 	RevertGroup(ctx context.Context, in *RevertGroupRequest, opts ...grpc.CallOption) (*RevertGroupResponse, error)
-	// PromoteGroup makes other copies of the members active, without loss. They change over in one step, when all have every write; or none does.
+	// PromoteGroup promotes a standby of each member, without data loss. The members switch
+	// atomically once every standby has all writes. Otherwise none switches.
 	PromoteGroup(ctx context.Context, in *PromoteGroupRequest, opts ...grpc.CallOption) (*PromoteGroupResponse, error)
 }
 
@@ -186,9 +192,11 @@ func (c *groupServiceClient) PromoteGroup(ctx context.Context, in *PromoteGroupR
 // All implementations must embed UnimplementedGroupServiceServer
 // for forward compatibility.
 //
-// GroupService is the life of groups: shares and volumes that belong together, such as those of one database.
+// GroupService manages groups: shares and volumes that belong together, such as those of one
+// database.
 type GroupServiceServer interface {
-	// CreateGroup makes a group of shares and volumes. The same name with the same members is the same group; with others it is ALREADY_EXISTS.
+	// CreateGroup creates a group of shares and volumes. If the name exists with the same members, it
+	// returns that group, and with other members ALREADY_EXISTS.
 	CreateGroup(context.Context, *CreateGroupRequest) (*CreateGroupResponse, error)
 	// GetGroup returns one group with its members.
 	GetGroup(context.Context, *GetGroupRequest) (*GetGroupResponse, error)
@@ -196,21 +204,25 @@ type GroupServiceServer interface {
 	ListGroups(context.Context, *ListGroupsRequest) (*ListGroupsResponse, error)
 	// UpdateGroup adds and removes members, renames a group, or changes its description and metadata.
 	UpdateGroup(context.Context, *UpdateGroupRequest) (*UpdateGroupResponse, error)
-	// DeleteGroup removes a group. Refused while it has members, unless these and their data are deleted, too.
+	// DeleteGroup removes a group. It fails while the group has members, unless the request also
+	// deletes them and their data.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
-	// CreateGroupSnapshot cuts a snapshot of each member, all at one point in time: a write that was sent because another one had been answered
-	// is in none of them without that one. Clients are held meanwhile, for half a second at most. If that does not do, nothing is kept.
+	// CreateGroupSnapshot takes a crash-consistent snapshot of all members: if the snapshots contain
+	// a write, they contain every write that was acknowledged before it was sent. Clients are
+	// quiesced for at most half a second. If that is not enough, no snapshot is retained.
 	CreateGroupSnapshot(context.Context, *CreateGroupSnapshotRequest) (*CreateGroupSnapshotResponse, error)
 	// GetGroupSnapshot returns one snapshot of a group.
 	GetGroupSnapshot(context.Context, *GetGroupSnapshotRequest) (*GetGroupSnapshotResponse, error)
-	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest first.
+	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest
+	// first.
 	ListGroupSnapshots(context.Context, *ListGroupSnapshotsRequest) (*ListGroupSnapshotsResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error)
-	// RevertGroup takes the data of all members back to a snapshot of the group, which must be the newest of each. If one cannot be reverted, none
-	// is.
+	// RevertGroup reverts all members to a group snapshot, which must be the newest snapshot of each
+	// member. If one member cannot be reverted, none is.
 	RevertGroup(context.Context, *RevertGroupRequest) (*RevertGroupResponse, error)
-	// PromoteGroup makes other copies of the members active, without loss. They change over in one step, when all have every write; or none does.
+	// PromoteGroup promotes a standby of each member, without data loss. The members switch
+	// atomically once every standby has all writes. Otherwise none switches.
 	PromoteGroup(context.Context, *PromoteGroupRequest) (*PromoteGroupResponse, error)
 	mustEmbedUnimplementedGroupServiceServer()
 }

@@ -24,19 +24,21 @@ const (
 // ApiToken is a token without its secret.
 type ApiToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Unique among the tokens of the user.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The user that the token acts as. In a request, empty means the caller; only an administrator can name another user.
+	// The user that the token acts as. In a request, empty means the caller; only an administrator
+	// can name another user.
 	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
-	// Highest role of the token: admin, operator, member or reader. In a request, empty means the highest that is allowed.
+	// Highest role of the token: admin, operator, member or reader. In a request, empty means the
+	// highest that is allowed.
 	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	// The only project in which the token is valid; empty means all projects of the user.
 	Project string `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
-	// RFC 3339.
+	// Expiry time (RFC 3339).
 	ExpiresAt string `protobuf:"bytes,6,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,7,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// ID of the token that created this one, if any.
 	Parent        string `protobuf:"bytes,8,opt,name=parent,proto3" json:"parent,omitempty"`
@@ -133,11 +135,12 @@ func (x *ApiToken) GetParent() string {
 // CreateTokenRequest describes the token.
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Idempotency key and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name, user, role and project count.
+	// The new token. Only name, user, role and project are used.
 	Token *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
-	// Lifetime, at most 3650 days. 0 means 90 days, or the remaining lifetime of the caller's token if that is shorter.
+	// Lifetime, at most 3650 days. 0 means 90 days, or the remaining lifetime of the caller's token
+	// if that is shorter.
 	TtlSeconds    int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -254,11 +257,11 @@ type ListTokensRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty means the caller. An administrator can name another user, or "*" for all.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	// Maximum number of tokens; 0 means 1000.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous response.
+	// The next_page_token of the previous response.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -380,11 +383,11 @@ func (x *ListTokensResponse) GetNextPageToken() string {
 // DeleteTokenRequest names a token.
 type DeleteTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Idempotency key and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Name or ID.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The user of a name; empty means the caller.
+	// The user whose token name refers to; empty means the caller.
 	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -444,7 +447,7 @@ func (x *DeleteTokenRequest) GetUser() string {
 // DeleteTokenResponse identifies the deleted token.
 type DeleteTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -492,7 +495,7 @@ type Grant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the user.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// Empty in a list means every project, and the cluster.
+	// The project. In a list, empty means every project and the cluster itself.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// member or reader; without a project also admin or operator.
 	Role          string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
@@ -554,7 +557,7 @@ func (x *Grant) GetRole() string {
 // GrantRoleRequest describes the role.
 type GrantRoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Idempotency key and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// User, project and role.
 	Grant         *Grant `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
@@ -646,9 +649,9 @@ func (*GrantRoleResponse) Descriptor() ([]byte, []int) {
 // RevokeRoleRequest names a user and a project.
 type RevokeRoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Idempotency key and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// User and project count.
+	// The grant to revoke. Only user and project are used.
 	Grant         *Grant `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -738,13 +741,14 @@ func (*RevokeRoleResponse) Descriptor() ([]byte, []int) {
 // ListRolesRequest selects a user.
 type ListRolesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty means the caller, as narrowed by its token. An administrator can name another user, or "*" for all.
+	// Empty means the caller, as narrowed by its token. An administrator can name another user, or
+	// "*" for all.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	// Maximum number of roles; 0 means 1000.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous response.
+	// The next_page_token of the previous response.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -30,9 +30,11 @@ const (
 //
 // TokenService manages API tokens: bearer credentials for JSON over HTTPS.
 type TokenServiceClient interface {
-	// CreateToken creates a token that is no stronger than the caller. Its secret is returned only here.
+	// CreateToken creates a token with at most the caller's permissions. Its secret is returned only
+	// here.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
-	// ListTokens returns tokens without their secrets. A caller with a token gets only those that are no stronger than its own.
+	// ListTokens returns tokens without their secrets. A caller that uses a token sees only tokens
+	// with at most that token's permissions.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// DeleteToken revokes a token, and all tokens that were created with it.
 	DeleteToken(ctx context.Context, in *DeleteTokenRequest, opts ...grpc.CallOption) (*DeleteTokenResponse, error)
@@ -82,9 +84,11 @@ func (c *tokenServiceClient) DeleteToken(ctx context.Context, in *DeleteTokenReq
 //
 // TokenService manages API tokens: bearer credentials for JSON over HTTPS.
 type TokenServiceServer interface {
-	// CreateToken creates a token that is no stronger than the caller. Its secret is returned only here.
+	// CreateToken creates a token with at most the caller's permissions. Its secret is returned only
+	// here.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
-	// ListTokens returns tokens without their secrets. A caller with a token gets only those that are no stronger than its own.
+	// ListTokens returns tokens without their secrets. A caller that uses a token sees only tokens
+	// with at most that token's permissions.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// DeleteToken revokes a token, and all tokens that were created with it.
 	DeleteToken(context.Context, *DeleteTokenRequest) (*DeleteTokenResponse, error)
@@ -220,7 +224,8 @@ const (
 type RoleServiceClient interface {
 	// GrantRole sets the role of a user in a project.
 	GrantRole(ctx context.Context, in *GrantRoleRequest, opts ...grpc.CallOption) (*GrantRoleResponse, error)
-	// RevokeRole removes the role of a user in a project other than its own, and the user's tokens for that project.
+	// RevokeRole removes the role of a user in a project other than its own, and the user's tokens
+	// for that project.
 	RevokeRole(ctx context.Context, in *RevokeRoleRequest, opts ...grpc.CallOption) (*RevokeRoleResponse, error)
 	// ListRoles returns the roles of a user.
 	ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error)
@@ -272,7 +277,8 @@ func (c *roleServiceClient) ListRoles(ctx context.Context, in *ListRolesRequest,
 type RoleServiceServer interface {
 	// GrantRole sets the role of a user in a project.
 	GrantRole(context.Context, *GrantRoleRequest) (*GrantRoleResponse, error)
-	// RevokeRole removes the role of a user in a project other than its own, and the user's tokens for that project.
+	// RevokeRole removes the role of a user in a project other than its own, and the user's tokens
+	// for that project.
 	RevokeRole(context.Context, *RevokeRoleRequest) (*RevokeRoleResponse, error)
 	// ListRoles returns the roles of a user.
 	ListRoles(context.Context, *ListRolesRequest) (*ListRolesResponse, error)

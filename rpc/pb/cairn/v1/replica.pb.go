@@ -21,16 +21,16 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// AddReplicaRequest says where the copy may go.
+// AddReplicaRequest names a share and constrains the placement of the new replica.
 type AddReplicaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Only pools of nodes in this zone.
+	// Restricts placement to the nodes in this zone.
 	Zone string `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
 	// Only this pool, as "node/pool".
 	Pool          string `protobuf:"bytes,5,opt,name=pool,proto3" json:"pool,omitempty"`
@@ -103,14 +103,15 @@ func (x *AddReplicaRequest) GetPool() string {
 	return ""
 }
 
-// AddReplicaResponse holds the new copy, which is out of sync until it has been fed.
+// AddReplicaResponse holds the new replica, which is out of sync until its first transfer
+// completes.
 type AddReplicaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy.
+	// The replica.
 	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -167,18 +168,18 @@ func (x *AddReplicaResponse) GetTask() *Task {
 	return nil
 }
 
-// RemoveReplicaRequest names the copy.
+// RemoveReplicaRequest names the replica.
 type RemoveReplicaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Its ID, or the name of its node.
+	// ID of the replica, or the name of its node.
 	Replica string `protobuf:"bytes,4,opt,name=replica,proto3" json:"replica,omitempty"`
-	// Also if it holds what no other copy has, or its node is down.
+	// Remove the replica even if it has data that no other replica has, or its node is down.
 	Force         bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -249,14 +250,14 @@ func (x *RemoveReplicaRequest) GetForce() bool {
 	return false
 }
 
-// RemoveReplicaResponse says which copy goes.
+// RemoveReplicaResponse identifies the replica that is being removed.
 type RemoveReplicaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy's ID.
+	// The replica's ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -316,11 +317,11 @@ func (x *RemoveReplicaResponse) GetTask() *Task {
 // ListReplicasRequest names a share.
 type ListReplicasRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -377,12 +378,12 @@ func (x *ListReplicasRequest) GetRead() *Read {
 	return nil
 }
 
-// ListReplicasResponse holds the copies.
+// ListReplicasResponse holds the replicas.
 type ListReplicasResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Active first.
+	// The replicas, the active one first.
 	Replicas []*ReplicaSync `protobuf:"bytes,1,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	// Snapshots of what an earlier active copy wrote and no other one has.
+	// Snapshots that preserve unreplicated writes of a formerly active replica.
 	Diverged []*Snapshot `protobuf:"bytes,2,rep,name=diverged,proto3" json:"diverged,omitempty"`
 	// Why a failover waits; empty if none is needed.
 	Waits         string `protobuf:"bytes,3,opt,name=waits,proto3" json:"waits,omitempty"`
@@ -441,20 +442,21 @@ func (x *ListReplicasResponse) GetWaits() string {
 	return ""
 }
 
-// ReplicaSync is a copy and how far it is.
+// ReplicaSync is a replica with its replication progress.
 type ReplicaSync struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy.
+	// The replica.
 	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
-	// How long ago it certainly was as the active one, milliseconds; -1 if never, or not known. 0 for the active one.
+	// Milliseconds since the replica was last known to match the active one; -1 if it never did, or
+	// if that is unknown. 0 for the active replica.
 	LagMs int64 `protobuf:"varint,2,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
-	// Estimate of what it lacks, bytes; -1 if not known.
+	// Estimated bytes that are not yet replicated; -1 if unknown.
 	LagBytes int64 `protobuf:"varint,3,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`
-	// Of the transfer under way: bytes that have arrived, and the estimate of all; 0 if there is none.
+	// Bytes received in the current transfer; 0 if there is none.
 	Received int64 `protobuf:"varint,4,opt,name=received,proto3" json:"received,omitempty"`
-	// See received.
+	// Estimated total bytes of the current transfer; 0 if there is none.
 	Total int64 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
-	// Why it could not follow; empty if it could.
+	// The last replication error; empty if there is none.
 	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -532,16 +534,16 @@ func (x *ReplicaSync) GetError() string {
 	return ""
 }
 
-// ResyncReplicaRequest names the copy.
+// ResyncReplicaRequest names the replica.
 type ResyncReplicaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Its ID, or the name of its node.
+	// ID of the replica, or the name of its node.
 	Replica       string `protobuf:"bytes,4,opt,name=replica,proto3" json:"replica,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -605,12 +607,12 @@ func (x *ResyncReplicaRequest) GetReplica() string {
 	return ""
 }
 
-// ResyncReplicaResponse tells what the standby does.
+// ResyncReplicaResponse reports how the standby is synchronized.
 type ResyncReplicaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set if the standby was corrupt, so that it is deleted and copied again in full.
 	Rebuilding bool `protobuf:"varint,1,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -660,18 +662,19 @@ func (x *ResyncReplicaResponse) GetTask() *Task {
 	return nil
 }
 
-// PromoteShareRequest says which copy becomes active.
+// PromoteShareRequest names the replica that becomes active.
 type PromoteShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Its ID, or the name of its node; empty means any that is in sync.
+	// ID of the replica, or the name of its node; empty means any replica that is in sync.
 	Replica string `protobuf:"bytes,4,opt,name=replica,proto3" json:"replica,omitempty"`
-	// Take over without the active one: what it wrote since the last sync stays behind, and is kept there.
+	// Fail over without the active replica. Its writes since the last sync are not transferred, and
+	// are preserved on that replica.
 	Force         bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -747,11 +750,12 @@ type PromoteShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The share.
 	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// By force: how much time of writes stays behind, milliseconds.
+	// After a forced promotion, the time span of the writes that were not transferred, in
+	// milliseconds.
 	LeftBehindMs int64 `protobuf:"varint,3,opt,name=left_behind_ms,json=leftBehindMs,proto3" json:"left_behind_ms,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,14 +819,14 @@ func (x *PromoteShareResponse) GetTask() *Task {
 	return nil
 }
 
-// DrillShareRequest names a share, and the copy that is tried.
+// DrillShareRequest names a share and the standby to test.
 type DrillShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID or name.
+	// ID or name of the share.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// Its ID, or the name of its node; empty means any that is in sync.
+	// ID of the replica, or the name of its node; empty means any replica that is in sync.
 	Replica       string `protobuf:"bytes,3,opt,name=replica,proto3" json:"replica,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -879,33 +883,34 @@ func (x *DrillShareRequest) GetReplica() string {
 	return ""
 }
 
-// DrillShareResponse is what the drill has shown.
+// DrillShareResponse is the result of a drill.
 type DrillShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The copy that was tried.
+	// The standby that was tested.
 	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	// The snapshot that was cloned, and read on both nodes.
 	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// From the start until the clone was there, milliseconds.
+	// Milliseconds from the start until the clone was created.
 	CloneMs int64 `protobuf:"varint,3,opt,name=clone_ms,json=cloneMs,proto3" json:"clone_ms,omitempty"`
-	// From the start until it was exported, milliseconds.
+	// Milliseconds from the start until the clone was exported.
 	ExportMs int64 `protobuf:"varint,4,opt,name=export_ms,json=exportMs,proto3" json:"export_ms,omitempty"`
-	// From the start until it had answered a client, milliseconds: the recovery time that can be had, without that in which
-	// the cluster finds out that a node is down. -1 if no client could ask, as over iSCSI.
+	// Milliseconds from the start until the clone responded to a client. This is the achievable
+	// recovery time, excluding the time to detect that a node is down. -1 if no test client is
+	// available, as for iSCSI.
 	RtoMs int64 `protobuf:"varint,5,opt,name=rto_ms,json=rtoMs,proto3" json:"rto_ms,omitempty"`
-	// How long before that answer the copy certainly was as the active one, milliseconds; -1 if not known.
+	// The standby's replication lag at the time of that response, in milliseconds; -1 if unknown.
 	RpoMs int64 `protobuf:"varint,6,opt,name=rpo_ms,json=rpoMs,proto3" json:"rpo_ms,omitempty"`
-	// Estimate of what it lacked then, bytes.
+	// Estimated bytes that were not replicated at that time.
 	RpoBytes int64 `protobuf:"varint,7,opt,name=rpo_bytes,json=rpoBytes,proto3" json:"rpo_bytes,omitempty"`
-	// The clone holds what the snapshot holds at the active one.
+	// True if the clone's content equals that of the snapshot on the active replica.
 	Identical bool `protobuf:"varint,8,opt,name=identical,proto3" json:"identical,omitempty"`
-	// SHA-256 of names, permissions and contents of the clone, and of the snapshot at the active one, hexadecimal.
+	// SHA-256 of the clone's file names, permissions and contents, in hex.
 	Sha256 string `protobuf:"bytes,9,opt,name=sha256,proto3" json:"sha256,omitempty"`
-	// See sha256.
+	// The same checksum for the snapshot on the active replica.
 	SourceSha256 string `protobuf:"bytes,10,opt,name=source_sha256,json=sourceSha256,proto3" json:"source_sha256,omitempty"`
-	// Files of the clone.
+	// Number of files in the clone.
 	Files int64 `protobuf:"varint,11,opt,name=files,proto3" json:"files,omitempty"`
-	// Bytes in them.
+	// Total size of those files in bytes.
 	Bytes         int64 `protobuf:"varint,12,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -31,20 +31,22 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ReplicaService is the copies of a share.
+// ReplicaService manages the replicas of shares.
 type ReplicaServiceClient interface {
-	// AddReplica gives a share another copy on another node, which the active one feeds.
+	// AddReplica adds a standby on another node, which replicates from the active replica.
 	AddReplica(ctx context.Context, in *AddReplicaRequest, opts ...grpc.CallOption) (*AddReplicaResponse, error)
-	// RemoveReplica takes a copy away that is not active.
+	// RemoveReplica removes a standby.
 	RemoveReplica(ctx context.Context, in *RemoveReplicaRequest, opts ...grpc.CallOption) (*RemoveReplicaResponse, error)
-	// ListReplicas returns the copies of a share with how far behind they are.
+	// ListReplicas returns the replicas of a share with their replication lag.
 	ListReplicas(ctx context.Context, in *ListReplicasRequest, opts ...grpc.CallOption) (*ListReplicasResponse, error)
-	// ResyncReplica has a copy follow at once. A corrupt one is deleted and copied again in full.
+	// ResyncReplica synchronizes a standby immediately. A corrupt standby is deleted and copied again
+	// in full.
 	ResyncReplica(ctx context.Context, in *ResyncReplicaRequest, opts ...grpc.CallOption) (*ResyncReplicaResponse, error)
-	// PromoteShare makes another copy active: without loss, or by force when the active one's node is gone.
+	// PromoteShare makes another replica active: without data loss, or by force if the active
+	// replica's node is down.
 	PromoteShare(ctx context.Context, in *PromoteShareRequest, opts ...grpc.CallOption) (*PromoteShareResponse, error)
-	// DrillShare tries out what a failover would give, with a clone on a standby's node that is removed again. It changes
-	// no data. A standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
+	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
+	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(ctx context.Context, in *DrillShareRequest, opts ...grpc.CallOption) (*DrillShareResponse, error)
 }
 
@@ -120,20 +122,22 @@ func (c *replicaServiceClient) DrillShare(ctx context.Context, in *DrillShareReq
 // All implementations must embed UnimplementedReplicaServiceServer
 // for forward compatibility.
 //
-// ReplicaService is the copies of a share.
+// ReplicaService manages the replicas of shares.
 type ReplicaServiceServer interface {
-	// AddReplica gives a share another copy on another node, which the active one feeds.
+	// AddReplica adds a standby on another node, which replicates from the active replica.
 	AddReplica(context.Context, *AddReplicaRequest) (*AddReplicaResponse, error)
-	// RemoveReplica takes a copy away that is not active.
+	// RemoveReplica removes a standby.
 	RemoveReplica(context.Context, *RemoveReplicaRequest) (*RemoveReplicaResponse, error)
-	// ListReplicas returns the copies of a share with how far behind they are.
+	// ListReplicas returns the replicas of a share with their replication lag.
 	ListReplicas(context.Context, *ListReplicasRequest) (*ListReplicasResponse, error)
-	// ResyncReplica has a copy follow at once. A corrupt one is deleted and copied again in full.
+	// ResyncReplica synchronizes a standby immediately. A corrupt standby is deleted and copied again
+	// in full.
 	ResyncReplica(context.Context, *ResyncReplicaRequest) (*ResyncReplicaResponse, error)
-	// PromoteShare makes another copy active: without loss, or by force when the active one's node is gone.
+	// PromoteShare makes another replica active: without data loss, or by force if the active
+	// replica's node is down.
 	PromoteShare(context.Context, *PromoteShareRequest) (*PromoteShareResponse, error)
-	// DrillShare tries out what a failover would give, with a clone on a standby's node that is removed again. It changes
-	// no data. A standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
+	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
+	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(context.Context, *DrillShareRequest) (*DrillShareResponse, error)
 	mustEmbedUnimplementedReplicaServiceServer()
 }

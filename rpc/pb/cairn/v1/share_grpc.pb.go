@@ -42,44 +42,54 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ShareService is the life of shares.
+// ShareService manages the lifecycle of shares.
 type ShareServiceClient interface {
-	// CreateShare makes a share. The same name with the same specification is the same share; with another one it is ALREADY_EXISTS.
-	// The answer comes as soon as the wish is committed; the share is usable when its status is "available".
+	// CreateShare creates a share. If the name exists with the same specification, it returns that
+	// share, and with a different one ALREADY_EXISTS. It responds as soon as the request is
+	// committed. The share is usable when its status is "available".
 	CreateShare(ctx context.Context, in *CreateShareRequest, opts ...grpc.CallOption) (*CreateShareResponse, error)
-	// CreateShares creates up to 250 shares or volumes as CreateShare does, in one step: all of them, or none.
+	// CreateShares atomically creates up to 250 shares or volumes, each as CreateShare does.
 	CreateShares(ctx context.Context, in *CreateSharesRequest, opts ...grpc.CallOption) (*CreateSharesResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(ctx context.Context, in *GetShareRequest, opts ...grpc.CallOption) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
 	ListShares(ctx context.Context, in *ListSharesRequest, opts ...grpc.CallOption) (*ListSharesResponse, error)
-	// DeleteShare removes a share. Refused while it has snapshots. Its data goes when its type says so, when its pool needs the space, or at once
-	// with "now"; until then RestoreShare brings it back.
+	// DeleteShare removes a share. It fails while the share has snapshots, unless the request deletes
+	// them too. The data is erased when the type's retention expires, when the pool needs the space,
+	// or immediately with "now". Until then RestoreShare can recover the share.
 	DeleteShare(ctx context.Context, in *DeleteShareRequest, opts ...grpc.CallOption) (*DeleteShareResponse, error)
-	// RestoreShare brings a deleted share back, with its data, snapshots and access rules. ListShares with "deleted" says which there are.
+	// RestoreShare recovers a deleted share with its data, snapshots and access rules. ListShares
+	// with "deleted" lists the recoverable shares.
 	RestoreShare(ctx context.Context, in *RestoreShareRequest, opts ...grpc.CallOption) (*RestoreShareResponse, error)
-	// ResizeShare extends or shrinks. Shrinking below what is used ends the task as failed, with the used size, and changes nothing.
+	// ResizeShare extends or shrinks a share. Shrinking below the used size changes nothing, and the
+	// task fails with the used size.
 	ResizeShare(ctx context.Context, in *ResizeShareRequest, opts ...grpc.CallOption) (*ResizeShareResponse, error)
-	// RevertShare takes the data back to the newest snapshot. What was written since is lost.
+	// RevertShare reverts the data to the newest snapshot. All later writes are lost.
 	RevertShare(ctx context.Context, in *RevertShareRequest, opts ...grpc.CallOption) (*RevertShareResponse, error)
 	// UpdateShare renames a share or changes its description and metadata.
 	UpdateShare(ctx context.Context, in *UpdateShareRequest, opts ...grpc.CallOption) (*UpdateShareResponse, error)
-	// SetServiceAddress gives a share an address that moves with its active replica, or takes it away.
+	// SetServiceAddress sets or removes a share's service address, which moves with the active
+	// replica.
 	SetServiceAddress(ctx context.Context, in *SetServiceAddressRequest, opts ...grpc.CallOption) (*SetServiceAddressResponse, error)
-	// ManageShare takes an existing directory (dataset, volume) of a pool under management, keeping its data. An orphan keeps its snapshots, too.
+	// ManageShare adopts an existing directory, dataset or volume of a pool as a share, and preserves
+	// its data. An orphan also retains its snapshots.
 	ManageShare(ctx context.Context, in *ManageShareRequest, opts ...grpc.CallOption) (*ManageShareResponse, error)
-	// UnmanageShare lets go of a share and leaves its data on the pool. Refused while it has snapshots.
+	// UnmanageShare removes a share from the cluster and leaves its data in the pool. It fails while
+	// the share has snapshots.
 	UnmanageShare(ctx context.Context, in *UnmanageShareRequest, opts ...grpc.CallOption) (*UnmanageShareResponse, error)
-	// MoveShare moves a copy of a share to another pool, while clients use it. Share.move tells how far it is. TaskService.CancelTask ends it.
+	// MoveShare moves a replica to another pool while clients use the share. Share.move reports the
+	// progress, and TaskService.CancelTask cancels the move.
 	MoveShare(ctx context.Context, in *MoveShareRequest, opts ...grpc.CallOption) (*MoveShareResponse, error)
-	// RetypeShare gives a share another type: where it is, or by a move to a pool that the type wants. Refused if neither works.
+	// RetypeShare changes the type of a share, in place or by moving it to a pool that suits the new
+	// type. It fails if neither is possible.
 	RetypeShare(ctx context.Context, in *RetypeShareRequest, opts ...grpc.CallOption) (*RetypeShareResponse, error)
-	// OfferShare makes a key with which somebody can take the share over into another project, once.
+	// OfferShare creates a single-use key with which another project can take over the share.
 	OfferShare(ctx context.Context, in *OfferShareRequest, opts ...grpc.CallOption) (*OfferShareResponse, error)
-	// AcceptShare takes an offered share over, with its data and snapshots. It needs no right on the project that it comes from.
-	// The share loses its schedules for snapshots and backups, and its SMB users get the logins of the new project.
+	// AcceptShare transfers an offered share with its data and snapshots to a project. It needs no
+	// permission in the source project. The share loses its snapshot and backup schedules, and its
+	// SMB users get the logins of the new project.
 	AcceptShare(ctx context.Context, in *AcceptShareRequest, opts ...grpc.CallOption) (*AcceptShareResponse, error)
-	// CutOverShare lets a move go on that was held.
+	// CutOverShare completes a move that was started with hold.
 	CutOverShare(ctx context.Context, in *CutOverShareRequest, opts ...grpc.CallOption) (*CutOverShareResponse, error)
 }
 
@@ -265,44 +275,54 @@ func (c *shareServiceClient) CutOverShare(ctx context.Context, in *CutOverShareR
 // All implementations must embed UnimplementedShareServiceServer
 // for forward compatibility.
 //
-// ShareService is the life of shares.
+// ShareService manages the lifecycle of shares.
 type ShareServiceServer interface {
-	// CreateShare makes a share. The same name with the same specification is the same share; with another one it is ALREADY_EXISTS.
-	// The answer comes as soon as the wish is committed; the share is usable when its status is "available".
+	// CreateShare creates a share. If the name exists with the same specification, it returns that
+	// share, and with a different one ALREADY_EXISTS. It responds as soon as the request is
+	// committed. The share is usable when its status is "available".
 	CreateShare(context.Context, *CreateShareRequest) (*CreateShareResponse, error)
-	// CreateShares creates up to 250 shares or volumes as CreateShare does, in one step: all of them, or none.
+	// CreateShares atomically creates up to 250 shares or volumes, each as CreateShare does.
 	CreateShares(context.Context, *CreateSharesRequest) (*CreateSharesResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(context.Context, *GetShareRequest) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
 	ListShares(context.Context, *ListSharesRequest) (*ListSharesResponse, error)
-	// DeleteShare removes a share. Refused while it has snapshots. Its data goes when its type says so, when its pool needs the space, or at once
-	// with "now"; until then RestoreShare brings it back.
+	// DeleteShare removes a share. It fails while the share has snapshots, unless the request deletes
+	// them too. The data is erased when the type's retention expires, when the pool needs the space,
+	// or immediately with "now". Until then RestoreShare can recover the share.
 	DeleteShare(context.Context, *DeleteShareRequest) (*DeleteShareResponse, error)
-	// RestoreShare brings a deleted share back, with its data, snapshots and access rules. ListShares with "deleted" says which there are.
+	// RestoreShare recovers a deleted share with its data, snapshots and access rules. ListShares
+	// with "deleted" lists the recoverable shares.
 	RestoreShare(context.Context, *RestoreShareRequest) (*RestoreShareResponse, error)
-	// ResizeShare extends or shrinks. Shrinking below what is used ends the task as failed, with the used size, and changes nothing.
+	// ResizeShare extends or shrinks a share. Shrinking below the used size changes nothing, and the
+	// task fails with the used size.
 	ResizeShare(context.Context, *ResizeShareRequest) (*ResizeShareResponse, error)
-	// RevertShare takes the data back to the newest snapshot. What was written since is lost.
+	// RevertShare reverts the data to the newest snapshot. All later writes are lost.
 	RevertShare(context.Context, *RevertShareRequest) (*RevertShareResponse, error)
 	// UpdateShare renames a share or changes its description and metadata.
 	UpdateShare(context.Context, *UpdateShareRequest) (*UpdateShareResponse, error)
-	// SetServiceAddress gives a share an address that moves with its active replica, or takes it away.
+	// SetServiceAddress sets or removes a share's service address, which moves with the active
+	// replica.
 	SetServiceAddress(context.Context, *SetServiceAddressRequest) (*SetServiceAddressResponse, error)
-	// ManageShare takes an existing directory (dataset, volume) of a pool under management, keeping its data. An orphan keeps its snapshots, too.
+	// ManageShare adopts an existing directory, dataset or volume of a pool as a share, and preserves
+	// its data. An orphan also retains its snapshots.
 	ManageShare(context.Context, *ManageShareRequest) (*ManageShareResponse, error)
-	// UnmanageShare lets go of a share and leaves its data on the pool. Refused while it has snapshots.
+	// UnmanageShare removes a share from the cluster and leaves its data in the pool. It fails while
+	// the share has snapshots.
 	UnmanageShare(context.Context, *UnmanageShareRequest) (*UnmanageShareResponse, error)
-	// MoveShare moves a copy of a share to another pool, while clients use it. Share.move tells how far it is. TaskService.CancelTask ends it.
+	// MoveShare moves a replica to another pool while clients use the share. Share.move reports the
+	// progress, and TaskService.CancelTask cancels the move.
 	MoveShare(context.Context, *MoveShareRequest) (*MoveShareResponse, error)
-	// RetypeShare gives a share another type: where it is, or by a move to a pool that the type wants. Refused if neither works.
+	// RetypeShare changes the type of a share, in place or by moving it to a pool that suits the new
+	// type. It fails if neither is possible.
 	RetypeShare(context.Context, *RetypeShareRequest) (*RetypeShareResponse, error)
-	// OfferShare makes a key with which somebody can take the share over into another project, once.
+	// OfferShare creates a single-use key with which another project can take over the share.
 	OfferShare(context.Context, *OfferShareRequest) (*OfferShareResponse, error)
-	// AcceptShare takes an offered share over, with its data and snapshots. It needs no right on the project that it comes from.
-	// The share loses its schedules for snapshots and backups, and its SMB users get the logins of the new project.
+	// AcceptShare transfers an offered share with its data and snapshots to a project. It needs no
+	// permission in the source project. The share loses its snapshot and backup schedules, and its
+	// SMB users get the logins of the new project.
 	AcceptShare(context.Context, *AcceptShareRequest) (*AcceptShareResponse, error)
-	// CutOverShare lets a move go on that was held.
+	// CutOverShare completes a move that was started with hold.
 	CutOverShare(context.Context, *CutOverShareRequest) (*CutOverShareResponse, error)
 	mustEmbedUnimplementedShareServiceServer()
 }

@@ -21,38 +21,40 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Snapshot is a point in time of a share.
+// Snapshot is a point-in-time image of a share.
 type Snapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// ID of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Name of the share, as requests take it: volume/NAME for a volume.
+	// Name of the share in the form that requests accept: volume/NAME for a volume.
 	ShareName string `protobuf:"bytes,3,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
-	// Project that owns it.
+	// Project that owns the snapshot.
 	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	// Unique among the share's snapshots.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
-	// Free text.
+	// Free-form description.
 	Description string `protobuf:"bytes,6,opt,name=description,proto3" json:"description,omitempty"`
-	// Size of the share, in bytes, when it was cut.
+	// Size of the share in bytes when the snapshot was taken.
 	Size int64 `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
 	// creating, available or deleting.
 	Status string `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
-	// Absent if healthy.
+	// The current fault; absent if healthy.
 	Fault *Fault `protobuf:"bytes,9,opt,name=fault,proto3" json:"fault,omitempty"`
-	// User's key-value pairs.
+	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,10,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Where clients reach it, while it has access rules.
+	// Where clients reach the snapshot while it has access rules.
 	Locations []*ExportLocation `protobuf:"bytes,11,rep,name=locations,proto3" json:"locations,omitempty"`
-	// When its data was cut; until it is, when that was asked for. RFC 3339.
+	// When the snapshot was taken or, until then, when it was requested (RFC 3339).
 	CreatedAt string `protobuf:"bytes,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// It holds what an earlier active replica wrote and no other one has; deleting it discards that.
+	// True if the snapshot preserves unreplicated writes of a formerly active replica. Deleting it
+	// discards those writes.
 	Diverged bool `protobuf:"varint,13,opt,name=diverged,proto3" json:"diverged,omitempty"`
-	// The snapshot of a group that it belongs to, as GROUP/NAME; empty: none. It can then only be deleted with that.
+	// The group snapshot that this snapshot belongs to, as GROUP/NAME, or empty. A member can be
+	// deleted only with its group snapshot.
 	GroupSnapshot string `protobuf:"bytes,14,opt,name=group_snapshot,json=groupSnapshot,proto3" json:"group_snapshot,omitempty"`
-	// How much data it holds. Absent if not asked for, or not known.
+	// Space usage. Absent if it was not requested or is unknown.
 	Usage         *Usage `protobuf:"bytes,15,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -196,17 +198,17 @@ func (x *Snapshot) GetUsage() *Usage {
 // CreateSnapshotRequest names the share and the new snapshot.
 type CreateSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the snapshot.
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	// Free text.
+	// Free-form description.
 	Description string `protobuf:"bytes,5,opt,name=description,proto3" json:"description,omitempty"`
-	// User's key-value pairs.
+	// User-defined key-value pairs.
 	Metadata      map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -289,9 +291,9 @@ type CreateSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -351,13 +353,13 @@ func (x *CreateSnapshotResponse) GetTask() *Task {
 // GetSnapshotRequest names a snapshot.
 type GetSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID, or name together with share.
+	// ID of the snapshot, or its name together with share.
 	Snapshot string `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// ID or name of the share, for a name.
+	// ID or name of the share. Required if snapshot is a name.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -426,7 +428,7 @@ type GetSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Sequence number of the newest event that the answer includes.
+	// Sequence number of the newest event that the response reflects.
 	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -481,13 +483,13 @@ type ListSnapshotsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or name of a share; empty means all of the project.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Empty means the caller's project; "*" means all, for callers who are bound to no project.
+	// Empty means the caller's project. "*" means all projects, for callers who are not bound to one.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
-	// At most so many; 0 means 1000.
+	// Maximum number of results; 0 means 1000.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous answer.
+	// The next_page_token of the previous response.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -561,7 +563,7 @@ func (x *ListSnapshotsRequest) GetPageToken() string {
 // ListSnapshotsResponse is one page.
 type ListSnapshotsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of each share, oldest first.
+	// The snapshots of each share, oldest first.
 	Snapshots []*Snapshot `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
@@ -616,13 +618,13 @@ func (x *ListSnapshotsResponse) GetNextPageToken() string {
 // DeleteSnapshotRequest names the snapshot to delete.
 type DeleteSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID, or name together with share.
+	// ID of the snapshot, or its name together with share.
 	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// ID or name of the share, for a name.
+	// ID or name of the share. Required if snapshot is a name.
 	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -686,14 +688,14 @@ func (x *DeleteSnapshotRequest) GetProject() string {
 	return ""
 }
 
-// DeleteSnapshotResponse says which snapshot is being deleted.
+// DeleteSnapshotResponse identifies the snapshot that is being deleted.
 type DeleteSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The snapshot's ID; GetSnapshot says NOT_FOUND when it is gone.
+	// The snapshot's ID. GetSnapshot returns NOT_FOUND once the deletion is complete.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -753,17 +755,17 @@ func (x *DeleteSnapshotResponse) GetTask() *Task {
 // ManageSnapshotRequest names a snapshot that exists on a pool.
 type ManageSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name of the share whose data it is of.
+	// ID or name of the share that the snapshot was taken of.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Name of the snapshot on the pool, without that of its dataset.
+	// Name of the snapshot in the pool, without the dataset's name.
 	Object string `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`
 	// Name of the new snapshot; empty means that of the object.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
-	// Free text.
+	// Free-form description.
 	Description   string `protobuf:"bytes,6,opt,name=description,proto3" json:"description,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -846,9 +848,9 @@ type ManageSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -905,16 +907,16 @@ func (x *ManageSnapshotResponse) GetTask() *Task {
 	return nil
 }
 
-// UnmanageSnapshotRequest names the snapshot to let go of.
+// UnmanageSnapshotRequest names the snapshot to release.
 type UnmanageSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID, or name together with share.
+	// ID of the snapshot, or its name together with share.
 	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// ID or name of the share, for a name.
+	// ID or name of the share. Required if snapshot is a name.
 	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -978,16 +980,16 @@ func (x *UnmanageSnapshotRequest) GetProject() string {
 	return ""
 }
 
-// UnmanageSnapshotResponse says what is left behind.
+// UnmanageSnapshotResponse identifies the snapshot that remains in the pool.
 type UnmanageSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The snapshot's ID; GetSnapshot says NOT_FOUND when it is let go of.
+	// The snapshot's ID. GetSnapshot returns NOT_FOUND once the snapshot is released.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Its name on the pool from then on.
+	// The snapshot's name in the pool after the release.
 	Object string `protobuf:"bytes,2,opt,name=object,proto3" json:"object,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1051,24 +1053,24 @@ func (x *UnmanageSnapshotResponse) GetTask() *Task {
 	return nil
 }
 
-// Schedule is by which snapshots are cut and deleted.
+// Schedule specifies when snapshots are taken and how long they are retained.
 type Schedule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What it is for: a share as requests take it, such as share/docs or volume/db, or group/NAME, or type/NAME.
+	// The schedule's target: a share such as share/docs or volume/db, group/NAME, or type/NAME.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// Project of the share or group; empty for a type.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// An interval such as 15m, 1h, 1d or 1w, or a line of cron such as "30 2 * * *", which may begin with CRON_TZ=Europe/Berlin; "never"
-	// for a share that is to get none by its type.
+	// An interval such as 15m, 1h, 1d or 1w, or a cron expression such as "30 2 * * *", which may
+	// begin with CRON_TZ=Europe/Berlin. "never" exempts a share from its type's schedule.
 	When string `protobuf:"bytes,3,opt,name=when,proto3" json:"when,omitempty"`
-	// Which snapshots stay, such as 24x1h,14x1d,8x1w: the newest one of each of the last 24 hours, 14 days and 8 weeks that have one. A
-	// number alone keeps so many.
+	// The retention, such as 24x1h,14x1d,8x1w: the newest snapshot of each of the last 24 hours, 14
+	// days and 8 weeks that have one. A plain number retains that many snapshots.
 	Keep string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
-	// The type that the schedule is from, if the share has none of its own.
+	// The type that the schedule is inherited from, if the share has none of its own.
 	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
-	// When it has cut the last snapshot of the share or group. RFC 3339.
+	// When the schedule last took a snapshot of the share or group (RFC 3339).
 	LastAt string `protobuf:"bytes,6,opt,name=last_at,json=lastAt,proto3" json:"last_at,omitempty"`
-	// When it cuts the next one. RFC 3339.
+	// When the schedule takes the next snapshot (RFC 3339).
 	NextAt        string `protobuf:"bytes,7,opt,name=next_at,json=nextAt,proto3" json:"next_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1156,13 +1158,13 @@ func (x *Schedule) GetNextAt() string {
 // SetScheduleRequest names a share, a group or a type, and its new schedule.
 type SetScheduleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name of a share, or group/NAME, or type/NAME, which takes an administrator.
+	// ID or name of a share, group/NAME, or type/NAME. A type requires an administrator.
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// As in Schedule. Empty takes the schedule away; the snapshots stay.
+	// As in Schedule. Empty removes the schedule and retains its snapshots.
 	When string `protobuf:"bytes,4,opt,name=when,proto3" json:"when,omitempty"`
 	// As in Schedule.
 	Keep          string `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
@@ -1238,7 +1240,7 @@ func (x *SetScheduleRequest) GetKeep() string {
 // SetScheduleResponse holds the schedule.
 type SetScheduleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As it is for the target now; absent if there is none.
+	// The target's current schedule; absent if there is none.
 	Schedule      *Schedule `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1284,15 +1286,16 @@ func (x *SetScheduleResponse) GetSchedule() *Schedule {
 // ListSchedulesRequest selects schedules.
 type ListSchedulesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID or name of a share: the one schedule that holds for it, perhaps that of its type. Or group/NAME. Empty means all.
+	// ID or name of a share, to list its effective schedule, which may be its type's. It can also be
+	// group/NAME. Empty lists all schedules.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// Empty means the caller's project; "*" means all, for callers who are bound to no project.
+	// Empty means the caller's project. "*" means all projects, for callers who are not bound to one.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
-	// At most so many; 0 means 1000.
+	// Maximum number of results; 0 means 1000.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous answer.
+	// The next_page_token of the previous response.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -33,23 +33,24 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// SnapshotService is the life of snapshots.
+// SnapshotService manages the lifecycle of snapshots.
 type SnapshotServiceClient interface {
-	// CreateSnapshot cuts a snapshot of a share: one point in time, also while clients write.
+	// CreateSnapshot takes a point-in-time snapshot of a share, even while clients write.
 	CreateSnapshot(ctx context.Context, in *CreateSnapshotRequest, opts ...grpc.CallOption) (*CreateSnapshotResponse, error)
 	// GetSnapshot returns one snapshot.
 	GetSnapshot(ctx context.Context, in *GetSnapshotRequest, opts ...grpc.CallOption) (*GetSnapshotResponse, error)
 	// ListSnapshots returns the snapshots of a share, or of a project, oldest first.
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
-	// DeleteSnapshot removes a snapshot. Refused while a share is being created from it.
+	// DeleteSnapshot removes a snapshot. It fails while a share is being created from the snapshot.
 	DeleteSnapshot(ctx context.Context, in *DeleteSnapshotRequest, opts ...grpc.CallOption) (*DeleteSnapshotResponse, error)
-	// ManageSnapshot makes a snapshot that somebody else has cut of a share's data, with the pool's own tools, a snapshot of the
-	// share. Refused of pools that cannot adopt snapshots, and of shares with several replicas.
+	// ManageSnapshot adopts a snapshot of a share's data that was taken with the pool's own tools. It
+	// fails for pools that cannot adopt snapshots, and for shares with several replicas.
 	ManageSnapshot(ctx context.Context, in *ManageSnapshotRequest, opts ...grpc.CallOption) (*ManageSnapshotResponse, error)
-	// UnmanageSnapshot lets go of a snapshot and leaves its data on the pool, under the name that it was managed from.
+	// UnmanageSnapshot removes a snapshot from the cluster and leaves its data in the pool, under the
+	// name that it had before it was adopted.
 	UnmanageSnapshot(ctx context.Context, in *UnmanageSnapshotRequest, opts ...grpc.CallOption) (*UnmanageSnapshotResponse, error)
-	// SetSchedule says when snapshots of a share or group are cut, or of all shares of a type, and which of those stay. Snapshots that somebody
-	// has made by hand are never deleted by it.
+	// SetSchedule sets the snapshot schedule and retention of a share, a group, or all shares of a
+	// type. A schedule never deletes manually created snapshots.
 	SetSchedule(ctx context.Context, in *SetScheduleRequest, opts ...grpc.CallOption) (*SetScheduleResponse, error)
 	// ListSchedules returns the schedules of a project's shares and groups, and those of types.
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
@@ -147,23 +148,24 @@ func (c *snapshotServiceClient) ListSchedules(ctx context.Context, in *ListSched
 // All implementations must embed UnimplementedSnapshotServiceServer
 // for forward compatibility.
 //
-// SnapshotService is the life of snapshots.
+// SnapshotService manages the lifecycle of snapshots.
 type SnapshotServiceServer interface {
-	// CreateSnapshot cuts a snapshot of a share: one point in time, also while clients write.
+	// CreateSnapshot takes a point-in-time snapshot of a share, even while clients write.
 	CreateSnapshot(context.Context, *CreateSnapshotRequest) (*CreateSnapshotResponse, error)
 	// GetSnapshot returns one snapshot.
 	GetSnapshot(context.Context, *GetSnapshotRequest) (*GetSnapshotResponse, error)
 	// ListSnapshots returns the snapshots of a share, or of a project, oldest first.
 	ListSnapshots(context.Context, *ListSnapshotsRequest) (*ListSnapshotsResponse, error)
-	// DeleteSnapshot removes a snapshot. Refused while a share is being created from it.
+	// DeleteSnapshot removes a snapshot. It fails while a share is being created from the snapshot.
 	DeleteSnapshot(context.Context, *DeleteSnapshotRequest) (*DeleteSnapshotResponse, error)
-	// ManageSnapshot makes a snapshot that somebody else has cut of a share's data, with the pool's own tools, a snapshot of the
-	// share. Refused of pools that cannot adopt snapshots, and of shares with several replicas.
+	// ManageSnapshot adopts a snapshot of a share's data that was taken with the pool's own tools. It
+	// fails for pools that cannot adopt snapshots, and for shares with several replicas.
 	ManageSnapshot(context.Context, *ManageSnapshotRequest) (*ManageSnapshotResponse, error)
-	// UnmanageSnapshot lets go of a snapshot and leaves its data on the pool, under the name that it was managed from.
+	// UnmanageSnapshot removes a snapshot from the cluster and leaves its data in the pool, under the
+	// name that it had before it was adopted.
 	UnmanageSnapshot(context.Context, *UnmanageSnapshotRequest) (*UnmanageSnapshotResponse, error)
-	// SetSchedule says when snapshots of a share or group are cut, or of all shares of a type, and which of those stay. Snapshots that somebody
-	// has made by hand are never deleted by it.
+	// SetSchedule sets the snapshot schedule and retention of a share, a group, or all shares of a
+	// type. A schedule never deletes manually created snapshots.
 	SetSchedule(context.Context, *SetScheduleRequest) (*SetScheduleResponse, error)
 	// ListSchedules returns the schedules of a project's shares and groups, and those of types.
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)

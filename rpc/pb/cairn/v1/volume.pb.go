@@ -21,10 +21,10 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Attachment is a volume that a host has as a disk.
+// Attachment gives one host access to a volume.
 type Attachment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The volume's ID.
 	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -32,17 +32,18 @@ type Attachment struct {
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// rw or ro.
 	Level string `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
-	// applying (clients are refused yet), active or denying (it ends), and the other states of access rules.
+	// applying (clients are still rejected), active, denying (being removed), or another state of
+	// access rules.
 	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
-	// RFC 3339.
+	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// Where the host connects. Each URL has the attachment's secret in it, and is only told to those who may attach. Empty while the
-	// volume is not served.
+	// The URLs that the host connects to. They contain the attachment's secret, and are returned only
+	// to callers who may attach the volume. Empty while the volume is not served.
 	Urls []string `protobuf:"bytes,7,rep,name=urls,proto3" json:"urls,omitempty"`
-	// iSCSI name of the host, of volumes that are served over iSCSI.
+	// iSCSI initiator name of the host, for volumes that are served over iSCSI.
 	Initiator string `protobuf:"bytes,8,opt,name=initiator,proto3" json:"initiator,omitempty"`
-	// What a program on the host needs to connect. It has the attachment's secret in it, and is only told to those who may attach. Unset while
-	// the volume is not served.
+	// Connection parameters for the host. They contain the attachment's secret, and are returned only
+	// to callers who may attach the volume. Unset while the volume is not served.
 	Connection    *Connection `protobuf:"bytes,9,opt,name=connection,proto3" json:"connection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -141,12 +142,13 @@ func (x *Attachment) GetConnection() *Connection {
 	return nil
 }
 
-// Connection has the form and the names that OpenStack's Cinder gives to it, so that what connects volumes of Cinder can connect these.
+// Connection has the structure and field names of OpenStack Cinder's connection info, so that
+// Cinder's connectors can use it.
 type Connection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// iscsi or nbd.
 	DriverVolumeType string `protobuf:"bytes,1,opt,name=driver_volume_type,proto3" json:"driver_volume_type,omitempty"`
-	// The rest.
+	// The protocol-specific parameters.
 	Data          *ConnectionData `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -196,46 +198,48 @@ func (x *Connection) GetData() *ConnectionData {
 	return nil
 }
 
-// ConnectionData is where the host connects, and with what. What the protocol does not have is unset.
+// ConnectionData holds the addresses and credentials for a connection. Fields that do not apply to
+// the protocol are unset.
 type ConnectionData struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume's ID.
 	VolumeId string `protobuf:"bytes,1,opt,name=volume_id,proto3" json:"volume_id,omitempty"`
 	// rw or ro.
 	AccessMode string `protobuf:"bytes,2,opt,name=access_mode,proto3" json:"access_mode,omitempty"`
-	// The volume takes discards.
+	// True if the volume supports discard.
 	Discard bool `protobuf:"varint,3,opt,name=discard,proto3" json:"discard,omitempty"`
-	// The host has to decrypt what it reads; always false.
+	// Whether the host must decrypt the data; always false.
 	Encrypted bool `protobuf:"varint,4,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
-	// Address and port of the server, the preferred one.
+	// Preferred address and port of the server.
 	TargetPortal string `protobuf:"bytes,5,opt,name=target_portal,proto3" json:"target_portal,omitempty"`
-	// iSCSI: the target was looked for; always false.
+	// iSCSI: whether the target was found by discovery; always false.
 	TargetDiscovered *bool `protobuf:"varint,6,opt,name=target_discovered,proto3,oneof" json:"target_discovered,omitempty"`
 	// iSCSI: name of the target.
 	TargetIqn *string `protobuf:"bytes,7,opt,name=target_iqn,proto3,oneof" json:"target_iqn,omitempty"`
-	// iSCSI: number of the disk there.
+	// iSCSI: LUN of the volume.
 	TargetLun *int32 `protobuf:"varint,8,opt,name=target_lun,proto3,oneof" json:"target_lun,omitempty"`
 	// All addresses of the server, for multipath.
 	TargetPortals []string `protobuf:"bytes,9,rep,name=target_portals,proto3" json:"target_portals,omitempty"`
 	// iSCSI: name of the target at each of these addresses.
 	TargetIqns []string `protobuf:"bytes,10,rep,name=target_iqns,proto3" json:"target_iqns,omitempty"`
-	// iSCSI: number of the disk at each of them.
+	// iSCSI: LUN of the volume at each of these addresses.
 	TargetLuns []int32 `protobuf:"varint,11,rep,packed,name=target_luns,proto3" json:"target_luns,omitempty"`
-	// iSCSI: CHAP.
+	// iSCSI: the authentication method, CHAP.
 	AuthMethod *string `protobuf:"bytes,12,opt,name=auth_method,proto3,oneof" json:"auth_method,omitempty"`
-	// iSCSI: name by which the host proves itself.
+	// iSCSI: CHAP user name of the host.
 	AuthUsername *string `protobuf:"bytes,13,opt,name=auth_username,proto3,oneof" json:"auth_username,omitempty"`
-	// iSCSI: its password.
+	// iSCSI: CHAP password of the host.
 	AuthPassword *string `protobuf:"bytes,14,opt,name=auth_password,proto3,oneof" json:"auth_password,omitempty"`
-	// iSCSI: name by which the target proves itself, if the host asks for that (mutual CHAP).
+	// iSCSI: CHAP user name of the target, for mutual CHAP.
 	TargetAuthUsername *string `protobuf:"bytes,15,opt,name=target_auth_username,proto3,oneof" json:"target_auth_username,omitempty"`
-	// iSCSI: its password.
+	// iSCSI: CHAP password of the target.
 	TargetAuthPassword *string `protobuf:"bytes,16,opt,name=target_auth_password,proto3,oneof" json:"target_auth_password,omitempty"`
-	// NBD: name to ask for, with the secret in it.
+	// NBD: the export name, which contains the secret.
 	ExportName *string `protobuf:"bytes,17,opt,name=export_name,proto3,oneof" json:"export_name,omitempty"`
-	// NBD: connections are made over TLS.
+	// NBD: true if connections use TLS.
 	Tls *bool `protobuf:"varint,18,opt,name=tls,proto3,oneof" json:"tls,omitempty"`
-	// What the host has to keep to, such as total_iops_sec, if the volume's type says consumer=front-end.
+	// Limits that the host must enforce, such as total_iops_sec, if the volume's type specifies
+	// consumer=front-end.
 	QosSpecs      map[string]string `protobuf:"bytes,19,rep,name=qos_specs,proto3" json:"qos_specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -407,17 +411,17 @@ func (x *ConnectionData) GetQosSpecs() map[string]string {
 // AttachVolumeRequest names a volume and a host.
 type AttachVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the volume.
 	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the host: 1 to 255 of letters, digits, '-', '_' and '.'.
 	Host string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
 	// rw or ro; empty means rw.
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
-	// iSCSI name of the host. Volumes that are served over iSCSI need it; others do not keep it.
+	// iSCSI initiator name of the host. It is required for iSCSI volumes, and ignored for others.
 	Initiator     string `protobuf:"bytes,6,opt,name=initiator,proto3" json:"initiator,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -500,9 +504,9 @@ type AttachVolumeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The attachment.
 	Attachment *Attachment `protobuf:"bytes,1,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -562,11 +566,11 @@ func (x *AttachVolumeResponse) GetTask() *Task {
 // DetachVolumeRequest names an attachment by its host.
 type DetachVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the volume.
 	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the host; may be empty if the volume has one attachment.
 	Host          string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
@@ -632,16 +636,16 @@ func (x *DetachVolumeRequest) GetHost() string {
 	return ""
 }
 
-// DetachVolumeResponse says which attachment ends.
+// DetachVolumeResponse identifies the attachment that is being removed.
 type DetachVolumeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The attachment's ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Name of its host.
 	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	// Sequence number of the newest event; follow from here to wait.
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
-	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -705,26 +709,27 @@ func (x *DetachVolumeResponse) GetTask() *Task {
 	return nil
 }
 
-// ImportVolumeRequest describes a new volume. Its fields have the meaning of those in CreateShareRequest.
+// ImportVolumeRequest describes a new volume. Its fields have the meaning of those in
+// CreateShareRequest.
 type ImportVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Must be free in the project.
+	// Name of the volume. It must be unused in the project.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Empty means the caller's.
+	// Empty means the caller's project.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// Bytes.
+	// Size in bytes.
 	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	// Empty means the default type of volumes.
 	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
 	// nbd or iscsi; empty means the cluster's default.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// Empty means any.
+	// Zone of the volume; empty means any.
 	Zone string `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Free text.
+	// Free-form description.
 	Description string `protobuf:"bytes,8,opt,name=description,proto3" json:"description,omitempty"`
-	// Keys and values of the user's choice.
+	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,9,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
 	Initiator     string `protobuf:"bytes,10,opt,name=initiator,proto3" json:"initiator,omitempty"`
@@ -837,7 +842,7 @@ type ImportVolumeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume.
 	Volume *Share `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Absent in a dry run.
+	// The import task. Absent in a dry run.
 	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -890,11 +895,11 @@ func (x *ImportVolumeResponse) GetTask() *Task {
 // ExportVolumeRequest names a volume.
 type ExportVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name.
+	// ID or name of the volume.
 	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
 	Initiator     string `protobuf:"bytes,4,opt,name=initiator,proto3" json:"initiator,omitempty"`
@@ -963,7 +968,7 @@ func (x *ExportVolumeRequest) GetInitiator() string {
 // ExportVolumeResponse holds the export.
 type ExportVolumeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its size is that of the volume. Absent in a dry run.
+	// The export task. Its size field is the volume's size. Absent in a dry run.
 	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1009,13 +1014,14 @@ func (x *ExportVolumeResponse) GetTask() *Task {
 // RenewLeaseRequest names an import or export.
 type RenewLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Token and dry run.
+	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The task's ID.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The client has copied all data. The task then finishes without further renewals.
 	Complete bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
-	// Why the client could not copy the data. The task then fails, with the start of this text as its fault.
+	// Why the client could not copy the data. The task then fails, with the start of this text as its
+	// fault.
 	Failure       string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1082,7 +1088,8 @@ func (x *RenewLeaseRequest) GetFailure() string {
 // RenewLeaseResponse holds the task.
 type RenewLeaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With its new deadline. It has failed if its attachment was removed, or another replica became active.
+	// The task with its new deadline. It has failed if its attachment was removed, or another replica
+	// became active.
 	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1128,11 +1135,11 @@ func (x *RenewLeaseResponse) GetTask() *Task {
 // ListAttachmentsRequest names a volume.
 type ListAttachmentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID or name.
+	// ID or name of the volume.
 	Volume string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Project of a name; empty means the caller's.
+	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// How fresh.
+	// Consistency options of the read.
 	Read          *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

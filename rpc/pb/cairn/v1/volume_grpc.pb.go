@@ -31,23 +31,29 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// VolumeService is who has a volume as a disk. A volume is a share of format "block": ShareService makes and changes it, and takes
-// "volume/NAME" for its name where a file share may have the same one.
+// VolumeService attaches volumes to hosts. A volume is a share of format "block". ShareService
+// creates and changes it, and accepts "volume/NAME" to distinguish it from a file share of the same
+// name.
 type VolumeServiceClient interface {
-	// AttachVolume lets a host have the volume as a disk. Repeated for the same host it is the same attachment. Refused while
-	// another host has it, unless the type has the extra spec multiattach=true.
+	// AttachVolume attaches a volume to a host. Repeating it for the same host returns the same
+	// attachment. It fails while another host is attached, unless the type has the extra spec
+	// multiattach=true.
 	AttachVolume(ctx context.Context, in *AttachVolumeRequest, opts ...grpc.CallOption) (*AttachVolumeResponse, error)
-	// DetachVolume ends an attachment: when it is gone from the list, no request of that host is in progress, and none will be served.
+	// DetachVolume removes an attachment. Once ListAttachments no longer returns it, no request from
+	// that host is in progress, and none will be served.
 	DetachVolume(ctx context.Context, in *DetachVolumeRequest, opts ...grpc.CallOption) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(ctx context.Context, in *ListAttachmentsRequest, opts ...grpc.CallOption) (*ListAttachmentsResponse, error)
-	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of the kind "import". When the
-	// task's step is "transferring", write the data through the attachment whose ID is the task's subject (see ListAttachments),
-	// and then call RenewLease with complete. If the task fails or is cancelled, the volume is deleted.
+	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of
+	// the kind "import". When the task's step is "transferring", write the data through the
+	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
+	// complete. If the task fails or is cancelled, the volume is deleted.
 	ImportVolume(ctx context.Context, in *ImportVolumeRequest, opts ...grpc.CallOption) (*ImportVolumeResponse, error)
-	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a read-only attachment.
+	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a
+	// read-only attachment.
 	ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (*ExportVolumeResponse, error)
-	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds from the task's start.
+	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds
+	// from the task's start.
 	RenewLease(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*RenewLeaseResponse, error)
 }
 
@@ -123,23 +129,29 @@ func (c *volumeServiceClient) RenewLease(ctx context.Context, in *RenewLeaseRequ
 // All implementations must embed UnimplementedVolumeServiceServer
 // for forward compatibility.
 //
-// VolumeService is who has a volume as a disk. A volume is a share of format "block": ShareService makes and changes it, and takes
-// "volume/NAME" for its name where a file share may have the same one.
+// VolumeService attaches volumes to hosts. A volume is a share of format "block". ShareService
+// creates and changes it, and accepts "volume/NAME" to distinguish it from a file share of the same
+// name.
 type VolumeServiceServer interface {
-	// AttachVolume lets a host have the volume as a disk. Repeated for the same host it is the same attachment. Refused while
-	// another host has it, unless the type has the extra spec multiattach=true.
+	// AttachVolume attaches a volume to a host. Repeating it for the same host returns the same
+	// attachment. It fails while another host is attached, unless the type has the extra spec
+	// multiattach=true.
 	AttachVolume(context.Context, *AttachVolumeRequest) (*AttachVolumeResponse, error)
-	// DetachVolume ends an attachment: when it is gone from the list, no request of that host is in progress, and none will be served.
+	// DetachVolume removes an attachment. Once ListAttachments no longer returns it, no request from
+	// that host is in progress, and none will be served.
 	DetachVolume(context.Context, *DetachVolumeRequest) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(context.Context, *ListAttachmentsRequest) (*ListAttachmentsResponse, error)
-	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of the kind "import". When the
-	// task's step is "transferring", write the data through the attachment whose ID is the task's subject (see ListAttachments),
-	// and then call RenewLease with complete. If the task fails or is cancelled, the volume is deleted.
+	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of
+	// the kind "import". When the task's step is "transferring", write the data through the
+	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
+	// complete. If the task fails or is cancelled, the volume is deleted.
 	ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error)
-	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a read-only attachment.
+	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a
+	// read-only attachment.
 	ExportVolume(context.Context, *ExportVolumeRequest) (*ExportVolumeResponse, error)
-	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds from the task's start.
+	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds
+	// from the task's start.
 	RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error)
 	mustEmbedUnimplementedVolumeServiceServer()
 }

@@ -24,7 +24,7 @@ const (
 // GetActorStatusRequest names a replica.
 type GetActorStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// ID of the replica (UUIDv7).
 	Replica       string `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -67,20 +67,20 @@ func (x *GetActorStatusRequest) GetReplica() string {
 	return ""
 }
 
-// GetActorStatusResponse is what the actor is doing.
+// GetActorStatusResponse is the status of an actor.
 type GetActorStatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// It waits for a place to run.
+	// True if the actor is waiting for a worker slot.
 	Queued bool `protobuf:"varint,1,opt,name=queued,proto3" json:"queued,omitempty"`
-	// How long the running pass has been running, milliseconds; 0 if none runs.
+	// Duration of the current reconcile run so far, in milliseconds; 0 if none is running.
 	RunningMs int64 `protobuf:"varint,2,opt,name=running_ms,json=runningMs,proto3" json:"running_ms,omitempty"`
-	// What it does, or what the last failed pass did.
+	// The current step, or the step of the last failed run.
 	Step string `protobuf:"bytes,3,opt,name=step,proto3" json:"step,omitempty"`
-	// Failed passes in a row.
+	// Number of consecutive failed runs.
 	Attempts int64 `protobuf:"varint,4,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// Why the last pass failed; empty if it did not.
+	// Error of the last run; empty if it succeeded.
 	LastError string `protobuf:"bytes,5,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
-	// When the next attempt is due, milliseconds from now; 0 if none is.
+	// Milliseconds until the next attempt; 0 if none is scheduled.
 	NextAttemptMs int64 `protobuf:"varint,6,opt,name=next_attempt_ms,json=nextAttemptMs,proto3" json:"next_attempt_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

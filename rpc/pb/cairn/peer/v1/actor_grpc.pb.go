@@ -26,9 +26,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ActorService tells other nodes what an actor of this node is doing. Only nodes may call it.
+// ActorService reports the status of this node's actors. Only nodes may call it.
 type ActorServiceClient interface {
-	// GetActorStatus returns what is known of the actor of a replica. Of an idle one that is little: it has no work.
+	// GetActorStatus returns the status of a replica's actor. The response is mostly empty for an
+	// idle actor.
 	GetActorStatus(ctx context.Context, in *GetActorStatusRequest, opts ...grpc.CallOption) (*GetActorStatusResponse, error)
 }
 
@@ -54,9 +55,10 @@ func (c *actorServiceClient) GetActorStatus(ctx context.Context, in *GetActorSta
 // All implementations must embed UnimplementedActorServiceServer
 // for forward compatibility.
 //
-// ActorService tells other nodes what an actor of this node is doing. Only nodes may call it.
+// ActorService reports the status of this node's actors. Only nodes may call it.
 type ActorServiceServer interface {
-	// GetActorStatus returns what is known of the actor of a replica. Of an idle one that is little: it has no work.
+	// GetActorStatus returns the status of a replica's actor. The response is mostly empty for an
+	// idle actor.
 	GetActorStatus(context.Context, *GetActorStatusRequest) (*GetActorStatusResponse, error)
 	mustEmbedUnimplementedActorServiceServer()
 }

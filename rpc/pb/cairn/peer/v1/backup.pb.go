@@ -22,10 +22,10 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// SaveShareRequest says what goes where.
+// SaveShareRequest names a share and a repository.
 type SaveShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// ID of the share (UUIDv7).
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Name of the repository.
 	Repository    string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
@@ -123,10 +123,10 @@ func (x *SaveShareResponse) GetBackup() *v1.Backup {
 	return nil
 }
 
-// LoadShareRequest says what goes where.
+// LoadShareRequest names a backup and the share to restore it into.
 type LoadShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// ID of the share (UUIDv7).
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
@@ -190,7 +190,7 @@ func (x *LoadShareRequest) GetBackup() string {
 // LoadShareResponse reports a completed restore.
 type LoadShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What may differ from the original, one line each.
+	// Ways in which the restored data may differ from the original, one line each.
 	Warnings      []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -28,13 +28,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupService has a node back up, or fill, a share that it serves. Only nodes may call it.
+// BackupService backs up and restores the shares that a node serves. Only nodes may call it.
 type BackupServiceClient interface {
-	// SaveShare makes a backup of it as it is now.
+	// SaveShare backs up the current contents of a share.
 	SaveShare(ctx context.Context, in *SaveShareRequest, opts ...grpc.CallOption) (*SaveShareResponse, error)
-	// LoadShare fills it with what a backup has.
+	// LoadShare restores a backup into a share.
 	LoadShare(ctx context.Context, in *LoadShareRequest, opts ...grpc.CallOption) (*LoadShareResponse, error)
-	// ReadCopyProgress returns how far the node's backup and restore tasks are.
+	// ReadCopyProgress returns the progress of the node's backup and restore tasks.
 	ReadCopyProgress(ctx context.Context, in *ReadCopyProgressRequest, opts ...grpc.CallOption) (*ReadCopyProgressResponse, error)
 }
 
@@ -80,13 +80,13 @@ func (c *backupServiceClient) ReadCopyProgress(ctx context.Context, in *ReadCopy
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
 //
-// BackupService has a node back up, or fill, a share that it serves. Only nodes may call it.
+// BackupService backs up and restores the shares that a node serves. Only nodes may call it.
 type BackupServiceServer interface {
-	// SaveShare makes a backup of it as it is now.
+	// SaveShare backs up the current contents of a share.
 	SaveShare(context.Context, *SaveShareRequest) (*SaveShareResponse, error)
-	// LoadShare fills it with what a backup has.
+	// LoadShare restores a backup into a share.
 	LoadShare(context.Context, *LoadShareRequest) (*LoadShareResponse, error)
-	// ReadCopyProgress returns how far the node's backup and restore tasks are.
+	// ReadCopyProgress returns the progress of the node's backup and restore tasks.
 	ReadCopyProgress(context.Context, *ReadCopyProgressRequest) (*ReadCopyProgressResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }

@@ -21,18 +21,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// BarrierStep is what a node is to do next.
+// BarrierStep is the next step for a node to run.
 type BarrierStep int32
 
 const (
 	BarrierStep_BARRIER_STEP_UNSPECIFIED BarrierStep = 0
-	// Keep everybody else from touching the replicas. Clients go on.
+	// Lock the replicas against other operations. Clients keep writing.
 	BarrierStep_BARRIER_STEP_ENTER BarrierStep = 1
-	// Hold the clients.
+	// Quiesce the clients.
 	BarrierStep_BARRIER_STEP_HOLD BarrierStep = 2
-	// Cut the snapshots.
+	// Take the snapshots.
 	BarrierStep_BARRIER_STEP_CUT BarrierStep = 3
-	// Let the clients go on.
+	// Resume the clients.
 	BarrierStep_BARRIER_STEP_RELEASE BarrierStep = 4
 )
 
@@ -85,11 +85,11 @@ func (BarrierStep) EnumDescriptor() ([]byte, []int) {
 type TakePartRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Step  BarrierStep            `protobuf:"varint,1,opt,name=step,proto3,enum=cairn.peer.v1.BarrierStep" json:"step,omitempty"`
-	// What is to be cut on this node; of enter.
+	// The snapshots to take on this node. Set for the ENTER step.
 	Cuts []*BarrierCut `protobuf:"bytes,2,rep,name=cuts,proto3" json:"cuts,omitempty"`
-	// How long clients may be held at most, nanoseconds; of hold.
+	// Maximum time for which clients may be quiesced, in nanoseconds. Set for the HOLD step.
 	MostNanos int64 `protobuf:"varint,3,opt,name=most_nanos,json=mostNanos,proto3" json:"most_nanos,omitempty"`
-	// No other node takes part; of hold.
+	// True if no other node takes part. Set for the HOLD step.
 	Alone         bool `protobuf:"varint,4,opt,name=alone,proto3" json:"alone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -156,11 +156,11 @@ func (x *TakePartRequest) GetAlone() bool {
 // BarrierCut names one snapshot.
 type BarrierCut struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// ID of the replica (UUIDv7).
 	Replica string `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
-	// The epoch in which it is the active one.
+	// The epoch in which the replica is active.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// UUIDv7.
+	// ID of the snapshot (UUIDv7).
 	Snapshot      string `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -217,11 +217,12 @@ func (x *BarrierCut) GetSnapshot() string {
 	return ""
 }
 
-// TakePartResponse says that the step is done. That of release says, too, that clients were held from the answer to hold until release
-// arrived, without a gap, and that nobody else has become the writer.
+// TakePartResponse acknowledges a step. The response to RELEASE also confirms that clients were
+// quiesced continuously from the response to HOLD until RELEASE arrived, and that no other replica
+// has become active.
 type TakePartResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long clients were held, nanoseconds; of release.
+	// How long clients were quiesced, in nanoseconds. Set for the RELEASE step.
 	HeldNanos     int64 `protobuf:"varint,1,opt,name=held_nanos,json=heldNanos,proto3" json:"held_nanos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -26,10 +26,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BarrierService lets a node take part in snapshots of several replicas that are cut as of one point in time. Only nodes may call it.
+// BarrierService lets a node take part in a point-in-time snapshot of several replicas. Only nodes
+// may call it.
 type BarrierServiceClient interface {
-	// TakePart takes the steps of one such cut, in their order; each is answered when it is done. When the call ends, for whatever
-	// reason, the node lets go of everything.
+	// TakePart runs the steps of one such snapshot in order, and responds to each when it is done.
+	// When the call ends for any reason, the node resumes its clients and releases its locks.
 	TakePart(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TakePartRequest, TakePartResponse], error)
 }
 
@@ -58,10 +59,11 @@ type BarrierService_TakePartClient = grpc.BidiStreamingClient[TakePartRequest, T
 // All implementations must embed UnimplementedBarrierServiceServer
 // for forward compatibility.
 //
-// BarrierService lets a node take part in snapshots of several replicas that are cut as of one point in time. Only nodes may call it.
+// BarrierService lets a node take part in a point-in-time snapshot of several replicas. Only nodes
+// may call it.
 type BarrierServiceServer interface {
-	// TakePart takes the steps of one such cut, in their order; each is answered when it is done. When the call ends, for whatever
-	// reason, the node lets go of everything.
+	// TakePart runs the steps of one such snapshot in order, and responds to each when it is done.
+	// When the call ends for any reason, the node resumes its clients and releases its locks.
 	TakePart(grpc.BidiStreamingServer[TakePartRequest, TakePartResponse]) error
 	mustEmbedUnimplementedBarrierServiceServer()
 }

@@ -24,7 +24,7 @@ const (
 // RedeemLoginRequest has the secret of the link.
 type RedeemLoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// From the link, without the node.
+	// The secret from the link, without the node part.
 	Secret        string `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -67,7 +67,7 @@ func (x *RedeemLoginRequest) GetSecret() string {
 	return ""
 }
 
-// RedeemLoginResponse is the certificate that asked for the link.
+// RedeemLoginResponse identifies the certificate that requested the link.
 type RedeemLoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the user.

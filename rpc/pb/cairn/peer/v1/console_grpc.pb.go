@@ -26,9 +26,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ConsoleService is what the consoles of the nodes tell each other. Only nodes may call it.
+// ConsoleService connects the web consoles of the nodes. Only nodes may call it.
 type ConsoleServiceClient interface {
-	// RedeemLogin says whom a login link is for. It works once, on the node that made the link.
+	// RedeemLogin returns the user of a login link. It works once, on the node that created the link.
 	RedeemLogin(ctx context.Context, in *RedeemLoginRequest, opts ...grpc.CallOption) (*RedeemLoginResponse, error)
 }
 
@@ -54,9 +54,9 @@ func (c *consoleServiceClient) RedeemLogin(ctx context.Context, in *RedeemLoginR
 // All implementations must embed UnimplementedConsoleServiceServer
 // for forward compatibility.
 //
-// ConsoleService is what the consoles of the nodes tell each other. Only nodes may call it.
+// ConsoleService connects the web consoles of the nodes. Only nodes may call it.
 type ConsoleServiceServer interface {
-	// RedeemLogin says whom a login link is for. It works once, on the node that made the link.
+	// RedeemLogin returns the user of a login link. It works once, on the node that created the link.
 	RedeemLogin(context.Context, *RedeemLoginRequest) (*RedeemLoginResponse, error)
 	mustEmbedUnimplementedConsoleServiceServer()
 }

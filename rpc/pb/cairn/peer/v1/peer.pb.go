@@ -4,8 +4,8 @@
 // 	protoc        (unknown)
 // source: cairn/peer/v1/peer.proto
 
-// The protocol between the nodes of one cluster, and between a node and a machine that joins it. It is not for clients:
-// both sides are Cairn, one release apart at most.
+// The protocol between the nodes of one cluster, and between a node and a joining machine. It is
+// not for clients. Both sides run Cairn, at most one release apart.
 
 package peerv1
 
@@ -29,7 +29,7 @@ type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sentinel's text, such as "not found".
 	Sentinel string `protobuf:"bytes,1,opt,name=sentinel,proto3" json:"sentinel,omitempty"`
-	// The whole message for people.
+	// The complete, human-readable message.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// The cause, such as "IN_GROUP"; empty if the error has none.
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -100,7 +100,7 @@ func (x *Failure) GetArguments() map[string]string {
 // ApplyRequest carries one command.
 type ApplyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The encoded command, as it will stand in the log.
+	// The command, encoded as it will be stored in the log.
 	Command       []byte `protobuf:"bytes,1,opt,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -143,17 +143,18 @@ func (x *ApplyRequest) GetCommand() []byte {
 	return nil
 }
 
-// ApplyResponse is what the command came to.
+// ApplyResponse is the result of a command.
 type ApplyResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Index    uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
 	Replayed bool                   `protobuf:"varint,3,opt,name=replayed,proto3" json:"replayed,omitempty"`
-	// The state machine refused the command.
+	// Set if the state machine rejected the command.
 	Refused *Failure `protobuf:"bytes,4,opt,name=refused,proto3" json:"refused,omitempty"`
-	// The command was not decided: nothing is known, or nothing was done, as the sentinel says.
+	// Set if the command got no result from the state machine. The sentinel says whether the outcome
+	// is unknown or nothing changed.
 	Undecided *Failure `protobuf:"bytes,5,opt,name=undecided,proto3" json:"undecided,omitempty"`
-	// What became of the parts of a command that has some, in their order.
+	// For a command with several parts, the result of each part in order.
 	Each          []*PartResult `protobuf:"bytes,6,rep,name=each,proto3" json:"each,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -231,10 +232,10 @@ func (x *ApplyResponse) GetEach() []*PartResult {
 	return nil
 }
 
-// PartResult is what one part of a command came to.
+// PartResult is the result of one part of a command.
 type PartResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The state machine refused the part; unset if it was taken.
+	// Set if the state machine rejected the part.
 	Refused       *Failure `protobuf:"bytes,1,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -362,7 +363,7 @@ func (x *ReadIndexResponse) GetIndex() uint64 {
 // HeartbeatRequest renews a lease and carries soft state.
 type HeartbeatRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Counts up in one stream; the answer repeats it.
+	// Increases within a stream. The response repeats it.
 	Sequence uint64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// The node's wall clock in Unix nanoseconds.
 	WallTime     int64            `protobuf:"varint,2,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
@@ -370,11 +371,13 @@ type HeartbeatRequest struct {
 	LastLogIndex uint64           `protobuf:"varint,4,opt,name=last_log_index,json=lastLogIndex,proto3" json:"last_log_index,omitempty"`
 	LastLogTerm  uint64           `protobuf:"varint,5,opt,name=last_log_term,json=lastLogTerm,proto3" json:"last_log_term,omitempty"`
 	AppliedIndex uint64           `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// Log index of the first checkpoint at which the node's state differed from the leader's; 0 if none did.
+	// Log index of the first checkpoint at which the node's state differed from the leader's; 0 if
+	// none did.
 	DivergedAt uint64 `protobuf:"varint,7,opt,name=diverged_at,json=divergedAt,proto3" json:"diverged_at,omitempty"`
-	// Of the node's program, such as v1.2.0.
+	// Program version of the node, such as v1.2.0.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// Why the node cannot write its Raft log; empty if it can. Such a heartbeat does not renew the lease.
+	// Why the node cannot write its Raft log; empty if it can. Such a heartbeat does not renew the
+	// lease.
 	LogError      string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -473,7 +476,7 @@ func (x *HeartbeatRequest) GetLogError() string {
 	return ""
 }
 
-// PoolTelemetry is what changes too often to be replicated.
+// PoolTelemetry holds measurements that change too often to be replicated.
 type PoolTelemetry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	PoolId        string                 `protobuf:"bytes,1,opt,name=pool_id,json=poolId,proto3" json:"pool_id,omitempty"`
@@ -526,14 +529,15 @@ func (x *PoolTelemetry) GetFreeBytes() int64 {
 	return 0
 }
 
-// HeartbeatResponse grants a lease, or does not.
+// HeartbeatResponse grants or denies a lease.
 type HeartbeatResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Sequence uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// The lease counts from when the request was sent, less proof_age, for ttl. 0 means that nothing was granted.
+	// Duration of the lease, counted from the time the request was sent minus proof_age_nanos. 0
+	// means that no lease was granted.
 	TtlNanos      int64 `protobuf:"varint,2,opt,name=ttl_nanos,json=ttlNanos,proto3" json:"ttl_nanos,omitempty"`
 	ProofAgeNanos int64 `protobuf:"varint,3,opt,name=proof_age_nanos,json=proofAgeNanos,proto3" json:"proof_age_nanos,omitempty"`
-	// The leader has condemned the node: a lease that it still holds has ended.
+	// True if the leader has revoked the node's lease. Any lease that the node still holds has ended.
 	Revoked       bool `protobuf:"varint,4,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -597,7 +601,7 @@ func (x *HeartbeatResponse) GetRevoked() bool {
 	return false
 }
 
-// HelloRequest asks a node for what anyone in the cluster may know of it.
+// HelloRequest has no fields.
 type HelloRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -638,12 +642,12 @@ func (*HelloRequest) Descriptor() ([]byte, []int) {
 type HelloResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// Where its gossip is reached.
+	// The node's gossip address.
 	GossipAddress string `protobuf:"bytes,2,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
-	// Whom it follows; empty if it knows no leader.
+	// ID of the leader that the node follows; empty if it knows none.
 	LeaderId      string `protobuf:"bytes,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	LeaderAddress string `protobuf:"bytes,4,opt,name=leader_address,json=leaderAddress,proto3" json:"leader_address,omitempty"`
-	// The newest entry of its log.
+	// Index of the last entry in the node's log.
 	LastIndex     uint64 `protobuf:"varint,5,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	LastTerm      uint64 `protobuf:"varint,6,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -722,7 +726,7 @@ func (x *HelloResponse) GetLastTerm() uint64 {
 	return 0
 }
 
-// AnnounceRequest holds two encoded commands that speak for the sender.
+// AnnounceRequest holds the two encoded commands that register the sender and its pools.
 type AnnounceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RegisterNode  []byte                 `protobuf:"bytes,1,opt,name=register_node,json=registerNode,proto3" json:"register_node,omitempty"`
@@ -830,16 +834,17 @@ func (x *AnnounceResponse) GetIndex() uint64 {
 	return 0
 }
 
-// JoinRequest is sent over a connection whose authority has been verified.
+// JoinRequest is sent only after the joining machine has verified the cluster's CA.
 type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TokenId string                 `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	Secret  []byte                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
-	// DER. Its hosts are signed; its subject is not.
+	// Certificate signing request (DER). The certificate gets its host names, but not its subject.
 	CertificateRequest []byte `protobuf:"bytes,3,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	// The joiner's wall clock in Unix nanoseconds.
 	WallTime int64 `protobuf:"varint,4,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
-	// The newest version of the replicated commands that the joiner understands; the first release does not say.
+	// The newest command version that the joining machine supports. The first release does not set
+	// it.
 	CommandVersion uint32 `protobuf:"varint,5,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -910,10 +915,10 @@ func (x *JoinRequest) GetCommandVersion() uint32 {
 	return 0
 }
 
-// JoinResponse is everything that a node of the cluster has.
+// JoinResponse holds the credentials and settings that a new node needs.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// The node's certificate (DER).
 	Certificate             []byte       `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	AuthorityCertificatePem []byte       `protobuf:"bytes,2,opt,name=authority_certificate_pem,json=authorityCertificatePem,proto3" json:"authority_certificate_pem,omitempty"`
 	AuthorityKeyPem         []byte       `protobuf:"bytes,3,opt,name=authority_key_pem,json=authorityKeyPem,proto3" json:"authority_key_pem,omitempty"`
@@ -923,11 +928,12 @@ type JoinResponse struct {
 	PeerAddresses           []string     `protobuf:"bytes,7,rep,name=peer_addresses,json=peerAddresses,proto3" json:"peer_addresses,omitempty"`
 	// The leader's wall clock in Unix nanoseconds.
 	WallTime int64 `protobuf:"varint,8,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
-	// The request was refused; everything else is empty.
+	// Set if the request was rejected. All other fields are then empty.
 	Refused *Failure `protobuf:"bytes,9,opt,name=refused,proto3" json:"refused,omitempty"`
-	// How many times as long as usual the nodes wait for each other; 0 is 1.
+	// The cluster's timeout scale: a multiplier for the timeouts between nodes. 0 means 1.
 	Patience uint32 `protobuf:"varint,10,opt,name=patience,proto3" json:"patience,omitempty"`
-	// The pools that the node had before, as an encoded command RegisterPools. Each of them is there or missing, but never new.
+	// The pools that a rejoining node had before, as an encoded RegisterPools command. The node
+	// treats each as present or missing, but never as new.
 	RegisterPools []byte `protobuf:"bytes,11,opt,name=register_pools,json=registerPools,proto3" json:"register_pools,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1040,7 +1046,7 @@ func (x *JoinResponse) GetRegisterPools() []byte {
 	return nil
 }
 
-// ClusterInfo says which cluster it is.
+// ClusterInfo identifies a cluster.
 type ClusterInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1109,7 +1115,7 @@ func (x *ClusterInfo) GetCreatedAt() int64 {
 	return 0
 }
 
-// AdmitRequest passes a joiner's request on.
+// AdmitRequest forwards a join request.
 type AdmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Request       *JoinRequest           `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
@@ -1154,7 +1160,7 @@ func (x *AdmitRequest) GetRequest() *JoinRequest {
 	return nil
 }
 
-// AdmitResponse is the leader's answer to the joiner.
+// AdmitResponse is the leader's response to the joining machine.
 type AdmitResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Response      *JoinResponse          `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
@@ -1202,7 +1208,7 @@ func (x *AdmitResponse) GetResponse() *JoinResponse {
 // RenewCertificateRequest asks for a certificate for a new key.
 type RenewCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// Certificate signing request (DER).
 	CertificateRequest []byte `protobuf:"bytes,1,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -1248,7 +1254,7 @@ func (x *RenewCertificateRequest) GetCertificateRequest() []byte {
 // RenewCertificateResponse is the new certificate.
 type RenewCertificateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// The new certificate (DER).
 	Certificate   []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1291,12 +1297,12 @@ func (x *RenewCertificateResponse) GetCertificate() []byte {
 	return nil
 }
 
-// TakeAuthorityRequest has a certificate authority. The node trusts it from now on.
+// TakeAuthorityRequest holds a CA that the node must trust from now on.
 type TakeAuthorityRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	CertificatePem []byte                 `protobuf:"bytes,1,opt,name=certificate_pem,json=certificatePem,proto3" json:"certificate_pem,omitempty"`
 	KeyPem         []byte                 `protobuf:"bytes,2,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
-	// The node's own certificate is to be signed by it, too.
+	// If true, the node also switches to a certificate signed by this CA.
 	Adopt         bool `protobuf:"varint,3,opt,name=adopt,proto3" json:"adopt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1353,7 +1359,7 @@ func (x *TakeAuthorityRequest) GetAdopt() bool {
 	return false
 }
 
-// TakeAuthorityResponse says that the node has done so, and that a crash changes nothing about it.
+// TakeAuthorityResponse confirms that the change is durable.
 type TakeAuthorityResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields

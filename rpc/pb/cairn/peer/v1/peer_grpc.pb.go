@@ -4,8 +4,8 @@
 // - protoc             (unknown)
 // source: cairn/peer/v1/peer.proto
 
-// The protocol between the nodes of one cluster, and between a node and a machine that joins it. It is not for clients:
-// both sides are Cairn, one release apart at most.
+// The protocol between the nodes of one cluster, and between a node and a joining machine. It is
+// not for clients. Both sides run Cairn, at most one release apart.
 
 package peerv1
 
@@ -37,26 +37,29 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PeerService is served on the cluster port to holders of a node certificate. A node speaks for itself only: what a
-// request says of a node is checked against the certificate it came with.
+// PeerService is served on the cluster port to holders of a node certificate. A node may act only
+// for itself: the node that a request names is checked against the caller's certificate.
 type PeerServiceClient interface {
 	// Apply proposes a command at the leader. It is never forwarded a second time.
 	Apply(ctx context.Context, in *ApplyRequest, opts ...grpc.CallOption) (*ApplyResponse, error)
-	// ReadIndex asks the leader up to where a follower must have read its log for a read that begins now.
+	// ReadIndex returns the log index that a follower must have applied before it serves a
+	// linearizable read that starts now.
 	ReadIndex(ctx context.Context, in *ReadIndexRequest, opts ...grpc.CallOption) (*ReadIndexResponse, error)
-	// Heartbeat renews the sender's lease. The leader answers each message; the stream ends with the leader's term.
+	// Heartbeat renews the sender's lease. The leader responds to each message. The stream ends with
+	// the leader's term.
 	Heartbeat(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[HeartbeatRequest, HeartbeatResponse], error)
-	// Hello tells who the asked node is, and who it thinks leads.
+	// Hello returns the identity of the called node, and the leader that it follows.
 	Hello(ctx context.Context, in *HelloRequest, opts ...grpc.CallOption) (*HelloResponse, error)
-	// Announce tells the leader that a node is there: its addresses, what it understands, its pools.
+	// Announce registers a node with the leader: its addresses, command version and pools.
 	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceResponse, error)
-	// Admit is JoinService.Join, passed on by a node that does not lead.
+	// Admit is JoinService.Join, forwarded to the leader by a follower.
 	Admit(ctx context.Context, in *AdmitRequest, opts ...grpc.CallOption) (*AdmitResponse, error)
-	// RenewCertificate signs a new key for the node that asks.
+	// RenewCertificate signs a new key for the calling node.
 	RenewCertificate(ctx context.Context, in *RenewCertificateRequest, opts ...grpc.CallOption) (*RenewCertificateResponse, error)
-	// TakeAuthority gives the node the authority that replaces the cluster's.
+	// TakeAuthority installs the new CA of a CA rotation on the called node.
 	TakeAuthority(ctx context.Context, in *TakeAuthorityRequest, opts ...grpc.CallOption) (*TakeAuthorityResponse, error)
-	// Backup sends the keys and the state of the cluster. A node asks itself, from the command line.
+	// Backup streams the cluster's keys and state. The CLI calls it on the local node, with that
+	// node's certificate.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error)
 }
 
@@ -174,26 +177,29 @@ type PeerService_BackupClient = grpc.ServerStreamingClient[BackupResponse]
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
 //
-// PeerService is served on the cluster port to holders of a node certificate. A node speaks for itself only: what a
-// request says of a node is checked against the certificate it came with.
+// PeerService is served on the cluster port to holders of a node certificate. A node may act only
+// for itself: the node that a request names is checked against the caller's certificate.
 type PeerServiceServer interface {
 	// Apply proposes a command at the leader. It is never forwarded a second time.
 	Apply(context.Context, *ApplyRequest) (*ApplyResponse, error)
-	// ReadIndex asks the leader up to where a follower must have read its log for a read that begins now.
+	// ReadIndex returns the log index that a follower must have applied before it serves a
+	// linearizable read that starts now.
 	ReadIndex(context.Context, *ReadIndexRequest) (*ReadIndexResponse, error)
-	// Heartbeat renews the sender's lease. The leader answers each message; the stream ends with the leader's term.
+	// Heartbeat renews the sender's lease. The leader responds to each message. The stream ends with
+	// the leader's term.
 	Heartbeat(grpc.BidiStreamingServer[HeartbeatRequest, HeartbeatResponse]) error
-	// Hello tells who the asked node is, and who it thinks leads.
+	// Hello returns the identity of the called node, and the leader that it follows.
 	Hello(context.Context, *HelloRequest) (*HelloResponse, error)
-	// Announce tells the leader that a node is there: its addresses, what it understands, its pools.
+	// Announce registers a node with the leader: its addresses, command version and pools.
 	Announce(context.Context, *AnnounceRequest) (*AnnounceResponse, error)
-	// Admit is JoinService.Join, passed on by a node that does not lead.
+	// Admit is JoinService.Join, forwarded to the leader by a follower.
 	Admit(context.Context, *AdmitRequest) (*AdmitResponse, error)
-	// RenewCertificate signs a new key for the node that asks.
+	// RenewCertificate signs a new key for the calling node.
 	RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error)
-	// TakeAuthority gives the node the authority that replaces the cluster's.
+	// TakeAuthority installs the new CA of a CA rotation on the called node.
 	TakeAuthority(context.Context, *TakeAuthorityRequest) (*TakeAuthorityResponse, error)
-	// Backup sends the keys and the state of the cluster. A node asks itself, from the command line.
+	// Backup streams the cluster's keys and state. The CLI calls it on the local node, with that
+	// node's certificate.
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error
 	mustEmbedUnimplementedPeerServiceServer()
 }
@@ -457,10 +463,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// JoinService is served under ALPN "cairn-join" to machines without a certificate. They have verified the authority's
-// fingerprint before they say anything.
+// JoinService is served under ALPN "cairn-join" to machines without a certificate. A machine
+// verifies the CA's fingerprint before it sends anything.
 type JoinServiceClient interface {
-	// Join trades a token for a certificate and the cluster's keys.
+	// Join exchanges a join token for a certificate and the cluster's keys.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 }
 
@@ -486,10 +492,10 @@ func (c *joinServiceClient) Join(ctx context.Context, in *JoinRequest, opts ...g
 // All implementations must embed UnimplementedJoinServiceServer
 // for forward compatibility.
 //
-// JoinService is served under ALPN "cairn-join" to machines without a certificate. They have verified the authority's
-// fingerprint before they say anything.
+// JoinService is served under ALPN "cairn-join" to machines without a certificate. A machine
+// verifies the CA's fingerprint before it sends anything.
 type JoinServiceServer interface {
-	// Join trades a token for a certificate and the cluster's keys.
+	// Join exchanges a join token for a certificate and the cluster's keys.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	mustEmbedUnimplementedJoinServiceServer()
 }

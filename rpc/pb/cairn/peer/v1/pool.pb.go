@@ -21,10 +21,11 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ReadHistoryRequest names what the node has noted numbers of.
+// ReadHistoryRequest names the time series to read.
 type ReadHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Such as "free/POOL", "used/REPLICA" and "lag/REPLICA", by identifiers. Bytes and seconds.
+	// Series names, such as "free/POOL", "used/REPLICA" (both in bytes) and "lag/REPLICA" (in
+	// seconds). POOL and REPLICA are IDs.
 	Names         []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -67,7 +68,7 @@ func (x *ReadHistoryRequest) GetNames() []string {
 	return nil
 }
 
-// ReadHistoryResponse has a series for each name, in their order.
+// ReadHistoryResponse has one series for each name, in request order.
 type ReadHistoryResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Series        []*HistorySeries       `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
@@ -112,14 +113,14 @@ func (x *ReadHistoryResponse) GetSeries() []*HistorySeries {
 	return nil
 }
 
-// HistorySeries is a day of numbers, the oldest first. It is empty if nothing is known.
+// HistorySeries is one day of samples, oldest first. It is empty if there is no data.
 type HistorySeries struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the first number, Unix nanoseconds.
+	// Time of the first sample, in Unix nanoseconds.
 	Began int64 `protobuf:"varint,1,opt,name=began,proto3" json:"began,omitempty"`
-	// Between two numbers, nanoseconds.
+	// Interval between samples, in nanoseconds.
 	Step int64 `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`
-	// NaN is not known.
+	// The samples. NaN means unknown.
 	Values        []float32 `protobuf:"fixed32,3,rep,packed,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -176,7 +177,7 @@ func (x *HistorySeries) GetValues() []float32 {
 	return nil
 }
 
-// ReadUsageRequest names places on pools of the node.
+// ReadUsageRequest names replicas and snapshots in the node's pools.
 type ReadUsageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Places        []*StoragePlace        `protobuf:"bytes,1,rep,name=places,proto3" json:"places,omitempty"`
@@ -224,7 +225,7 @@ func (x *ReadUsageRequest) GetPlaces() []*StoragePlace {
 // StoragePlace is a replica, or one of its snapshots.
 type StoragePlace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifiers; an empty snapshot is the replica itself.
+	// IDs of the pool, replica and snapshot. An empty snapshot means the replica itself.
 	Pool          string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
 	Replica       string `protobuf:"bytes,2,opt,name=replica,proto3" json:"replica,omitempty"`
 	Snapshot      string `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
@@ -283,7 +284,7 @@ func (x *StoragePlace) GetSnapshot() string {
 	return ""
 }
 
-// ReadUsageResponse has a reading for each place, in their order.
+// ReadUsageResponse has one reading for each place, in request order.
 type ReadUsageResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Readings      []*UsageReading        `protobuf:"bytes,1,rep,name=readings,proto3" json:"readings,omitempty"`
@@ -328,16 +329,17 @@ func (x *ReadUsageResponse) GetReadings() []*UsageReading {
 	return nil
 }
 
-// UsageReading is what was measured at a place.
+// UsageReading is the measured usage of a replica or snapshot.
 type UsageReading struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Nothing else counts if it is not.
+	// False if there is no measurement. The other fields are then meaningless.
 	Known bool `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
-	// Bytes.
+	// Bytes used.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Bytes; -1 if not known.
+	// Bytes that are not shared with other objects; -1 if unknown.
 	Exclusive int64 `protobuf:"varint,3,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
-	// How long ago it was measured: clocks of nodes differ.
+	// Age of the measurement in milliseconds. It is not a timestamp, because the nodes' clocks
+	// differ.
 	AgeMs         int64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -406,7 +408,7 @@ type ReplaceStorageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifier of the pool.
 	Pool string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Only find out whether it can be done.
+	// Only check whether the pool can be replaced.
 	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -456,7 +458,7 @@ func (x *ReplaceStorageRequest) GetDryRun() bool {
 	return false
 }
 
-// ReplaceStorageResponse says that it is done.
+// ReplaceStorageResponse has no fields.
 type ReplaceStorageResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -498,9 +500,9 @@ type SurveyStorageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifier of the pool.
 	Pool string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Key of the last object of the previous answer.
+	// Key of the last object of the previous response.
 	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// At most so many.
+	// Maximum number of objects.
 	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Return only the orphan with this identifier.
 	Orphan        string `protobuf:"bytes,4,opt,name=orphan,proto3" json:"orphan,omitempty"`
@@ -569,9 +571,9 @@ func (x *SurveyStorageRequest) GetOrphan() string {
 // SurveyStorageResponse holds objects in order of key.
 type SurveyStorageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Objects without Cairn's mark, and snapshots of replicas that somebody else has cut.
+	// Objects without Cairn's ownership tag, and snapshots of replicas that were taken outside Cairn.
 	Objects []*ForeignObject `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
-	// There may be others.
+	// True if more objects may follow.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// Why orphans cannot be listed; empty if they are among the objects.
 	OrphansFault  string `protobuf:"bytes,3,opt,name=orphans_fault,json=orphansFault,proto3" json:"orphans_fault,omitempty"`
@@ -630,22 +632,22 @@ func (x *SurveyStorageResponse) GetOrphansFault() string {
 	return ""
 }
 
-// ForeignObject is what somebody else has made on a pool, or an orphan.
+// ForeignObject is an object that was created outside Cairn, or an orphan.
 type ForeignObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As the pool calls it.
+	// The object's name in the pool.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// ID of the replica whose snapshot it is; empty for an object by itself.
+	// For a snapshot, the ID of its replica; otherwise empty.
 	Replica string `protobuf:"bytes,2,opt,name=replica,proto3" json:"replica,omitempty"`
 	// files or block.
 	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
-	// Bytes; -1 if it takes too long to count them.
+	// Size in bytes; -1 if measuring it would take too long.
 	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
-	// Why it cannot come under management; empty if it can.
+	// Why the object cannot be managed; empty if it can.
 	Unfit string `protobuf:"bytes,5,opt,name=unfit,proto3" json:"unfit,omitempty"`
-	// Orders the objects of a pool.
+	// Sort key of the object within its pool.
 	Key string `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
-	// Set if it is an orphan; name is the identifier of the replica then.
+	// Set if the object is an orphan. name is then the replica's ID.
 	Orphan        *Orphan `protobuf:"bytes,7,opt,name=orphan,proto3" json:"orphan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -730,18 +732,19 @@ func (x *ForeignObject) GetOrphan() *Orphan {
 	return nil
 }
 
-// Orphan is a complete replica that has no row.
+// Orphan is a complete replica that is not in the cluster's state.
 type Orphan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The newest that it has seen.
+	// The highest epoch that the replica has seen.
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// From the oldest to the newest.
+	// The replica's snapshots, oldest first.
 	Snapshots []*OrphanSnapshot `protobuf:"bytes,2,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// "project/name" of its share when the replica was made; empty if the pool does not know it.
+	// "project/name" of the share when the replica was created; empty if the pool has no record of
+	// it.
 	Label string `protobuf:"bytes,3,opt,name=label,proto3" json:"label,omitempty"`
-	// When it was made, in Unix nanoseconds; 0 if its identifier does not tell.
+	// Creation time in Unix nanoseconds; 0 if the ID does not encode it.
 	CreatedAt int64 `protobuf:"varint,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// The pool refuses writes to it: it was a standby.
+	// True if the pool rejects writes to the replica, which means that it was a standby.
 	Sealed        bool `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,11 +818,11 @@ func (x *Orphan) GetSealed() bool {
 // OrphanSnapshot is a snapshot of an orphan.
 type OrphanSnapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its identifier.
+	// ID of the snapshot.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// When it was cut, in Unix nanoseconds; 0 if the identifier does not tell.
+	// When the snapshot was taken, in Unix nanoseconds; 0 if the ID does not encode it.
 	At int64 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`
-	// Cairn has cut it for itself, such as a sync point.
+	// True if Cairn took the snapshot for its own use, such as a sync point.
 	Internal      bool `protobuf:"varint,3,opt,name=internal,proto3" json:"internal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

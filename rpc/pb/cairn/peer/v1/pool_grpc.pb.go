@@ -29,15 +29,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// StorageService is for what only the node can do that has the disks. Only nodes may call it.
+// StorageService serves the requests that need access to a node's disks. Only nodes may call it.
 type StorageServiceClient interface {
-	// ReplaceStorage makes an empty pool of the disk that is where a lost one was.
+	// ReplaceStorage creates an empty pool on the disk that replaces a lost one.
 	ReplaceStorage(ctx context.Context, in *ReplaceStorageRequest, opts ...grpc.CallOption) (*ReplaceStorageResponse, error)
-	// SurveyStorage lists what is on a pool that Cairn does not manage.
+	// SurveyStorage lists the unmanaged objects in a pool.
 	SurveyStorage(ctx context.Context, in *SurveyStorageRequest, opts ...grpc.CallOption) (*SurveyStorageResponse, error)
-	// ReadUsage tells how much data there is at some places, from memory.
+	// ReadUsage returns the cached space usage of replicas and snapshots.
 	ReadUsage(ctx context.Context, in *ReadUsageRequest, opts ...grpc.CallOption) (*ReadUsageResponse, error)
-	// ReadHistory tells what the node has noted over the last day, from memory.
+	// ReadHistory returns the measurements that the node has recorded in memory over the last day.
 	ReadHistory(ctx context.Context, in *ReadHistoryRequest, opts ...grpc.CallOption) (*ReadHistoryResponse, error)
 }
 
@@ -93,15 +93,15 @@ func (c *storageServiceClient) ReadHistory(ctx context.Context, in *ReadHistoryR
 // All implementations must embed UnimplementedStorageServiceServer
 // for forward compatibility.
 //
-// StorageService is for what only the node can do that has the disks. Only nodes may call it.
+// StorageService serves the requests that need access to a node's disks. Only nodes may call it.
 type StorageServiceServer interface {
-	// ReplaceStorage makes an empty pool of the disk that is where a lost one was.
+	// ReplaceStorage creates an empty pool on the disk that replaces a lost one.
 	ReplaceStorage(context.Context, *ReplaceStorageRequest) (*ReplaceStorageResponse, error)
-	// SurveyStorage lists what is on a pool that Cairn does not manage.
+	// SurveyStorage lists the unmanaged objects in a pool.
 	SurveyStorage(context.Context, *SurveyStorageRequest) (*SurveyStorageResponse, error)
-	// ReadUsage tells how much data there is at some places, from memory.
+	// ReadUsage returns the cached space usage of replicas and snapshots.
 	ReadUsage(context.Context, *ReadUsageRequest) (*ReadUsageResponse, error)
-	// ReadHistory tells what the node has noted over the last day, from memory.
+	// ReadHistory returns the measurements that the node has recorded in memory over the last day.
 	ReadHistory(context.Context, *ReadHistoryRequest) (*ReadHistoryResponse, error)
 	mustEmbedUnimplementedStorageServiceServer()
 }

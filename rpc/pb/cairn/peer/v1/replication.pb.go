@@ -21,24 +21,26 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// PullRequest is what a standby has.
+// PullRequest describes a standby and the snapshots that it has.
 type PullRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
+	// ID of the share (UUIDv7).
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	// UUIDv7.
+	// ID of the standby replica (UUIDv7).
 	Standby string `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
 	Epoch   uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Snapshots that are ready on the standby, oldest first.
 	Have []string `protobuf:"bytes,4,rep,name=have,proto3" json:"have,omitempty"`
-	// Token of a stream that broke off, and the snapshot that it was to become.
+	// Resume token of an interrupted stream. resuming is the snapshot that the stream was
+	// transferring.
 	Resume   string `protobuf:"bytes,5,opt,name=resume,proto3" json:"resume,omitempty"`
 	Resuming string `protobuf:"bytes,6,opt,name=resuming,proto3" json:"resuming,omitempty"`
 	// The standby can decompress zstd.
 	Zstd bool `protobuf:"varint,7,opt,name=zstd,proto3" json:"zstd,omitempty"`
-	// The standby can check an XXH64.
+	// The standby can verify an XXH64 checksum.
 	Xxh64 bool `protobuf:"varint,8,opt,name=xxh64,proto3" json:"xxh64,omitempty"`
-	// The newest streams that the standby's driver reads. Older nodes do not say so, and read those of version 1.
+	// The newest stream version that the standby's driver can read. Older nodes do not set it, and
+	// read version 1.
 	StreamVersion uint32 `protobuf:"varint,9,opt,name=stream_version,json=streamVersion,proto3" json:"stream_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -137,7 +139,7 @@ func (x *PullRequest) GetStreamVersion() uint32 {
 	return 0
 }
 
-// PullResponse is an offer, a piece of the stream, or its end.
+// PullResponse is an offer, a chunk of data, or the trailer.
 type PullResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Part:
@@ -236,16 +238,16 @@ func (*PullResponse_Chunk) isPullResponse_Part() {}
 
 func (*PullResponse_End) isPullResponse_Part() {}
 
-// PullOffer comes first.
+// PullOffer is the first message of a stream.
 type PullOffer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty if the standby has everything.
+	// The snapshot that the stream transfers; empty if the standby is up to date.
 	Snapshot string `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Empty if the stream holds everything.
+	// Base snapshot of an incremental stream; empty for a full stream.
 	Base string `protobuf:"bytes,2,opt,name=base,proto3" json:"base,omitempty"`
-	// The stream goes on from this token.
+	// The resume token from which the stream continues.
 	Resume string `protobuf:"bytes,3,opt,name=resume,proto3" json:"resume,omitempty"`
-	// Estimate, bytes.
+	// Estimated size of the stream in bytes.
 	Size   int64  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Newest string `protobuf:"bytes,5,opt,name=newest,proto3" json:"newest,omitempty"`
 	// Estimate of the bytes written since the newest sync point.
@@ -255,11 +257,12 @@ type PullOffer struct {
 	Zstd bool `protobuf:"varint,8,opt,name=zstd,proto3" json:"zstd,omitempty"`
 	// Age of the newest sync point by the active's clock, milliseconds.
 	AgeMs int64 `protobuf:"varint,9,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	// The end has an XXH64, and no SHA-256.
+	// The trailer has an XXH64 checksum instead of SHA-256.
 	Xxh64 bool `protobuf:"varint,10,opt,name=xxh64,proto3" json:"xxh64,omitempty"`
-	// The active replica has nothing after this snapshot. Older nodes do not say so, and are asked again.
+	// True if the active replica has no newer snapshot. Older nodes do not set it, so the standby
+	// pulls again.
 	Last bool `protobuf:"varint,11,opt,name=last,proto3" json:"last,omitempty"`
-	// How long the newest sync point took to cut, milliseconds; 0 if that is not known.
+	// How long it took to create the newest sync point, in milliseconds; 0 if unknown.
 	CutMs         int64 `protobuf:"varint,12,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -379,12 +382,12 @@ func (x *PullOffer) GetCutMs() int64 {
 	return 0
 }
 
-// PullEnd comes last, and only after a whole stream.
+// PullEnd is the trailer. It is sent only after a complete stream.
 type PullEnd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// SHA-256 of the stream before compression.
 	Sha256 []byte `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
-	// Its length, bytes.
+	// Length of the stream before compression, in bytes.
 	Size int64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	// XXH64 of the stream before compression, big-endian.
 	Xxh64         []byte `protobuf:"bytes,3,opt,name=xxh64,proto3" json:"xxh64,omitempty"`
@@ -443,7 +446,7 @@ func (x *PullEnd) GetXxh64() []byte {
 	return nil
 }
 
-// WatchRequest asks for hints until the caller leaves.
+// WatchRequest subscribes to hints until the call ends.
 type WatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -480,7 +483,7 @@ func (*WatchRequest) Descriptor() ([]byte, []int) {
 	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{4}
 }
 
-// WatchResponse names standbys on the asking node.
+// WatchResponse names standbys on the calling node.
 type WatchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Standbys      []string               `protobuf:"bytes,1,rep,name=standbys,proto3" json:"standbys,omitempty"`
@@ -525,7 +528,7 @@ func (x *WatchResponse) GetStandbys() []string {
 	return nil
 }
 
-// GetSyncStatesRequest names standbys on the asked node; none means all.
+// GetSyncStatesRequest names standbys on the called node. An empty list means all.
 type GetSyncStatesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Standbys      []string               `protobuf:"bytes,1,rep,name=standbys,proto3" json:"standbys,omitempty"`
@@ -570,7 +573,7 @@ func (x *GetSyncStatesRequest) GetStandbys() []string {
 	return nil
 }
 
-// GetSyncStatesResponse has a state for each standby that the node knows something of.
+// GetSyncStatesResponse has a state for each standby that the node has information about.
 type GetSyncStatesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	States        []*SyncState           `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
@@ -615,24 +618,25 @@ func (x *GetSyncStatesResponse) GetStates() []*SyncState {
 	return nil
 }
 
-// SyncState is how far a standby is.
+// SyncState is the replication progress of a standby.
 type SyncState struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Replica string                 `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	// The newest complete sync point.
 	Newest string `protobuf:"bytes,2,opt,name=newest,proto3" json:"newest,omitempty"`
-	// How long ago the active's data was certainly here, milliseconds; -1 if never.
+	// Milliseconds since the standby was last known to match the active replica; -1 if it never did.
 	AsOfAgeMs int64 `protobuf:"varint,3,opt,name=as_of_age_ms,json=asOfAgeMs,proto3" json:"as_of_age_ms,omitempty"`
-	// Estimate of what is missing, bytes.
+	// Estimated bytes that are not yet replicated.
 	Behind int64 `protobuf:"varint,4,opt,name=behind,proto3" json:"behind,omitempty"`
-	// Of the transfer under way, bytes.
+	// Bytes received in the current transfer.
 	Received int64 `protobuf:"varint,5,opt,name=received,proto3" json:"received,omitempty"`
 	Total    int64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
 	// Why the last attempt failed; empty if it did not.
 	Error string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
-	// What the active replica has and the standby cannot have, in words; empty if there is nothing.
+	// Describes data of the active replica that cannot be replicated to the standby; empty if there
+	// is none.
 	LeftOut string `protobuf:"bytes,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
-	// Estimate of how long clients would wait if it took over by plan, milliseconds; 0 if that is not known.
+	// Estimated client pause during a planned promotion, in milliseconds; 0 if unknown.
 	PauseMs int64 `protobuf:"varint,9,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
 	// Why the standby could not take over now, such as a full pool; empty if no reason is known.
 	Obstacle      string `protobuf:"bytes,10,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
@@ -740,7 +744,7 @@ func (x *SyncState) GetObstacle() string {
 	return ""
 }
 
-// DrillRequest names a standby on the asked node.
+// DrillRequest names a standby on the called node.
 type DrillRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Standby       string                 `protobuf:"bytes,1,opt,name=standby,proto3" json:"standby,omitempty"`
@@ -785,20 +789,20 @@ func (x *DrillRequest) GetStandby() string {
 	return ""
 }
 
-// DrillResponse is what the drill has shown. Times are milliseconds from its start.
+// DrillResponse is the result of a drill. Times are in milliseconds from its start.
 type DrillResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Snapshot   string                 `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	ClonedMs   int64                  `protobuf:"varint,2,opt,name=cloned_ms,json=clonedMs,proto3" json:"cloned_ms,omitempty"`
 	ExportedMs int64                  `protobuf:"varint,3,opt,name=exported_ms,json=exportedMs,proto3" json:"exported_ms,omitempty"`
 	AnsweredMs int64                  `protobuf:"varint,4,opt,name=answered_ms,json=answeredMs,proto3" json:"answered_ms,omitempty"`
-	// Milliseconds; -1 if not known.
+	// Replication lag in milliseconds; -1 if unknown.
 	LagMs int64 `protobuf:"varint,5,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
-	// Estimate, bytes.
+	// Estimated bytes that are not yet replicated.
 	Behind int64 `protobuf:"varint,6,opt,name=behind,proto3" json:"behind,omitempty"`
-	// Of the clone.
+	// Content of the clone.
 	Content *Content `protobuf:"bytes,7,opt,name=content,proto3" json:"content,omitempty"`
-	// Of the snapshot at the active replica.
+	// Content of the snapshot on the active replica.
 	Source        *Content `protobuf:"bytes,8,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -890,7 +894,7 @@ func (x *DrillResponse) GetSource() *Content {
 	return nil
 }
 
-// ReadContentRequest names a snapshot of a replica on the asked node.
+// ReadContentRequest names a snapshot of a replica on the called node.
 type ReadContentRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Replica       string                 `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
@@ -943,7 +947,7 @@ func (x *ReadContentRequest) GetSnapshot() string {
 	return ""
 }
 
-// ReadContentResponse holds what was read.
+// ReadContentResponse summarizes the snapshot's content.
 type ReadContentResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Content       *Content               `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
@@ -988,7 +992,7 @@ func (x *ReadContentResponse) GetContent() *Content {
 	return nil
 }
 
-// Content is what a directory holds.
+// Content is the checksum and size of a directory tree.
 type Content struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sha256        []byte                 `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`

@@ -30,17 +30,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ReplicationService feeds standbys from active replicas. Only nodes may call it, and only for replicas that they host.
+// ReplicationService streams snapshots from active replicas to standbys. Only nodes may call it,
+// and only for replicas that they host.
 type ReplicationServiceClient interface {
-	// Pull sends the next snapshot that a standby lacks: one offer, then the stream in chunks, then its end.
+	// Pull streams the next snapshot that a standby needs: one offer, the data in chunks, and a
+	// trailer.
 	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PullResponse], error)
-	// Watch tells which standbys of the asking node may lack something. It is a hint: nothing depends on its delivery.
+	// Watch notifies the calling node of standbys that may have new snapshots to pull. These are
+	// hints: correctness does not depend on their delivery.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
-	// GetSyncStates says how far standbys on this node are.
+	// GetSyncStates returns the replication progress of the standbys on this node.
 	GetSyncStates(ctx context.Context, in *GetSyncStatesRequest, opts ...grpc.CallOption) (*GetSyncStatesResponse, error)
-	// Drill clones a standby on this node, tries the clone and removes it.
+	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(ctx context.Context, in *DrillRequest, opts ...grpc.CallOption) (*DrillResponse, error)
-	// ReadContent reads a snapshot of an active replica on this node to its last byte.
+	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
 	ReadContent(ctx context.Context, in *ReadContentRequest, opts ...grpc.CallOption) (*ReadContentResponse, error)
 }
 
@@ -124,17 +127,20 @@ func (c *replicationServiceClient) ReadContent(ctx context.Context, in *ReadCont
 // All implementations must embed UnimplementedReplicationServiceServer
 // for forward compatibility.
 //
-// ReplicationService feeds standbys from active replicas. Only nodes may call it, and only for replicas that they host.
+// ReplicationService streams snapshots from active replicas to standbys. Only nodes may call it,
+// and only for replicas that they host.
 type ReplicationServiceServer interface {
-	// Pull sends the next snapshot that a standby lacks: one offer, then the stream in chunks, then its end.
+	// Pull streams the next snapshot that a standby needs: one offer, the data in chunks, and a
+	// trailer.
 	Pull(*PullRequest, grpc.ServerStreamingServer[PullResponse]) error
-	// Watch tells which standbys of the asking node may lack something. It is a hint: nothing depends on its delivery.
+	// Watch notifies the calling node of standbys that may have new snapshots to pull. These are
+	// hints: correctness does not depend on their delivery.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
-	// GetSyncStates says how far standbys on this node are.
+	// GetSyncStates returns the replication progress of the standbys on this node.
 	GetSyncStates(context.Context, *GetSyncStatesRequest) (*GetSyncStatesResponse, error)
-	// Drill clones a standby on this node, tries the clone and removes it.
+	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(context.Context, *DrillRequest) (*DrillResponse, error)
-	// ReadContent reads a snapshot of an active replica on this node to its last byte.
+	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
 	ReadContent(context.Context, *ReadContentRequest) (*ReadContentResponse, error)
 	mustEmbedUnimplementedReplicationServiceServer()
 }

@@ -1,0 +1,4 @@
+package barrier
+
+// Deprecated: Use [Session].
+type Place = Session

@@ -1,0 +1,4 @@
+package model
+
+// Deprecated: Use [Ack.HasEpoch].
+func (a Ack) Signed() bool { return a.HasEpoch() }

@@ -1,0 +1,6 @@
+package validate
+
+import "github.com/cairn-storage/cairn/chaos/model"
+
+// Deprecated: Use [GroupSnapshotsConsistent].
+func OneMoment(cuts []model.GroupCut) []Violation { return GroupSnapshotsConsistent(cuts) }

@@ -1,0 +1,17 @@
+package placement
+
+import (
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Deprecated: Use [SimulateNodeLoss].
+func Lose(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate) (losses []Loss) {
+	return SimulateNodeLoss(v, nodes, candidates)
+}
+
+// Deprecated: Use [RoleChange].
+type Turn = RoleChange
+
+// Deprecated: Use [BalanceRoles].
+func Roles(v *fsm.View) []RoleChange { return BalanceRoles(v) }

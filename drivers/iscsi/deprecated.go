@@ -1,0 +1,4 @@
+package iscsi
+
+// Deprecated: Use [TargetConfig].
+type Door = TargetConfig

@@ -1,0 +1,4 @@
+package failover
+
+// Deprecated: Use [SyncStateClient].
+type Asker = SyncStateClient
