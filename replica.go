@@ -83,8 +83,8 @@ type ReplicaWant struct {
 	Sealed bool
 	// SyncTo is the sync point that a standby must have before it can be promoted.
 	SyncTo SnapshotID
-	// Divergence specifies the diverged data that the node must preserve in a snapshot before it rolls
-	// the replica back.
+	// Divergence specifies the diverged data that the node must preserve in a snapshot before it
+	// rolls the replica back.
 	Keep Divergence
 	// Back requests a rollback after a failover to this replica. Before exporting the share, the
 	// node preserves data newer than Back.Base as Back.Snapshot, and then reverts to Back.Base.

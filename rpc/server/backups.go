@@ -96,7 +96,7 @@ func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRe
 }
 
 // restoreIntoShare restores into an existing share, for clients of earlier releases, which create
-// the share themselves. The share's name must end with cairn.Restoring, so that a restore never
+// the share themselves. The share's name must end with cairn.RestoreSuffix, so that a restore never
 // overwrites a share that is in use.
 func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
 	v, err := s.viewForRead(ctx, nil)

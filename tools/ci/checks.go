@@ -117,10 +117,10 @@ func labCheck(dir string) check {
 		"deploy/lab/netlab": {sampleCost: 20, fullCost: 120, sampleTests: []string{"TestLabPartition"}},
 		"drivers/dir":       {sampleCost: 25, fullCost: 180, sampleTests: []string{"TestLabQuota"}},
 		"drivers/ganesha":   {sampleCost: 30, fullCost: 240, sampleTests: []string{"TestLabOpenFiles"}},
-		"drivers/lio":       {sampleCost: 35, fullCost: 360, sampleTests: []string{"TestLabConformance", "TestLabServe"}},
+		"drivers/lio":       {sampleCost: 35, fullCost: 360, sampleTests: []string{"TestLabConformance", "TestLabKernelInitiator"}},
 		"drivers/lvm":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabRequirements"}},
 		"drivers/nfs":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabServe"}},
-		"drivers/zfs":       {sampleCost: 70, fullCost: 720, sampleTests: []string{"TestLabAdoption", "TestLabTuning"}},
+		"drivers/zfs":       {sampleCost: 70, fullCost: 720, sampleTests: []string{"TestLabAdoptAndRelease", "TestLabTuning"}},
 	}[dir]
 	if !ok {
 		c.sampleCost = 120

@@ -92,5 +92,5 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 	return pools.Open(ctx, node, config.DataDir, configs, logger)
 }
 
-// PoolUsed calls [pools.Used].
+// PoolUsed calls [pools.WasUsed].
 func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.WasUsed(dataDir, name) }
