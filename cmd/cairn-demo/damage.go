@@ -11,7 +11,8 @@ import (
 	"sync"
 )
 
-// How much damageFiles changes: it overwrites every 37th file, deletes every 41st, and so on.
+// These constants set how much damageFiles changes: it overwrites every 37th file, deletes every
+// 41st, and so on.
 const (
 	overwriteEvery = 37
 	deleteEvery    = 41

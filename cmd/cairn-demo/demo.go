@@ -64,7 +64,7 @@ func (d *demo) steps() []step {
 		{"kill -9 the Raft leader while the share is read and written", d.killLeader},
 		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restartAndVerify},
 		{"revert the share to the snapshot; meanwhile create and write a replicated share, see step 11", d.revertShare},
-		{"download every file and compare every byte with what was uploaded", d.verifyReverted},
+		{"download every file and compare every byte with what was uploaded", d.verifyRevertedFiles},
 		{"read the snapshot itself, mounted read-only", d.verifySnapshot},
 		{"in parallel: kill -9 the server of the replicated share; a standby takes over, and the lost writes are recovered", d.reportTakeover},
 		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.snapshotGroup},
@@ -120,8 +120,8 @@ func (d *demo) runSteps(ctx context.Context, steps []step) error {
 	return nil
 }
 
-// result returns the summary that is printed as the final JSON line.
-func (d *demo) result() any {
+// resultSummary returns the summary that is printed as the final JSON line.
+func (d *demo) resultSummary() any {
 	return struct {
 		Demo       string `json:"demo"`
 		Files      int    `json:"files"`

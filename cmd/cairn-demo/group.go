@@ -79,7 +79,7 @@ func (d *demo) grantAndDial(ctx context.Context, name string) (*dav.Client, erro
 	if err != nil {
 		return nil, err
 	}
-	return d.dial(url, access.GetPassword().GetPassword(), 1)
+	return d.dialWebDAV(url, access.GetPassword().GetPassword(), 1)
 }
 
 // snapshotAndMoveWhileWriting takes a group snapshot and moves a share while records are being
@@ -126,7 +126,7 @@ func (d *demo) snapshotAndMoveWhileWriting(ctx context.Context, files []*dav.Cli
 	if err := d.runCLI(ctx, nil, "share", "move", ledgers[0]); err != nil {
 		return 0, 0, 0, err
 	}
-	select { // Discard a signal from before the move.
+	select { // Discard a stale signal that was sent before the share moved.
 	case <-enough:
 	default:
 	}

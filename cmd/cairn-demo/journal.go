@@ -29,7 +29,7 @@ type journal struct {
 func startJournal(ctx context.Context, files *dav.Client) *journal {
 	ctx, stop := context.WithCancel(ctx)
 	j := &journal{files: files, nextAck: make(chan struct{}), stop: stop, done: make(chan struct{})}
-	go j.run(ctx)
+	go j.writeRecords(ctx)
 	return j
 }
 
@@ -44,7 +44,7 @@ func recordName(n int) string { return fmt.Sprintf("record-%06d", n) }
 
 func recordText(n int) string { return fmt.Sprintf("this is record %d\n", n) }
 
-func (j *journal) run(ctx context.Context) {
+func (j *journal) writeRecords(ctx context.Context) {
 	defer close(j.done)
 	for n := 0; ctx.Err() == nil; {
 		text := recordText(n)
@@ -93,8 +93,8 @@ type loss struct {
 // compareRecords returns the records that a failover lost, or an error if the loss violates the
 // guarantees. fenced is the earliest time at which a standby can have taken over; every record
 // acknowledged from then on must exist. The missing records must be a suffix of those acknowledged
-// before fenced. None may be older than oldest, up to which the failover reported the standby as
-// complete.
+// before fenced. No missing record may be older than oldest, the time up to which the failover
+// reported the standby as complete.
 func compareRecords(acks []time.Time, fenced, oldest time.Time, survived func(n int) bool) (loss, error) {
 	var l loss
 	for n, at := range acks {

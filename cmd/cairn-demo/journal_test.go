@@ -18,11 +18,11 @@ func TestCompareRecords(t *testing.T) {
 		gone   []int
 		want   string
 	}{
-		"nothing lost":           {second(3), nil, ""},
-		"the end, in the window": {second(1), []int{1, 2}, ""},
-		"more than the window":   {second(2), []int{1, 2}, "record 1 is missing, and was acknowledged 1s before the shown window"},
-		"a hole":                 {second(0), []int{1}, "record 2 is there, and record 1"},
-		"of the new server":      {second(0), []int{2, 4}, "record 4 is missing, and was acknowledged after the failover"},
+		"nothing lost":                        {second(3), nil, ""},
+		"last records lost within the window": {second(1), []int{1, 2}, ""},
+		"loss exceeds the window":             {second(2), []int{1, 2}, "record 1 is missing, and was acknowledged 1s before the shown window"},
+		"gap in the records":                  {second(0), []int{1}, "record 2 is there, and record 1"},
+		"record lost after the failover":      {second(0), []int{2, 4}, "record 4 is missing, and was acknowledged after the failover"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestCompareRecords(t *testing.T) {
 				t.Errorf("lost %v (%v), want %v", got.records, err, c.gone)
 			}
 			if len(c.gone) > 0 && !got.earliest.Equal(acks[c.gone[0]]) {
-				t.Errorf("the first was acknowledged at %v", got.earliest)
+				t.Errorf("earliest lost record was acknowledged at %v, want the time of the first missing record", got.earliest)
 			}
 		})
 	}

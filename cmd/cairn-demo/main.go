@@ -35,7 +35,7 @@ type options struct {
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, os.Args[1:], os.Stdout)
+	err := runDemo(ctx, os.Args[1:], os.Stdout)
 	stop()
 	if errors.Is(err, flag.ErrHelp) {
 		return
@@ -46,7 +46,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, args []string, out io.Writer) error {
+func runDemo(ctx context.Context, args []string, out io.Writer) error {
 	opts, err := parseFlags(args)
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err := errors.Join(d.run(ctx), d.cleanUp(ctx)); err != nil {
 		return err
 	}
-	result, err := json.Marshal(d.result())
+	result, err := json.Marshal(d.resultSummary())
 	if err != nil {
 		return fmt.Errorf("result: %w", err)
 	}

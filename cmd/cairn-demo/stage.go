@@ -35,8 +35,8 @@ func (s stage) runCLI(ctx context.Context, response proto.Message, args ...strin
 	return nil
 }
 
-// dial creates a WebDAV client for a share or snapshot.
-func (s stage) dial(url, password string, connections int) (*dav.Client, error) {
+// dialWebDAV creates a WebDAV client for a share or snapshot.
+func (s stage) dialWebDAV(url, password string, connections int) (*dav.Client, error) {
 	ca, err := s.cluster.CA()
 	if err != nil {
 		return nil, err

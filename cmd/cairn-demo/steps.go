@@ -56,10 +56,10 @@ func (d *demo) createShare(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if d.files, err = d.dial(url, access.GetPassword().GetPassword(), d.parallel); err != nil {
+	if d.files, err = d.dialWebDAV(url, access.GetPassword().GetPassword(), d.parallel); err != nil {
 		return "", err
 	}
-	stranger, err := d.dial(url, "guess", 1)
+	stranger, err := d.dialWebDAV(url, "guess", 1)
 	if err != nil {
 		return "", err
 	}
@@ -147,7 +147,7 @@ func (d *demo) takeSnapshot(ctx context.Context) (string, error) {
 	return fmt.Sprintf("writers were held for %s, readers never (from %s)", found[1], d.relativePath(host.Log)), nil
 }
 
-func (d *demo) verifyDamaged(ctx context.Context) (string, error) {
+func (d *demo) verifyDamagedFiles(ctx context.Context) (string, error) {
 	got, _, bytes, err := downloadTree(ctx, d.files, d.parallel)
 	if err != nil {
 		return "", err
@@ -181,13 +181,13 @@ func (d *demo) revertShare(ctx context.Context) (string, error) {
 	return "the share is served again", nil
 }
 
-func (d *demo) verifyReverted(ctx context.Context) (string, error) {
-	return d.verifyOriginal(ctx, d.files)
+func (d *demo) verifyRevertedFiles(ctx context.Context) (string, error) {
+	return d.verifyOriginalFiles(ctx, d.files)
 }
 
-// verifyOriginal downloads all files and checks that names, directories and contents match the
+// verifyOriginalFiles downloads all files and checks that names, directories and contents match the
 // upload exactly.
-func (d *demo) verifyOriginal(ctx context.Context, files *dav.Client) (string, error) {
+func (d *demo) verifyOriginalFiles(ctx context.Context, files *dav.Client) (string, error) {
 	got, dirs, bytes, err := downloadTree(ctx, files, d.parallel)
 	if err != nil {
 		return "", err
@@ -220,7 +220,7 @@ func (d *demo) verifySnapshot(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	files, err := d.dial(url, access.GetPassword().GetPassword(), d.parallel)
+	files, err := d.dialWebDAV(url, access.GetPassword().GetPassword(), d.parallel)
 	if err != nil {
 		return "", err
 	}
@@ -228,7 +228,7 @@ func (d *demo) verifySnapshot(ctx context.Context) (string, error) {
 	if err := files.Put(ctx, "new", strings.NewReader("x"), 1); dav.StatusOf(err) != http.StatusForbidden {
 		return "", fmt.Errorf("a write into a snapshot was not refused: %w", errOrSuccessNote(err))
 	}
-	done, err := d.verifyOriginal(ctx, files)
+	done, err := d.verifyOriginalFiles(ctx, files)
 	return done + "\na write is refused", err
 }
 
@@ -247,7 +247,7 @@ func (d *demo) restartAndVerify(ctx context.Context) (string, error) {
 		return err
 	})
 	group.Go(func() (err error) {
-		read, err = d.verifyDamaged(both)
+		read, err = d.verifyDamagedFiles(both)
 		return err
 	})
 	if err := group.Wait(); err != nil {

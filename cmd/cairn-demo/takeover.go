@@ -60,13 +60,13 @@ type takeover struct {
 	done chan struct{}
 }
 
-// startTakeover runs the failover scenario in the background. wait returns its output.
+// startTakeover runs the failover scenario in the background. Call takeover.wait to get its output.
 func startTakeover(ctx context.Context, cluster *local.Cluster, survivor *local.Server, ready <-chan struct{}) *takeover {
 	t := &takeover{survivor: survivor, ready: ready, done: make(chan struct{})}
 	t.stage = stage{&t.output, cluster}
 	go func() {
 		defer close(t.done)
-		t.err = t.run(ctx)
+		t.err = t.runScenario(ctx)
 	}()
 	return t
 }
@@ -77,7 +77,7 @@ func (t *takeover) wait() (string, error) {
 	return strings.TrimSpace(t.output.String()), t.err
 }
 
-func (t *takeover) run(ctx context.Context) error {
+func (t *takeover) runScenario(ctx context.Context) error {
 	for _, part := range []func(context.Context) error{t.createShare, t.chooseVictim, t.killActiveServer, t.checkLoss, t.restartVictim, t.verifyDivergedSnapshot} {
 		if err := part(ctx); err != nil {
 			return err
@@ -302,7 +302,7 @@ func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	files, err := t.dial(url, access.GetPassword().GetPassword(), 1)
+	files, err := t.dialWebDAV(url, access.GetPassword().GetPassword(), 1)
 	if err != nil {
 		return err
 	}
@@ -362,7 +362,7 @@ func (t *takeover) dialViaSurvivor(ctx context.Context) (*dav.Client, error) {
 	}
 	for _, l := range share.GetLocations() {
 		if strings.Contains(l.GetUrl(), t.survivor.HTTPAddress()) {
-			return t.dial(l.GetUrl(), t.password, 1)
+			return t.dialWebDAV(l.GetUrl(), t.password, 1)
 		}
 	}
 	return nil, fmt.Errorf("share %s: %s is not among its locations", replicatedShare, t.survivor.Name)

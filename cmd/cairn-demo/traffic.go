@@ -114,8 +114,8 @@ func (t *traffic) writeAndVerify(ctx context.Context, name string) error {
 	return t.readAndVerify(ctx, name, want)
 }
 
-// waitForOperations waits until that many operations have completed. If a client fails, it returns
-// early and stopAndWait returns the error.
+// waitForOperations waits until the clients have completed the given number of operations. If a
+// client fails, it returns early and stopAndWait returns the error.
 func (t *traffic) waitForOperations(operations int) {
 	for range operations {
 		select {

@@ -15,10 +15,10 @@ func TestManifestCompare(t *testing.T) {
 		want string
 	}{
 		"the same":             {manifest{"a": {1}, "d/b": {2}, "d/c": {3}}, ""},
-		"one byte":             {manifest{"a": {1}, "d/b": {2, 1}, "d/c": {3}}, `1 files have another content, the first is "d/b"`},
+		"one byte changed":     {manifest{"a": {1}, "d/b": {2, 1}, "d/c": {3}}, `1 files have another content, the first is "d/b"`},
 		"one missing":          {manifest{"a": {1}, "d/c": {3}}, `1 files are missing, the first is "d/b"`},
-		"one too many":         {manifest{"a": {1}, "d/b": {2}, "d/c": {3}, "d/d": {3}}, `1 files should not be there, the first is "d/d"`},
-		"two exchanged":        {manifest{"a": {2}, "d/b": {1}, "d/c": {3}}, "2 files have another content"},
+		"one extra file":       {manifest{"a": {1}, "d/b": {2}, "d/c": {3}, "d/d": {3}}, `1 files should not be there, the first is "d/d"`},
+		"two files swapped":    {manifest{"a": {2}, "d/b": {1}, "d/c": {3}}, "2 files have another content"},
 		"everything is absent": {manifest{}, "3 files are missing"},
 	}
 	for name, c := range cases {

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestMain lets the test binary act as the cairn binary. Planted bugs patch the sources that the
-// test is compiled from, so servers must run from this binary to contain them.
+// TestMain lets the test binary act as the cairn binary. The patches in chaos/bugs add deliberate
+// bugs to the sources that the test is compiled from, so servers must run from this binary to
+// contain those bugs.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") {
 		main()

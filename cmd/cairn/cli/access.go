@@ -81,7 +81,7 @@ func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, 
 	// Print the password even if waiting fails, because no other response contains it.
 	r.reportDryRun("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target))
 	rules, waitErr := r.waitForRules(ctx, target, nil, in, resp)
-	rule = findUpdated(rule, rules)
+	rule = findUpdatedItem(rule, rules)
 	resp.Rule = rule
 	if r.flags.change.dryRun {
 		resp.Password = nil // A dry run's password is never valid.
@@ -153,7 +153,7 @@ func denyAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rule []
 	}
 	ref := string(cairn.KindRule) + "/" + resp.GetId()
 	if !r.reportDryRun("remove %s's access to %s", strings.Join(rule, " "), targetRef(target)) {
-		if err := r.waitFor(ctx, targetRef(target), in, resp); err != nil {
+		if err := r.waitForOperation(ctx, targetRef(target), in, resp); err != nil {
 			return err
 		}
 	}
@@ -274,10 +274,10 @@ func listAccess(ctx context.Context, r *runner, target *pb.AccessTarget) error {
 	return r.print(ruleView.listResult(resp.GetRules(), "no rules: no client has access to "+targetRef(target)))
 }
 
-// waitForRules waits like waitFor and returns the target's updated rules. It returns known if it
-// does not wait or cannot fetch them.
+// waitForRules waits for an access change to take effect and returns the target's updated rules. If
+// the command does not wait or cannot fetch the rules, it returns the known argument.
 func (r *runner) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
-	waitErr := r.waitFor(ctx, targetRef(target), request, response)
+	waitErr := r.waitForOperation(ctx, targetRef(target), request, response)
 	if failed := (*client.TaskError)(nil); !r.shouldWait() || waitErr != nil && !errors.As(waitErr, &failed) {
 		return known, waitErr
 	}

@@ -39,7 +39,7 @@ func resetPassword(ctx context.Context, r *runner, target *pb.AccessTarget, user
 		return r.print(newMessageResult(ref, ref+" unchanged (dry run)", resp))
 	}
 	// The password is printed even if waiting fails, because no other response has it.
-	waitErr := r.waitFor(ctx, ref, in, resp)
+	waitErr := r.waitForOperation(ctx, ref, in, resp)
 	res := newMessageResult(ref, "user "+user+" "+r.taskOutcomeText("has a new password", "is getting a new password"), resp)
 	if waitErr != nil {
 		res.text = func(out *bytes.Buffer, _ printer) { out.WriteString("the old password may still work\n") }

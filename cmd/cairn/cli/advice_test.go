@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// TestAdviceParses checks that each command suggested in causeAdvice exists and accepts its flags
-// and arguments.
-func TestAdviceParses(t *testing.T) {
+// TestSuggestedCommandsAreValid checks that each command suggested in causeAdvice exists and
+// accepts its flags and arguments.
+func TestSuggestedCommandsAreValid(t *testing.T) {
 	var hasFlag func(cmd *cobra.Command, name string) bool
 	hasFlag = func(cmd *cobra.Command, name string) bool {
 		found := cmd.Flags().Lookup(name) != nil
@@ -65,7 +65,7 @@ func parseSuggestedCommand(line string, isComplete bool) error {
 	return cmd.ValidateArgs(cmd.Flags().Args())
 }
 
-func TestAdviceInErrorLine(t *testing.T) {
+func TestErrorLineSuggestsCommand(t *testing.T) {
 	attached := fmt.Errorf("volume/db: detach it first: %w", cairn.ErrInUse)
 	for name, test := range map[string]struct {
 		err  error

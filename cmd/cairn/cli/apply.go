@@ -19,6 +19,7 @@ type manifestFlags struct {
 	options manifest.Options
 }
 
+// register adds the --file and --prune flags to cmd. prune is the help text of --prune.
 func (f *manifestFlags) register(cmd *cobra.Command, prune string) {
 	cmd.Flags().StringArrayVarP(&f.files, "file", "f", nil, "YAML `FILE`, or - for stdin; may be repeated")
 	cmd.Flags().BoolVar(&f.options.Prune, "prune", false, prune)
@@ -164,7 +165,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 		return err
 	}
 	if len(plan.Busy) > 0 && !r.flags.change.dryRun {
-		if err := r.waitForBusy(ctx, plan.Busy); err != nil {
+		if err := r.waitForBusyShares(ctx, plan.Busy); err != nil {
 			return err
 		}
 		if plan, err = r.planChanges(ctx, want, f.options); err != nil {
@@ -173,7 +174,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 	}
 	for _, c := range plan.Changes {
 		if _, err := r.sendChange(ctx, c, true); err != nil && !c.IsExpectedError(err) {
-			return changeError(c, err)
+			return wrapChangeError(c, err)
 		}
 	}
 	r.reportUndeclaredResources(plan)
@@ -222,8 +223,8 @@ func (r *runner) reportUndeclaredResources(plan *manifest.Plan) {
 	}
 }
 
-// changeError annotates err with the manifest line of the failed change.
-func changeError(c manifest.Change, err error) error {
+// wrapChangeError annotates err with the manifest line of the failed change.
+func wrapChangeError(c manifest.Change, err error) error {
 	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) { // These errors do not name the object.
 		err = fmt.Errorf("%s: %w", c.Ref, err)
 	}

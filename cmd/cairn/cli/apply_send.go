@@ -26,10 +26,10 @@ func (r *runner) applyChanges(ctx context.Context, changes []manifest.Change) er
 	for i, c := range changes {
 		response, err := r.sendChange(ctx, c, false)
 		if err == nil {
-			err = r.printSent(c, response)
+			err = r.printSentChange(c, response)
 		}
 		if err != nil {
-			return r.reportPartialApply(i, changes, changeError(c, err))
+			return r.reportPartialApply(i, changes, wrapChangeError(c, err))
 		}
 		// Do not wait for a new replica: copying may take hours, and no later change depends on it.
 		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy {
@@ -41,7 +41,7 @@ func (r *runner) applyChanges(ctx context.Context, changes []manifest.Change) er
 		}
 		r.flags.change.wait = waitsAtEnd || !isLast
 		for _, one := range sent {
-			if err := r.waitFor(ctx, one.Ref, one.Request, one.response); err != nil {
+			if err := r.waitForOperation(ctx, one.Ref, one.Request, one.response); err != nil {
 				return r.reportPartialApply(i+1, changes, one.Wrap(err))
 			}
 		}
@@ -50,9 +50,9 @@ func (r *runner) applyChanges(ctx context.Context, changes []manifest.Change) er
 	return nil
 }
 
-// waitForBusy waits for tasks that started before this command. It waits even with --wait=false,
-// because the plan depends on their results.
-func (r *runner) waitForBusy(ctx context.Context, shares []*pb.Share) error {
+// waitForBusyShares waits for tasks that started before this command. It waits even with
+// --wait=false, because the plan depends on their results.
+func (r *runner) waitForBusyShares(ctx context.Context, shares []*pb.Share) error {
 	defer func(wait bool) { r.flags.change.wait = wait }(r.flags.change.wait)
 	r.flags.change.wait = true
 	for _, s := range shares {
@@ -62,9 +62,9 @@ func (r *runner) waitForBusy(ctx context.Context, shares []*pb.Share) error {
 		}
 		var err error
 		if running.GetState() == string(cairn.TaskRunning) {
-			_, err = r.waitTask(ctx, shareRef(s), running)
+			_, err = r.waitForTask(ctx, shareRef(s), running)
 		} else {
-			err = r.waitFor(ctx, shareRef(s), nil, &pb.CreateShareResponse{Share: s})
+			err = r.waitForOperation(ctx, shareRef(s), nil, &pb.CreateShareResponse{Share: s})
 		}
 		if err != nil {
 			return err
@@ -78,8 +78,9 @@ func (r *runner) reportPartialApply(sent int, changes []manifest.Change, err err
 	return err
 }
 
-// printSent prints a sent change along with any new password, which only this response contains.
-func (r *runner) printSent(c manifest.Change, response proto.Message) error {
+// printSentChange prints a sent change along with any new password, which only this response
+// contains.
+func (r *runner) printSentChange(c manifest.Change, response proto.Message) error {
 	if allowed, ok := response.(*pb.AllowAccessResponse); ok && allowed.GetPassword() != nil {
 		r.notef("warning: a password is shown only once; save it now")
 		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())

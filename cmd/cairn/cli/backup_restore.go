@@ -68,7 +68,7 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 	case !r.shouldWait():
 		return r.print(shareView.rowResult(resp.GetShare()))
 	}
-	task, err := r.waitTask(ctx, n.ref(name), resp.GetTask())
+	task, err := r.waitForTask(ctx, n.ref(name), resp.GetTask())
 	if err != nil {
 		return err
 	}

@@ -253,8 +253,8 @@ func stopProcess(process *tool.Process) error {
 	}
 }
 
-// reportChaosResult prints the result and writes the HTML report. An unfinished run has no
-// verdicts.
+// reportChaosResult prints the result and writes the HTML report. It saves the server logs with the
+// report if a check failed or the run did not finish.
 func (a *App) reportChaosResult(f chaosFlags, result scenarios.Result, unfinished bool) error {
 	run := report.Run{
 		Title: f.commandLine(), Cannot: result.Cannot, Notes: result.Notes, History: result.History, Final: result.Final, Verdicts: result.Verdicts,

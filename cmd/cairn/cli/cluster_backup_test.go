@@ -23,6 +23,6 @@ func TestPruneClusterBackupsIgnoresOtherClusters(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left, err := fs.Glob(os.DirFS(dir), "*"); err != nil || !slices.Equal(left, files[1:]) {
-		t.Errorf("left: %q, %v", left, err)
+		t.Errorf("remaining backups = %q, %v", left, err)
 	}
 }

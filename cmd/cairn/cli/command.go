@@ -129,9 +129,9 @@ func commandName(cmd *cobra.Command) string {
 	return strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
 }
 
-// flagError is cobra's callback for flags that cannot be parsed. On a parent command with
-// arguments, the real mistake is an unknown subcommand, so flagError reports that instead.
-func flagError(cmd *cobra.Command, err error) error {
+// handleFlagError is cobra's callback for flags that cannot be parsed. On a parent command with
+// arguments, the real mistake is an unknown subcommand, so handleFlagError reports that instead.
+func handleFlagError(cmd *cobra.Command, err error) error {
 	if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
 		return unknownCommandError(cmd, cmd.Flags().Arg(0))
 	}

@@ -39,9 +39,9 @@ func (a *App) completeFlag(complete completer) cobra.CompletionFunc {
 	}
 }
 
-// fetchCompletions returns the candidates that start with typed. It uses stale reads, which need no
-// quorum. It ignores errors, because a message would appear in the middle of the user's command
-// line.
+// fetchCompletions returns the candidates that start with the text typed so far. It uses stale
+// reads, which need no quorum. It ignores errors, because a message would appear in the middle of
+// the user's command line.
 func (a *App) fetchCompletions(cmd *cobra.Command, complete completer, args []string, typed string) []cobra.Completion {
 	if complete == nil {
 		return nil
@@ -166,7 +166,7 @@ func completeResources(ctx context.Context, r *runner, args []string) ([]string,
 	} {
 		names, err := kind.complete(ctx, r, args)
 		if err != nil {
-			continue // For example, a project member may not list nodes.
+			continue // Skip kinds that cannot be listed. For example, a project member may not list nodes.
 		}
 		for _, name := range names {
 			all = append(all, string(kind.kind)+"/"+name)

@@ -52,7 +52,7 @@ func TestShellCompletion(t *testing.T) {
 	}
 	for _, request := range srv.takeRequests() {
 		if method, _, _ := strings.Cut(request, " "); !strings.HasPrefix(method, "List") || !strings.Contains(request, `"stale":true`) {
-			t.Errorf("completion asked for %s", request)
+			t.Errorf("completion sent %s, want only stale List requests", request)
 		}
 	}
 }

@@ -50,7 +50,8 @@ func (r *runner) willPrompt() bool {
 func (a *App) readLine(ctx context.Context) (string, error) {
 	lines := make(chan string, 1)
 	go func() {
-		line, _ := bufio.NewReader(a.Stdin).ReadString('\n') // EOF alone does not confirm.
+		// A read error such as EOF leaves the answer empty, which does not confirm.
+		line, _ := bufio.NewReader(a.Stdin).ReadString('\n')
 		lines <- line
 	}()
 	select {

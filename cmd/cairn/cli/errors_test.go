@@ -74,7 +74,7 @@ func TestFormatErrorReturnsOneLine(t *testing.T) {
 		}
 		for _, r := range line {
 			if r != ' ' && !unicode.IsPrint(r) {
-				t.Fatalf("line %q holds %U", line, r)
+				t.Fatalf("error line %q contains unprintable character %U", line, r)
 			}
 		}
 	})
@@ -92,7 +92,7 @@ func TestSanitizeLineKeepsPrintableText(t *testing.T) {
 		"it's \u2028 wide":         `it's \u2028 wide`,
 	} {
 		if got := sanitizeLine(text); got != want {
-			t.Errorf("oneLine(%q) = %q, want %q", text, got, want)
+			t.Errorf("sanitizeLine(%q) = %q, want %q", text, got, want)
 		}
 	}
 }

@@ -62,7 +62,7 @@ cairn events --after 1234`,
 					return usagef("resource %q: want KIND/NAME, such as share/docs or node/n1", log.resource)
 				}
 			}
-			err = log.printExisting(ctx, from)
+			err = log.printExistingEvents(ctx, from)
 			switch {
 			case follow && ctx.Err() != nil:
 				return nil // Cancellation is the normal way to stop following.
@@ -103,8 +103,8 @@ type eventPrinter struct {
 	hasPrinted bool   // whether any event has been printed
 }
 
-// printExisting prints the existing events, page by page.
-func (l *eventPrinter) printExisting(ctx context.Context, since string) error {
+// printExistingEvents prints the existing events, page by page.
+func (l *eventPrinter) printExistingEvents(ctx context.Context, since string) error {
 	for {
 		page, err := l.ListEvents(ctx, &pb.ListEventsRequest{After: l.lastSeq, Read: l.readOptions(), Since: since, Resource: l.resource})
 		if err != nil {
@@ -119,7 +119,7 @@ func (l *eventPrinter) printExisting(ctx context.Context, since string) error {
 		// The server returns the resource by ID, which stays valid after a rename.
 		l.resource = page.GetResource()
 		events := page.GetEvents()
-		if err := l.printNew(events...); err != nil {
+		if err := l.printNewEvents(events...); err != nil {
 			return err
 		}
 		if len(events) == 0 || l.lastSeq >= page.GetNewest() {
@@ -137,8 +137,8 @@ func (l *eventPrinter) reportIfEmpty() error {
 	return l.print(eventView.listResult(nil, l.withProjectSuffix("no events")))
 }
 
-// printNew prints the events that have not been printed yet.
-func (l *eventPrinter) printNew(events ...*pb.Event) error {
+// printNewEvents prints the events that have not been printed yet.
+func (l *eventPrinter) printNewEvents(events ...*pb.Event) error {
 	var fresh []*pb.Event
 	for _, event := range events {
 		if event.GetSeq() > l.lastSeq {

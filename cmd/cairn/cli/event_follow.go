@@ -59,7 +59,7 @@ func (l *eventPrinter) streamEvents(ctx context.Context) error {
 			return err
 		}
 		if event := message.GetEvent(); event != nil {
-			if err := l.printNew(event); err != nil {
+			if err := l.printNewEvents(event); err != nil {
 				return err
 			}
 		}

@@ -10,8 +10,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newTestBackups returns the backups in the repository offsite: three of docs, two of them from the
-// same day, and one of a volume.
+// newTestBackups returns the backups in the repository "offsite": three of the share "docs", two of
+// them from the same day, and one of a volume.
 func newTestBackups() []*pb.Backup {
 	newBackup := func(share, id, protocol string, age time.Duration) *pb.Backup {
 		return &pb.Backup{

@@ -89,7 +89,7 @@ func newMediaShare() *pb.Share {
 	}
 }
 
-// newTestEvents returns three events: two for the share docs and one for node n2.
+// newTestEvents returns three events: two for the share "docs" and one for node n2.
 func newTestEvents() []*pb.Event {
 	var journal []*pb.Event
 	for i, e := range []struct{ kind, resource, id, message string }{

@@ -12,7 +12,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newShopGroup returns the only group, whose members are docs and db.
+// newShopGroup returns the test group "shop", whose members are the share "docs" and the volume
+// "db".
 func newShopGroup() *pb.Group {
 	return &pb.Group{
 		Id: "01990000-0000-7000-8000-000000000010", Project: "default", Name: "shop", Description: "web shop", Metadata: map[string]string{"owner": "ann"},
@@ -57,7 +58,7 @@ func (srv *fakeServer) UpdateGroup(_ context.Context, in *pb.UpdateGroupRequest)
 	return &pb.UpdateGroupResponse{Group: group}, nil
 }
 
-// DeleteGroup deletes the member docs if the request includes members. The member db counts as
+// DeleteGroup deletes the member "docs" if the request includes members. The member "db" counts as
 // already deleted.
 func (srv *fakeServer) DeleteGroup(_ context.Context, in *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	group, err := srv.findGroup(in.GetGroup())
@@ -126,7 +127,7 @@ func (srv *fakeServer) DeleteGroupSnapshot(_ context.Context, in *pb.DeleteGroup
 	return &pb.DeleteGroupSnapshotResponse{Id: snap.GetId(), Snapshots: []string{mediaID}}, err
 }
 
-// RevertGroup reverts only the member docs.
+// RevertGroup reverts only the member "docs".
 func (srv *fakeServer) RevertGroup(ctx context.Context, in *pb.RevertGroupRequest) (*pb.RevertGroupResponse, error) {
 	if _, err := srv.findGroupSnapshot(in.GetGroup(), in.GetSnapshot()); err != nil {
 		return nil, err
@@ -137,7 +138,8 @@ func (srv *fakeServer) RevertGroup(ctx context.Context, in *pb.RevertGroupReques
 	return &pb.RevertGroupResponse{Group: group}, err
 }
 
-// PromoteGroup promotes the member docs. The member db counts as already active on the target node.
+// PromoteGroup promotes the member "docs". The member "db" counts as already active on the target
+// node.
 func (srv *fakeServer) PromoteGroup(_ context.Context, in *pb.PromoteGroupRequest) (*pb.PromoteGroupResponse, error) {
 	return withLock(srv, func() (*pb.PromoteGroupResponse, error) {
 		group, err := srv.findGroup(in.GetGroup())

@@ -7,7 +7,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ListReplicas gives docs one readable standby and one standby that is still receiving data.
+// ListReplicas reports two standbys for the share "docs": one that is readable and one that is
+// still receiving data.
 func (srv *fakeServer) ListReplicas(_ context.Context, in *pb.ListReplicasRequest) (*pb.ListReplicasResponse, error) {
 	return withLock(srv, func() (*pb.ListReplicasResponse, error) {
 		share, err := srv.findShare(in.GetShare())
@@ -30,7 +31,8 @@ func (srv *fakeServer) ListReplicas(_ context.Context, in *pb.ListReplicasReques
 	})
 }
 
-// DrillShare reports a content mismatch for the share media, and success for other shares.
+// DrillShare fakes a failover test. It reports a content mismatch for the share "media", and
+// success for other shares.
 func (srv *fakeServer) DrillShare(_ context.Context, in *pb.DrillShareRequest) (*pb.DrillShareResponse, error) {
 	return withLock(srv, func() (*pb.DrillShareResponse, error) {
 		share, err := srv.findShare(in.GetShare())

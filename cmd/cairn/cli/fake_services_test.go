@@ -78,8 +78,9 @@ func (srv *fakeServer) ListShares(_ context.Context, in *pb.ListSharesRequest) (
 	})
 }
 
-// copyWithUsage returns copies of the shares, with usage figures if the request asks for them. docs
-// is half full, media was nearly full 12 minutes ago, and the usage of other shares is unknown.
+// copyWithUsage returns copies of the shares, with usage figures if the request asks for them. The
+// share "docs" is half full, "media" was nearly full 12 minutes ago, and the usage of other shares
+// is unknown.
 func copyWithUsage(read *pb.Read, shares ...*pb.Share) (all []*pb.Share) {
 	for _, share := range shares {
 		share = proto.Clone(share).(*pb.Share)
@@ -460,8 +461,9 @@ func (srv *fakeServer) FollowEvents(in *pb.FollowEventsRequest, stream grpc.Serv
 	}
 }
 
-// waitForEvent waits for the event after sequence number at. breaks reports whether the stream must
-// fail after this event, which happens only if the event is new to the client (fresh).
+// waitForEvent waits for the event that follows the given sequence number. The second result
+// reports whether the stream must fail after this event, which happens only if the event is new to
+// the client.
 func (srv *fakeServer) waitForEvent(ctx context.Context, at uint64, fresh bool) (event *pb.Event, breaks bool) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newDBVolume returns the volume db, which is not attached.
+// newDBVolume returns the test volume "db", which is not attached.
 func newDBVolume() *pb.Share {
 	return &pb.Share{
 		Id: dbID, Project: "default", Name: "db", Format: "block", Protocol: "nbd", Type: "volume", Size: 2 << 30, Status: "available", ManilaStatus: "available",

@@ -47,7 +47,7 @@ func (f formatter) formatMillis(ms int64) string {
 	return formatDuration(time.Duration(ms) * time.Millisecond)
 }
 
-// formatAge formats the time since an RFC 3339 timestamp, or the time until it ("in 5h").
+// formatAge formats the time since an RFC 3339 timestamp, or the time until a future one ("in 5h").
 func (f formatter) formatAge(at string) string {
 	t, err := time.Parse(time.RFC3339, at)
 	if err != nil || f.exact {

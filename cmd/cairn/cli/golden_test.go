@@ -49,11 +49,11 @@ func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriv
 		r.terminals = strings.Join(arg.Vals, " ")
 	case "stdin":
 		r.stdin = arg.Vals[0] + "\n"
-	case "nightly": // Adds daily snapshots to docs.
+	case "nightly": // This option adds daily snapshots to the share "docs".
 		srv.addNightlySnapshots()
 	case "stuck":
 		srv.isStuck = true
-	case "iscsi": // Serves volume/db over iSCSI; the value is this machine's initiator.
+	case "iscsi": // This option serves volume/db over iSCSI. Its value is this machine's initiator name.
 		srv.switchVolumeToISCSI()
 		if len(arg.Vals) > 0 {
 			r.env = map[string]string{"INITIATOR": arg.Vals[0]}
@@ -149,8 +149,8 @@ func TestHelp(t *testing.T) {
 	})
 }
 
-// TestHelpIsComplete checks that every top-level command has a golden help file.
-func TestHelpIsComplete(t *testing.T) {
+// TestHelpFilesCoverAllCommands checks that every top-level command has a golden help file.
+func TestHelpFilesCoverAllCommands(t *testing.T) {
 	for _, cmd := range (&App{}).newRootCmd().Commands() {
 		matches, err := filepath.Glob(filepath.Join("testdata", "help", cmd.Name()+".txt"))
 		if err != nil {

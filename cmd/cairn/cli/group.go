@@ -79,7 +79,7 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 				return err
 			}
 			r.reportDryRun("create %s", groupRef(args[0]))
-			if err := r.waitFor(ctx, groupRef(args[0]), in, resp); err != nil {
+			if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 				return err
 			}
 			return r.print(groupView.rowResult(resp.GetGroup()))
@@ -258,7 +258,7 @@ deletes them.`,
 				return err
 			}
 			if !r.reportDryRun("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}
@@ -289,7 +289,7 @@ member.`,
 				return err
 			}
 			if !r.reportDryRun("promote %s", groupRef(args[0])) {
-				if err := r.waitFor(ctx, groupRef(args[0]), in, resp); err != nil {
+				if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 					return err
 				}
 			}

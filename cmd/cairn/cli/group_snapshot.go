@@ -101,7 +101,7 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 			}
 			snap := resp.GetSnapshot()
 			r.reportDryRun("create %s", groupSnapshotRef(snap))
-			if err := r.waitFor(ctx, groupSnapshotRef(snap), in, resp); err != nil {
+			if err := r.waitForOperation(ctx, groupSnapshotRef(snap), in, resp); err != nil {
 				return err
 			}
 			if r.shouldWait() {
@@ -181,7 +181,7 @@ func (a *App) newGroupSnapshotDeleteCmd() *cobra.Command {
 				return err
 			}
 			if !r.reportDryRun("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}
@@ -210,7 +210,7 @@ attached volume, none is. ` + groupSnapshotHelp,
 			}
 			reverted := resp.GetGroup()
 			if !r.reportDryRun("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
-				if err := r.waitFor(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
+				if err := r.waitForOperation(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
 					return err
 				}
 			}

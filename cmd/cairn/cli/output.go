@@ -17,14 +17,14 @@ import (
 // Column is one column of a table, or one line of a detail view.
 type Column[T any] struct {
 	Header string
-	// Wide columns are shown by -o wide and in detail views only.
+	// Wide marks a column that appears only with -o wide and in detail views.
 	Wide bool
 	// Min is the minimum width. It keeps rows aligned when they are printed incrementally.
 	Min int
 	// Cell renders one item. Several values are separated by line breaks.
 	Cell func(formatter, T) string
-	// listOnly omits the column from the row printed after a change, when its value is still
-	// settling.
+	// listOnly omits the column from the row printed after a change, because its value may not be
+	// final yet.
 	listOnly bool
 }
 

@@ -57,8 +57,8 @@ func (a *App) newPoolCmd() *cobra.Command {
 	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
 }
 
-// splitPool splits "NODE/POOL" into its two parts.
-func splitPool(path string) (node, pool string, err error) {
+// splitPoolName splits "NODE/POOL" into its two parts.
+func splitPoolName(path string) (node, pool string, err error) {
 	node, pool, ok := strings.Cut(trimKind(cairn.KindPool, path), "/")
 	if !ok || node == "" || pool == "" {
 		return "", "", usagef("pool %q: want NODE/POOL, such as n1/data", path)

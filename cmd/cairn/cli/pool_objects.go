@@ -62,19 +62,19 @@ func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.Poo
 				case better != nil:
 					return "- (copy of " + better.GetName() + " in " + better.GetPool() + ", which is as new or newer)"
 				case o.GetOrphan() != nil:
-					return r.suggestCommand("%s", manageOrphanCommandLine(o))
+					return r.suggestCommand("%s", importCommandForOrphan(o))
 				case o.GetSize() < 0:
 					return "- (counting its contents takes too long; see: cairn share manage --help)"
 				}
-				return r.suggestCommand("%s", manageCommandLine(o))
+				return r.suggestCommand("%s", importCommandForObject(o))
 			}},
 		},
 	}
 }
 
-// manageCommandLine returns the command that imports an unmanaged object. For a file share it
+// importCommandForObject returns the command that imports an unmanaged object. For a file share it
 // rounds the size up to the next GiB; the share can be extended later.
-func manageCommandLine(o *pb.PoolObject) string {
+func importCommandForObject(o *pb.PoolObject) string {
 	name, object := suggestName(o.GetName()), shellQuote(o.GetName())
 	if o.GetShare() != "" {
 		command := "cairn snapshot manage " + o.GetShare() + " " + object

@@ -14,13 +14,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// manageOrphanCommandLine returns the command that imports an orphan, under its former name if the
-// pool recorded it.
-func manageOrphanCommandLine(o *pb.PoolObject) string {
+// importCommandForOrphan returns the command that imports an orphan (pool data that no share owns),
+// under its former name if the pool recorded it.
+func importCommandForOrphan(o *pb.PoolObject) string {
 	id := o.GetName()
 	project, name, known := strings.Cut(o.GetOrphan().GetFormerShare(), "/")
 	if !known {
-		name = "found-" + id[strings.LastIndex(id, "-")+1:] // the random part of the ID
+		name = "found-" + id[strings.LastIndex(id, "-")+1:] // Use the random part of the ID as the name's suffix.
 	}
 	command := "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + id
 	if known {
@@ -48,7 +48,7 @@ func (c orphanSet) findBetterReplica(o *pb.PoolObject) *pb.PoolObject {
 }
 
 // isSameShare reports whether two orphans are replicas of one share. Replicas always have a
-// snapshot in common, at least a sync point.
+// snapshot in common, at least an internal replication snapshot.
 func isSameShare(a, b *pb.PoolObject) bool {
 	return slices.ContainsFunc(a.GetOrphan().GetSnapshotIds(), func(id string) bool { return slices.Contains(b.GetOrphan().GetSnapshotIds(), id) })
 }
@@ -118,7 +118,7 @@ objects lists them. The command shows what will be lost and asks for confirmatio
 			if err != nil {
 				return err
 			}
-			if err := r.waitFor(ctx, ref, in, resp); err != nil {
+			if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 				return err
 			}
 			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("deleted", "is being deleted"), resp))

@@ -21,12 +21,12 @@ func TestFindBetterReplica(t *testing.T) {
 		{"newer", orphan("n1/a", early, false, "s1"), orphan("n2/a", late, false, "s1", "s2"), true},
 		{"older", orphan("n1/a", late, false, "s1", "s2"), orphan("n2/a", early, false, "s1"), false},
 		{"was active", orphan("n1/a", late, true, "s1"), orphan("n2/a", early, false, "s1"), true},
-		{"as new", orphan("n1/a", late, false, "s1"), orphan("n2/a", late, false, "s1"), false},
-		{"as new, the other way round", orphan("n2/a", late, false, "s1"), orphan("n1/a", late, false, "s1"), true},
+		{"equally new", orphan("n1/a", late, false, "s1"), orphan("n2/a", late, false, "s1"), false},
+		{"equally new, pools swapped", orphan("n2/a", late, false, "s1"), orphan("n1/a", late, false, "s1"), true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			if better := (orphanSet{test.one, test.two}).findBetterReplica(test.one); (better == test.two) != test.wantOther {
-				t.Errorf("better is %v", better)
+				t.Errorf("findBetterReplica() = %v, which is the wrong choice", better)
 			}
 		})
 	}

@@ -74,8 +74,9 @@ func (f formatter) formatVolumeQuota(used int64, limit *int64, render func(int64
 	return render(used) + "/" + sharedLimit
 }
 
-// formatFootprintQuota is like formatQuota for one field of a project's footprint. It returns ""
-// for older servers, which report no footprint.
+// formatFootprintQuota is like formatQuota for one field of a project's footprint, which is the
+// number and size of its metadata records. It returns "" for older servers, which report no
+// footprint.
 func (f formatter) formatFootprintQuota(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
 	if q.GetFootprintLimits() == nil {
 		return ""

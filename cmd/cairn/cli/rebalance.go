@@ -65,7 +65,7 @@ for it again. 'cairn task cancel' stops it; a move that has started continues.`,
 			if len(shifts) == 0 || !r.flags.change.wait {
 				r.notef("the rebalance runs as %s", taskRef(task))
 			}
-			task, err = r.waitTask(ctx, "rebalance", task)
+			task, err = r.waitForTask(ctx, "rebalance", task)
 			r.printWarnings(task.GetWarnings())
 			return err
 		},

@@ -12,9 +12,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestReleasedCommands checks that every command and flag of the first release still exists, with
-// the same shorthand and default. Scripts rely on them, so testdata/released.txt must never change.
-func TestReleasedCommands(t *testing.T) {
+// TestReleasedCommandsStillExist checks that every command and flag of the first release still
+// exists, with the same shorthand and default. Scripts rely on them, so testdata/released.txt must
+// never change.
+func TestReleasedCommandsStillExist(t *testing.T) {
 	released, err := os.ReadFile(filepath.Join("testdata", "released.txt"))
 	if err != nil {
 		t.Fatal(err)

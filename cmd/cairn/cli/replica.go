@@ -66,7 +66,7 @@ everything, including snapshots. Types that were created without replication_typ
 			}
 			replica := resp.GetReplica()
 			r.reportDryRun("add a replica of %s on %s/%s", shareNameToRef(in.GetShare()), replica.GetNode(), replica.GetPool())
-			if err := r.waitFor(ctx, string(cairn.KindReplica)+"/"+replica.GetId(), in, resp); err != nil {
+			if err := r.waitForOperation(ctx, string(cairn.KindReplica)+"/"+replica.GetId(), in, resp); err != nil {
 				return err
 			}
 			if r.shouldWait() {
@@ -74,7 +74,7 @@ everything, including snapshots. Types that were created without replication_typ
 				if err != nil {
 					return err
 				}
-				replica = findUpdated(replica, current.GetShare().GetReplicas())
+				replica = findUpdatedItem(replica, current.GetShare().GetReplicas())
 			}
 			return r.print(syncView.rowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
 		},
@@ -106,7 +106,7 @@ it has data that no other replica has (see cairn replica list), you need --force
 			}
 			ref := string(cairn.KindReplica) + "/" + resp.GetId()
 			if !r.reportDryRun("remove %s of %s", ref, shareNameToRef(share)) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}

@@ -50,7 +50,7 @@ func (a *App) newRootCmd() *cobra.Command {
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.SetUsageTemplate(usageTemplate)
-	root.SetFlagErrorFunc(flagError)
+	root.SetFlagErrorFunc(handleFlagError)
 	root.Version = versionLine()
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetHelpCommand(a.newHelpCmd())

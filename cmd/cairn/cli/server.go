@@ -172,9 +172,9 @@ start the node with cairn server.`,
 	return cmd
 }
 
-// checkAlreadyInitialized reports whether out was written by an identical cluster init that was
-// killed before it reported success. The error reports that this machine already belongs to a
-// cluster, and names it.
+// checkAlreadyInitialized reports whether the file out was written by an identical cluster init
+// that was killed before it reported success. memberErr is set if this machine already belongs to a
+// cluster, and names that cluster.
 func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int) (isRetry bool, memberErr error) {
 	if joined, err := node.Joined(cfg); err != nil || !joined {
 		return false, err

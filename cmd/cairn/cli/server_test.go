@@ -37,14 +37,14 @@ func TestClusterInit(t *testing.T) {
 	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
 		t.Fatalf("exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
-	// Repeat a killed run. It may have left a partial key file, or finished without reporting
-	// success.
+	// Simulate the retry of a killed cluster init, which may have left a partial key file, or
+	// finished without reporting success.
 	left := filepath.Join(dir, ".cairn-admin.toml.tmp")
 	if err := os.WriteFile(left, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
-		t.Errorf("a second time: exit code %d: %q %s", o.code, o.stdout, o.stderr)
+		t.Errorf("repeated init: exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
 	if _, err := os.Stat(left); !os.IsNotExist(err) {
 		t.Errorf("the partial key file of a killed run still exists: %v", err)

@@ -165,7 +165,7 @@ func manageShare(ctx context.Context, r *runner, n shareKind, pool string, in *p
 		}
 	}
 	var err error
-	if in.Node, in.Pool, err = splitPool(pool); err != nil {
+	if in.Node, in.Pool, err = splitPoolName(pool); err != nil {
 		return err
 	}
 	resp, err := r.ManageShare(ctx, in)
@@ -201,7 +201,7 @@ share has snapshots. Its access rules and their passwords are lost; on a termina
 				return err
 			}
 			if !r.reportDryRun("stop managing %s and keep its data as %s%s", ref, resp.GetObject(), lost) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}

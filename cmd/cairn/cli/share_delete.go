@@ -52,7 +52,7 @@ immediately, even for a share that is already deleted.`,
 				return err
 			}
 			if !r.reportDryRun("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}

@@ -46,7 +46,8 @@ func (n shareKind) newCommand(a *App, s commandSpec) *cobra.Command {
 	return a.newCommand(s)
 }
 
-// adaptText rewrites a text about file shares so that it applies to this kind.
+// adaptText rewrites a help text about file shares so that it applies to this kind: for volumes,
+// "share" becomes "volume".
 func (n shareKind) adaptText(text string) string {
 	if n == fileShares {
 		return text

@@ -63,7 +63,7 @@ prints the passwords of users who are new to the project.`,
 				return err
 			}
 			r.reportDryRun("take over %s", shareRef(resp.GetShare()))
-			waitErr := r.waitFor(ctx, shareRef(resp.GetShare()), in, resp)
+			waitErr := r.waitForOperation(ctx, shareRef(resp.GetShare()), in, resp)
 			res := shareView.rowResult(resp.GetShare())
 			if len(resp.GetPasswords()) > 0 {
 				res.messages[0] = resp

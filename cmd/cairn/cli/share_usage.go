@@ -11,8 +11,6 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// This file displays usage figures, which responses contain only on request.
-
 // usageView displays how full shares are, for cairn share list --usage.
 var usageView = view[*pb.Share]{
 	ref: shareRef,

@@ -100,9 +100,9 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 	return cmd
 }
 
-// waitForSnapshot waits like waitFor and returns the updated snapshot.
+// waitForSnapshot waits for the operation that a request started, and returns the updated snapshot.
 func (r *runner) waitForSnapshot(ctx context.Context, snap *pb.Snapshot, request, response proto.Message) (*pb.Snapshot, error) {
-	if err := r.waitFor(ctx, snapshotRef(snap), request, response); err != nil || !r.shouldWait() {
+	if err := r.waitForOperation(ctx, snapshotRef(snap), request, response); err != nil || !r.shouldWait() {
 		return snap, err
 	}
 	return r.fetchSnapshot(ctx, snap.GetId())
@@ -171,7 +171,7 @@ func (a *App) newSnapshotDeleteCmd() *cobra.Command {
 				return err
 			}
 			if !r.reportDryRun("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}

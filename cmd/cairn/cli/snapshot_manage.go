@@ -63,7 +63,7 @@ func (a *App) newSnapshotUnmanageCmd() *cobra.Command {
 				return err
 			}
 			if !r.reportDryRun("stop managing %s and keep it as %s", ref, resp.GetObject()) {
-				if err := r.waitFor(ctx, ref, in, resp); err != nil {
+				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}

@@ -107,7 +107,7 @@ func collectVersions(context.Context) ([]byte, error) {
 }
 
 // disclosableChecks lists name prefixes of the doctor checks whose texts go into a bundle. Other
-// checks may quote values that Config.Disclose redacts.
+// checks may quote values that Config.RedactedString omits.
 var disclosableChecks = []string{"data directory", "tool ", "pool ", "NFS server", "port ", "open files", "space for state", "clock", "module "}
 
 // serverParts returns the parts of a support bundle that describe this machine.

@@ -117,7 +117,7 @@ func (r *runner) listEventsInScope(ctx context.Context, e listScope) ([]*pb.Even
 	}
 }
 
-// unhealthyResource holds the reference that the Why call takes, and a display name.
+// unhealthyResource identifies a resource for the Why RPC, and holds its display name.
 type unhealthyResource struct{ resource, name string }
 
 // maxExplained limits how many unhealthy resources a support bundle explains.
@@ -126,7 +126,7 @@ const maxExplained = 200
 // explainUnhealthy returns the output of cairn why for each unhealthy resource. The error names
 // what could not be listed or explained.
 func (r *runner) explainUnhealthy(ctx context.Context) ([]byte, error) {
-	all, problem := r.listUnhealthy(ctx)
+	all, problem := r.listUnhealthyResources(ctx)
 	if more := len(all) - maxExplained; more > 0 {
 		all, problem = all[:maxExplained], fmt.Errorf("%d more are not healthy", more)
 	}
@@ -159,7 +159,7 @@ func (r *runner) explainUnhealthy(ctx context.Context) ([]byte, error) {
 	return out.Bytes(), problem
 }
 
-func (r *runner) listUnhealthy(ctx context.Context) (all []unhealthyResource, problem error) {
+func (r *runner) listUnhealthyResources(ctx context.Context) (all []unhealthyResource, problem error) {
 	down := map[string]bool{}
 	nodes, nodesErr := listWithStaleFallback(ctx, r.listNodesInScope)
 	for _, n := range nodes {
@@ -168,7 +168,7 @@ func (r *runner) listUnhealthy(ctx context.Context) (all []unhealthyResource, pr
 			all = append(all, unhealthyResource{"node/" + n.GetName(), "node/" + n.GetName()})
 		}
 	}
-	// Read stale state: without a quorum, listing the nodes has already cost one timeout.
+	// Use stale reads: without a quorum, each consistent read would wait for another timeout.
 	read := &pb.Read{Stale: true}
 	pools, poolsErr := listPermittedProjects(ctx, read, r.listPoolsInScope)
 	for _, p := range pools {

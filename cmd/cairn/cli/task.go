@@ -16,8 +16,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// taskView returns the view for tasks. It shows a task's share by its current name in names, or
-// else by the name or ID that the task recorded.
+// taskView returns the table definition for tasks. It looks up the current name of a task's share
+// in the names map, and falls back to the name or ID that the task recorded.
 func taskView(names map[string]string) view[*pb.Task] {
 	return view[*pb.Task]{
 		ref: taskRef,
@@ -146,8 +146,8 @@ func (r *runner) listTasks(ctx context.Context, in *pb.ListTasksRequest) ([]*pb.
 	return slices.DeleteFunc(all, func(t *pb.Task) bool { return t.GetShare() != found.GetShare().GetId() }), err
 }
 
-// resolveTaskArg returns either a task ID or a share for a taskArg. It treats a UUID that matches
-// no share as a task ID.
+// resolveTaskArg interprets a command-line argument as either a task ID or a share. It treats a
+// UUID that matches no share as a task ID.
 func (r *runner) resolveTaskArg(ctx context.Context, text string) (id, share string, err error) {
 	if id, ok := strings.CutPrefix(text, string(cairn.KindTask)+"/"); ok {
 		return id, "", nil
@@ -199,7 +199,7 @@ With a share, wait for all of its running tasks; if none is running, report the 
 				if share != "" {
 					ref, names[task.GetShare()] = shareNameToRef(share), share
 				}
-				if tasks[i], err = r.waitTask(ctx, ref, task); err != nil {
+				if tasks[i], err = r.waitForTask(ctx, ref, task); err != nil {
 					return err
 				}
 				r.printWarnings(tasks[i].GetWarnings())

@@ -207,7 +207,7 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 		return nil, err
 	}
 	attachment, ref := resp.GetAttachment(), volumes.ref(in.GetVolume())
-	err = r.waitFor(ctx, ref, in, resp)
+	err = r.waitForOperation(ctx, ref, in, resp)
 	if failed := (*client.TaskError)(nil); errors.As(err, &failed) && failed.Task.GetFault().GetCode() == string(cairn.FaultExport) {
 		err = preconditionf("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.suggestCommand("cairn why %s", ref))
 	}
@@ -215,7 +215,7 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 		return attachment, err
 	}
 	current, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
-	return findUpdated(attachment, current.GetAttachments()), err
+	return findUpdatedItem(attachment, current.GetAttachments()), err
 }
 
 func (a *App) newVolumeDetachCmd() *cobra.Command {
@@ -273,7 +273,7 @@ func (r *runner) detachAndWait(ctx context.Context, volume *pb.Share, host strin
 	if err != nil {
 		return nil, err
 	}
-	return resp, r.waitFor(ctx, shareRef(volume), in, resp)
+	return resp, r.waitForOperation(ctx, shareRef(volume), in, resp)
 }
 
 func (a *App) newVolumeAttachmentsCmd() *cobra.Command {

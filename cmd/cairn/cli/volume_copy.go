@@ -60,8 +60,8 @@ func (r *runner) runTransfer(ctx context.Context, ref string, task *pb.Task, use
 	return nil
 }
 
-// explainOldServer replaces gRPC's "unknown method" error with advice to finish the upgrade.
-func explainOldServer(err error) error {
+// explainOldServerError replaces gRPC's "unknown method" error with advice to finish the upgrade.
+func explainOldServerError(err error) error {
 	if err != nil && strings.Contains(err.Error(), "unknown method") {
 		return &messageError{"import and export of volumes: need this version on every node; finish the upgrade, or use the previous client", cairn.ErrUpgrade}
 	}
@@ -101,7 +101,8 @@ func (d attachedDisk) writeImage(ctx context.Context, image *diskimage.Image, si
 	if err != nil {
 		return err
 	}
-	defer func() { _ = server.Close() }() // The write has been acknowledged by then.
+	// The server has already acknowledged the write, so a close error does not matter.
+	defer func() { _ = server.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = server.Conn().Close() })()
 	server.SetTimeout(tailTimeout)
 	if err := server.Write(tail, aligned); err != nil {

@@ -58,7 +58,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	const anySize = 1 << 20
 	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize)}
 	if _, err := r.ImportVolume(ctx, probe); err != nil && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrQuota) {
-		return explainOldServer(err)
+		return explainOldServerError(err)
 	}
 	image, err := r.openImage(ctx, file, options)
 	if err != nil {
@@ -135,7 +135,7 @@ func exportVolume(ctx context.Context, r *runner, ref, file, declared string) er
 	defer image.Close()
 	started, err := r.ExportVolume(ctx, &pb.ExportVolumeRequest{Volume: ref})
 	if err != nil {
-		return explainOldServer(err)
+		return explainOldServerError(err)
 	}
 	size := started.GetTask().GetSize()
 	err = r.runTransfer(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })

@@ -16,9 +16,9 @@ import (
 // shouldWait reports whether the command should wait for its task.
 func (r *runner) shouldWait() bool { return r.flags.change.wait && !r.flags.change.dryRun }
 
-// waitFor waits for the operation that a request started, unless --wait=false or --dry-run is set.
-// ref names the resource in messages.
-func (r *runner) waitFor(ctx context.Context, ref string, request, response proto.Message) error {
+// waitForOperation waits for the operation that a request started, unless --wait=false or --dry-run
+// is set. ref names the resource in messages.
+func (r *runner) waitForOperation(ctx context.Context, ref string, request, response proto.Message) error {
 	if !r.shouldWait() {
 		return nil
 	}
@@ -28,8 +28,9 @@ func (r *runner) waitFor(ctx context.Context, ref string, request, response prot
 	return err
 }
 
-// waitTask is like waitFor for an existing task. It returns the task's last known state.
-func (r *runner) waitTask(ctx context.Context, ref string, task *pb.Task) (*pb.Task, error) {
+// waitForTask waits for an existing task, unless --wait=false or --dry-run is set. It returns the
+// task's last known state.
+func (r *runner) waitForTask(ctx context.Context, ref string, task *pb.Task) (*pb.Task, error) {
 	if !r.shouldWait() {
 		return task, nil
 	}
@@ -44,10 +45,10 @@ type shareResponse interface {
 	GetShare() *pb.Share
 }
 
-// waitForShare waits like waitFor and returns the updated share.
+// waitForShare waits for the operation that a request started, and returns the updated share.
 func (r *runner) waitForShare(ctx context.Context, request proto.Message, response shareResponse) (*pb.Share, error) {
 	share := response.GetShare()
-	if err := r.waitFor(ctx, shareRef(share), request, response); err != nil || !r.shouldWait() {
+	if err := r.waitForOperation(ctx, shareRef(share), request, response); err != nil || !r.shouldWait() {
 		return share, err
 	}
 	current, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
@@ -81,7 +82,7 @@ func (r *runner) waitWithProgress(ctx context.Context, ref string, wait func(con
 	if strings.HasPrefix(ref, string(cairn.KindTask)+"/") {
 		next = "cairn task show " + ref
 	}
-	return task, waitError(ref, last, r.suggestCommand("%s", next), err)
+	return task, annotateWaitError(ref, last, r.suggestCommand("%s", next), err)
 }
 
 // formatTaskState returns the progress text for a task, or "" if an error will report its state.
@@ -155,9 +156,9 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	return string(kind) + ": " + why
 }
 
-// waitError adds the task's last state and a follow-up command to a timeout or interruption. It
-// returns other errors unchanged.
-func waitError(ref, last, nextCommand string, err error) error {
+// annotateWaitError adds the task's last state and a follow-up command to a timeout or
+// interruption. It returns other errors unchanged.
+func annotateWaitError(ref, last, nextCommand string, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -171,8 +172,9 @@ func waitError(ref, last, nextCommand string, err error) error {
 	return err
 }
 
-// findUpdated returns the item in all that has the same ID as old, or old if there is none.
-func findUpdated[T interface{ GetId() string }](old T, all []T) T {
+// findUpdatedItem returns the item in the list that has the same ID as old, or old if there is
+// none.
+func findUpdatedItem[T interface{ GetId() string }](old T, all []T) T {
 	for _, item := range all {
 		if item.GetId() == old.GetId() {
 			return item

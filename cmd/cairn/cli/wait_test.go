@@ -53,9 +53,10 @@ func (srv *fakeServer) newApp(stdin io.Reader, stdout, stderr io.Writer) *App {
 	}
 }
 
-// TestFollowResumes checks that events --follow prints every event once and in order. The stream
-// breaks after each event while new events occur, and each resumed stream repeats an event.
-func TestFollowResumes(t *testing.T) {
+// TestFollowEventsResumesBrokenStream checks that events --follow prints every event once and in
+// order. The stream breaks after each event while new events occur, and each resumed stream repeats
+// an event.
+func TestFollowEventsResumesBrokenStream(t *testing.T) {
 	srv := newFakeServer(t)
 	srv.streamFailures, srv.repeatsEvent = 4, true
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -85,7 +86,7 @@ func TestFollowResumes(t *testing.T) {
 	}
 }
 
-// publishTestEvent publishes a new event for the share docs.
+// publishTestEvent publishes a new event for the share "docs".
 func (srv *fakeServer) publishTestEvent() {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -128,8 +129,9 @@ func TestProgressPrintsOneLinePerState(t *testing.T) {
 	})
 }
 
-// TestProgressIsSilent checks that nothing is printed without a terminal or --progress.
-func TestProgressIsSilent(t *testing.T) {
+// TestProgressIsSilentWithoutTerminal checks that nothing is printed without a terminal or
+// --progress.
+func TestProgressIsSilentWithoutTerminal(t *testing.T) {
 	var out syncBuffer
 	p := newProgress(&out, "share/docs", time.Now, false, false)
 	p.setState("creating")
@@ -165,9 +167,9 @@ func TestRetriesUnavailableCluster(t *testing.T) {
 	}
 }
 
-// TestWaitError checks that an interrupted wait reports the task's last state and says that the
-// task continues.
-func TestWaitError(t *testing.T) {
+// TestInterruptedWaitReportsTaskState checks that an interrupted wait reports the task's last state
+// and says that the task continues.
+func TestInterruptedWaitReportsTaskState(t *testing.T) {
 	other := errors.New("share docs: gone")
 	for _, c := range []struct {
 		name, last string
@@ -181,7 +183,7 @@ func TestWaitError(t *testing.T) {
 		{"nothing seen", "", fmt.Errorf("wait: %w", cairn.ErrUnavailable), "wait: unavailable", exitUnavailable},
 		{"failed", "creating", other, "share docs: gone", exitOther},
 	} {
-		err := waitError("share/docs", c.last, "cairn why share/docs", c.err)
+		err := annotateWaitError("share/docs", c.last, "cairn why share/docs", c.err)
 		if exitCode(err) != c.code || err != nil && err.Error() != c.want {
 			t.Errorf("%s: %v, exit code %d", c.name, err, exitCode(err))
 		}
@@ -209,7 +211,7 @@ func TestFailedTaskIsReportedImmediately(t *testing.T) {
 func TestInterruptedPromptSendsNothing(t *testing.T) {
 	srv := newFakeServer(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	stdin, keyboard := io.Pipe() // Never written, so reads block.
+	stdin, keyboard := io.Pipe() // The test never writes to this pipe, so reads from stdin block.
 	defer keyboard.Close()
 	stderr := &syncBuffer{onWrite: func(all string) {
 		if strings.Contains(all, "[y/N]") {
@@ -224,9 +226,9 @@ func TestInterruptedPromptSendsNothing(t *testing.T) {
 	}
 }
 
-// TestLeaveUndoesDrain checks that the node stays and the drain is undone if a share arrives
-// between the dry run and the drain.
-func TestLeaveUndoesDrain(t *testing.T) {
+// TestRejectedNodeLeaveUndoesDrain checks that the node stays and the drain is undone if a share
+// arrives between the dry run and the drain.
+func TestRejectedNodeLeaveUndoesDrain(t *testing.T) {
 	srv := newFakeServer(t)
 	srv.queueSteps(func() { srv.sharesOnNode = []string{"default/late"} })
 	o := srv.runCommand(t.Context(), invocation{args: []string{"node", "leave", "n1"}})
@@ -270,7 +272,7 @@ func TestSecretFileIsNotReplaced(t *testing.T) {
 		t.Error(err)
 	}
 	if content, err := os.ReadFile(path); string(content) != "another's" {
-		t.Errorf("the file holds %q, %v", content, err)
+		t.Errorf("file content = %q, %v; want it unchanged", content, err)
 	}
 }
 
@@ -309,6 +311,6 @@ func TestCreateUserWritesConfig(t *testing.T) {
 		t.Error("--force left the old key")
 	}
 	if left, _ := os.ReadDir(path[:strings.LastIndex(path, "/")]); len(left) != 1 {
-		t.Errorf("left behind: %v", left)
+		t.Errorf("directory contains %v, want only the configuration file", left)
 	}
 }

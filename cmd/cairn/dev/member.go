@@ -167,8 +167,8 @@ func (c *cluster) healthyCondition(m member) func(context.Context, *client.Clien
 	}
 }
 
-// minVotersCondition returns a condition that is true once the cluster has that many voters. A node
-// that has just joined does not vote yet.
+// minVotersCondition returns a condition that is true once the cluster has the given number of
+// voters. A node that has just joined does not vote yet.
 func minVotersCondition(voters int) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, api *client.Client) (bool, error) {
 		response, err := api.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})

@@ -11,7 +11,7 @@ import (
 // Dir is [disk.Dir].
 const Dir = disk.Dir
 
-// The types of package drivers/disk.
+// These types are aliases of the types in package drivers/disk.
 type (
 	Config = disk.Config
 	Driver = disk.Driver

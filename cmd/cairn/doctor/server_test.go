@@ -25,24 +25,24 @@ func TestServerChecks(t *testing.T) {
 		return fmt.Sprintf("%s[[pool]]\nname = \"data\"\ndriver = %q\npath = %q\n", free, driver, path)
 	}
 	for name, c := range map[string]struct{ config, want string }{
-		"good":                      {pool("dir", "DIR/pool"), ""},
-		"pool that will be created": {pool("dir", "DIR/new"), ""},
-		"port of another program":   {strings.Replace(free, "127.0.0.1:0", taken.Addr().String(), 1), `listen "` + taken.Addr().String() + `": another program listens there; to see`},
-		"one port twice":            {strings.ReplaceAll(free, "127.0.0.1:0", "127.0.0.1:9"), `gossip "127.0.0.1:9": is also the port of listen`},
-		"address of nobody here":    {strings.Replace(free, "127.0.0.1:0", "192.0.2.1:0", 1), `listen "192.0.2.1:0": is not an address of this machine; to see`},
-		"data directory is a file":  {"data_dir = \"DIR/file\"\n" + free, "data_dir DIR/file: is not a directory"},
-		"pool below nothing":        {pool("dir", "DIR/no/pool"), `pool "data": directory DIR/no does not exist`},
-		"pool is a file":            {pool("dir", "DIR/file"), `pool "data": path DIR/file is not a directory`},
-		"btrfs that is not mounted": {pool("btrfs", "/proc"), `pool "data": /proc is not on btrfs`},
-		"certificate":               {free + "[https]\ncertificate = \"DIR/c\"\nkey = \"DIR/k\"\n", "https.certificate DIR/c with key DIR/k: "},
-		"empty password":            {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/file\"\n", "password_file DIR/file: is empty"},
-		"no password":               {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/none\"\n", "password_file: open DIR/none: no such file"},
-		"two pools, one directory":  {pool("dir", "DIR/pool") + "[[pool]]\nname = \"b\"\ndriver = \"dir\"\npath = \"DIR/pool/\"\n", `pool "b": path DIR/pool/ is also the directory of pool "data"`},
-		"advertise with a port":     {"advertise = \"127.0.0.1:7450\"\n" + free, `advertise "127.0.0.1:7450": `},
-		"audit log below nothing":   {free + "[log]\naudit = \"DIR/no/audit\"\n", "log.audit DIR/no/audit: "},
-		"one port by two names":     {"listen = \"localhost:7459\"\ngossip = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:7459\"\n", `http "127.0.0.1:7459": is also the port of listen`},
-		"pool without a disk":       {pool("dir", "/proc"), `pool "data": /proc is on a file system without a size`},
-		"no program":                {free + "[iscsi]\nserver = \"tgt\"\n", "tgtd: is not installed; install the package tgt"},
+		"good":                                 {pool("dir", "DIR/pool"), ""},
+		"pool that will be created":            {pool("dir", "DIR/new"), ""},
+		"port of another program":              {strings.Replace(free, "127.0.0.1:0", taken.Addr().String(), 1), `listen "` + taken.Addr().String() + `": another program listens there; to see`},
+		"one port twice":                       {strings.ReplaceAll(free, "127.0.0.1:0", "127.0.0.1:9"), `gossip "127.0.0.1:9": is also the port of listen`},
+		"address of another machine":           {strings.Replace(free, "127.0.0.1:0", "192.0.2.1:0", 1), `listen "192.0.2.1:0": is not an address of this machine; to see`},
+		"data directory is a file":             {"data_dir = \"DIR/file\"\n" + free, "data_dir DIR/file: is not a directory"},
+		"pool without a parent directory":      {pool("dir", "DIR/no/pool"), `pool "data": directory DIR/no does not exist`},
+		"pool is a file":                       {pool("dir", "DIR/file"), `pool "data": path DIR/file is not a directory`},
+		"btrfs that is not mounted":            {pool("btrfs", "/proc"), `pool "data": /proc is not on btrfs`},
+		"certificate":                          {free + "[https]\ncertificate = \"DIR/c\"\nkey = \"DIR/k\"\n", "https.certificate DIR/c with key DIR/k: "},
+		"empty password":                       {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/file\"\n", "password_file DIR/file: is empty"},
+		"no password":                          {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/none\"\n", "password_file: open DIR/none: no such file"},
+		"two pools, one directory":             {pool("dir", "DIR/pool") + "[[pool]]\nname = \"b\"\ndriver = \"dir\"\npath = \"DIR/pool/\"\n", `pool "b": path DIR/pool/ is also the directory of pool "data"`},
+		"advertise with a port":                {"advertise = \"127.0.0.1:7450\"\n" + free, `advertise "127.0.0.1:7450": `},
+		"audit log without a parent directory": {free + "[log]\naudit = \"DIR/no/audit\"\n", "log.audit DIR/no/audit: "},
+		"one port by two names":                {"listen = \"localhost:7459\"\ngossip = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:7459\"\n", `http "127.0.0.1:7459": is also the port of listen`},
+		"pool without a disk":                  {pool("dir", "/proc"), `pool "data": /proc is on a file system without a size`},
+		"no program":                           {free + "[iscsi]\nserver = \"tgt\"\n", "tgtd: is not installed; install the package tgt"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -84,8 +84,9 @@ func TestServerChecks(t *testing.T) {
 	}
 }
 
-// TestProtocolPorts checks that the ports of Samba, Ganesha and tgtd are checked like Cairn's own.
-func TestProtocolPorts(t *testing.T) {
+// TestProtocolPortsAreChecked checks that the ports of Samba, Ganesha and tgtd are checked like
+// Cairn's own.
+func TestProtocolPortsAreChecked(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

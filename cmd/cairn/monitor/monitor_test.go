@@ -55,7 +55,7 @@ func (s *testState) createShare(name string) {
 	}, Replicas: []fsm.Placement{{ID: cairn.ReplicaID("r-" + name), Pool: "id-1/data"}}})
 }
 
-func (s *testState) reportReady(name string) {
+func (s *testState) reportShareReady(name string) {
 	s.t.Helper()
 	r := s.View().Replica(cairn.ReplicaID("r-" + name))
 	s.mustApply(&fsm.ReportReplica{Node: "id-1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
@@ -119,7 +119,7 @@ func expectMetrics(t *testing.T, c prometheus.Collector, want string) {
 func TestConditionMetrics(t *testing.T) {
 	s := newTestState(t)
 	s.createShare("docs")
-	s.reportReady("docs")
+	s.reportShareReady("docs")
 	expectMetrics(t, NewConditions(s.monitorNode()), "")
 	s.mustApply(&fsm.ReportLoops{Node: "id-1", Failing: []cairn.LoopFailure{
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s-docs"}, Owner: "s-docs", Message: "unplugged"},
@@ -156,7 +156,7 @@ func TestShareMetrics(t *testing.T) {
 		c := NewShares(s.monitorNode())
 		for _, name := range []string{"docs", "new", "old"} {
 			s.createShare(name)
-			s.reportReady(name)
+			s.reportShareReady(name)
 		}
 		s.createShare("slow")
 		time.Sleep(time.Minute)
@@ -172,7 +172,7 @@ share_transition_seconds default share/slow creating: 60
 share_used_bytes default share/docs: 1000
 `)
 		time.Sleep(time.Minute)
-		s.reportReady("slow")
+		s.reportShareReady("slow")
 		expectMetrics(t, c, `
 share_size_bytes default share/docs: 1.048576e+06
 share_size_bytes default share/new: 1.048576e+06
@@ -192,6 +192,6 @@ func TestSeriesAreBounded(t *testing.T) {
 		all[i].value = float64(i)
 	}
 	if kept := topReadings(all, func(r reading) float64 { return r.value }); len(kept) != maxShares || kept[0].value != maxShares+1 || kept[maxShares-1].value != 2 {
-		t.Errorf("%d are kept, from %v to %v", len(kept), kept[0].value, kept[len(kept)-1].value)
+		t.Errorf("topReadings() returned %d readings, from %v to %v; want the maxShares highest", len(kept), kept[0].value, kept[len(kept)-1].value)
 	}
 }

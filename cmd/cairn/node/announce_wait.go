@@ -35,10 +35,9 @@ func awaitAnnounced(ctx context.Context, member announcer) bool {
 	return true
 }
 
-// retryWhenAnnounced returns an interceptor for requests that placement rejects before this
-// server's first announcement, while the cluster still has the pools of the previous configuration.
-// It retries such a request after the announcement, which is safe because a rejected request
-// changed nothing.
+// retryWhenAnnounced returns an interceptor that retries requests for which no pool was found
+// before this server had announced its pools. Until then, the cluster still has the pools of the
+// previous configuration. The retry is safe because a rejected request changed nothing.
 func retryWhenAnnounced(member announcer) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if member.Announced() || !strings.HasPrefix(info.FullMethod, "/cairn.v1.") {

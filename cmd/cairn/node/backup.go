@@ -21,7 +21,7 @@ type BackupConfig struct {
 	PasswordFile string `toml:"password_file"`
 }
 
-func (c *BackupConfig) check(name string) error {
+func (c *BackupConfig) validate(name string) error {
 	remote := strings.HasPrefix(c.Repository, "sftp:") || strings.HasPrefix(c.Repository, "s3:")
 	withPassword := regexp.MustCompile(`^(sftp|s3):(https?:)?(//)?[^/@:]*:[^/@][^@]*@`)
 	switch { // Errors are logged, so they must not quote a value that may contain a password.
@@ -49,7 +49,7 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 		}
 	}
 	workers := saver.Register(shares, store, func(id cairn.ShareID) func(error) {
-		return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(id)}, n.backupLimit(string(id)))
+		return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(id)}, n.backupTimeLimit(string(id)))
 	})
 	return &backup.Service{Self: id.Node, Cluster: n.member, Store: store, Workers: workers, TimeoutScale: id.Patience}
 }

@@ -149,8 +149,9 @@ func parseAndValidate(data []byte) (Config, []error) {
 	if _, unknown := errors.AsType[*toml.StrictMissingError](err); err != nil && !unknown {
 		return Config{}, problems // The decoder stopped at the error, so the configuration is incomplete.
 	}
-	results := config.check()
-	if errors.Join(results...) == nil { // checkStart combines sections, so each must be valid first.
+	results := config.validate()
+	// checkStart validates combinations of sections, so each section must be valid first.
+	if errors.Join(results...) == nil {
 		results = config.checkStart()
 	}
 	for _, err := range results {
@@ -161,36 +162,36 @@ func parseAndValidate(data []byte) (Config, []error) {
 	return config, problems
 }
 
-// check validates every section. The result has each section's first error, or nil for a valid
+// validate checks every section. The result has each section's first error, or nil for a valid
 // section.
-func (c *Config) check() []error {
-	results := []error{c.checkNode(), c.checkAddresses(), c.HTTPS.check()}
+func (c *Config) validate() []error {
+	results := []error{c.checkNode(), c.checkAddresses(), c.HTTPS.validate()}
 	results = append(results, c.checkPools()...)
 	if c.NFS != nil {
-		results = append(results, withKey("nfs", c.NFS.check()))
+		results = append(results, withKey("nfs", c.NFS.validate()))
 	}
 	if c.SMB != nil {
-		results = append(results, withKey("smb", c.SMB.check()))
+		results = append(results, withKey("smb", c.SMB.validate()))
 	}
 	if c.NBD != nil {
-		results = append(results, withKey("nbd", c.NBD.check()))
+		results = append(results, withKey("nbd", c.NBD.validate()))
 	}
 	if c.ISCSI != nil {
-		results = append(results, withKey("iscsi", c.ISCSI.check()))
+		results = append(results, withKey("iscsi", c.ISCSI.validate()))
 	}
 	_, err := c.Metrics.allowedNetworks()
 	results = append(results, withKey("metrics.allow", err))
 	_, err = c.Gateway.waitTimeout()
-	results = append(results, withKey("gateway.wait", err), withKey("replication", c.Replication.check()))
+	results = append(results, withKey("gateway.wait", err), withKey("replication", c.Replication.validate()))
 	for _, name := range slices.Sorted(maps.Keys(c.Backups)) {
 		repository := c.Backups[name]
-		results = append(results, withKey("backup."+name, repository.check(name)))
+		results = append(results, withKey("backup."+name, repository.validate(name)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Webhooks)) {
 		hook := c.Webhooks[name]
-		results = append(results, withKey("webhook."+name, hook.check(name)))
+		results = append(results, withKey("webhook."+name, hook.validate(name)))
 	}
-	return append(results, withKey("log", c.Log.check()))
+	return append(results, withKey("log", c.Log.validate()))
 }
 
 func (c *Config) checkNode() error {
@@ -210,7 +211,7 @@ func (c *Config) checkPools() (results []error) {
 	seen := map[string]bool{}
 	for i := range c.Pools {
 		section, name := fmt.Sprintf("pool[%d]", i), c.Pools[i].Name
-		err := c.Pools[i].check()
+		err := c.Pools[i].validate()
 		if m, ok := errors.AsType[*keyError](err); ok {
 			err = withKey(section+"."+m.key, m.err)
 		}
@@ -252,7 +253,7 @@ func isWildcard(host string) bool {
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-func (p *PoolConfig) check() error {
+func (p *PoolConfig) validate() error {
 	if err := cairn.CheckName("pool", p.Name); err != nil {
 		return withKey("name", err)
 	}
@@ -326,7 +327,7 @@ func (p *PoolConfig) maxBytes() (int64, error) {
 	return cairn.ParseSize(p.MaxSize)
 }
 
-func (l LogConfig) check() error {
+func (l LogConfig) validate() error {
 	if _, err := l.level(); err != nil {
 		return withKey("log.level", err)
 	}

@@ -42,7 +42,7 @@ const (
 	NFSGanesha = "ganesha"
 )
 
-func (c *NFSConfig) check() error {
+func (c *NFSConfig) validate() error {
 	if c.Server != NFSKernel && c.Server != NFSGanesha {
 		return withKey("nfs.server", fmt.Errorf("nfs.server %q: want %s or %s: %w", c.Server, NFSKernel, NFSGanesha, cairn.ErrInvalid))
 	}

@@ -72,7 +72,7 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 	}
 	admission.LimitHTTP(server, func(r *http.Request) string {
 		if r.URL.Path == "/healthz" {
-			return "" // a busy node is still healthy
+			return "" // Exempt health checks from the request limits, because a busy node is still healthy.
 		}
 		return handlers.shares.ClientAddress(r)
 	})

@@ -29,7 +29,7 @@ func (c *HTTPSConfig) minTLSVersion() uint16 {
 	return tls.VersionTLS13
 }
 
-func (c *HTTPSConfig) check() error {
+func (c *HTTPSConfig) validate() error {
 	if c.URL != "" {
 		u, err := url.Parse(c.URL)
 		if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.User != nil {

@@ -53,7 +53,7 @@ func TestCustomCertificateSelection(t *testing.T) {
 func TestMinTLSVersion(t *testing.T) {
 	for text, want := range map[string]uint16{"": tls.VersionTLS13, "1.3": tls.VersionTLS13, "1.2": tls.VersionTLS12, "1.1": 0} {
 		config := HTTPSConfig{OldestTLS: text}
-		if err := config.check(); (err == nil) != (want != 0) || err == nil && config.minTLSVersion() != want {
+		if err := config.validate(); (err == nil) != (want != 0) || err == nil && config.minTLSVersion() != want {
 			t.Errorf("oldest_tls %q: %v, %x", text, err, config.minTLSVersion())
 		}
 	}

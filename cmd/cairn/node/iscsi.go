@@ -33,7 +33,7 @@ const (
 // clearTimeout limits the removal of kernel targets that an earlier process left behind.
 const clearTimeout = 30 * time.Second
 
-func (c *ISCSIConfig) check() error {
+func (c *ISCSIConfig) validate() error {
 	if c.Server != ISCSILIO && c.Server != ISCSITgt {
 		return withKey("iscsi.server", fmt.Errorf("iscsi.server %q: want %s or %s: %w", c.Server, ISCSILIO, ISCSITgt, cairn.ErrInvalid))
 	}

@@ -20,7 +20,7 @@ func TestAllKeysDocumented(t *testing.T) {
 			}
 			delete(inCode, path)
 			if k.description == "" || k.exampleValue() == "" {
-				t.Errorf("%s: has no meaning or no example", path)
+				t.Errorf("%s: has no description or no example", path)
 			}
 		}
 	}

@@ -22,7 +22,8 @@ func (l LogConfig) level() (slog.Level, error) {
 // NewLogger returns the logger that the configuration describes, with a fixed level.
 func (l LogConfig) NewLogger(out io.Writer) *slog.Logger { return l.newLogger(out, new(slog.LevelVar)) }
 
-// newLogger creates the configured logger. The caller can change its level through level.
+// newLogger creates the configured logger. The caller can change the log level later through the
+// given LevelVar.
 func (l LogConfig) newLogger(out io.Writer, level *slog.LevelVar) *slog.Logger {
 	initial, _ := l.level() // Validated when the configuration was read.
 	level.Set(initial)

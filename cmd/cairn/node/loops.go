@@ -30,19 +30,19 @@ func (n *Node) loopRecorder(loop cairn.Loop) func(error) {
 	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
 }
 
-// backupLimit returns how long a scheduled backup of a share may take.
-func (n *Node) backupLimit(id string) time.Duration {
+// backupTimeLimit returns how long a scheduled backup of a share may take.
+func (n *Node) backupTimeLimit(id string) time.Duration {
 	share := n.member.View().Share(cairn.ShareID(id))
 	if share == nil {
 		return copyLimit
 	}
-	return scheduleLimit(share.Backups.When, time.Now())
+	return scheduleTimeLimit(share.Backups.When, time.Now())
 }
 
-// scheduleLimit returns the time limit for a scheduled run. It is the interval between the
+// scheduleTimeLimit returns the time limit for a scheduled run. It is the interval between the
 // schedule's next two runs, clamped to a range, because a longer run would make the schedule miss
 // one.
-func scheduleLimit(text string, now time.Time) time.Duration {
+func scheduleTimeLimit(text string, now time.Time) time.Duration {
 	when, err := schedule.ParseWhen(text)
 	if err != nil { // The share actor reports an invalid schedule.
 		return copyLimit

@@ -97,7 +97,7 @@ func (n *Node) monitorSource() monitor.Node {
 		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.Bytes, Usage: n.meter.Read,
 		Lags: func() map[cairn.ReplicaID]time.Duration {
 			lags := make(map[cairn.ReplicaID]time.Duration)
-			// nil selects all replicas that the actor knows.
+			// Passing nil selects all replicas on this node.
 			for _, state := range n.actor.SyncStates(context.Background(), nil) {
 				if !state.AsOf.IsZero() {
 					lags[state.Replica] = max(0, time.Since(state.AsOf))

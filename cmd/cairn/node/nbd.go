@@ -22,7 +22,7 @@ type NBDConfig struct {
 	Plain  bool   `toml:"plain"`
 }
 
-func (c *NBDConfig) check() error {
+func (c *NBDConfig) validate() error {
 	if c.Listen == "" {
 		return fmt.Errorf("nbd.listen: is missing; set it to an address such as 0.0.0.0:10809: %w", cairn.ErrInvalid)
 	}
@@ -76,7 +76,9 @@ func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
 		Route: func(volume cairn.ShareID) nbd.Route { return routeToVolume(member.View(), id.Node, volume) },
 		TLS: func(node cairn.NodeID) *tls.Config {
 			secure := id.ClientConfig("nbd", node)
-			secure.GetClientCertificate = nil // a forwarded client gets no rights from this node
+			// Do not present this node's certificate, so that a forwarded client gains none of the
+			// node's rights.
+			secure.GetClientCertificate = nil
 			return secure
 		},
 	}

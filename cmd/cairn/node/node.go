@@ -298,9 +298,9 @@ func (n *Node) Serve(ctx context.Context) error {
 	serving, cancel := context.WithCancel(n.withLeadershipTransfer(ctx))
 	defer cancel()
 	group, serving := errgroup.WithContext(serving)
-	// Otherwise a graceful stop would wait for replication streams.
+	// Close the replication streams at shutdown, so that a graceful stop does not wait for them.
 	context.AfterFunc(serving, n.replicator.server.Close)
-	context.AfterFunc(serving, n.console.Close) // The same applies to the console's streams.
+	context.AfterFunc(serving, n.console.Close) // A graceful stop must not wait for the console's streams.
 	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.HTTPPort(n.httpListener)) })
@@ -310,7 +310,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
-	group.Go(func() error { n.gauges.run(serving); return nil })
+	group.Go(func() error { n.gauges.measureUntilCancelled(serving); return nil })
 	group.Go(func() error { n.recordHistory(serving); return nil })
 	group.Go(func() error { n.watchLoops(serving); return nil })
 	group.Go(func() error { n.runFencer(serving); return nil })

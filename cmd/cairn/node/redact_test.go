@@ -62,7 +62,7 @@ backup is set
 	} {
 		_, err := ParseConfig([]byte(strings.Replace(text, change[0], change[1], 1)))
 		if err == nil || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%s: %v, want an error that does not repeat it", change[1], err)
+			t.Errorf("%s: error = %v, want one that does not reveal the secret", change[1], err)
 		}
 	}
 	for _, fine := range []string{"s3:http://host:9000", "sftp:backup@host:/srv/a@b", "sftp:host:/srv/a@b", "sftp://backup@host:2222/"} {

@@ -20,7 +20,7 @@ type ReplicationConfig struct {
 // consider the stream stalled.
 const minRate = 64 << 10
 
-func (c *ReplicationConfig) check() error {
+func (c *ReplicationConfig) validate() error {
 	_, err := c.rateLimit()
 	switch replication.Compression(c.Compression) {
 	case "", replication.CompressNone, replication.CompressZstd:
@@ -44,8 +44,9 @@ func (c *ReplicationConfig) rateLimit() (int64, error) {
 	return rate, nil
 }
 
-// replicator holds this node's replication components. The client and hints are created before the
-// replica actor, which uses them. The server and watcher use the actor and are created after it.
+// replicator holds this node's replication components. The client and the change notifications
+// (hints) are created before the replica actor, which uses them. The server and watcher use the
+// actor and are created after it.
 type replicator struct {
 	connections *replication.Connections
 	client      *replication.Client
@@ -62,7 +63,7 @@ func newReplicator(member *cluster.Node) *replicator {
 }
 
 // initServerAndWatcher creates the server that sends snapshots to other nodes and the watcher that
-// receives their hints.
+// receives their change notifications.
 func (r *replicator) initServerAndWatcher(config Config, member *cluster.Node, actor *replica.Actor, wake func(actors.Key)) {
 	self := member.Identity().Node
 	rate, _ := config.Replication.rateLimit() // Validated when the configuration was read.

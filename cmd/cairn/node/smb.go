@@ -25,7 +25,7 @@ type SMBConfig struct {
 	IgnoreSize bool     `toml:"ignore_size"`
 }
 
-func (c *SMBConfig) check() error { return checkAddresses("smb", c.Addresses) }
+func (c *SMBConfig) validate() error { return checkAddresses("smb", c.Addresses) }
 
 func (c *SMBConfig) port() uint16 { return cmp.Or(c.Port, samba.DefaultConfig().Port) }
 

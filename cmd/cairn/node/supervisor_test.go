@@ -62,7 +62,7 @@ func TestSupervisorWatchdog(t *testing.T) {
 
 	env["WATCHDOG_PID"] = "1" // The watchdog belongs to a parent process.
 	if s := SupervisorFromEnv(func(name string) string { return env[name] }); s.Watchdog != 0 {
-		t.Errorf("the watchdog of another process is taken for ours: %v", s.Watchdog)
+		t.Errorf("Watchdog = %v, want 0 because WATCHDOG_PID names another process", s.Watchdog)
 	}
 	if err := (Supervisor{}).notify("READY=1"); err != nil {
 		t.Errorf("without a supervisor: %v", err)

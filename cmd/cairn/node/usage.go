@@ -21,14 +21,15 @@ type gauges struct {
 	history history.Recorder
 }
 
-func (g *gauges) run(ctx context.Context) {
+func (g *gauges) measureUntilCancelled(ctx context.Context) {
 	var running sync.WaitGroup
 	running.Go(func() { g.free.Run(ctx) })
 	running.Go(func() { g.meter.Run(ctx) })
 	running.Wait()
 }
 
-// newMeter creates a usage meter that counts user snapshots, but not replication sync points.
+// newMeter creates a usage meter that counts users' snapshots, but not the internal snapshots of
+// replication.
 func newMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
 	m := &usage.Meter{
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
@@ -44,7 +45,8 @@ func newMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loo
 	return m
 }
 
-// usedBytes returns the newest measurement of an export, or 0 before the first one.
+// usedBytes returns the most recently measured space usage of an exported share, or 0 before the
+// first measurement.
 func (n *Node) usedBytes(id drivers.ExportID) int64 {
 	for _, p := range n.pools {
 		if reading, ok := n.meter.Read(p.ID, usage.Place{Replica: id.Replica, Snapshot: id.Snapshot}); ok {

@@ -33,7 +33,7 @@ type WebhookConfig struct {
 	Events     []string `toml:"events"`
 }
 
-func (c *WebhookConfig) check(name string) error {
+func (c *WebhookConfig) validate(name string) error {
 	u, err := url.Parse(c.URL)
 	switch { // Errors are logged, so they omit the URL, which may contain a token.
 	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "":

@@ -104,8 +104,8 @@ func parseTextRecord(line string) (map[string]string, bool) {
 	return values, true
 }
 
-// cutWord splits off the first word of text. The word is either quoted or ends before the separator
-// end.
+// cutWord splits off the first word of text. The word is either quoted or ends at the given
+// separator.
 func cutWord(text, end string) (first, rest string, ok bool) {
 	if !strings.HasPrefix(text, `"`) {
 		at := strings.Index(text+end, end)

@@ -22,7 +22,7 @@ import (
 
 const (
 	// gRPC buffers a request until it is complete, before any interceptor runs. The product of
-	// these two values bounds what one user can have buffered.
+	// userBytesPerSecond and receiveTimeout bounds how many bytes are buffered for one user.
 	userBytesPerSecond = 16 << 20
 	receiveTimeout     = 10 * time.Second
 	maxRead            = 32 << 10
@@ -56,7 +56,7 @@ func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 		grpc.MaxHeaderListSize(maxMetadataBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(admitCall),
-		grpc.ChainUnaryInterceptor(limitUnary),
+		grpc.ChainUnaryInterceptor(limitUnaryCall),
 		grpc.ChainStreamInterceptor(limitStreamReceiveTime),
 	}
 }
@@ -103,7 +103,8 @@ type userConn struct {
 	unsent  unsentBudget
 }
 
-// userAddress lets a call find its connection: gRPC exposes only the address.
+// userAddress is a net.Addr that carries its connection. A handler needs it to find the connection,
+// because gRPC exposes only the peer's address.
 type userAddress struct {
 	net.Addr
 	conn *userConn
@@ -153,7 +154,9 @@ func admitCall(ctx context.Context, _ *tap.Info) (context.Context, error) {
 	return context.WithValue(ctx, userCallKey{}, userCall{address.conn, timer}), nil
 }
 
-func limitUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// limitUnaryCall stops the receive timer of a user's call, and wraps the response so that the codec
+// counts it against the user's budget of unsent bytes.
+func limitUnaryCall(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	call, ok := ctx.Value(userCallKey{}).(userCall)
 	if !ok {
 		return handler(ctx, req)

@@ -51,7 +51,7 @@ func TestFrontEndRequestsAreBounded(t *testing.T) {
 			}
 		}
 		if took := time.Since(start); took < time.Second {
-			t.Errorf("twice the rate took %s", took)
+			t.Errorf("sending two seconds' worth of requests took %s, want at least 1s", took)
 		}
 	})
 }

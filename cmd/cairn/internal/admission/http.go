@@ -68,7 +68,7 @@ func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 // WithWriteTimeout disconnects clients that do not read the response of next.
 func WithWriteTimeout(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Fails only if the connection is already closed.
+		// Setting the deadline fails only if the connection is already closed.
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(stallTimeout))
 		next.ServeHTTP(w, r)
 	})

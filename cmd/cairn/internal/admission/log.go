@@ -29,10 +29,10 @@ type logBudget struct {
 	logger    *slog.Logger
 	component string
 	mu        sync.Mutex
-	windows   map[slog.Level]int // lines offered since the level's window started
+	windows   map[slog.Level]int // number of lines at each level in the current time window, including dropped ones
 }
 
-func (b *logBudget) allow(level slog.Level) bool {
+func (b *logBudget) allowLine(level slog.Level) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.windows[level]++; b.windows[level] == 1 {
@@ -58,7 +58,7 @@ type limitedHandler struct {
 
 // Handle implements slog.Handler.
 func (h limitedHandler) Handle(ctx context.Context, record slog.Record) error {
-	if !h.budget.allow(record.Level) {
+	if !h.budget.allowLine(record.Level) {
 		return nil
 	}
 	limit := maxValueBytes

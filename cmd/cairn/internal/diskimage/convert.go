@@ -71,11 +71,11 @@ func runQemuImg(ctx context.Context, secret string, args ...string) ([]byte, err
 		if secret != "" {
 			text = strings.ReplaceAll(text, secret, "***")
 		}
-		return exit.Stdout, failf(cairn.ErrPrecondition, "%s", text)
+		return exit.Stdout, userErrorf(cairn.ErrPrecondition, "%s", text)
 	}
 	return result.Stdout, err
 }
 
 func errNotInstalled(program, pkg string) error {
-	return failf(cairn.ErrPrecondition, "%s: is not installed on this machine; the package is %s", program, pkg)
+	return userErrorf(cairn.ErrPrecondition, "%s: is not installed on this machine; the package is %s", program, pkg)
 }

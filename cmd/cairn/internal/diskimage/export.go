@@ -67,7 +67,7 @@ func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	// This descriptor was opened before qemu-img's, so Sync also reports write errors that qemu-img
 	// ignored.
 	if err := file.Sync(); err != nil {
-		return failf(cairn.ErrPrecondition, "image %s: cannot be stored: %v; check the disk and its free space", e.Path, errors.Unwrap(err))
+		return userErrorf(cairn.ErrPrecondition, "image %s: cannot be stored: %v; check the disk and its free space", e.Path, errors.Unwrap(err))
 	}
 	if e.Format == Raw {
 		return nil

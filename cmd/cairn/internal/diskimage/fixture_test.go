@@ -124,7 +124,7 @@ func (f *fixture) expectImportedDisk(image *Image, want []byte) {
 	f.must(os.Truncate(f.writeFile("target", nil), image.Size))
 	f.must(image.CopyTo(f.Context(), f.rawDisk("target"), image.Size))
 	if got := f.readFile("target"); !bytes.Equal(got, want) {
-		f.Errorf("imported another disk of %d bytes; want the one of %d bytes", len(got), len(want))
+		f.Errorf("imported disk (%d bytes) differs from the expected disk (%d bytes)", len(got), len(want))
 	}
 }
 

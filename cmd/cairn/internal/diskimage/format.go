@@ -26,7 +26,7 @@ const (
 // Formats lists the formats that can be imported and exported.
 func Formats() []string { return []string{Raw, QCOW2, VDI, VHDX, VMDK, VPC} }
 
-// A packing is a compression or archive layer around an image.
+// Names of the packings, which are compression or archive layers around an image.
 const (
 	packGzip  = "gzip"
 	packXZ    = "xz"

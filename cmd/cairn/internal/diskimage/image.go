@@ -49,12 +49,12 @@ func Open(ctx context.Context, path string, options Options) (*Image, error) {
 	}
 	file, err := os.Open(abs)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, failf(cairn.ErrPrecondition, "image %s: does not exist; check the path", abs)
+		return nil, userErrorf(cairn.ErrPrecondition, "image %s: does not exist; check the path", abs)
 	} else if err != nil {
 		return nil, fmt.Errorf("image: %w", err)
 	}
 	image := &Image{label: abs, file: file, path: abs}
-	return image.closeOnError(image.load(ctx, options))
+	return image.closeOnError(image.unpackAndInspect(ctx, options))
 }
 
 // Read is like Open, but reads a stream, which it copies to a temporary file.
@@ -78,7 +78,7 @@ func (i *Image) Close() {
 	}
 }
 
-func (i *Image) load(ctx context.Context, options Options) error {
+func (i *Image) unpackAndInspect(ctx context.Context, options Options) error {
 	source, name := i.file, filepath.Base(i.path)
 	info, err := source.Stat()
 	switch {
@@ -132,7 +132,7 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 		return checkPartitions(file)
 	}
 	isGuess := declared == "" && formatFromName(name) != i.Format
-	if err := file.check(i.Format); err != nil {
+	if err := file.checkImage(i.Format); err != nil {
 		if isGuess && errors.Is(err, cairn.ErrInvalid) {
 			return invalidf("%v; if the file is a raw disk, pass --format raw", err)
 		}
@@ -217,11 +217,11 @@ func (f *userError) Error() string { return f.text }
 
 func (f *userError) Unwrap() error { return f.kind }
 
-func failf(kind error, format string, args ...any) error {
+func userErrorf(kind error, format string, args ...any) error {
 	return &userError{fmt.Sprintf(format, args...), kind}
 }
 
-func invalidf(format string, args ...any) error { return failf(cairn.ErrInvalid, format, args...) }
+func invalidf(format string, args ...any) error { return userErrorf(cairn.ErrInvalid, format, args...) }
 
 func errNeedsParent() error {
 	return invalidf("needs a parent image (backing file); merge them into one image first")

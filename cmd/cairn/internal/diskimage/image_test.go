@@ -53,7 +53,7 @@ func TestTruncationAtEverySectorIsRejected(t *testing.T) {
 		for length := len(bytes.TrimRight(content, "\x00")) - 1; length > 0; length = (length - 1) &^ (SectorSize - 1) {
 			cut := &layout{file: bytes.NewReader(content[:length]), size: int64(length)}
 			// The end of a compressed cluster may be a marker without data.
-			if cut.check(strings.Fields(args)[0]) == nil && (length%SectorSize == 0 || args != "qcow2 -c") {
+			if cut.checkImage(strings.Fields(args)[0]) == nil && (length%SectorSize == 0 || args != "qcow2 -c") {
 				t.Errorf("%s: %d of %d bytes were accepted", args, length, len(content))
 				break
 			}
@@ -251,8 +251,8 @@ func TestRawExportResemblingImageIsTagged(t *testing.T) {
 	}
 }
 
-// TestIncompleteExportHasNoName checks that a process killed before Commit would leave no file.
-func TestIncompleteExportHasNoName(t *testing.T) {
+// TestUncommittedExportLeavesNoFile checks that a process killed before Commit would leave no file.
+func TestUncommittedExportLeavesNoFile(t *testing.T) {
 	f, dir := newFixture(t), t.TempDir()
 	probe, err := os.OpenFile(dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
 	if err != nil {

@@ -23,8 +23,8 @@ type layout struct {
 	err        error
 }
 
-// check rejects an image that is truncated or needs other files.
-func (l *layout) check(format string) error {
+// checkImage rejects an image that is truncated or needs other files.
+func (l *layout) checkImage(format string) error {
 	switch format {
 	case QCOW2:
 		l.checkQCOW2()
@@ -40,18 +40,18 @@ func (l *layout) check(format string) error {
 	return l.err
 }
 
-func (l *layout) fail(err error) {
+func (l *layout) recordError(err error) {
 	if l.err == nil {
 		l.err = err
 	}
 }
 
 func (l *layout) failTruncated() {
-	l.fail(invalidf("is incomplete: a part of the image lies beyond the end of the file (%d bytes); download or copy it again", l.size))
+	l.recordError(invalidf("is incomplete: a part of the image lies beyond the end of the file (%d bytes); download or copy it again", l.size))
 }
 
 func (l *layout) failDamaged(part string) {
-	l.fail(invalidf("is damaged: its %s is invalid; download or copy it again", part))
+	l.recordError(invalidf("is damaged: its %s is invalid; download or copy it again", part))
 }
 
 // requireRange records that the image references a range of the file, and fails if the range lies
@@ -69,7 +69,7 @@ func (l *layout) read(offset, length uint64) []byte {
 	data := make([]byte, length)
 	if l.requireRange(offset, length); l.err == nil && length > 0 {
 		if _, err := l.file.ReadAt(data, int64(offset)); err != nil {
-			l.fail(err)
+			l.recordError(err)
 		}
 	}
 	return data

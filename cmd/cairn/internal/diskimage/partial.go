@@ -61,7 +61,7 @@ func (p *partialFile) link(to string) error {
 }
 
 func (p *partialFile) remove() {
-	_ = p.file.Close() // link may already have closed the file.
+	_ = p.file.Close() // Ignore the error, because partialFile.link may already have closed the file.
 	if p.dir != "" {
 		_ = os.RemoveAll(p.dir)
 	}
@@ -86,7 +86,7 @@ func renameNoReplace(from, to string) error {
 func checkAbsent(path string) error {
 	switch _, err := os.Lstat(path); {
 	case err == nil:
-		return failf(cairn.ErrExists, "image %s: exists; choose another name", path)
+		return userErrorf(cairn.ErrExists, "image %s: exists; choose another name", path)
 	case !errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("image: %w", err)
 	}

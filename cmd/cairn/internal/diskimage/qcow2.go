@@ -32,11 +32,11 @@ func (l *layout) checkQCOW2() {
 	}
 	switch {
 	case be64(header, 8) != 0:
-		l.fail(errNeedsParent())
+		l.recordError(errNeedsParent())
 	case q.features&qcowDataFile != 0:
-		l.fail(invalidf("needs an external data file; convert it to a single file with qemu-img convert first"))
+		l.recordError(invalidf("needs an external data file; convert it to a single file with qemu-img convert first"))
 	case be32(header, 32) != 0:
-		l.fail(invalidf("is encrypted; decrypt it with qemu-img convert first"))
+		l.recordError(invalidf("is encrypted; decrypt it with qemu-img convert first"))
 	case q.clusterBits < 9 || q.clusterBits > 21:
 		l.failDamaged("cluster size")
 	}
@@ -99,7 +99,7 @@ func (q qcow2) checkCompressed(entry uint64) {
 	if q.features&qcowZstd != 0 {
 		decoder, err := zstd.NewReader(rest, zstd.WithDecoderConcurrency(1))
 		if err != nil {
-			q.fail(err)
+			q.recordError(err)
 			return
 		}
 		defer decoder.Close()

@@ -97,7 +97,7 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 }
 
 func errTempFile(err error) error {
-	return failf(cairn.ErrPrecondition, "cannot write a temporary copy: %v; set TMPDIR to a directory with enough free space", err)
+	return userErrorf(cairn.ErrPrecondition, "cannot write a temporary copy: %v; set TMPDIR to a directory with enough free space", err)
 }
 
 // unpacker removes the compression and archive layers around an image.

@@ -2,7 +2,8 @@ package diskimage
 
 import "bytes"
 
-// checkVPC checks a VHD. Every VHD ends with a footer; QEMU checks the blocks of a dynamic one.
+// checkVPC checks that a VHD image is complete. Every VHD ends with a footer; QEMU checks the
+// blocks of a dynamic one.
 func (l *layout) checkVPC() {
 	const magic, fixed, differencing = "conectix", 2, 4
 	footer := l.read(uint64(max(l.size-SectorSize, 0)), SectorSize)
@@ -12,12 +13,12 @@ func (l *layout) checkVPC() {
 	}
 	switch be32(footer, 60) {
 	case differencing: // QEMU would read the parent's blocks as zeros.
-		l.fail(errNeedsParent())
+		l.recordError(errNeedsParent())
 	case fixed:
 		l.isFixedVHD = true
 		l.requireRange(SectorSize, be64(footer, 48))
 		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) { // QEMU would use the inner VHD's footer.
-			l.fail(invalidf("is a fixed VHD that contains another VHD; remove its last 512 bytes and pass --format raw"))
+			l.recordError(invalidf("is a fixed VHD that contains another VHD; remove its last 512 bytes and pass --format raw"))
 		}
 	default:
 		if !bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) {
@@ -55,7 +56,7 @@ func (l *layout) checkVHDX() {
 				if item := items[32+32*j:]; string(item[:16]) == vhdxParameters {
 					parameters := l.read(offset+le32(item, 16), 8)
 					if blockSize = le32(parameters, 0); le32(parameters, 4)&hasParent != 0 {
-						l.fail(errNeedsParent())
+						l.recordError(errNeedsParent())
 					}
 				}
 			}

@@ -21,11 +21,11 @@ const (
 // any file that the descriptor names.
 func (l *layout) checkVMDK() {
 	if magic := l.read(0, 4); l.err == nil && string(magic) != vmdkMagic {
-		l.fail(errSeveralFiles())
+		l.recordError(errSeveralFiles())
 	}
 	header := l.read(0, SectorSize)
 	if le64(header, 12) == 0 {
-		l.fail(errSeveralFiles())
+		l.recordError(errSeveralFiles())
 	}
 	l.checkDescriptor(l.readTable(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
 	if l.err == nil && le64(header, 56) == vmdkInFooter {
@@ -71,10 +71,10 @@ func (l *layout) checkDescriptor(descriptor []byte) {
 		return ""
 	}
 	if parent := value("parentCID"); parent != "" && parent != "ffffffff" {
-		l.fail(errNeedsParent())
+		l.recordError(errNeedsParent())
 	}
 	if kind := value("createType"); kind != "monolithicsparse" && kind != "streamoptimized" {
-		l.fail(errSeveralFiles())
+		l.recordError(errSeveralFiles())
 	}
 }
 

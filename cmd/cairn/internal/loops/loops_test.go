@@ -181,18 +181,18 @@ func TestReporter(t *testing.T) {
 				f.Errorf("row %+v, events %q", row, f.loopEvents())
 			}
 		},
-		"a loop that a restart removes stops failing": func(f *fixture) {
+		"a failure clears if its loop is gone after a restart": func(f *fixture) {
 			f.tracker.Record(webhook, broken)
 			f.expectConditionsAfter(time.Minute, webhookFails)
 			f.restart()
 			f.expectConditionsAfter(startTimeout + 2*reportInterval)
 		},
-		"a deleted schedule stops failing": func(f *fixture) {
+		"deleting a schedule clears its failure": func(f *fixture) {
 			f.tracker.Record(backup, nil)
 			f.tracker.Record(backup, broken)
 			f.expectConditionsAfter(backupGrace+reportInterval, backupFails)
 			if row := f.View().LoopFailure("n1", backup); row.LastSuccess != 0 {
-				f.Errorf("row %+v claims a backup", row)
+				f.Errorf("failure row = %+v, want LastSuccess 0", row)
 			}
 			f.mustApply(&fsm.PlanBackups{Share: "s1"})
 			f.expectConditionsAfter(reportInterval)
@@ -210,14 +210,14 @@ func TestReporter(t *testing.T) {
 			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: resize: no space")
 		},
-		"an actor that is blocked fails": func(f *fixture) {
+		"a blocked actor is reported as failing": func(f *fixture) {
 			actor := f.tracker.Actor(cairn.LoopSchedule, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
 			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
 				f.Fatal(err)
 			}
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: schedule fails on node n1: broken")
 		},
-		"an actor that panics fails": func(f *fixture) {
+		"a panicking actor is reported as failing": func(f *fixture) {
 			func() {
 				defer func() { _ = recover() }()
 				_, _ = f.tracker.Actor(cairn.LoopReconcile, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")

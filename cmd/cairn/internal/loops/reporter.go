@@ -72,7 +72,8 @@ func (r *Reporter) Run(ctx context.Context) {
 		if err != nil && !warned && ctx.Err() == nil {
 			r.Logger.Warn("cannot report failing background loops; retrying", "error", err)
 		}
-		// A node that cannot apply the log gets an error although its command was committed.
+		// Back off after an error: if this node cannot apply the log, it gets an error although its
+		// command was committed, and each retry adds another entry.
 		if warned = err != nil; warned {
 			tick.Reset(resendInterval / 2)
 		} else {
@@ -134,8 +135,8 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 			continue
 		}
 		row := cairn.LoopFailure{Node: r.Node, ID: id, Owner: owner, Message: message, Since: since.UnixNano()}
-		// Most runs of the backup loop find no backup due, so their time would be mistaken for that
-		// of the last backup.
+		// Omit the last success of the backup loop. Most of its runs find no backup due, so the
+		// time would be mistaken for that of the last backup.
 		if !s.lastSuccess.IsZero() && id.Loop != cairn.LoopBackup {
 			row.LastSuccess = s.lastSuccess.UnixNano()
 		}
@@ -193,8 +194,9 @@ func (r *Reporter) loopOwner(view *fsm.View, id cairn.LoopID) string {
 	return ""
 }
 
-// isCoveredByFault reports whether a fault in the state already gives the owner a health condition
-// for this failure. One missing disk must not cause an event for each of its shares.
+// isCoveredByFault reports whether the replicated state already records this failure as a fault of
+// the resource that depends on the loop. One missing disk must not cause an event for each of its
+// shares.
 func isCoveredByFault(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 	if pool := view.Pool(cairn.PoolID(owner)); pool != nil {
 		return !pool.Fault.Healthy()

@@ -116,7 +116,7 @@ type trackedActor struct {
 // Reconcile implements actors.Actor.
 func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit(id))
-	// This result remains if Reconcile panics.
+	// If Reconcile panics, this error is recorded as the result of the run.
 	result := errors.New("the actor panicked; the server's log has the stack")
 	defer func() { done(result) }()
 	outcome, err := a.actor.Reconcile(ctx, id)

@@ -227,7 +227,8 @@ func (d *decoder) mappingEntries(n *yaml.Node, depth int) []pair {
 	return all
 }
 
-// decodeObject decodes a mapping with a fixed set of keys. what names the mapping in errors.
+// decodeObject decodes a mapping with a fixed set of keys. The what parameter names the mapping in
+// errors.
 func (d *decoder) decodeObject(n *yaml.Node, what string, fields map[string]field, required ...string) source {
 	found := source{d.positionOf(n), map[string]Position{}}
 	for _, p := range d.mappingEntries(n, 0) {

@@ -72,10 +72,10 @@ func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string)
 	for _, m := range want.members {
 		switch member := p.shares[m.ref]; {
 		case member == nil:
-			p.fail(m.rejectf("%s: member %.300q is not declared; declare it, or write a volume as volume/NAME", s.ref, m.ref))
+			p.recordError(m.rejectf("%s: member %.300q is not declared; declare it, or write a volume as volume/NAME", s.ref, m.ref))
 		case staysIn[m.ref] == want.name:
 		case staysIn[m.ref] != "":
-			p.fail(m.rejectf("%s: is in group %s, which is not declared; declare that group without it", m.ref, staysIn[m.ref]))
+			p.recordError(m.rejectf("%s: is in group %s, which is not declared; declare that group without it", m.ref, staysIn[m.ref]))
 		default:
 			p.newObjectPlanner(m.ref, "").requireSnapshots(m.Position, p.types[member.typeName])
 			joining, s.isPending = append(joining, m.ref), s.isPending || p.pending[m.ref]

@@ -125,7 +125,8 @@ func (r rule) clientKey() string { return r.kind + " " + r.who }
 // scheduleSpec is a schedule of snapshots or backups.
 type scheduleSpec struct{ when, keep, repository string }
 
-// unsetLimit is the API's value for "shared" and "default".
+// unsetLimit is the API's value for a quota limit that is not set, which files write as "shared" or
+// "default".
 const unsetLimit = -2
 
 // limit describes one key of a quota.
@@ -134,7 +135,7 @@ type limit struct {
 	isSize bool
 	// unset is the keyword for unsetLimit in files, or "" if the limit cannot be unset.
 	unset string
-	// shared is the key of the limit that applies while this one is unset.
+	// shared is the key of another quota limit, which applies while this limit is unset.
 	shared string
 	// defaultValue applies while this limit is unset and has no shared limit.
 	defaultValue int64

@@ -104,7 +104,7 @@ func exportYAML(t rapid.TB, l Listing) string {
 	return string(data)
 }
 
-func wantNoChanges(t rapid.TB, text string, l Listing) {
+func expectNoChanges(t rapid.TB, text string, l Listing) {
 	t.Helper()
 	plan, err := parseAndCompare(text, l, Options{Prune: true, Types: true})
 	if err != nil {
@@ -122,7 +122,7 @@ func TestExportThenApplyChangesNothing(t *testing.T) {
 		s.Size, s.Description = rapid.Int64Range(1, cairn.MaxSize).Draw(t, "size"), texts.Draw(t, "description")
 		s.Metadata, l.Shares = rapid.MapOfN(texts, texts, 0, 3).Draw(t, "metadata"), append(l.Shares, s)
 		text := exportYAML(t, l)
-		wantNoChanges(t, text, l)
+		expectNoChanges(t, text, l)
 		m, err := Parse(Scope{}, File{"f.yaml", []byte(text)})
 		if err != nil {
 			t.Fatal(err)
@@ -156,7 +156,7 @@ func TestEncodingAndSpellingVariants(t *testing.T) {
 		"no final line break": strings.TrimSpace(text),
 		"other spellings":     strings.NewReplacer("10GiB", "10g", "20GiB", "20 Gi", "protected: true", "protected: Yes", "1m0s", "60s", "10.0.0.7", "10.0.0.7/32", "nfs", "NFS").Replace(text),
 	} {
-		t.Run(name, func(t *testing.T) { wantNoChanges(t, variant, l) })
+		t.Run(name, func(t *testing.T) { expectNoChanges(t, variant, l) })
 	}
 }
 

@@ -51,8 +51,8 @@ func Parse(scope Scope, files ...File) (*Manifest, error) {
 	return &p.manifest, nil
 }
 
-// declare records the declaration of an object and rejects a duplicate. within is the object's
-// project or owner.
+// declare records the declaration of an object and rejects a duplicate. The within parameter names
+// the object's project or owner.
 func (p *parser) declare(at Position, within, what string) {
 	key := within + "\x00" + what
 	if first, ok := p.declared[key]; ok {

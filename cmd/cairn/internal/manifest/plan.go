@@ -114,7 +114,7 @@ func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	return &p.Plan, p.err
 }
 
-func (p *planner) fail(err error) {
+func (p *planner) recordError(err error) {
 	if p.err == nil {
 		p.err = err
 	}
@@ -195,7 +195,7 @@ func (p *planner) planType(want, have *shareType) {
 	}
 	if key := typeDifference(&next, have); key != "" {
 		if !p.Prune {
-			p.fail(want.keyPosition(key).rejectf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
+			p.recordError(want.keyPosition(key).rejectf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
 		}
 		s.addChange(want.keyPosition(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
 		s.isPending, have = true, nil
@@ -228,7 +228,7 @@ func typeDifference(want, have *shareType) string {
 
 func (s *objectPlanner) requireSnapshots(at Position, t *shareType) {
 	if t != nil && t.specs["snapshot_support"] != "true" {
-		s.fail(at.rejectf("%s: needs snapshots, but type %s does not have snapshot_support; use a type that has it", s.ref, t.name))
+		s.recordError(at.rejectf("%s: needs snapshots, but type %s does not have snapshot_support; use a type that has it", s.ref, t.name))
 	}
 }
 
@@ -251,7 +251,7 @@ func (s *objectPlanner) planSchedule(at Position, what string, want, have schedu
 	// A schedule that an older version accepted stays valid as long as it is unchanged.
 	if want != have && want.keep != "" {
 		if err := schedule.Check(cairn.Schedule{When: want.when, Keep: want.keep}); err != nil {
-			s.fail(at.Wrap(err))
+			s.recordError(at.Wrap(err))
 		}
 	}
 }
@@ -283,8 +283,8 @@ func (p *planner) planQuota(name string, want, have quota) bool {
 		}
 		stage := stagePrepare
 		if l.effectiveValue(next) < l.effectiveValue(have.limits) && (from != unsetLimit || l.shared == "" || l.effectiveValue(have.limits) == math.MaxInt64) {
-			// Lowered limits come last. A first volume limit is the exception, because it frees up
-			// a finite share limit.
+			// Lower limits in the last stage. The exception is a volume limit that is set for the
+			// first time: volumes then stop counting against the share limit, which frees quota.
 			stage = stageFinish
 		}
 		*l.field(requests[stage]) = &to

@@ -36,7 +36,7 @@ func (p *planner) planProject(want, have *project) {
 			pruned = append(pruned, s)
 			delete(pp.shares, s.ref())
 		} else if t := pp.shares[s.ref()].typeName; p.types[t] == nil && p.Prune && p.Types {
-			p.fail(p.typesAt.rejectf("type/%s: is not declared, but %s in project %s has it; declare it", t, s.ref(), want.name))
+			p.recordError(p.typesAt.rejectf("type/%s: is not declared, but %s in project %s has it; declare it", t, s.ref(), want.name))
 		}
 	}
 	pp.planGroups()
@@ -57,7 +57,7 @@ func (p *projectPlanner) newObjectPlanner(ref, target string) *objectPlanner {
 func (p *projectPlanner) pruneShare(have *share) {
 	s, at := p.newObjectPlanner(have.ref(), have.live.GetId()), p.want.lists[have.kind]
 	if *have.protected {
-		p.fail(at.rejectf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
+		p.recordError(at.rejectf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
 	}
 	s.addChange(at, stagePrune, Delete, &pb.DeleteShareRequest{Share: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete (%s)", formatExactSize(have.size))
 }
@@ -114,7 +114,7 @@ func (p *projectPlanner) createShare(s *objectPlanner, want *share) *share {
 		have.typeName = cmp.Or(want.typeName, cairn.VolumeType)
 	}
 	if want.size == 0 {
-		p.fail(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
+		p.recordError(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
 	}
 	s.isPending = p.pendingTypes[have.typeName]
 	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
@@ -131,20 +131,20 @@ func (p *projectPlanner) checkShare(s *objectPlanner, want, have *share, typeNam
 	t := p.types[typeName]
 	switch {
 	case t == nil:
-		p.fail(want.keyPosition("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
+		p.recordError(want.keyPosition("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
 	case t.format != string(formatForKind(want.kind)):
-		p.fail(want.keyPosition("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
+		p.recordError(want.keyPosition("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
 	case want.protocol != "" && want.protocol != have.protocol:
-		p.fail(want.keyPosition("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
+		p.recordError(want.keyPosition("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
-		p.fail(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
+		p.recordError(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
 			s.ref, formatExactSize(have.size), cairn.ErrDataLoss)))
 	case want.replicas != 0 && want.replicas < have.replicas:
-		p.fail(want.keyPosition("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
+		p.recordError(want.keyPosition("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
 	case want.replicas > 1 && t.specs["replication_type"] == "":
-		p.fail(want.keyPosition("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
+		p.recordError(want.keyPosition("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
 	case want.backups.when != "" && p.have.hidesBackups:
-		p.fail(want.keyPosition("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
+		p.recordError(want.keyPosition("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
 	case want.snapshots.when != "" && want.snapshots != have.snapshots:
 		s.requireSnapshots(want.keyPosition("snapshots"), t)
 	}

@@ -52,7 +52,9 @@ func normalizeSearchPath(inherited string) string {
 // PrepareServer gives every server the same process settings, however it was started. It sets
 // time.Local, so call it before starting goroutines that use the time package.
 func PrepareServer() error {
-	syscall.Umask(0o022) // The umask sets the modes of users' files, and must let Samba read its own.
+	// The umask determines the modes of users' files, and must let Samba read the files that it
+	// creates.
+	syscall.Umask(0o022)
 	time.Local = time.UTC
 	// A write to a closed stderr pipe kills a Go process unless it handles SIGPIPE. Ignoring the
 	// signal is not an option, because children would inherit that.
