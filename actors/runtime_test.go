@@ -42,7 +42,7 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 		gate := make(chan struct{})
 		r := startRuntime(t, Config{}, func(context.Context, string) (Outcome, error) {
 			if parallel.Add(1) > 1 {
-				t.Error("two passes of one actor at once")
+				t.Error("two passes of one actor ran concurrently")
 			}
 			passes.Add(1)
 			<-gate
@@ -57,7 +57,7 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 		gate <- struct{}{}
 		synctest.Wait()
 		if got := passes.Load(); got != 2 {
-			t.Fatalf("%d passes have begun, want the second", got)
+			t.Fatalf("%d passes have started, want 2", got)
 		}
 		gate <- struct{}{}
 		synctest.Wait()
@@ -66,7 +66,7 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 			t.Errorf("%d passes after ten wakes during the first, want 2", got)
 		}
 		if s := r.Stats(); s.Actors != 0 || s.Coalesced != 9 || s.Wakes != 11 {
-			t.Errorf("stats %+v: want no actor left, 9 of 11 wakes merged", s)
+			t.Errorf("Stats() = %+v, want no actors and 9 of 11 wakes coalesced", s)
 		}
 	})
 }
@@ -177,7 +177,7 @@ func TestPanicFailsOnlyItsPass(t *testing.T) {
 		advanceTime(time.Second)
 		synctest.Wait()
 		if passes["bad"] != 2 || passes["good"] != 1 {
-			t.Errorf("passes %v, want the panicked one twice", passes)
+			t.Errorf("passes = %v, want the actor that panicked to run twice", passes)
 		}
 		if s := r.Stats(); s.Panics != 1 || s.Failures != 1 || s.Running != 0 {
 			t.Errorf("stats %+v, want one panic, one failure, nothing running", s)
@@ -281,7 +281,7 @@ func TestParallelPassesAreBoundedAndSlowPassesReleaseSlots(t *testing.T) {
 		advanceTime(7 * time.Second)
 		synctest.Wait()
 		if fast.Load() != 20 || limit.Load() != 4 {
-			t.Errorf("%d passes ended, at most %d at once; want 20, 4", fast.Load(), limit.Load())
+			t.Errorf("%d passes finished with peak concurrency %d, want 20 and 4", fast.Load(), limit.Load())
 		}
 		if s := r.Stats(); s.Slow != 4 || s.Running != 4 || s.Delayed != 0 {
 			t.Errorf("stats %+v, want 4 slow passes", s)
@@ -307,12 +307,12 @@ func TestPassTimeoutCancelsContext(t *testing.T) {
 		r.Wake(replicaKey("a"))
 		synctest.Wait()
 		if status, _ := r.Status(replicaKey("a")); status.Step != "clone x" || status.Since.IsZero() {
-			t.Errorf("status %+v, want the step and since when it runs", status)
+			t.Errorf("Status() = %+v, want Step and Since to be set", status)
 		}
 		advanceTime(6 * time.Second)
 		synctest.Wait()
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("the pass saw %v, want its deadline", err)
+			t.Errorf("context error of the pass = %v, want deadline exceeded", err)
 		}
 	})
 }
@@ -340,7 +340,7 @@ func TestCloseCancelsPassesAndWaits(t *testing.T) {
 		defer cancel()
 		err := r.Close(ctx)
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "1 passes are still running") {
-			t.Errorf("Close: %v, want that one pass still runs", err)
+			t.Errorf("Close() = %v, want an error about one running pass", err)
 		}
 		if !ended.Load() {
 			t.Error("Close did not wait for the pass that ended in time")

@@ -17,12 +17,12 @@ import (
 // n1 and has a standby on n2. Share media is on n2.
 type fixture struct {
 	*testing.T
-	machine    *fsm.Machine
-	index      uint64
-	cuts       [][]Member // Members of each successful Cut call.
-	barrierErr error      // Error that Cut returns.
-	duringCut  func()     // Hook that runs during Cut.
-	now        time.Time
+	machine      *fsm.Machine
+	index        uint64
+	barrierCalls [][]Member // Members of each successful Cut call.
+	barrierErr   error      // Error that Cut returns.
+	duringCut    func()     // Hook that runs during Cut.
+	now          time.Time
 
 	// calls counts the actor's calls to the cluster and the barrier. The simulated process crashes
 	// at call number crashAt: after the call takes effect if crashAfterEffect is set, and before it
@@ -75,7 +75,7 @@ func (f *fixture) Cut(_ context.Context, members []Member) (held time.Duration, 
 			f.duringCut()
 		}
 		if err = f.barrierErr; err == nil {
-			f.cuts = append(f.cuts, members)
+			f.barrierCalls = append(f.barrierCalls, members)
 		}
 	})
 	return 3 * time.Millisecond, errors.Join(err, dead)
@@ -196,8 +196,8 @@ func TestGroupSnapshotBecomesAvailable(t *testing.T) {
 		t.Error(got)
 	}
 	want := []Member{{"n1", "r-docs", 1, "a-docs"}, {"n2", "r-media", 1, "a-media"}}
-	if len(f.cuts) != 1 || !slices.Equal(f.cuts[0], want) {
-		t.Errorf("the barrier cut %v, want %v", f.cuts, want)
+	if len(f.barrierCalls) != 1 || !slices.Equal(f.barrierCalls[0], want) {
+		t.Errorf("barrier calls = %v, want %v", f.barrierCalls, want)
 	}
 	if gs := f.View().GroupSnapshot(id); gs.Held != int64(3*time.Millisecond) || gs.CreatedAt != 1000e9 {
 		t.Errorf("%+v", gs)
@@ -232,8 +232,8 @@ func TestChangeDuringBarrierFailsSnapshot(t *testing.T) {
 			&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: "docs", Replica: "r-docs-2", Epoch: 1, Snapshot: "y", Keep: "kept", Forced: true}}},
 			&fsm.SetNodeState{Node: "n1", State: cairn.NodeUp},
 		},
-		"a node was away": {&fsm.SetNodeState{Node: "n2", State: cairn.NodeDown}, &fsm.SetNodeState{Node: "n2", State: cairn.NodeUp}},
-		"deleted":         {&fsm.DeleteGroupSnapshot{ID: "c-a"}},
+		"a node was briefly down": {&fsm.SetNodeState{Node: "n2", State: cairn.NodeDown}, &fsm.SetNodeState{Node: "n2", State: cairn.NodeUp}},
+		"deleted":                 {&fsm.DeleteGroupSnapshot{ID: "c-a"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -247,8 +247,8 @@ func TestChangeDuringBarrierFailsSnapshot(t *testing.T) {
 			} else if got := f.describeSnapshot(id); got != "error" {
 				t.Error(got)
 			}
-			if len(f.cuts) != 1 {
-				t.Errorf("the barrier has cut %d times", len(f.cuts))
+			if len(f.barrierCalls) != 1 {
+				t.Errorf("the barrier succeeded %d times", len(f.barrierCalls))
 			}
 		})
 	}
@@ -266,8 +266,8 @@ func TestCrashAtEachCall(t *testing.T) {
 			f.crashAt, f.crashAfterEffect = crashAt, afterEffect
 			f.reconcileUntilIdle()
 			got := f.describeSnapshot(id)
-			if got != "error" && (got != "available a-docs=available a-media=available" || len(f.cuts) != 1) {
-				t.Errorf("crashed at call %d, after its effect %v: %s after %d barriers", crashAt, afterEffect, got, len(f.cuts))
+			if got != "error" && (got != "available a-docs=available a-media=available" || len(f.barrierCalls) != 1) {
+				t.Errorf("crashed at call %d, after its effect %v: %s after %d barriers", crashAt, afterEffect, got, len(f.barrierCalls))
 			}
 			outcomes[strings.Fields(got)[0]]++
 			if f.calls < crashAt {
@@ -287,14 +287,14 @@ func TestOnlyCoordinatorIsWoken(t *testing.T) {
 		return fmt.Sprint(slices.Collect(KeysToWake(f.View(), "n1", change)), slices.Collect(KeysToWake(f.View(), "n1", nil)), slices.Collect(KeysToWake(f.View(), "n2", nil)))
 	}
 	if got := woken(); got != "[] [] []" {
-		t.Errorf("without a snapshot: %s", got)
+		t.Errorf("woken actors without a snapshot = %s, want none", got)
 	}
 	f.requestSnapshot("c-a")
 	if got := woken(); got != "[group/g group/g] [group/g] []" {
-		t.Errorf("with the first member active on n1: %s", got)
+		t.Errorf("woken actors = %s, want only the group actor on n1", got)
 	}
 	f.reconcileUntilIdle()
 	if got := woken(); got != "[] [] []" {
-		t.Errorf("when it is done: %s", got)
+		t.Errorf("woken actors after the snapshot completed = %s, want none", got)
 	}
 }

@@ -63,7 +63,7 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 		f.now = f.now.Add(5 * time.Hour)
 		f.reconcileUntilStable()
 	}
-	f.wantSnapshots("after days", "a=available group-20261228-0220=available group-20261228-0720=available")
+	f.wantSnapshots("after several days", "a=available group-20261228-0220=available group-20261228-0720=available")
 	if got := fmt.Sprint(slices.Collect(KeysToWake(f.View(), "n1", nil)), slices.Collect(KeysToWake(f.View(), "n2", nil))); got != "[group/g] []" {
 		t.Errorf("woken actors: %s", got)
 	}
@@ -82,10 +82,10 @@ func TestFailedScheduledSnapshotIsRetried(t *testing.T) {
 	f.wantSnapshots("at first", "group-20261222-0120=error")
 	f.now = f.now.Add(schedule.Retry)
 	f.reconcileUntilStable()
-	f.wantSnapshots("the second time", "group-20261222-0125=error")
+	f.wantSnapshots("after the second failure", "group-20261222-0125=error")
 	f.barrierErr, f.now = nil, f.now.Add(schedule.Retry)
 	f.reconcileUntilStable()
-	f.wantSnapshots("when the node is fast again", "group-20261222-0130=available")
+	f.wantSnapshots("after the node recovered", "group-20261222-0130=available")
 	f.mustApply(&fsm.SetNodeState{Node: "n2", State: cairn.NodeDown})
 	f.now = f.now.Add(24 * time.Hour)
 	if again := f.reconcileUntilStable(); again != schedule.Retry {

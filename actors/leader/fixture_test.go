@@ -79,7 +79,7 @@ func (f *fixture) withLock(change func()) {
 	change()
 }
 
-func (f *fixture) commit(meta fsm.Meta, c fsm.Command) (result fsm.Result) {
+func (f *fixture) applyCommand(meta fsm.Meta, c fsm.Command) (result fsm.Result) {
 	f.withLock(func() { result = f.machine.Apply(f.View().Index()+1, fsm.Encode(meta, c)) })
 	return result
 }
@@ -88,7 +88,7 @@ func (f *fixture) commit(meta fsm.Meta, c fsm.Command) (result fsm.Result) {
 func (f *fixture) mustApply(commands ...fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
-		result := f.commit(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
+		result := f.applyCommand(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
 		if err := errors.Join(append(result.Each, result.Err)...); err != nil {
 			f.Fatalf("%T: %v", c, err)
 		}
@@ -145,7 +145,7 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Re
 			return fsm.Result{}, err
 		}
 	}
-	return f.commit(meta, c), nil
+	return f.applyCommand(meta, c), nil
 }
 
 func describeCommand(c fsm.Command) string {

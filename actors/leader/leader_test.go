@@ -82,10 +82,10 @@ func TestActorOrDeputyPurgesExpiredShare(t *testing.T) {
 		delay   time.Duration // Expected time from the share's expiry to the purge.
 		want    string
 	}{
-		"its actor":         {newUpgradedFixture, func(f *fixture) { f.runActors(2) }, 0, "purge a n2"},
-		"its node is down":  {newUpgradedFixture, func(f *fixture) { f.markNodeDown(2) }, 0, "purge a"},
-		"its node hangs":    {newUpgradedFixture, func(*fixture) {}, time.Minute, "purge a"},
-		"during an upgrade": {newFixture, func(f *fixture) { f.runActors(2) }, 0, "purge a"},
+		"the share's actor":        {newUpgradedFixture, func(f *fixture) { f.runActors(2) }, 0, "purge a n2"},
+		"the share's node is down": {newUpgradedFixture, func(f *fixture) { f.markNodeDown(2) }, 0, "purge a"},
+		"the share's node hangs":   {newUpgradedFixture, func(*fixture) {}, time.Minute, "purge a"},
+		"during an upgrade":        {newFixture, func(f *fixture) { f.runActors(2) }, 0, "purge a"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

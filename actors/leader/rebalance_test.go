@@ -59,7 +59,7 @@ func TestRebalancePools(t *testing.T) {
 				})
 			}
 			home := f.View().Replica(f.View().Share("a").Active).Node
-			f.commit(fsm.Meta{At: 1, Actor: "test"}, &fsm.AdvanceMove{Node: home, Share: "a", Move: move.ID, Promotion: "t"})
+			f.applyCommand(fsm.Meta{At: 1, Actor: "test"}, &fsm.AdvanceMove{Node: home, Share: "a", Move: move.ID, Promotion: "t"})
 		}
 	}
 	for name, c := range map[string]struct {
@@ -68,7 +68,7 @@ func TestRebalancePools(t *testing.T) {
 		state     cairn.TaskState
 		text      string
 	}{
-		"one move after the other": {finishMove, []string{"shift b-1 n2/p"}, cairn.TaskRunning, "1 of 2 done, share/b: copying"},
+		"moves run sequentially": {finishMove, []string{"shift b-1 n2/p"}, cairn.TaskRunning, "1 of 2 done, share/b: copying"},
 		"a share was deleted": {
 			func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "b", Recycle: true}); finishMove(f) },
 			[]string{"shift b-1 n2/p", "skip b-1", "finish"}, cairn.TaskSucceeded, "1 of 2 done; skipped share/b: is deleted",
@@ -77,11 +77,11 @@ func TestRebalancePools(t *testing.T) {
 			func(f *fixture) { f.mustApply(&fsm.FreezePool{Pool: "n2/p", Frozen: true}); finishMove(f) },
 			[]string{"skip b-1", "finish"}, cairn.TaskSucceeded, "frozen",
 		},
-		"its move is cancelled": {
+		"the running move is cancelled": {
 			func(f *fixture) { f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID}) },
 			[]string{"finish"}, cairn.TaskFailed, "(move) was cancelled",
 		},
-		"it is cancelled": {func(f *fixture) { f.mustApply(&fsm.StopTask{Task: "rebalance"}); finishMove(f) }, nil, cairn.TaskCancelled, ""},
+		"the rebalance is cancelled": {func(f *fixture) { f.mustApply(&fsm.StopTask{Task: "rebalance"}); finishMove(f) }, nil, cairn.TaskCancelled, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

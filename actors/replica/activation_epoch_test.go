@@ -26,7 +26,7 @@ func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
 			if *stuck && name == "revert" {
 				return errMemory
 			}
-			return m.step(ctx, name, change)
+			return m.runStep(ctx, name, change)
 		}}
 		if seals {
 			return pool
@@ -50,9 +50,9 @@ func TestDiskRestoredFromStandbyImage(t *testing.T) {
 		served, servedSealed string
 		kept, keptSealed     []string
 	}{
-		{"a standby", standby, false, "second", "", []string{"first"}, nil},
-		{"a standby, and there is no other replica", standby, true, "second", "", []string{"first"}, nil},
-		{"it was made active, and could not take over yet", func(f *fleet) map[cairn.ReplicaID]memoryObject {
+		{"image of a standby", standby, false, "second", "", []string{"first"}, nil},
+		{"image of a standby, other replica removed", standby, true, "second", "", []string{"first"}, nil},
+		{"image of a promoted replica before its takeover", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			stuck = true
 			f.takeDown("node-1")
 			f.failOver("r2", "kept-1")
@@ -64,7 +64,7 @@ func TestDiskRestoredFromStandbyImage(t *testing.T) {
 			f.advanceInterval()
 			return image
 		}, false, "second", "", []string{"first"}, nil},
-		{"it was active before, with data that was in no sync point yet", func(f *fleet) map[cairn.ReplicaID]memoryObject {
+		{"image of an active replica with unsynced writes", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			f.promoteReplica("r2")
 			f.writeData("third")
 			image := standby(f)
@@ -105,7 +105,7 @@ func TestDiskRestoredFromStandbyImage(t *testing.T) {
 				f.restartNode(f.nodes["node-2"])
 				f.advanceInterval()
 				if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != served {
-					t.Errorf("the share holds %q, and is served: %t; want %q", f.replicaData("r2"), f.writableNode() != nil, served)
+					t.Errorf("data = %q, exported = %t; want %q and exported", f.replicaData("r2"), f.writableNode() != nil, served)
 				}
 				if all := slices.Sorted(maps.Keys(f.divergedData())); !slices.Equal(all, kept) {
 					t.Errorf("diverged snapshots hold %q, want %q", all, kept)
@@ -126,7 +126,7 @@ func TestFailoverDropsPartialUploads(t *testing.T) {
 		f.failOver("r2", "kept-1")
 		f.advanceInterval()
 		if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != "first" || len(f.divergedData()) > 0 {
-			t.Errorf("seals %t: the share holds %q, and is served: %t; diverged snapshots hold %v", seals, f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
+			t.Errorf("seals %t: data = %q, exported = %t, diverged data = %v", seals, f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
 		}
 	}
 }
@@ -157,7 +157,7 @@ func TestDirRestoredFromStandbyImage(t *testing.T) {
 	f.restartNode(r2)
 	f.advanceInterval()
 	if f.writableNode() != r2 || f.hashTree(f.statReplica("r2").Root) != synced {
-		t.Errorf("served: %t, and not the newest sync point of the image", f.writableNode() != nil)
+		t.Errorf("exported = %t; want r2 to export the image's newest sync point", f.writableNode() != nil)
 	}
 	if f.View().Replica("r2").Have.Epoch != f.statReplica("r2").Epoch {
 		t.Errorf("the object has epoch %d: %+v", f.statReplica("r2").Epoch, f.View().Replica("r2"))
@@ -188,6 +188,6 @@ func TestPromotionByFirstReleaseKeepsWrites(t *testing.T) {
 	f.restartNode(f.nodes["node-2"])
 	f.advanceInterval()
 	if f.writableNode() == nil || f.replicaData("r2") != "written" || len(f.divergedData()) > 0 {
-		t.Errorf("the share holds %q, and is served: %t; diverged snapshots hold %v", f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
+		t.Errorf("data = %q, exported = %t, diverged data = %v", f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
 	}
 }

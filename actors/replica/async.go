@@ -33,7 +33,8 @@ func newAsyncStrategy(s *subject, r *stepResults, exports *publisher, state *asy
 	}
 	state.isSyncDue = state.isSyncDue || a.scheduler.startIntervalIfDue()
 	a.scheduler.isDue = state.isSyncDue
-	if s.want.Replica.Role != cairn.RoleStandby { // The replica is not a standby, so discard its standby progress.
+	// The replica is not a standby, so discard any progress recorded while it was one.
+	if s.want.Replica.Role != cairn.RoleStandby {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.syncStates, s.id)

@@ -20,7 +20,7 @@ type attempt struct {
 	replication    strategy
 }
 
-func (a *attempt) run(ctx context.Context) (actors.Outcome, error) {
+func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error) {
 	if err := a.converge(ctx); err != nil {
 		return actors.Outcome{}, err
 	}

@@ -91,7 +91,7 @@ func (r faultyReplicas) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, re
 func (r faultyReplicas) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
 	return r.newLocker().RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) error {
 		if left := r.dumpState(); strings.Contains(left, "served "+string(id)) {
-			return fmt.Errorf("is served during its restore:\n%s", left)
+			return fmt.Errorf("the replica is exported during its restore:\n%s", left)
 		}
 		partial := filepath.Join(object.Root, fmt.Sprint("partial-", r.View().Task("s-c").Attempts))
 		if err := os.WriteFile(partial, nil, 0o600); err != nil {
@@ -138,7 +138,7 @@ func (h *scheduleFixture) checkBackups(hours ...int) error {
 func TestCrashBackup(t *testing.T) {
 	t.Parallel()
 	plan := &fsm.PlanBackups{Share: "s-a", Plan: cairn.BackupPlan{When: "1h", Keep: "2", Repository: "offsite"}}
-	before := t.TempDir() // Will contain the repository after the first two hours.
+	before := t.TempDir() // This directory receives the repository's state after the first two hours.
 	first := newScheduleFixture(t, plan)
 	first.repository = openTestRepository(t, before)
 	for range 2 {

@@ -66,7 +66,7 @@ func runChaos(t testing.TB, seed uint64, actions int, edits ...func(*chaosRun)) 
 	cannotSeal := driverKind == 2
 	h.fleet = newFleetWithPools(t, 3, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
 		m.disk.keepsLiveData = driverKind > 0
-		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: cannotSeal, do: m.step}
+		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: cannotSeal, do: m.runStep}
 		if cannotSeal {
 			return unsealablePool{pool}
 		}
@@ -199,7 +199,7 @@ func (h *chaosRun) doRandomAction() {
 		h.tracef("promote %s: %v", to, err)
 		h.runSomePasses()
 	case 5:
-		h.tracef("%s will die in the middle", id)
+		h.tracef("%s will crash in mid-step", id)
 		h.nodes[id].stepsUntilCrash = 1 + h.random.IntN(4)
 		h.runSomePasses()
 		h.takeNodeDown(id)
@@ -239,7 +239,7 @@ func (h *chaosRun) runSomePasses() {
 			if m := h.nodes[id]; !m.isPartitioned && !m.hasCrashed {
 				h.reconcileNode(m)
 				if h.random.IntN(16) == 0 && !m.hasCrashed {
-					h.tracef("%s is started again", id)
+					h.tracef("%s restarts", id)
 					h.restartWithStaleView(m)
 				}
 			}
@@ -268,7 +268,7 @@ func (h *chaosRun) toggleViewLag(m *fleetNode) {
 		m.viewer.old = nil
 		return
 	}
-	h.tracef("%s applies nothing more", m.id)
+	h.tracef("%s stops applying the log", m.id)
 	m.viewer.old = h.View()
 }
 
@@ -379,7 +379,7 @@ func (h *chaosRun) failOverIfNeeded() {
 	result, err := h.Apply(h.Context(), fsm.Meta{At: 1}, &fsm.FailoverShares{Failovers: []fsm.Failover{{
 		Share: fleetShare, Replica: best.Replica, Epoch: active.Epoch, Snapshot: best.Newest, Keep: cairn.SnapshotID(fmt.Sprint("kept-", h.count)), Forced: forced, Back: back,
 	}}})
-	h.tracef("%s takes over from %s at %s, and goes back to %q, forced %v: %v %v", best.Replica, active.ID, best.Newest, back.Base, forced, err, result.Each)
+	h.tracef("%s takes over from %s at %s, revert target %q, forced %v: %v %v", best.Replica, active.ID, best.Newest, back.Base, forced, err, result.Each)
 	if result.Each[0] == nil {
 		newest := object.snapshots[best.Newest]
 		if h.lastWrite != "" && h.lastWrite != newest {
@@ -501,7 +501,7 @@ func (h *chaosRun) checkConverged() {
 		}
 	}
 	if h.writableNode() == nil {
-		h.Error("healed, but nobody serves the share")
+		h.Error("healed, but no node serves the share")
 	}
 	if task := v.Task(fleetShare); task.Running() {
 		h.Errorf("healed, but task %s is still running", task.Kind)

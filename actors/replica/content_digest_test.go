@@ -36,9 +36,9 @@ func TestVolumeDigestIgnoresZeros(t *testing.T) {
 	const last = 3<<20 + 512
 	want := read(4<<20, map[int64][]byte{1 << 20: data, last: data[:700]})
 	for name, same := range map[string]Content{
-		"with zeros in the place of holes": read(4<<20, map[int64][]byte{0: make([]byte, 1<<20), 1 << 20: data, 2 << 20: make([]byte, 1<<20), last: data[:700]}),
-		"that has grown":                   read(5<<20+512, map[int64][]byte{1 << 20: data, last: data[:700]}),
-		"that ends with its data":          read(last+700, map[int64][]byte{1 << 20: data, last: data[:700]}),
+		"with zeros instead of holes": read(4<<20, map[int64][]byte{0: make([]byte, 1<<20), 1 << 20: data, 2 << 20: make([]byte, 1<<20), last: data[:700]}),
+		"that has grown":              read(5<<20+512, map[int64][]byte{1 << 20: data, last: data[:700]}),
+		"that ends with its data":     read(last+700, map[int64][]byte{1 << 20: data, last: data[:700]}),
 	} {
 		if same.SHA256 != want.SHA256 {
 			t.Errorf("a disk %s has a different digest", name)

@@ -121,9 +121,9 @@ func (c *copyFleet) verifyCopy(want string) error {
 	case !object.Ready || object.Sealed || object.Size != 256*mib || object.Epoch != 1 || len(object.Snapshots) > 0:
 		return fmt.Errorf("object %+v", object)
 	case c.hashTree(object.Root) != want:
-		return fmt.Errorf("%s has other data than the snapshot", object.Root)
+		return fmt.Errorf("the data in %s differs from the snapshot", object.Root)
 	case c.nodes["node-2"].exporter.specs[drivers.ExportID{Replica: "r-c"}].Root != object.Root:
-		return fmt.Errorf("is not served: %+v", c.nodes["node-2"].exporter.specs)
+		return fmt.Errorf("the copy is not exported: %+v", c.nodes["node-2"].exporter.specs)
 	}
 	c.mustApply(c, &fsm.DeleteSnapshot{ID: "p1"})
 	c.settleAll()
@@ -196,7 +196,7 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 				t.Fatalf("crash of %s at %d of %d left behind:\n%s\nbefore:\n%s", id, at, n, left, before)
 			}
 			if left := c.disks.listContents(t, "node-1"); left != source {
-				t.Fatalf("crash of %s at %d of %d left at the source:\n%s\nwithout it:\n%s", id, at, n, left, source)
+				t.Fatalf("crash of %s at %d of %d left on the source node:\n%s\nwant:\n%s", id, at, n, left, source)
 			}
 		}
 	}
@@ -285,11 +285,11 @@ func (r crashingRunner) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader,
 	return result, err
 }
 
-// diskStep is member.step for real drivers, which run some steps concurrently.
+// diskStep is fleetNode.runStep for real drivers, which run some steps concurrently.
 func (m *fleetNode) diskStep(name string, do func() error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.step(context.Background(), name, do)
+	return m.runStep(context.Background(), name, do)
 }
 
 // listTree lists all paths below a directory.
@@ -322,7 +322,7 @@ func TestCopyRetriesFromAnotherReplica(t *testing.T) {
 	f.nodes[node1].isPartitioned = true
 	f.mustApply(t, &fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: create}, From: "r1"})
 	f.settleAll()
-	expectFault(t, "source cut off", f.View().Share("s-c").Fault, cairn.FaultUnknown, "copy snapshot p1: node n1: ")
+	expectFault(t, "source is partitioned", f.View().Share("s-c").Fault, cairn.FaultUnknown, "copy snapshot p1: node n1: ")
 	f.nodes[node1].disk.unreadable = "p1"
 	f.nodes[node1].isPartitioned = false
 	f.settleAll()

@@ -106,7 +106,7 @@ func (c *copyFleet) verifyShareCopy(pool cairn.PoolID) error {
 	case share.Status != cairn.StatusAvailable || !share.Fault.Healthy() || !copied.Ready || len(copied.Snapshots) > 0:
 		return fmt.Errorf("share %+v, object %+v", share, copied)
 	case c.hashTree(copied.Root) != c.hashTree(source.Root):
-		return fmt.Errorf("%s has other data than %s", copied.Root, source.Root)
+		return fmt.Errorf("the data in %s differs from %s", copied.Root, source.Root)
 	case len(source.Snapshots) != 1 || source.Snapshots[0].ID != "p1":
 		return fmt.Errorf("source has snapshots %+v", source.Snapshots)
 	}

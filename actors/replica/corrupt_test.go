@@ -48,7 +48,7 @@ func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 	}
 	result, err := f.Apply(t.Context(), fsm.Meta{At: 1}, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
 	if err != nil || !errors.Is(result.Err, cairn.ErrPrecondition) {
-		t.Errorf("promotion: %v, %v", err, result.Err)
+		t.Errorf("PromoteShare: %v, %v; want cairn.ErrPrecondition", err, result.Err)
 	}
 	f.mustApply(t, &fsm.RemoveReplica{Replica: "r2"})
 	f.settleAll()
@@ -57,10 +57,11 @@ func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 	}
 }
 
-// The standby's process dies at a different step of the repair in each case.
+// TestCorruptStandbyIsCopiedAgain crashes the standby's process at a different step of the repair
+// in each case.
 func TestCorruptStandbyIsCopiedAgain(t *testing.T) {
 	for _, steps := range []int{0, 1, 3, 8, 21} {
-		t.Run(fmt.Sprint("dies at step ", steps), func(t *testing.T) {
+		t.Run(fmt.Sprint("crash at step ", steps), func(t *testing.T) {
 			f := newCorruptFleet(t)
 			f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
 			f.standby.stepsUntilCrash = steps

@@ -31,7 +31,7 @@ var crashScenarios = []struct {
 	{"manage", []fsm.Command{newCreateShareCommand("new", func(c *fsm.CreateShare) { c.Adopt, c.Task = "theirs", "task-1" })}},
 	{"unmanage", []fsm.Command{&fsm.UnmanageShare{ID: "s-b", Task: "task-1", Release: "released"}}},
 	{"delete", []fsm.Command{&fsm.DeleteShare{ID: "s-b"}}},
-	{"delete while it is made", []fsm.Command{newCreateShareCommand("new"), &fsm.DeleteShare{ID: "s-new"}}},
+	{"delete during creation", []fsm.Command{newCreateShareCommand("new"), &fsm.DeleteShare{ID: "s-new"}}},
 	{"extend", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 128 * mib, Task: "task-1"}}},
 	{"shrink", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 8 * mib, Task: "task-1"}}},
 	{"shrink refused", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 1, Task: "task-1"}}},

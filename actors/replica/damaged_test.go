@@ -30,7 +30,7 @@ func TestDamagedReplicaCanBeDeleted(t *testing.T) {
 		t.Errorf("health %s, want unavailable", got)
 	}
 	if _, err := os.Stat(filepath.Join(home, "snapshots", "snap1")); err != nil {
-		t.Errorf("the snapshot of a share that is still wanted: %v", err)
+		t.Errorf("the damaged replica's snapshot was not retained: %v", err)
 	}
 
 	f.mustApply(t, &fsm.DeleteShare{ID: "s-a", Snapshots: true})

@@ -42,7 +42,7 @@ func TestReadUsesTemporarySnapshot(t *testing.T) {
 			t.Errorf("read %q of %d bytes, %v", text, frozen.Size, err)
 		}
 		if there := describeObjects(t, f.pool); strings.Count(there, tempSnapshotPrefix) != 1 {
-			t.Errorf("meanwhile the pool has %s", there)
+			t.Errorf("objects during the read = %s, want one temporary snapshot", there)
 		}
 		return err
 	})
@@ -60,10 +60,10 @@ func TestReadUsesTemporarySnapshot(t *testing.T) {
 	f.restartProcess()
 	f.settleShare("a")
 	if there := describeObjects(t, f.pool); strings.Contains(there, tempSnapshotPrefix) {
-		t.Errorf("after a crash: %s", there)
+		t.Errorf("objects after a crash = %s, want no temporary snapshot", there)
 	}
 	if err := locker.Read(t.Context(), "r-b", nil); !errors.Is(err, cairn.ErrStale) {
-		t.Errorf("of a replica that is not here: %v", err)
+		t.Errorf("Read(unknown replica) = %v, want cairn.ErrStale", err)
 	}
 }
 
@@ -83,10 +83,10 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status, text := f.doHTTP(http.MethodPut, f.fileURL("a", "more"), "two"); status != http.StatusInsufficientStorage {
-		t.Errorf("beyond the size of the share: %d %s", status, text)
+		t.Errorf("PUT beyond the share's size = %d %s, want 507", status, text)
 	}
 	if err := locker.WriteDirectly(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
-		t.Errorf("what does not fit: %v", err)
+		t.Errorf("WriteDirectly() = %v, want cairn.ErrNoSpace", err)
 	}
 }
 

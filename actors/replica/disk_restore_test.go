@@ -59,10 +59,10 @@ func TestDiskRestoreWhileStandbyIsDown(t *testing.T) {
 	}{
 		{"nothing is written after the restore", 0, "", false},
 		{"the share is written to after the restore", 0, "after", false},
-		{"nothing is in common any more", 4, "after", false},
+		{"no common sync point remains", 4, "after", false},
 		{"snapshot, and nothing is written after the restore", 0, "", true},
 		{"snapshot, and the share is written to after the restore", 1, "after", true},
-		{"snapshot, and nothing is in common any more", 4, "after", true},
+		{"snapshot, and no common sync point remains", 4, "after", true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverManual)
@@ -110,7 +110,7 @@ func TestDiskRestoreWhileStandbyIsDown(t *testing.T) {
 				}
 			}
 			if told != 1 {
-				t.Errorf("%d events say that the active replica went back", told)
+				t.Errorf("got %d events about the active replica's data loss, want 1", told)
 			}
 			if row := f.View().Replica("r2"); row.State != cairn.ReplicaInSync && !strings.Contains(row.Have.Fault.Message, "delete that one, and Cairn copies the replica again") {
 				t.Errorf("the standby is %s, fault %q", row.State, row.Have.Fault.Message)
@@ -256,7 +256,7 @@ func TestNewerStandbyTakesOverAfterDiskRestore(t *testing.T) {
 	}{
 		{"an older image", (*memoryDisk).takeImage, false, true},
 		{"an older image, and all nodes start", (*memoryDisk).takeImage, true, true},
-		{"an image from before the share was there", func(*memoryDisk) map[cairn.ReplicaID]memoryObject { return map[cairn.ReplicaID]memoryObject{} }, false, false},
+		{"an image that predates the share", func(*memoryDisk) map[cairn.ReplicaID]memoryObject { return map[cairn.ReplicaID]memoryObject{} }, false, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverManual)
@@ -276,14 +276,14 @@ func TestNewerStandbyTakesOverAfterDiskRestore(t *testing.T) {
 			f.advanceInterval()
 			f.expectReplica("r2", cairn.ReplicaActive, "newest")
 			if m := f.writableNode(); m == nil || m.id != "node-2" {
-				t.Errorf("served by %v", m)
+				t.Errorf("writable node = %v, want node-2", m)
 			}
 			if older := f.divergedData()["in the image"] == "r1"; older != test.older {
 				t.Errorf("diverged snapshots hold %v", f.divergedData())
 			}
 			for point := range f.nodes["node-2"].disk.objects["r2"].snapshots {
 				if _, taken := active.disk.objects["r1"].snapshots[divergedSnapshotID("r1", point)]; taken {
-					t.Errorf("the older data has the name that %s will need if the active replica goes back, too", point)
+					t.Errorf("the diverged snapshot uses the ID that sync point %s would need after another disk restore", point)
 				}
 			}
 			for snap := range f.View().SnapshotsOf(fleetShare) {
@@ -401,7 +401,7 @@ func TestInterruptedTakeoverPreservesReceivedData(t *testing.T) {
 		t.Errorf("diverged snapshots hold %v", kept)
 	}
 	if m := f.writableNode(); m == nil || m.id != "node-3" || f.replicaData("r3") != "old" {
-		t.Errorf("served by %v", m)
+		t.Errorf("unexpected writable node %v", m)
 	}
 }
 
@@ -439,7 +439,7 @@ func TestStartupWaitsForUnresponsiveStandby(t *testing.T) {
 	f.restartNode(f.nodes["node-1"])
 	f.reconcileNode(f.nodes["node-1"])
 	if f.writableNode() != nil {
-		t.Error("the share is served before the standby could be asked")
+		t.Error("the share was exported before the standby responded")
 	}
 	f.elapsed.Add(int64(startupGracePeriod))
 	f.reconcileNode(f.nodes["node-1"])

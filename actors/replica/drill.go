@@ -181,7 +181,7 @@ func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) 
 	if err := d.Actor.beginDrill(run.id); err != nil {
 		return Drill{}, err
 	}
-	result, err := run.execute(ctx, startedAt)
+	result, err := run.cloneAndCompare(ctx, startedAt)
 	if finding := run.describeCorruption(result, err); finding != "" {
 		err = cmp.Or(run.markCorrupt(ctx, finding), err)
 	}
@@ -244,15 +244,15 @@ func (d *Driller) checkFreeSpace(ctx context.Context, pool drivers.Pool, object 
 	return nil
 }
 
-func (d *drillRun) execute(ctx context.Context, startedAt time.Time) (result Drill, err error) {
+func (d *drillRun) cloneAndCompare(ctx context.Context, startedAt time.Time) (result Drill, err error) {
 	result = Drill{Standby: d.standby.ID, Snapshot: newestSyncPoint(readySnapshotIDs(d.object.Snapshots))}
 	if result.Snapshot == "" {
 		return result, fmt.Errorf("replica %s: has no sync point: %w", d.standby.ID, cairn.ErrPrecondition)
 	}
 	defer d.Actor.pinSnapshot(d.standby.ID, result.Snapshot)()
 	reading, ctx := errgroup.WithContext(ctx)
-	// Start this first: the active replica may prune the sync point as soon as the standby has a
-	// newer one.
+	// Start reading the active replica first: it may prune the sync point as soon as the standby
+	// has a newer one.
 	reading.Go(func() (err error) {
 		result.Source, err = d.Source(ctx, d.active.Node, d.active.ID, result.Snapshot)
 		return wrapError("read the active replica", err)

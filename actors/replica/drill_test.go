@@ -39,7 +39,7 @@ func newDrillFleet(t *testing.T) *drillFleet {
 		step := func(name string, do func() error) error {
 			mu.Lock()
 			defer mu.Unlock()
-			return m.step(t.Context(), name, do)
+			return m.runStep(t.Context(), name, do)
 		}
 		if m.pool != nil { // Close the pool of the previous process.
 			_ = m.pool.(*dir.Pool).Close()
@@ -114,7 +114,7 @@ func TestDrillLeavesStandbyUnchanged(t *testing.T) {
 	got, err := f.newDriller().Drill(t.Context(), "r2")
 	mustSucceed(t, err)
 	if got.Content != got.Source || got.Content.Files != 2 || got.Content.Bytes != 6 || f.clientRequests != 1 || got.Snapshot == "" {
-		t.Errorf("%+v, asked %d times", got, f.clientRequests)
+		t.Errorf("Drill() = %+v with %d client requests, want equal digests of 2 files and 1 request", got, f.clientRequests)
 	}
 	if got.Cloned <= 0 || got.Exported < got.Cloned || got.Answered < got.Exported || got.Lag < 0 || got.Behind != 0 {
 		t.Errorf("cloned after %s, exported after %s, answered after %s, lag %s, behind %d", got.Cloned, got.Exported, got.Answered, got.Lag, got.Behind)
@@ -289,7 +289,7 @@ func TestDrillCrash(t *testing.T) {
 			break
 		}
 		if err == nil {
-			t.Fatalf("step %d: a dead process has answered", at)
+			t.Fatalf("step %d: Drill succeeded although the process crashed", at)
 		}
 		f.restartNode(f.standby)
 		if objects, err := f.standby.pool.List(t.Context()); err == nil && len(objects) > 1 {
@@ -302,7 +302,7 @@ func TestDrillCrash(t *testing.T) {
 		}
 	}
 	if left == 0 {
-		t.Error("no crash has left a clone: the steps are not where they should be")
+		t.Error("no crash left a clone behind, so the crash points miss the drill")
 	}
 	f.standby.stepsUntilCrash = 0
 	got, err := f.newDriller().Drill(t.Context(), "r2")
@@ -352,7 +352,7 @@ func TestDrillCloneIsDeletedOnlyAfterDrill(t *testing.T) {
 	if _, err := d.Drill(t.Context(), "r2"); !errors.Is(err, errMemory) {
 		t.Fatal(err)
 	}
-	f.standby.exporter.do = f.standby.step
+	f.standby.exporter.do = f.standby.runStep
 	if len(f.woken) != 1 || len(f.standby.exporter.specs) != 1 {
 		t.Fatalf("woken %v, served %v", f.woken, f.standby.exporter.specs)
 	}

@@ -56,7 +56,7 @@ func (s *exportTable) listUncached(ctx context.Context, id cairn.ReplicaID) ([]d
 
 func (s *exportTable) reload(ctx context.Context, id cairn.ReplicaID) ([]drivers.ExportSpec, error) {
 	read := false
-	defer func() { // Deferred, so that it also runs if the exporter panics.
+	defer func() { // Clean up in a defer, so that the cleanup also runs if the exporter panics.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.isReloading = false

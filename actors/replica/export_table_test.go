@@ -43,7 +43,7 @@ func newExportSpec(id cairn.ReplicaID) drivers.ExportSpec {
 func expectExportCount(t *testing.T, s *exportTable, id cairn.ReplicaID, want int) {
 	t.Helper()
 	if list, err := s.replicaExports(t.Context(), id); err != nil || len(list) != want {
-		t.Errorf("served of %s: %+v, %v; want %d exports", id, list, err, want)
+		t.Errorf("replicaExports(%s) = %+v, %v; want %d exports", id, list, err, want)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestExportTableReloadsAfterError(t *testing.T) {
 	exporter.err = cairn.ErrUnavailable
 	for range 2 {
 		if _, err := s.replicaExports(t.Context(), "a"); !errors.Is(err, cairn.ErrUnavailable) {
-			t.Errorf("%v: a list that could not be read was taken for an answer", err)
+			t.Errorf("replicaExports() = %v, want cairn.ErrUnavailable while the exporter cannot list", err)
 		}
 	}
 	exporter.err = nil

@@ -61,7 +61,7 @@ func TestDriverErrorsBecomeFaultsAndClear(t *testing.T) {
 			f.faults.before = failCall(tc.call, fmt.Errorf("the storage says: %w", tc.err))
 			for range 3 {
 				if err := f.reconcileOnce("a"); err == nil {
-					t.Fatal("a pass with a fault returned no error: it would not be tried again")
+					t.Fatal("Reconcile returned nil despite a fault, so it would not be retried")
 				}
 			}
 			expectFault(t, "share", f.shareRow("a").Fault, tc.code, "the storage says")
@@ -95,11 +95,11 @@ func TestMissingDatasetIsNeverRecreated(t *testing.T) {
 	f.restartProcess()
 	reports := f.reports
 	if err := f.reconcileOnce("a"); err == nil {
-		t.Fatal("pass after a restart found nothing wrong")
+		t.Fatal("Reconcile after a restart = nil, want an error")
 	}
 	expectFault(t, "share", f.shareRow("a").Fault, cairn.FaultMissing, "gone from the pool")
 	if f.replicaRow("a").Have.Presence != cairn.Present || describeObjects(t, f.pool) != "" || f.reports != reports {
-		t.Fatalf("presence %s, objects %q, %d new reports; want it on record, not made again, reported once",
+		t.Fatalf("presence %s, objects %q, %d new reports; want present, no recreated object and no new report",
 			f.replicaRow("a").Have.Presence, describeObjects(t, f.pool), f.reports-reports)
 	}
 	if list, _ := f.exporter.Exports(t.Context()); len(list) != 0 {
@@ -129,7 +129,7 @@ func TestMissingSnapshotIsNeverRecreated(t *testing.T) {
 	}
 	for range 2 {
 		if err := f.reconcileOnce("a"); err == nil {
-			t.Fatal("pass found nothing wrong")
+			t.Fatal("Reconcile() = nil, want an error")
 		}
 	}
 	expectFault(t, "snapshot", f.View().Snapshot("snap1").Fault, cairn.FaultMissing, "gone from the pool")
@@ -151,7 +151,7 @@ func TestUnmanagedObjectIsNotTouched(t *testing.T) {
 	}
 	f.requestShare("a")
 	if err := f.reconcileOnce("a"); err == nil {
-		t.Fatal("pass found nothing wrong")
+		t.Fatal("Reconcile() = nil, want an error")
 	}
 	if s := f.shareRow("a"); s.Fault.Healthy() || s.Status != cairn.StatusCreating {
 		t.Fatalf("share %+v: want a fault", s)
@@ -181,7 +181,7 @@ func TestFailingSnapshotDoesNotBlockAccessChanges(t *testing.T) {
 	written := time.Now().UnixNano()
 	f.settleShare("a")
 	if s := f.View().Snapshot("snap1"); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() || s.CreatedAt < written {
-		t.Fatalf("snapshot %+v: want it to be available, and not from before what it holds was written (%d)", s, written)
+		t.Fatalf("snapshot = %+v, want it available and created no earlier than the last write (%d)", s, written)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestRejectedRuleKeepsOtherRulesActive(t *testing.T) {
 	f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: "bad", Share: "s-a", Kind: cairn.AccessIP, Who: "10.9.9.9", Level: cairn.AccessRO}})
 	for range 3 {
 		if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNotSupported) {
-			t.Fatalf("pass: %v, want that the rule is refused", err)
+			t.Fatalf("Reconcile() = %v, want the rule to be rejected", err)
 		}
 	}
 	if bad, good := f.View().Rule("bad"), f.View().Rule("rule-a"); bad.State != cairn.RuleError || good.State != cairn.RuleActive {
@@ -226,7 +226,7 @@ func TestRejectedRuleKeepsOtherRulesActive(t *testing.T) {
 	exporter.rejectedClient = ""
 	f.settleShare("a")
 	if bad := f.View().Rule("bad"); bad.State != cairn.RuleActive {
-		t.Fatalf("rule is %s after the exporter has learned it", bad.State)
+		t.Fatalf("rule is %s after the exporter started to support it, want active", bad.State)
 	}
 }
 
@@ -246,7 +246,7 @@ func TestRejectedRuleDoesNotBlockOtherChanges(t *testing.T) {
 		t.Helper()
 		for range 3 {
 			if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNotSupported) {
-				t.Fatalf("pass %s: %v, want that a rule is refused", when, err)
+				t.Fatalf("Reconcile (%s) = %v, want a rule to be rejected", when, err)
 			}
 		}
 		got := make(map[cairn.RuleID]cairn.RuleState)
@@ -267,11 +267,11 @@ func TestRejectedRuleDoesNotBlockOtherChanges(t *testing.T) {
 	for _, id := range []cairn.RuleID{"r0", "r1", "r3"} {
 		f.mustApply(t, &fsm.DenyAccess{Rule: id})
 	}
-	states("granted and denied beside it", map[cairn.RuleID]cairn.RuleState{"r2": cairn.RuleError, "r4": cairn.RuleActive, "later": cairn.RuleActive})
+	states("after further grants and revocations", map[cairn.RuleID]cairn.RuleState{"r2": cairn.RuleError, "r4": cairn.RuleActive, "later": cairn.RuleActive})
 	f.mustApply(t, &fsm.DenyAccess{Rule: "r2"})
 	f.settleShare("a")
 	if f.View().Rule("r2") != nil {
-		t.Error("the refused rule is still there after it was denied")
+		t.Error("the rejected rule still exists after it was revoked")
 	}
 }
 
@@ -291,7 +291,7 @@ func TestHangingDriverCallTimesOutAndIsRetried(t *testing.T) {
 			t.Fatalf("pass: %v", err)
 		}
 		if took := time.Since(begin); took != time.Minute {
-			t.Errorf("the call was cut off after %v, want the default of a minute", took)
+			t.Errorf("the call timed out after %v, want the default of one minute", took)
 		}
 		expectFault(t, "share", f.shareRow("a").Fault, cairn.FaultTimeout, "create")
 		f.faults.before = nil
@@ -314,11 +314,11 @@ func TestTimedOutCallThatSucceededIsNotRepeated(t *testing.T) {
 		return nil
 	}
 	if err := f.reconcileOnce("a"); err == nil {
-		t.Fatal("the pass did not see the time-out")
+		t.Fatal("Reconcile did not return the timeout")
 	}
 	f.settleShare("a")
 	if creates != 1 || f.shareRow("a").Status != cairn.StatusAvailable {
-		t.Errorf("%d creates, share %s; want one look instead of a second create", creates, f.shareRow("a").Status)
+		t.Errorf("%d creates, share %s; want the retry to observe the object instead of creating it again", creates, f.shareRow("a").Status)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestPanicInADriverFailsThatPassOnly(t *testing.T) {
 		}
 		f.requestShare("a")
 		f.requestShare("b")
-		<-time.After(10 * time.Second) // This is virtual time.
+		<-time.After(10 * time.Second) // The synctest bubble makes this wait virtual.
 		synctest.Wait()
 		for _, name := range []string{"a", "b"} {
 			if s := f.shareRow(name); s.Status != cairn.StatusAvailable {
@@ -384,7 +384,7 @@ func TestRecheckDetectsLostDatasetAndExport(t *testing.T) {
 		synctest.Wait()
 		expectFault(t, "share a", f.shareRow("a").Fault, cairn.FaultMissing, "gone")
 		if list, _ := f.exporter.Exports(t.Context()); len(list) != 1 || list[0].ID.Replica != "r-b" {
-			t.Errorf("exports %+v, want the lost one of b again", list)
+			t.Errorf("exports = %+v, want only the restored export of b", list)
 		}
 		index := f.View().Index()
 		<-time.After(time.Hour)
@@ -428,7 +428,7 @@ func TestSnapshotPausesWritesAndLogsDuration(t *testing.T) {
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.settleShare("a")
 	if status := <-put; status/100 != 2 {
-		t.Fatalf("the write that was held ended with %d", status)
+		t.Fatalf("the paused write ended with status %d", status)
 	}
 	data, err := os.ReadFile(filepath.Join(f.path, "r-a", "snapshots", "snap1", "x"))
 	if err != nil || string(data) != "one" {
@@ -475,7 +475,7 @@ func TestStepWithoutEffectIsAFault(t *testing.T) {
 	f.actor = New(f.cfg)
 	f.mustApply(t, &fsm.ResizeShare{ID: "s-a", Size: 128 * mib, Task: "task-1"})
 	if err := f.reconcileOnce("a"); err == nil {
-		t.Fatal("pass found nothing wrong")
+		t.Fatal("Reconcile() = nil, want an error")
 	}
 	expectFault(t, "share", f.shareRow("a").Fault, cairn.FaultUnknown, "had no effect")
 	if task := f.View().Task("s-a"); !task.Running() || f.shareRow("a").Size != 64*mib {

@@ -21,7 +21,7 @@ func TestFencerUnexportsWithoutLease(t *testing.T) {
 	}
 	fencer.checkExports(t.Context())
 	if f.writableNode() != m {
-		t.Fatal("fenced although it holds a lease")
+		t.Fatal("the replica was fenced although the node holds a lease")
 	}
 	m.isPartitioned = true
 	for range 2 {
@@ -37,7 +37,7 @@ func TestFencerUnexportsWithoutLease(t *testing.T) {
 	}
 	f.settleAll()
 	if f.writableNode() != m {
-		t.Error("not served again")
+		t.Error("the share was not exported again")
 	}
 }
 

@@ -226,7 +226,7 @@ func reconcileUntilStable(ctx context.Context, a *Actor, s *testState, id cairn.
 			return nil
 		}
 	}
-	return fmt.Errorf("does not settle: %w", err)
+	return fmt.Errorf("the replica does not converge: %w", err)
 }
 
 func (f *fixture) shareRow(name string) *cairn.Share {

@@ -52,9 +52,9 @@ type fleetNode struct {
 	mu              sync.Mutex // Serializes diskStep.
 }
 
-// step performs a storage or export change unless the process has crashed, and counts down to the
-// crash.
-func (m *fleetNode) step(_ context.Context, _ string, change func() error) error {
+// runStep performs a storage or export change unless the process has crashed, and counts down to
+// the crash.
+func (m *fleetNode) runStep(_ context.Context, _ string, change func() error) error {
 	if m.hasCrashed {
 		return errDead
 	}
@@ -79,7 +79,7 @@ const fleetShare cairn.ShareID = "s"
 // each. r1 is active.
 func newFleet(t testing.TB, nodes int, policy cairn.FailoverPolicy, edits ...func(*cairn.ShareType)) *fleet {
 	return newFleetWithPools(t, nodes, policy, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
-		return &memoryPool{memoryDisk: m.disk, do: m.step}
+		return &memoryPool{memoryDisk: m.disk, do: m.runStep}
 	}, edits...)
 }
 
@@ -110,7 +110,7 @@ func newFleetWithPools(t testing.TB, nodes int, policy cairn.FailoverPolicy, cap
 func (f *fleet) addNode(id cairn.NodeID, caps []cairn.Capability) {
 	m := &fleetNode{id: id, disk: newMemoryDisk(string(id)), viewer: &staleViewer{testState: f.testState}}
 	f.nodes[id] = m
-	m.exporter = &memoryExporter{do: m.step, specs: map[drivers.ExportID]drivers.ExportSpec{}, reading: map[drivers.ExportID]bool{}}
+	m.exporter = &memoryExporter{do: m.runStep, specs: map[drivers.ExportID]drivers.ExportSpec{}, reading: map[drivers.ExportID]bool{}}
 	f.restartNode(m)
 	if id == node1 {
 		return
@@ -191,7 +191,7 @@ func (f *fleet) settleAll() {
 			return
 		}
 	}
-	f.Fatal("the fleet does not settle")
+	f.Fatal("the fleet does not converge")
 }
 
 // reconcileNode runs every actor of a node once. It ignores errors, because tests check the

@@ -29,7 +29,7 @@ func TestGuardChecksNodeAndEpoch(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if err := tc.guard.Check(tc.id, tc.epoch); !errors.Is(err, tc.want) || (err == nil) != (tc.want == nil) {
-				t.Errorf("%v, want %v", err, tc.want)
+				t.Errorf("Check() = %v, want %v", err, tc.want)
 			}
 		})
 	}
@@ -49,11 +49,11 @@ func TestCanFailOverAutomatically(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if got := canFailOverAutomatically(tc.replicas, &cairn.ShareType{Failover: tc.policy}); got != tc.want {
-				t.Errorf("%v, want %v", got, tc.want)
+				t.Errorf("canFailOverAutomatically() = %v, want %v", got, tc.want)
 			}
 		})
 	}
 	if !canFailOverAutomatically(2, nil) {
-		t.Error("two replicas and an unknown type: want the careful answer")
+		t.Error("canFailOverAutomatically(2, nil) = false, want true for an unknown type")
 	}
 }

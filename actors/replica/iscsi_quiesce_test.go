@@ -39,8 +39,8 @@ func (s *fakeISCSIServer) Shut(_ context.Context, name string) error {
 // the actor must notice in the same pass, not at the next reload of all exports.
 func TestVolumeIsReexportedAfterFailedQuiesce(t *testing.T) {
 	for name, fails := range map[string]func(*fakeISCSIServer){
-		"the server does not serve it again":    func(s *fakeISCSIServer) { s.openErr = cairn.ErrUnavailable },
-		"the sessions do not end in their time": func(s *fakeISCSIServer) { s.shutErr = cairn.ErrTimeout },
+		"reopening the target fails":     func(s *fakeISCSIServer) { s.openErr = cairn.ErrUnavailable },
+		"closing the sessions times out": func(s *fakeISCSIServer) { s.shutErr = cairn.ErrTimeout },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newOfflineFixture(t)
@@ -73,7 +73,7 @@ func TestVolumeIsReexportedAfterFailedQuiesce(t *testing.T) {
 			fails(server)
 			_ = f.reconcileOnce("a") // The snapshot may fail.
 			if len(server.targets) != 1 {
-				t.Errorf("after the snapshot the server lets in: %v", server.targets)
+				t.Errorf("targets after the snapshot = %v, want one", server.targets)
 			}
 		})
 	}

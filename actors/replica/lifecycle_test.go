@@ -80,7 +80,7 @@ func TestShareLifecycle(t *testing.T) {
 		t.Fatalf("after the deletion: share %+v, objects %q", f.shareRow("b"), got)
 	}
 	if used := f.View().Provisioned(poolOne); used != 0 {
-		t.Errorf("%d bytes still promised", used)
+		t.Errorf("Provisioned() = %d bytes, want 0", used)
 	}
 }
 
@@ -97,10 +97,10 @@ func (f *fixture) checkResizeAndClone() {
 	}
 	f.settleShare("a")
 	if task := f.View().Task("s-a"); task.State != cairn.TaskFailed || task.Fault.Code != cairn.FaultDataLoss || !strings.Contains(task.Fault.Message, "MiB") {
-		f.Fatalf("task of a refused shrink: %+v, want failed with the used size", task)
+		f.Fatalf("task of a rejected shrink = %+v, want failed with the used size", task)
 	}
 	if s := f.shareRow("a"); s.Size != 128*mib || !s.Fault.Healthy() {
-		f.Fatalf("share after a refused shrink: %+v", s)
+		f.Fatalf("share after a rejected shrink: %+v", s)
 	}
 	f.putFile("a", "big2", strings.Repeat("x", int(2*mib))) // The old size limit applies again.
 	f.mustApply(f.T, &fsm.ResizeShare{ID: "s-a", Size: 16 * mib, Task: "task-5"})

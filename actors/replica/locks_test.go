@@ -66,7 +66,7 @@ func checkLocksSurviveFailover(t *testing.T, open func(*fleetNode) drivers.Pool,
 	s.advanceInterval()
 	s.promoteReplica("r2")
 	if status, _ := s.sendWebDAV("PUT", "letter", "of another client"); status != http.StatusNoContent {
-		t.Errorf("after the lock: %d", status)
+		t.Errorf("PUT by another client after the unlock = %d, want 204", status)
 	}
 }
 
@@ -129,6 +129,6 @@ func TestLocksAreDroppedByRevertCloneAndUnmanage(t *testing.T) {
 	f.settleShare("a")
 	left, err := os.ReadDir(filepath.Join(f.path, "theirs"))
 	if err != nil || len(left) != 1 {
-		t.Errorf("released with %v (%v), want only the letter", left, err)
+		t.Errorf("files after the release = %v (%v), want only the document", left, err)
 	}
 }

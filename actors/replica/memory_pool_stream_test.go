@@ -86,7 +86,7 @@ func (p *memoryPool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io
 	case err == nil && object.orders[spec.Snapshot] > 0:
 		return nil
 	case err == nil && spec.Base == "":
-		return fmt.Errorf("a stream of everything for what is there: %w", cairn.ErrExists)
+		return fmt.Errorf("full stream for an existing replica: %w", cairn.ErrExists)
 	case err == nil && object.orders[spec.Base] == 0, err != nil && spec.Base != "":
 		return fmt.Errorf("base %s: %w", spec.Base, cairn.ErrPrecondition)
 	case err != nil && !errors.Is(err, cairn.ErrNotFound):

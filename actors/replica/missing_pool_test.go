@@ -27,7 +27,7 @@ func TestMissingPoolIsNotTouched(t *testing.T) {
 	f.restartNode(f.nodes[node1])
 	f.advanceInterval()
 	if m := f.writableNode(); m != nil {
-		t.Errorf("%s serves from a pool that counts as missing", m.id)
+		t.Errorf("%s exports from a pool that the cluster considers missing", m.id)
 	}
 	told := f.querySyncState("r2")
 	result, err := f.Apply(t.Context(), fsm.Meta{At: 1}, &fsm.FailoverShares{Failovers: []fsm.Failover{{

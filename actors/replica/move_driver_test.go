@@ -105,11 +105,11 @@ func (c *copyFleet) verifyMove(snapshot, data string) error {
 	i := slices.IndexFunc(moved.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == "p1" })
 	switch {
 	case i < 0 || c.hashTree(moved.Snapshots[i].Root) != snapshot:
-		return fmt.Errorf("the snapshot is not as it was: %+v", moved.Snapshots)
+		return fmt.Errorf("the snapshot changed during the move: %+v", moved.Snapshots)
 	case c.hashTree(moved.Root) != data:
-		return fmt.Errorf("%s has other data than before the move", moved.Root)
+		return fmt.Errorf("the data in %s changed during the move", moved.Root)
 	case v.Replica("r1") != nil || c.writableNode() != c.nodes["node-2"]:
-		return fmt.Errorf("%+v is there still, or the share is served elsewhere", v.Replica("r1"))
+		return fmt.Errorf("source replica %+v still exists, or node-2 does not serve the share", v.Replica("r1"))
 	}
 	left, err := c.nodes["node-1"].pool.List(context.Background())
 	if len(left) > 0 {

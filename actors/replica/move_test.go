@@ -37,12 +37,12 @@ func (w moveCheckingApplier) Apply(ctx context.Context, meta fsm.Meta, c fsm.Com
 		return result, err // A crashed node cannot be inspected.
 	}
 	if statErr != nil || to.State == cairn.ReplicaOutOfSync {
-		w.Errorf("%s may go, but %s is %s: %v", move.From, move.To, to.State, statErr)
+		w.Errorf("source %s is being deleted, but target %s is %s: %v", move.From, move.To, to.State, statErr)
 	}
 	for snap := range v.SnapshotsOf(fleetShare) {
 		has := slices.ContainsFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap.ID && s.Ready })
 		if !has && snap.Status == cairn.StatusAvailable && !snap.Diverged {
-			w.Errorf("%s may go, but %s lacks snapshot %s", move.From, move.To, snap.ID)
+			w.Errorf("source %s is being deleted, but target %s lacks snapshot %s", move.From, move.To, snap.ID)
 		}
 	}
 	return result, err
@@ -115,7 +115,7 @@ func (h *chaosRun) deleteDivergedOfMoveSource() {
 	for i := range v.InstancesOn(move.From) {
 		if v.Snapshot(i.Snapshot).Diverged {
 			h.discardedWrites[h.nodes[v.Replica(move.From).Node].disk.objects[move.From].snapshots[i.Snapshot]] = true
-			h.tracef("%s is seen, and deleted: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
+			h.tracef("an operator reviews and deletes %s: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
 		}
 	}
 	h.advanceInterval()

@@ -74,7 +74,8 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 func (a *Actor) findActiveReplica(v *fsm.View, request PullRequest) (*cairn.Replica, error) {
 	share, standby := v.Share(request.Share), v.Replica(request.Standby)
 	switch {
-	case share == nil || standby == nil || standby.Share != request.Share: // This node's view may be stale.
+	case share == nil || standby == nil || standby.Share != request.Share:
+		// The standby may be unknown because this node's view is stale.
 		return nil, fmt.Errorf("share %s: has no standby %s: %w", request.Share, request.Standby, cairn.ErrStale)
 	case standby.Role != cairn.RoleStandby || standby.Epoch != request.Epoch:
 		return nil, fmt.Errorf("replica %s: is %s in epoch %d on this node, but the request has epoch %d: %w",

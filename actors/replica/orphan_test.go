@@ -58,7 +58,7 @@ func TestSweepRetainsOnlyCompleteOrphans(t *testing.T) {
 		t.Errorf("woken: %s", got)
 	}
 	if got := describeObjects(t, f.pool); got != "r-a, r-restored @snap9" {
-		t.Errorf("objects %q: want the half-made one gone and the complete one kept", got)
+		t.Errorf("objects = %q, want the incomplete orphan deleted and the complete one retained", got)
 	}
 	if list := f.actor.Orphans(); len(list) != 1 || list[0] != (Orphan{"r-restored", poolOne, mib, 1}) {
 		t.Errorf("orphans %+v", list)
@@ -113,10 +113,10 @@ func TestOrphanBecomesAShare(t *testing.T) {
 	}
 	kept := f.View().SnapshotByName("s-standby", "diverged-8")
 	if kept == nil {
-		t.Fatal("the data that was not in the newest sync point is not kept")
+		t.Fatal("no diverged snapshot preserves the data after the newest sync point")
 	}
 	if data, err := os.ReadFile(filepath.Join(f.path, "r-standby", "snapshots", string(kept.ID), "x")); err != nil || string(data) != "other data" {
-		t.Errorf("kept is %q, %v", data, err)
+		t.Errorf("diverged data = %q, %v; want the orphan's live data", data, err)
 	}
 }
 

@@ -87,13 +87,13 @@ func TestPlanSteps(t *testing.T) {
 			s.Replica.Want.Source, s.Replica.Want.SourceReplica = "snap", "other"
 		}, "clone"},
 		{"new from an existing object", func(s *planInput) { s.resetToNew(); s.Replica.Want.Adopt = "theirs" }, "adopt"},
-		{"half made by a crash", func(s *planInput) { s.resetToNew(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
-		{"half cloned by a crash", func(s *planInput) {
+		{"partly created before a crash", func(s *planInput) { s.resetToNew(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
+		{"partly cloned before a crash", func(s *planInput) {
 			s.resetToNew()
 			s.Object, s.Replica.Want.Source = &drivers.Object{ID: "r", Epoch: 2}, "snap"
 		}, "clone"},
-		{"made, not yet exported", func(s *planInput) { s.Replica.Have, s.Exports = cairn.ReplicaHave{}, nil }, "export"},
-		{"made and exported, not yet reported", func(s *planInput) { s.Replica.Have = cairn.ReplicaHave{} }, "export"},
+		{"created, not yet exported", func(s *planInput) { s.Replica.Have, s.Exports = cairn.ReplicaHave{}, nil }, "export"},
+		{"created and exported, not yet reported", func(s *planInput) { s.Replica.Have = cairn.ReplicaHave{} }, "export"},
 		{"reported absent before", func(s *planInput) { s.resetToNew(); s.Replica.Have.Presence = cairn.Absent }, "create"},
 
 		{"missing", func(s *planInput) { s.Object, s.Exports = nil, nil }, "! not found"},
@@ -142,7 +142,7 @@ func TestPlanSteps(t *testing.T) {
 			s.setWantedExports()
 			s.Replica.Want.Size = 50
 		}, "export, resize"},
-		{"shrink refused, wanted size back", func(s *planInput) { s.Exports[0].Size = 50 }, "export"},
+		{"shrink rejected, size limit restored", func(s *planInput) { s.Exports[0].Size = 50 }, "export"},
 
 		{"revert: unexported first", func(s *planInput) { s.Replica.Want.Revert = "snap" }, "unexport"},
 		{"revert: then reverted, not exported", func(s *planInput) { s.Replica.Want.Revert, s.Exports = "snap", nil }, "revert to snapshot snap"},
@@ -156,18 +156,18 @@ func TestPlanSteps(t *testing.T) {
 		}, "revert to snapshot snap"},
 
 		{"snapshot", func(s *planInput) { s.addSnapshot(cairn.Present, "", nil) }, "snapshot snap"},
-		{"snapshot half made", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot()) }, "snapshot snap"},
-		{"snapshot cut, not yet reported", func(s *planInput) { s.addSnapshot(cairn.Present, "", completeSnapshot()) }, ""},
-		{"snapshot missing is never cut again", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Present, nil) }, ""},
+		{"snapshot partly created", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot()) }, "snapshot snap"},
+		{"snapshot taken, not yet reported", func(s *planInput) { s.addSnapshot(cairn.Present, "", completeSnapshot()) }, ""},
+		{"missing snapshot is never recreated", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Present, nil) }, ""},
 		{"snapshot with rules is exported", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule) }, "export snapshot snap"},
-		{"snapshot half made is not exported", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot(), readOnlyRule) }, "snapshot snap"},
+		{"incomplete snapshot is not exported", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot(), readOnlyRule) }, "snapshot snap"},
 		{"snapshot without its last rule", func(s *planInput) {
 			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
 			s.setWantedExports()
 			s.Snapshots[0].Rules = nil
 		}, "unexport snapshot snap"},
 		{"snapshot deleted", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, completeSnapshot()) }, "delete snapshot snap"},
-		{"snapshot deleted, half removed", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, incompleteSnapshot()) }, "delete snapshot snap"},
+		{"snapshot partly deleted", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, incompleteSnapshot()) }, "delete snapshot snap"},
 		{"external snapshot", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, "", nil) }, "adopt snapshot snap"},
 		{"external snapshot, partly adopted", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, "", incompleteSnapshot()) }, "adopt snapshot snap"},
 		{"external snapshot, adopted", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, cairn.Present, completeSnapshot()) }, ""},
@@ -175,14 +175,14 @@ func TestPlanSteps(t *testing.T) {
 		{"external snapshot, partly released", func(s *planInput) { s.addAdoptedSnapshot(cairn.Released, cairn.Present, incompleteSnapshot()) }, "release snapshot snap"},
 		{"external snapshot, released", func(s *planInput) { s.addAdoptedSnapshot(cairn.Released, cairn.Present, nil) }, ""},
 		{"external snapshot, adoption cancelled", func(s *planInput) { s.addAdoptedSnapshot(cairn.Absent, "", incompleteSnapshot()) }, "delete snapshot snap"},
-		{"snapshot deleted, gone", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, nil) }, ""},
+		{"snapshot deletion complete", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, nil) }, ""},
 		{"snapshot deleted while exported", func(s *planInput) {
 			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
 			s.setWantedExports()
 			s.Snapshots[0].Want = cairn.Absent
 		}, "unexport snapshot snap"},
 		{"unknown snapshot is kept", func(s *planInput) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}} }, ""},
-		{"unknown half-made snapshot is removed", func(s *planInput) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x"}} }, "delete snapshot x"},
+		{"unknown incomplete snapshot is deleted", func(s *planInput) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x"}} }, "delete snapshot x"},
 		{"access comes before slow work", func(s *planInput) { s.addSnapshot(cairn.Present, "", nil); s.Rules = nil }, "export, snapshot snap"},
 
 		{"delete: unexported first", func(s *planInput) { s.Replica.Want.Presence = cairn.Absent }, "unexport"},
@@ -194,8 +194,8 @@ func TestPlanSteps(t *testing.T) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}}
 			s.Replica.Want.Presence, s.Exports = cairn.Absent, nil
 		}, "delete snapshot x"},
-		{"delete: then itself", func(s *planInput) { s.Replica.Want.Presence, s.Exports = cairn.Absent, nil }, "delete"},
-		{"delete: half removed", func(s *planInput) {
+		{"delete: then the object", func(s *planInput) { s.Replica.Want.Presence, s.Exports = cairn.Absent, nil }, "delete"},
+		{"delete: partly deleted", func(s *planInput) {
 			s.Object = &drivers.Object{ID: "r", Snapshots: []drivers.SnapshotObject{{ID: "x"}}}
 			s.Replica.Want.Presence, s.Exports = cairn.Absent, nil
 		}, "delete"},
@@ -208,7 +208,7 @@ func TestPlanSteps(t *testing.T) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}}
 			s.Replica.Want.Presence, s.Exports = cairn.Released, nil
 		}, "release"},
-		{"release: takes its own snapshots away", func(s *planInput) {
+		{"release: deletes internal snapshots", func(s *planInput) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: SyncPoint{Epoch: 1, Seq: 1, At: time.UnixMilli(1)}.ID(), Ready: true}}
 			s.Replica.Want.Presence, s.Exports = cairn.Released, nil
 		}, "delete snapshot sync-00000001-00000001-000000000001"},

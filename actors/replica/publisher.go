@@ -102,7 +102,8 @@ func (p *publisher) hasRuleUpdates(failure error) bool {
 	case p.ruleErr != nil && len(p.rejectedRules) == 0:
 		return w.InFlight
 	case p.ruleErr != nil:
-		// The last condition means that some previously rejected rules have been accepted.
+		// If there are more unproven rules than rejected ones, the exporter has accepted some rules
+		// that it rejected before.
 		return w.InFlight || w.Denying || len(w.Unproven) > len(p.rejectedRules)
 	default:
 		return w.InFlight || w.Refused || w.Denying

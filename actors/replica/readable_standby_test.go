@@ -45,22 +45,22 @@ func (f *fleet) readStandby(id cairn.ReplicaID) (data string, ok bool) {
 func (f *fleet) expectStandbyServes(id cairn.ReplicaID, want string) {
 	f.Helper()
 	if got, ok := f.readStandby(id); !ok || got != want {
-		f.Errorf("%s shows %q (%t), want %q", id, got, ok, want)
+		f.Errorf("%s serves %q (exported %t), want %q", id, got, ok, want)
 	}
 	at := f.View().Replica(id).Have.Locations
 	if len(at) != 1 || !at[0].ReadOnly {
-		f.Errorf("%s is to be read at %+v", id, at)
+		f.Errorf("locations of %s = %+v, want one read-only location", id, at)
 	}
 }
 
 func (f *fleet) expectStandbyNotExported(id cairn.ReplicaID) {
 	f.Helper()
 	if got, ok := f.readStandby(id); ok {
-		f.Errorf("%s shows %q", id, got)
+		f.Errorf("%s serves %q, want no export", id, got)
 	}
 	for _, at := range f.View().Replica(id).Have.Locations {
 		if at.ReadOnly {
-			f.Errorf("%s is still to be read at %+v", id, at)
+			f.Errorf("%s still has the read-only location %+v", id, at)
 		}
 	}
 }
@@ -93,11 +93,11 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.advanceInterval()
 	f.expectStandbyServes("r2", "two")
 	if f.index != log {
-		t.Errorf("%d log entries for going on", f.index-log)
+		t.Errorf("routine replication wrote %d log entries, want 0", f.index-log)
 	}
 	for _, id := range []cairn.NodeID{"node-2", "node-3"} {
 		if points := f.nodes[id].exportedSyncPoints(); len(points) != 1 {
-			t.Errorf("%s serves %v though nobody reads", id, points)
+			t.Errorf("%s exports %v although no client is reading", id, points)
 		}
 	}
 	f.promoteReplica("r2")
@@ -167,7 +167,7 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 		if broken && name == "export" {
 			return syscall.EMFILE
 		}
-		return m.step(ctx, name, change)
+		return m.runStep(ctx, name, change)
 	}
 	for _, text := range []string{"one", "two"} {
 		f.writeData(text)
@@ -177,13 +177,13 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 	}
 	_, err := m.actor.Reconcile(t.Context(), "r2")
 	if !errors.Is(err, syscall.EMFILE) || !strings.Contains(err.Error(), "clients cannot read this standby now") {
-		t.Errorf("the pass says %v", err)
+		t.Errorf("Reconcile() = %v, want the export error", err)
 	}
 	broken = false
 	f.settleAll()
 	f.expectStandbyServes("r2", "two")
 	if _, err := m.actor.Reconcile(t.Context(), "r2"); err != nil {
-		t.Errorf("afterwards the pass says %v", err)
+		t.Errorf("Reconcile() after recovery = %v, want nil", err)
 	}
 }
 
@@ -211,13 +211,13 @@ func TestSyncPointStaysExportedWhileRead(t *testing.T) {
 		f.expectReplica("r2", cairn.ReplicaInSync, fmt.Sprint("text ", n))
 		f.expectStandbyServes("r2", fmt.Sprint("text ", n))
 		if points := m.exportedSyncPoints(); len(points) != 2 || points[0] != first || m.disk.objects["r2"].snapshots[first] != "begin" {
-			t.Fatalf("round %d: serves %v, and %q is read", n, points, m.disk.objects["r2"].snapshots[first])
+			t.Fatalf("round %d: exports %v, and the sync point being read contains %q", n, points, m.disk.objects["r2"].snapshots[first])
 		}
 	}
 	delete(m.exporter.reading, drivers.ExportID{Replica: "r2", Snapshot: first})
 	f.settleAll()
 	if _, there := m.disk.objects["r2"].snapshots[first]; there || len(m.exportedSyncPoints()) != 1 {
-		t.Errorf("nobody reads any more, and %v is served", m.exportedSyncPoints())
+		t.Errorf("exports after the last read = %v, want only the newest sync point", m.exportedSyncPoints())
 	}
 	for n := range maxStandbyExports + 5 { // No reader ever finishes.
 		m.exporter.reading[drivers.ExportID{Replica: "r2", Snapshot: m.exportedSyncPoints()[len(m.exportedSyncPoints())-1]}] = true
@@ -261,10 +261,10 @@ func (h *chaosRun) checkStandbyExports() {
 		for at, spec := range m.exporter.specs {
 			data, cut := h.syncPointData[at.Snapshot]
 			if point, _ := ParseSyncPoint(at.Snapshot); spec.Standby && point.Epoch != spec.Epoch {
-				h.Errorf("%s shows %s in epoch %d", r.ID, at.Snapshot, spec.Epoch)
+				h.Errorf("%s exports %s in epoch %d", r.ID, at.Snapshot, spec.Epoch)
 			}
 			if !m.hasCrashed && spec.Standby && spec.Epoch == active.Epoch && (!cut || m.disk.objects[r.ID].snapshots[at.Snapshot] != data) {
-				h.Errorf("%s shows %q as %s; the active replica has cut %q (%t)", r.ID, m.disk.objects[r.ID].snapshots[at.Snapshot], at.Snapshot, data, cut)
+				h.Errorf("%s exports %q as %s; the active replica created it with %q (known: %t)", r.ID, m.disk.objects[r.ID].snapshots[at.Snapshot], at.Snapshot, data, cut)
 			}
 		}
 	}
@@ -297,7 +297,7 @@ func TestRulesChangeDuringTransfer(t *testing.T) {
 	}
 	denied, again := make(chan bool, 100), false
 	m.exporter.do = func(ctx context.Context, name string, change func() error) error {
-		err := m.step(ctx, name, change)
+		err := m.runStep(ctx, name, change)
 		for _, spec := range m.exporter.specs {
 			again = again || name == "export" && len(spec.Rules) > 0
 		}
@@ -314,7 +314,7 @@ func TestRulesChangeDuringTransfer(t *testing.T) {
 		select {
 		case <-denied:
 		case <-time.After(time.Minute):
-			t.Error("the rule is still enforced while the transfer goes on")
+			t.Error("the revoked rule is still enforced during the transfer")
 		}
 	}
 	f.writeData("more")
@@ -356,7 +356,7 @@ func TestPlanOfReadableStandby(t *testing.T) {
 	}{
 		{"converged", func(*planInput) {}, "pull"},
 		{"nothing served yet", func(s *planInput) { s.Exports = nil }, "export snapshot " + newest + ", pull"},
-		{"clients not told yet", func(s *planInput) { s.Replica.Have.Locations = nil }, "export snapshot " + newest + ", pull"},
+		{"locations not yet published", func(s *planInput) { s.Replica.Have.Locations = nil }, "export snapshot " + newest + ", pull"},
 		{"locations are from the previous role", func(s *planInput) { s.Replica.Have.Locations[0].ReadOnly = false }, "export snapshot " + newest + ", pull"},
 		{"newer sync point is exported before the previous one is unexported", func(s *planInput) { serve(s, before) }, "export snapshot " + newest + ", pull"},
 		{"previous sync point is then unexported", func(s *planInput) { serve(s, before, newest) }, "unexport snapshot " + before + ", pull"},
@@ -369,21 +369,21 @@ func TestPlanOfReadableStandby(t *testing.T) {
 		}, "unexport snapshot " + before + ", pull"},
 		{"oldest is unexported at the limit for full copies", func(s *planInput) { addSyncPointsBeingRead(s) }, "unexport snapshot " + before + ", pull"},
 		{"the limit is higher for atomic snapshots", func(s *planInput) { s.Info.AtomicSnapshots = true; addSyncPointsBeingRead(s) }, "pull"},
-		{"a newer one that is half received", func(s *planInput) { s.Object.Snapshots[2].Ready = false; s.setWantedExports() }, "delete snapshot " + newest + ", pull"},
-		{"nothing of this epoch yet", func(s *planInput) { s.Replica.Epoch = 3 }, "unexport snapshot " + newest + ", pull"},
-		{"nothing of this epoch yet, and it is read", func(s *planInput) { s.Replica.Epoch, s.SnapshotsInUse = 3, snapshotSet(newest) }, "unexport snapshot " + newest + ", pull"},
+		{"newer sync point is partly received", func(s *planInput) { s.Object.Snapshots[2].Ready = false; s.setWantedExports() }, "delete snapshot " + newest + ", pull"},
+		{"no sync point of this epoch yet", func(s *planInput) { s.Replica.Epoch = 3 }, "unexport snapshot " + newest + ", pull"},
+		{"no sync point of this epoch yet, old one is being read", func(s *planInput) { s.Replica.Epoch, s.SnapshotsInUse = 3, snapshotSet(newest) }, "unexport snapshot " + newest + ", pull"},
 		{"sync point of an older epoch is never exported", func(s *planInput) { s.Object.Snapshots = s.Object.Snapshots[:1]; s.Exports = nil }, "pull"},
-		{"a rule is taken away", func(s *planInput) { s.Rules = nil }, "export snapshot " + newest + ", pull"},
+		{"a rule is revoked", func(s *planInput) { s.Rules = nil }, "export snapshot " + newest + ", pull"},
 		{"revocation also applies to a sync point being read", func(s *planInput) { serve(s, before, newest); s.SnapshotsInUse, s.Rules = snapshotSet(before), nil },
 			"export snapshot " + newest + ", export snapshot " + before + ", pull"},
 		{"dr", func(s *planInput) { s.Readable = false }, "unexport snapshot " + newest + ", pull"},
 		{"exporter cannot serve standbys", func(s *planInput) { s.CanExportStandby, s.Exports = false, nil }, "pull"},
-		{"becomes active: the share is served before the point goes", func(s *planInput) { s.Replica.Role, s.SnapshotsInUse = cairn.RoleActive, snapshotSet(newest) },
+		{"becomes active: the share is exported before the sync point is unexported", func(s *planInput) { s.Replica.Role, s.SnapshotsInUse = cairn.RoleActive, snapshotSet(newest) },
 			"export, unexport snapshot " + newest},
 		{"becomes active, sealed", func(s *planInput) { s.Replica.Role, s.Object.Sealed = cairn.RoleActive, true }, "unexport snapshot " + newest + ", unseal"},
 		{"writes must be preserved first", func(s *planInput) { s.Replica.Want.Keep.Snapshot = "kept" }, "unexport snapshot " + newest},
-		{"is removed", func(s *planInput) { s.Replica.Want.Presence = cairn.Absent }, "unexport snapshot " + newest},
-		{"lost its data", func(s *planInput) { s.Object = nil }, "unexport snapshot " + newest + ", pull"},
+		{"standby is being removed", func(s *planInput) { s.Replica.Want.Presence = cairn.Absent }, "unexport snapshot " + newest},
+		{"standby lost its data", func(s *planInput) { s.Object = nil }, "unexport snapshot " + newest + ", pull"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newStandbyPlanInput()

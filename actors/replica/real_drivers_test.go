@@ -142,7 +142,7 @@ func checkPromotionsInAnyOrder(t *testing.T, open func(*fleetNode) drivers.Pool,
 		}
 		s.promoteReplica(next)
 		if got := s.hashTree(s.statReplica(next).Root); got != want {
-			t.Errorf("round %d: %s has other data than %s had", round, next, active)
+			t.Errorf("round %d: the data on %s differs from what %s had", round, next, active)
 		}
 		// For a path this long, the btrfs driver sends a file tree instead of the kernel's stream.
 		deep := strings.Repeat(strings.Repeat("d", 250)+"/", round%2*13)
@@ -156,7 +156,7 @@ func checkPromotionsInAnyOrder(t *testing.T, open func(*fleetNode) drivers.Pool,
 		}
 	}
 	if s.fullStreams != 2 {
-		t.Errorf("%d full streams, of which 2 made the replicas", s.fullStreams)
+		t.Errorf("%d full streams, want only the 2 that seeded the standbys", s.fullStreams)
 	}
 	t.Logf("%d bytes at first, %d in all", 2*files*size, s.bytesSent)
 }
@@ -216,7 +216,7 @@ func (s *fileFleet) expectReplicasEqual() {
 				}
 				compared++
 				if s.hashTree(here.Root) != s.hashTree(there.Root) {
-					s.Errorf("%s is in sync, and %s there is not what it is on %s", r.ID, here.ID, source.ID)
+					s.Errorf("%s is in sync, but its snapshot %s differs from that on %s", r.ID, here.ID, source.ID)
 				}
 			}
 		}
@@ -225,7 +225,7 @@ func (s *fileFleet) expectReplicasEqual() {
 		}
 		shown := s.nodes[r.Node].exporter.specs[drivers.ExportID{Replica: r.ID, Snapshot: newest}]
 		if !shown.Standby || !shown.ReadOnly || s.hashTree(shown.Root) != s.hashTree(source.Root) {
-			s.Errorf("%s is in sync, and clients read %+v", r.ID, shown)
+			s.Errorf("%s is in sync, but its export %+v is not a read-only copy of the active replica", r.ID, shown)
 		}
 	}
 }

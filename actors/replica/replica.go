@@ -260,7 +260,7 @@ func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
 	s := p.newSubject(p.view, row)
 	a := &attempt{subject: s, isLinearizable: p.isLinearizable, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
 	a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
-	return a.run(ctx)
+	return a.convergeAndReport(ctx)
 }
 
 // isPoolAwaitingRejoin reports whether a pool is available locally while the cluster still

@@ -30,7 +30,7 @@ func TestStandbysReplicateIncrementally(t *testing.T) {
 		f.advanceInterval()
 	}
 	if f.index != log {
-		t.Errorf("%d log entries for following", f.index-log)
+		t.Errorf("routine replication wrote %d log entries, want 0", f.index-log)
 	}
 	streams := f.fullStreams + f.incrementalStreams
 	f.advanceInterval()
@@ -81,15 +81,15 @@ func TestPromotionPauseEstimate(t *testing.T) {
 		return f.nodes["node-2"].actor.SyncStates(t.Context(), []cairn.ReplicaID{"r2"})[0].Pause
 	}
 	if got := pause(); got != promotionOverhead {
-		t.Errorf("%s while nothing changes", got)
+		t.Errorf("pause without writes = %s, want promotionOverhead", got)
 	}
 	f.writeData("changed")
 	f.advanceInterval()
 	if got, want := pause(), promotionOverhead+2*cut+exchange; got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("pause = %s, want %s", got, want)
 	}
 	if taken := f.nodes["node-1"].actor.snapshotTimes; len(taken) > 0 {
-		t.Errorf("sync points are remembered for ever: %v", taken)
+		t.Errorf("snapshotTimes leaks entries for sync points: %v", taken)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestStandbyGetsInSyncUnderContinuousWrites(t *testing.T) {
 	requests := 0
 	f.onPull = func(*fleetNode) {
 		if requests++; requests > 50 {
-			t.Fatal("the standby asks for ever")
+			t.Fatal("the standby never stops pulling")
 		}
 		f.writeData(fmt.Sprint("write ", requests))
 		f.elapsed.Add(int64(defaultInterval))
@@ -131,7 +131,7 @@ func TestStandbyGetsInSyncUnderContinuousWrites(t *testing.T) {
 	}
 	f.reconcileNode(f.nodes["node-2"])
 	if state := f.View().Replica("r2").State; state != cairn.ReplicaInSync {
-		t.Errorf("after %d questions the standby is %s", requests, state)
+		t.Errorf("after %d pull requests the standby is %s, want in sync", requests, state)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 	active("two")
 	f.reconcileNode(standby)
 	if _, has := standby.disk.objects["r2"].snapshots["p1"]; !has || !standby.hasCrashed {
-		t.Fatal("the standby did not die where it should")
+		t.Fatal("the standby did not crash at the intended request")
 	}
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-2", State: cairn.NodeDown})
 	f.mustApply(t, &fsm.DeleteSnapshot{ID: "p1"})
@@ -170,7 +170,7 @@ func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 	f.advanceInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "write 4")
 	if f.fullStreams != full {
-		t.Errorf("%d streams of everything", f.fullStreams-full)
+		t.Errorf("got %d new full streams, want 0", f.fullStreams-full)
 	}
 }
 
@@ -281,7 +281,7 @@ func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	snap := f.View().Snapshot("kept-1")
 	if snap == nil || !snap.Diverged || f.nodes["node-1"].disk.objects["r1"].snapshots["kept-1"] != "lost" {
-		t.Errorf("what was written last is not kept: %+v", snap)
+		t.Errorf("the last write is not in a diverged snapshot: %+v", snap)
 	}
 	if f.fullStreams != 0 {
 		t.Errorf("%d full streams", f.fullStreams)
@@ -291,7 +291,7 @@ func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 	f.promoteReplica("r2")
 	f.expectReplica("r2", cairn.ReplicaActive, "new")
 	if f.nodes["node-1"].disk.objects["r1"].snapshots["kept-1"] != "lost" {
-		t.Error("what was kept is gone")
+		t.Error("the diverged snapshot was deleted")
 	}
 }
 
@@ -323,15 +323,15 @@ func checkLocationsPrecedeSyncPoint(t *testing.T, f *fleet) {
 	}
 	for passes := 0; !isPublished(); passes++ {
 		if hasNewSyncPoint() || passes > 10 {
-			t.Fatalf("after %d passes clients know nothing, and a sync point is cut: %t", passes, hasNewSyncPoint())
+			t.Fatalf("no locations are published after %d passes; new sync point exists: %t", passes, hasNewSyncPoint())
 		}
 		f.reconcileNode(f.nodes["node-2"])
 	}
 	if f.writableNode() == nil || hasNewSyncPoint() {
-		t.Errorf("clients are told of a share that is served: %t; a sync point was cut before: %t", f.writableNode() != nil, hasNewSyncPoint())
+		t.Errorf("when the locations were published: exported = %t, new sync point = %t; want true, false", f.writableNode() != nil, hasNewSyncPoint())
 	}
 	if f.settleAll(); !hasNewSyncPoint() {
-		t.Error("no sync point is cut afterwards")
+		t.Error("no sync point was created after the locations were published")
 	}
 }
 
@@ -422,7 +422,7 @@ func TestOldActiveTakesOverAgain(t *testing.T) {
 	f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t-last"})
 	for turn := 0; f.View().Share(fleetShare).Active != "r2"; turn++ {
 		if turn == 20 {
-			t.Fatalf("the promotion does not get on: %+v", f.View().Task(fleetShare))
+			t.Fatalf("the promotion makes no progress: %+v", f.View().Task(fleetShare))
 		}
 		f.reconcileNode(f.nodes[cairn.NodeID(fmt.Sprint("node-", 1+turn%2))])
 	}

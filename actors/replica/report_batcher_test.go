@@ -58,7 +58,7 @@ func TestConcurrentReportsAreBatched(t *testing.T) {
 			callers.Go(func() {
 				result, err := g.Apply(t.Context(), fsm.Meta{}, newReport(id))
 				if err != nil || !errors.Is(result.Err, refused) || result.ID != id {
-					t.Errorf("report of %s: %+v, %v; want refused: %v", id, result, err, refused)
+					t.Errorf("report of %s = %+v, %v; want rejected: %v", id, result, err, refused)
 				}
 			})
 		}
@@ -78,10 +78,10 @@ func TestConcurrentReportsAreBatched(t *testing.T) {
 		call("last", nil)
 		callers.Wait()
 		if got := fmt.Sprint(log.sizes); got != fmt.Sprint([]int{1, maxBatchSize, 1, 1}) {
-			t.Errorf("commands with %s reports", got)
+			t.Errorf("unexpected batch sizes %s", got)
 		}
 		if result, err := g.Apply(t.Context(), fsm.Meta{}, &fsm.DeleteShare{}); err != nil || result.ID != "other" || log.other != 1 {
-			t.Errorf("another command: %+v, %v", result, err)
+			t.Errorf("Apply(DeleteShare) = %+v, %v; want the command passed through", result, err)
 		}
 		time.Sleep(time.Second) // Let the batcher's goroutine exit.
 	})
@@ -91,12 +91,12 @@ func TestReportBatcherReturnsErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewReportBatcher(&slowApplier{fail: cairn.ErrUnavailable})
 		if _, err := g.Apply(t.Context(), fsm.Meta{}, newReport("r1")); !errors.Is(err, cairn.ErrUnavailable) {
-			t.Errorf("report without a leader: %v", err)
+			t.Errorf("Apply() without a leader = %v, want cairn.ErrUnavailable", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if _, err := g.Apply(ctx, fsm.Meta{}, newReport("r1")); !errors.Is(err, cairn.ErrUnknownOutcome) {
-			t.Errorf("report that nobody waits for: %v", err)
+			t.Errorf("Apply() after the caller's deadline = %v, want cairn.ErrUnknownOutcome", err)
 		}
 		time.Sleep(time.Second)
 	})

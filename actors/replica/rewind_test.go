@@ -88,7 +88,7 @@ func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 		{"p2", true, 0, 8},
 		{"p3", true, 0, 4},
 	} {
-		t.Run(fmt.Sprintf("%s aside=%t", test.lost, test.aside), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s keepsLiveData=%t", test.lost, test.aside), func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverAuto)
 			f.createSnapshots(3)
 			m := f.nodes["node-2"]
@@ -134,19 +134,19 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 		repair func(active *memoryDisk) // nil if the damage is permanent.
 		want   cairn.FaultCode          // Fault of the standby until the repair.
 	}{
-		{"the active one cannot be read", func(f *fleet, active, standby *memoryDisk) {
-			// This also loses p1.
+		{"active replica is unreadable", func(f *fleet, active, standby *memoryDisk) {
+			// This also deletes p1 from the standby.
 			standby.loseSnapshots("r2", func(id cairn.SnapshotID) bool { return id != "p2" && id != "p3" })
 			active.unreadable = "p1"
 		}, func(active *memoryDisk) { active.unreadable = "" }, ""},
-		{"a later snapshot of the active one cannot be read", func(f *fleet, active, standby *memoryDisk) {
+		{"a later snapshot on the active replica is unreadable", func(f *fleet, active, standby *memoryDisk) {
 			standby.loseSnapshots("r2", matchSnapshot("p1"))
 			active.unreadable = "p3"
 		}, func(active *memoryDisk) { active.unreadable = "" }, ""},
-		{"the active one has lost everything in common", func(f *fleet, active, standby *memoryDisk) {
+		{"active replica lost all common snapshots", func(f *fleet, active, standby *memoryDisk) {
 			active.loseSnapshots("r1", matchAllSnapshots)
 		}, nil, cairn.FaultInUse},
-		{"the active one has lost what would have to go", func(f *fleet, active, standby *memoryDisk) {
+		{"active replica lost a snapshot that the rewind would delete", func(f *fleet, active, standby *memoryDisk) {
 			standby.loseSnapshots("r2", matchSnapshot("p1"))
 			active.loseSnapshots("r1", matchSnapshot("p2"))
 		}, nil, cairn.FaultInUse},
@@ -202,7 +202,7 @@ func TestInSyncStandbyKeepsFailoverSyncPoint(t *testing.T) {
 		}
 		if newest := m.actor.SyncStates(t.Context(), []cairn.ReplicaID{"r2"})[0].Newest; newest != "" {
 			if _, there := has[newest]; !there {
-				t.Errorf("offers to take over from %s, which is gone", newest)
+				t.Errorf("the standby reports sync point %s, which it has deleted", newest)
 			}
 		}
 	}
@@ -235,7 +235,7 @@ func TestRepeatedRollbackIsAFault(t *testing.T) {
 	f.reconcileNode(f.nodes["node-1"])
 	f.reconcileNode(m)
 	if fault := f.View().Replica("r2").Have.Fault; pool.streams != 2 || !strings.Contains(fault.Message, "was rolled back to sync-") {
-		t.Errorf("%d streams in one pass, fault %q; want 2, and what went wrong", pool.streams, fault.Message)
+		t.Errorf("%d streams in one pass, fault %q; want 2 streams and a fault that names the rollback", pool.streams, fault.Message)
 	}
 	m.actor.cfg.Pools[cairn.MakePoolID(m.id, "data")] = m.pool
 	f.advanceInterval()
@@ -265,7 +265,7 @@ func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 			reverts++
 			return errMemory
 		}
-		return m.step(ctx, name, change)
+		return m.runStep(ctx, name, change)
 	}
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeUp})
 	for range 10 {

@@ -106,7 +106,7 @@ func (h *scheduleFixture) runActors() error {
 			return h.runBackupSteps()
 		}
 	}
-	return errors.New("there is always something to do")
+	return errors.New("the actors never became idle")
 }
 
 // newLocker returns a Locker whose requests are granted immediately. It runs no pass afterwards, so
@@ -183,8 +183,8 @@ func TestCrashSchedule(t *testing.T) {
 		shares string
 		set    *fsm.SetSchedule
 	}{
-		"of a share": {"a", &fsm.SetSchedule{Share: "s-a", Schedule: plan}},
-		"of a group": {"a b", &fsm.SetSchedule{Group: "g", Schedule: plan}},
+		"share schedule": {"a", &fsm.SetSchedule{Share: "s-a", Schedule: plan}},
+		"group schedule": {"a b", &fsm.SetSchedule{Group: "g", Schedule: plan}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

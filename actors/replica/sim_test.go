@@ -71,13 +71,13 @@ func (s *simulation) runStorageStep(_ context.Context, name string, change func(
 	s.Tracef("%s", name)
 	s.Sleep(time.Duration(s.Random.IntN(20)) * time.Millisecond)
 	if s.shouldInjectFault() {
-		return fmt.Errorf("%s: did nothing: %w", name, cairn.ErrTimeout)
+		return fmt.Errorf("%s: timed out before the change: %w", name, cairn.ErrTimeout)
 	}
 	if err := change(); err != nil {
 		return err
 	}
 	if s.shouldInjectFault() {
-		return fmt.Errorf("%s: did it and did not say so: %w", name, cairn.ErrTimeout)
+		return fmt.Errorf("%s: timed out after the change: %w", name, cairn.ErrTimeout)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (s *simulation) randomCommand() fsm.Command {
 	}
 	var snapshot cairn.SnapshotID
 	for snap := range s.View().SnapshotsOf(share.ID) {
-		snapshot = snap.ID // The last one is the newest.
+		snapshot = snap.ID // The last snapshot of the iteration is the newest.
 	}
 	task := cairn.TaskID("task-" + id)
 	switch s.Random.IntN(9) {
@@ -256,7 +256,7 @@ func runSimulation(t testing.TB, seed uint64, actions int) uint64 {
 		for row := range s.View().Replicas() {
 			waiting = append(waiting, fmt.Sprintf("%+v", *row))
 		}
-		t.Fatalf("seed %d: does not settle: %s", seed, strings.Join(waiting, "\n"))
+		t.Fatalf("seed %d: does not converge: %s", seed, strings.Join(waiting, "\n"))
 	}
 	if err := s.checkConsistency(); err != nil {
 		t.Fatalf("seed %d (run again with -sim.seed=%d): %v", seed, seed, err)

@@ -59,7 +59,7 @@ func TestSnapshotIsOpenWhileItIsServed(t *testing.T) {
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.settleShare("a")
 	if open["snap1"] {
-		t.Error("a snapshot that nobody may read is open")
+		t.Error("a snapshot without access rules is open")
 	}
 	f.mustApply(t, newAllowCommand("a", "snap1", cairn.AccessRO))
 	f.settleShare("a")

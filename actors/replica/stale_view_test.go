@@ -66,7 +66,7 @@ func TestStaleViewCannotRepeatRevert(t *testing.T) {
 	b.old = old // The restarted node has not caught up with the log.
 	_ = f.reconcileOnce("a")
 	if _, err := os.Stat(written); err != nil {
-		t.Fatalf("what was written after the revert is gone: %v", err)
+		t.Fatalf("data written after the revert was lost: %v", err)
 	}
 	f.restartProcess()
 	b.old, b.noQuorum = old, true
@@ -74,7 +74,7 @@ func TestStaleViewCannotRepeatRevert(t *testing.T) {
 		t.Fatalf("pass without a leader: %v", err)
 	}
 	if _, err := os.Stat(written); err != nil {
-		t.Fatalf("what was written after the revert is gone: %v", err)
+		t.Fatalf("data written after the revert was lost: %v", err)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 		t.Run(string(policy), func(t *testing.T) {
 			f := newFleet(t, 2, policy)
 			active := f.nodes[node1]
-			active.pool = unsealablePool{&memoryPool{memoryDisk: active.disk, cannotSeal: true, do: active.step}}
+			active.pool = unsealablePool{&memoryPool{memoryDisk: active.disk, cannotSeal: true, do: active.runStep}}
 			active.actor.cfg.Pools[cairn.MakePoolID(node1, "data")] = active.pool
 			f.advanceInterval()
 			old := f.View()
@@ -158,7 +158,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 			active.viewer.old = old
 			f.reconcileNode(active)
 			if m := f.writableNode(); m != nil {
-				t.Fatalf("%s lets clients write while the other one takes over", m.id)
+				t.Fatalf("%s accepts writes while the other replica takes over", m.id)
 			}
 			f.settleAll()
 			if m := f.writableNode(); m == nil || m.id != "node-2" {
@@ -175,7 +175,7 @@ func TestStaleReportIsRetriedInSamePass(t *testing.T) {
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.faults.before = func(_ context.Context, call string) error {
 		if call == "snapshot" {
-			// This raises the row's generation during the pass.
+			// Granting access raises the row's generation during the pass.
 			f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
 		}
 		return nil
@@ -185,7 +185,7 @@ func TestStaleReportIsRetriedInSamePass(t *testing.T) {
 		t.Fatal(err)
 	}
 	if f.reports != 2 || f.View().Rule("rule-a").State != cairn.RuleActive || !f.replicaRow("a").Settled() {
-		t.Errorf("%d reports, rule %s, row %+v; want the refused one and one that settles all", f.reports, f.View().Rule("rule-a").State, f.replicaRow("a"))
+		t.Errorf("%d reports, rule %s, row %+v; want one rejected report, then one that converges the replica", f.reports, f.View().Rule("rule-a").State, f.replicaRow("a"))
 	}
 }
 
@@ -254,7 +254,7 @@ func TestRevertIsNotReportedWhenTheExporterKeepsServing(t *testing.T) {
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
 	f.faults.before = failCall("unexport", errors.New("device or resource busy"))
 	if err := f.reconcileOnce("a"); err == nil {
-		t.Fatal("pass found nothing wrong")
+		t.Fatal("Reconcile() = nil, want an error")
 	}
 	if task := f.View().Task("s-a"); task.State != cairn.TaskFailed || f.replicaRow("a").Want.Revert != "" {
 		t.Errorf("task %+v: want it failed in the check phase", task)

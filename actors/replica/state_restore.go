@@ -36,7 +36,7 @@ func (a *asyncStrategy) reportRecoveryState(have *cairn.ReplicaHave) {
 	object := a.have.Object
 	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(readySnapshotIDs(object.Snapshots))
 	point, isSyncPoint := ParseSyncPoint(object.Reverted)
-	// Also true of a standby that was rolled back to that sync point.
+	// This condition also holds for a standby that was rolled back to that sync point.
 	have.Led = isSyncPoint && point.Epoch+1 == object.Epoch
 	if object.Sealed {
 		have.Sealed = have.Synced

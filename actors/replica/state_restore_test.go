@@ -61,7 +61,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 			f.takeDown("node-1")
 			f.failOver("r2", "kept")
 		}},
-		{"a replica that had taken over gave the share back", func(f *fleet) { f.promoteReplica("r2") }, func(f *fleet) { f.promoteReplica("r1") }},
+		{"the share was promoted back to the first replica", func(f *fleet) { f.promoteReplica("r2") }, func(f *fleet) { f.promoteReplica("r1") }},
 		{"a revert was under way", func(f *fleet) {
 			f.mustApply(f, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 			f.advanceInterval()
@@ -72,9 +72,9 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 		}, nil},
 	} {
 		for pools, open := range map[string]func(*fleetNode) drivers.Pool{
-			"pools that seal": func(m *fleetNode) drivers.Pool { return &memoryPool{memoryDisk: m.disk, do: m.step} },
+			"pools that seal": func(m *fleetNode) drivers.Pool { return &memoryPool{memoryDisk: m.disk, do: m.runStep} },
 			"directories": func(m *fleetNode) drivers.Pool {
-				return unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: m.step}}
+				return unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: m.runStep}}
 			},
 		} {
 			t.Run(test.name+" on "+pools, func(t *testing.T) {
@@ -98,7 +98,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 				f.restoreClusterState(t, saved, "node-1")
 				f.rejoinNode(t, "node-3")
 				if m := f.writableNode(); m != nil {
-					t.Fatalf("%s serves the share before node-2 has said what it has", m.id)
+					t.Fatalf("%s serves the share before node-2 has reported its state", m.id)
 				}
 				f.rejoinNode(t, "node-2")
 				for range 3 {
@@ -175,7 +175,7 @@ func (h *chaosRun) restoreRandomState(t testing.TB) {
 	h.tracef("the state is restored, at %s first", nodes[0])
 	h.restoreClusterState(t, saved, nodes[0])
 	for _, id := range nodes[1:] {
-		h.tracef("%s joins again", id)
+		h.tracef("%s rejoins", id)
 		h.rejoinNode(t, id)
 	}
 	for range 5 {

@@ -28,7 +28,7 @@ func TestStepTimeoutScalesWithSize(t *testing.T) {
 				want: &Want{Replica: &cairn.Replica{}},
 			}
 			if got := p.stepTimeout(tc.op); got != tc.want {
-				t.Errorf("%v, want %v", got, tc.want)
+				t.Errorf("stepTimeout() = %v, want %v", got, tc.want)
 			}
 		})
 	}

@@ -52,7 +52,7 @@ func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
 			case m.id == "node-2" && f.broken[name] != nil:
 				return f.broken[name]
 			}
-			return m.step(ctx, name, change)
+			return m.runStep(ctx, name, change)
 		}
 	}
 	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {

@@ -115,7 +115,7 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 		reconcile()
 		reconcile()
 	}
-	wantBackups("after days", "26 05:20, 28 07:20")
+	wantBackups("after several days", "26 05:20, 28 07:20")
 	s.now, s.fail = s.now.Add(24*time.Hour), cairn.ErrUnavailable
 	if _, err := a.Reconcile(t.Context(), "s"); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("unavailable repository: %v", err)
@@ -125,7 +125,7 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 		return len(slices.Collect(KeysToWake(m.View(), node, changes)))
 	}
 	if share := []fsm.Change{{Table: fsm.TableShares, Key: "s"}}; woken("n1", share) != 1 || woken("n1", nil) != 1 || woken("n2", share) != 0 || woken("n1", []fsm.Change{}) != 0 {
-		t.Error("woken where the share is not served, or not woken where it is")
+		t.Error("KeysToWake must yield the actor only on the active node, and only for changes that affect the share")
 	}
 	m.mustApply(&fsm.PlanBackups{Share: "s"})
 	s.fail = nil

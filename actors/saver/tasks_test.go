@@ -18,7 +18,7 @@ import (
 // node runs the share actor of n1 on the real runtime, with an in-memory repository.
 type node struct {
 	*machine
-	Copier // Nil. Supplies the methods that the tests do not call.
+	Copier // Always nil; embedded to supply the methods that the tests do not call.
 
 	mu     sync.Mutex
 	saved  []Backup

@@ -15,7 +15,7 @@ import (
 // The actions for volume imports and exports.
 const (
 	ExpireLease Action = "expire lease"
-	Import      Action = "import" // A long step.
+	Import      Action = "import" // Import is a long step, which a Worker runs.
 )
 
 // importPollInterval is how often a running import polls the local view for the client's progress.

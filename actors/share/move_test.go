@@ -19,7 +19,7 @@ func TestHeldMoveCompletesAfterCutover(t *testing.T) {
 	}
 	f.reconcile(f.first)
 	if step := f.machine.View().StepOf(f.machine.View().Move("s")); step != fsm.MoveHeld {
-		t.Errorf("a move that is held is %s", step)
+		t.Errorf("step of a held move = %s, want fsm.MoveHeld", step)
 	}
 	f.mustApply(&fsm.CutOver{Share: "s", Move: "m"})
 	for range 4 {
@@ -28,7 +28,7 @@ func TestHeldMoveCompletesAfterCutover(t *testing.T) {
 	}
 	view := f.machine.View()
 	if move := view.Move("s"); move.State != cairn.TaskSucceeded || view.Share("s").Active != "r3" || view.Replica("r1") != nil || view.Replica("r2") == nil {
-		t.Errorf("the share is at %s after %+v", view.Share("s").Active, move)
+		t.Errorf("active replica = %s after move %+v, want r3 and a completed move", view.Share("s").Active, move)
 	}
 }
 
@@ -44,7 +44,7 @@ func TestMoveCoolsDownAfterCancelledPromotion(t *testing.T) {
 	}
 	task := f.machine.View().Task("s")
 	if !task.Running() {
-		t.Fatalf("in sync, but the task is %+v", task)
+		t.Fatalf("task = %+v after the target got in sync, want a running promotion", task)
 	}
 	f.mustApply(&fsm.StopTask{Share: "s", Task: task.ID})
 	f.reportReplicas()

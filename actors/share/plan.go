@@ -43,7 +43,7 @@ type Step struct {
 // responsible for.
 type Runner int
 
-// The runners. DESIGN.md lists their steps.
+// The components that run a plan. DESIGN.md lists the steps of each.
 const (
 	ByShare   Runner = iota // The share's actor.
 	ByGroup                 // The actor of the share's group.

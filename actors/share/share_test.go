@@ -160,7 +160,7 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 		f.reconcile(f.first)
 	}
 	f.reconcile(f.first)
-	f.wantSnapshots("after days", "manual auto-20261228-0220 auto-20261228-0720")
+	f.wantSnapshots("after several days", "manual auto-20261228-0220 auto-20261228-0720")
 }
 
 // TestStaleViewDeletesNoSnapshots checks that a node does not expire snapshots by a stale schedule

@@ -22,7 +22,7 @@ func interleaveCoroutines(seed uint64) (order []int, hash uint64) {
 	return order, w.Hash()
 }
 
-func TestSeedDecidesTheOrder(t *testing.T) {
+func TestSeedDeterminesCoroutineOrder(t *testing.T) {
 	distinct := make(map[uint64]bool)
 	for seed := range uint64(50) {
 		order, hash := interleaveCoroutines(seed)
@@ -71,7 +71,7 @@ func TestRunUntilStopsAtConditionOrLimit(t *testing.T) {
 	tick = func() { n++; w.AfterFunc(time.Second, tick) }
 	tick()
 	if !w.RunUntil(func() bool { return n == 10 }, 1000) || n != 10 {
-		t.Errorf("stopped at %d", n)
+		t.Errorf("RunUntil stopped at n = %d, want 10", n)
 	}
 	if w.RunUntil(func() bool { return false }, 7) {
 		t.Error("a condition that never holds was met")
