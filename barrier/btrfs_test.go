@@ -13,8 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestGroupSnapshotPreservesWriteOrderOnBtrfs needs root. It runs in a child process with its own
-// mount namespace, and mounts one btrfs file system per node.
+// TestGroupSnapshotPreservesWriteOrderOnBtrfs checks the write order on one btrfs file system per
+// node. It needs root, and runs in a child process with its own mount namespace.
 func TestGroupSnapshotPreservesWriteOrderOnBtrfs(t *testing.T) {
 	const inside = "CAIRN_TEST_MOUNT"
 	if os.Geteuid() != 0 {
@@ -29,7 +29,7 @@ func TestGroupSnapshotPreservesWriteOrderOnBtrfs(t *testing.T) {
 		return
 	}
 	mustSucceed(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
-	for name, nodes := range map[string][]cairn.NodeID{"both on one node": oneNode, "both on three nodes": threeNodes} {
+	for name, nodes := range map[string][]cairn.NodeID{"both protocols on one node": oneNode, "both protocols on three nodes": threeNodes} {
 		t.Run(name, func(t *testing.T) { testWriteOrder(t, nodes, bothProtocols, btrfsPoolOpener(t)) })
 	}
 }

@@ -212,11 +212,11 @@ func TestGroupSnapshotPreservesWriteOrder(t *testing.T) {
 		nodes     []cairn.NodeID
 		protocols []cairn.Protocol
 	}{
-		"webdav on one node":  {oneNode, bothProtocols[:1]},
-		"nbd on one node":     {oneNode, bothProtocols[1:]},
-		"both on one node":    {oneNode, bothProtocols},
-		"both on three nodes": {threeNodes, bothProtocols},
-		"webdav on three":     {threeNodes, bothProtocols[:1]},
+		"webdav on one node":            {oneNode, bothProtocols[:1]},
+		"nbd on one node":               {oneNode, bothProtocols[1:]},
+		"both protocols on one node":    {oneNode, bothProtocols},
+		"both protocols on three nodes": {threeNodes, bothProtocols},
+		"webdav on three nodes":         {threeNodes, bothProtocols[:1]},
 	} {
 		t.Run(name, func(t *testing.T) { testWriteOrder(t, c.nodes, c.protocols, dirPoolOpener(t)) })
 	}
@@ -238,7 +238,7 @@ func testWriteOrder(t *testing.T, nodes []cairn.NodeID, protocols []cairn.Protoc
 			good++
 			longest = max(longest, time.Duration(gs.Held))
 		}
-		t.Logf("%d records, clients were held for %s at most", g.acknowledged.Load(), longest)
+		t.Logf("%d records, writes were quiesced for at most %s", g.acknowledged.Load(), longest)
 	})
 }
 
@@ -264,7 +264,7 @@ func TestCheckDetectsSequentialSnapshots(t *testing.T) {
 	runDuringWrites(g, func() {
 		gs := g.waitForSnapshot(g.requestSnapshot())
 		if _, err := g.checkWriteOrder(gs); err == nil {
-			t.Fatalf("the check finds nothing: %+v", gs)
+			t.Fatalf("checkWriteOrder() = nil for sequential snapshots, want an error: %+v", gs)
 		} else {
 			t.Log(err)
 		}
@@ -329,7 +329,7 @@ func TestWritesResumeIfCoordinatorStalls(t *testing.T) {
 	}), threeNodes[:2], bothProtocols, 2)
 	runDuringWrites(g, func() {
 		if gs := g.waitForSnapshot(g.requestSnapshot()); gs.Fault.Code != cairn.FaultTimeout {
-			t.Errorf("the group snapshot that was released too late is %+v", gs)
+			t.Errorf("group snapshot after the quiesce limit expired = %+v, want a timeout fault", gs)
 		}
 	})
 }

@@ -360,7 +360,7 @@ func TestMissingPoolCausesFailover(t *testing.T) {
 		f.wantActive("elsewhere", 3)
 		f.wantReason(c, "m", "type manual leaves failover to an operator")
 		if _, err := c.Force(t.Context(), fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, "forced", ""); err != nil || len(f.leaseEvents) > 0 {
-			t.Errorf("by force: %v; healthy shares of the node stopped: %v", err, f.leaseEvents)
+			t.Errorf("Force() = %v with lease events %v; want success without withholding a lease", err, f.leaseEvents)
 		}
 		f.wantActive("forced", 2)
 
@@ -369,9 +369,9 @@ func TestMissingPoolCausesFailover(t *testing.T) {
 			Keep: cairn.SnapshotID(newID()), Forced: true, Missing: true,
 		}
 		setPoolFault("")
-		result, err := f.apply(fsm.Meta{Actor: "cluster"}, &fsm.FailoverShares{Failovers: []fsm.Failover{late}})
+		result, err := f.applyCommand(fsm.Meta{Actor: "cluster"}, &fsm.FailoverShares{Failovers: []fsm.Failover{late}})
 		if err != nil || len(result.Each) != 1 || !errors.Is(result.Each[0], cairn.ErrStale) {
-			t.Errorf("taken over although the pool is there again: %v, %v", result.Each, err)
+			t.Errorf("failover after the pool returned = %v, %v; want cairn.ErrStale", result.Each, err)
 		}
 	})
 }

@@ -153,7 +153,7 @@ func (c *Controller) Run(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		select {
-		case <-t.outages.wake: // Already signalled at the start, so the first round runs immediately.
+		case <-t.outages.wake: // This channel is already signalled at the start, so the first round runs immediately.
 		case <-tick.C:
 		case <-ctx.Done():
 			return

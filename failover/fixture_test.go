@@ -99,7 +99,7 @@ func newPool(id cairn.NodeID) cairn.Pool {
 
 func fakeHash() []byte { return bytes.Repeat([]byte{7}, 32) }
 
-func (f *fixture) apply(meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+func (f *fixture) applyCommand(meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	data := fsm.Encode(meta, c)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -110,7 +110,7 @@ func (f *fixture) apply(meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 // mustApply applies a command as an admin user, without recording it as a proposal.
 func (f *fixture) mustApply(c fsm.Command) {
 	f.Helper()
-	result, err := f.apply(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
+	result, err := f.applyCommand(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
 	if err := errors.Join(append(result.Each, err, result.Err)...); err != nil {
 		f.Fatalf("%T: %v", c, err)
 	}
@@ -198,11 +198,11 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Re
 			return fsm.Result{}, err
 		}
 		if err != nil {
-			_, _ = f.apply(meta, c) // Apply the command, but lose the response.
+			_, _ = f.applyCommand(meta, c) // Apply the command, but lose the response.
 			return fsm.Result{}, err
 		}
 	}
-	return f.apply(meta, c)
+	return f.applyCommand(meta, c)
 }
 
 func describeCommand(c fsm.Command) string {

@@ -23,19 +23,19 @@ func TestForceChoosesAndValidatesTarget(t *testing.T) {
 		active  int
 		window  time.Duration
 	}{
-		{"the freshest", "", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 40*time.Second) }, nil, "", 3, 40 * time.Second},
-		{"the named one", "a-2", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 2*time.Second) }, nil, "", 2, time.Second},
-		{"one that is out of sync", "a-2", func(f *fixture) {
+		{"freshest standby", "", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 40*time.Second) }, nil, "", 3, 40 * time.Second},
+		{"named standby", "a-2", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 2*time.Second) }, nil, "", 2, time.Second},
+		{"named standby is out of sync", "a-2", func(f *fixture) {
 			f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
 			f.setSyncPoint("a", 2, 1, 1, time.Hour)
 		}, nil, "", 2, time.Hour},
-		{"a node that is down", "a-2", func(f *fixture) { f.markNodeDown(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
-		{"silent", "a-2", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "node n2 does not report the lag", 1, 0},
-		{"one of two is silent", "", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "name a replica to continue without", 1, 0},
-		{"the other one of two", "a-3", func(f *fixture) { f.slow["n2"] = time.Hour }, nil, "", 3, time.Second},
+		{"named standby's node is down", "a-2", func(f *fixture) { f.markNodeDown(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
+		{"named standby does not respond", "a-2", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "node n2 does not report the lag", 1, 0},
+		{"one of two standbys does not respond", "", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "name a replica to continue without", 1, 0},
+		{"named standby responds and the other does not", "a-3", func(f *fixture) { f.slow["n2"] = time.Hour }, nil, "", 3, time.Second},
 		{"no sync point", "a-2", func(f *fixture) { clear(f.states) }, cairn.ErrPrecondition, "no replica has a sync point", 1, 0},
-		{"the active one", "a-1", func(*fixture) {}, cairn.ErrInvalid, "is the active replica already", 1, 0},
-		{"another share's", "b-2", func(*fixture) {}, cairn.ErrNotFound, "has no replica", 1, 0},
+		{"active replica", "a-1", func(*fixture) {}, cairn.ErrInvalid, "is the active replica already", 1, 0},
+		{"replica of another share", "b-2", func(*fixture) {}, cairn.ErrNotFound, "has no replica", 1, 0},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -53,7 +53,7 @@ func TestForceChoosesAndValidatesTarget(t *testing.T) {
 				f.wantActive("a", test.active)
 				want := []string{"n1 withheld, commands 0", "n1 released at true, commands 1"}
 				if test.want == nil && !slices.Equal(f.leaseEvents, want) || test.want != nil && len(f.leaseEvents) > 0 {
-					t.Errorf("leases: %q; want %q around the command, and nothing without one", f.leaseEvents, want)
+					t.Errorf("lease events = %q, want %q around a proposal and none without one", f.leaseEvents, want)
 				}
 			})
 		})
@@ -80,7 +80,7 @@ func TestForceAbortsAndReleasesLease(t *testing.T) {
 				before := len(f.commands)
 				_, err := f.newController().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
 				if err == nil || len(f.leaseEvents) != 2 {
-					t.Errorf("error %v after %q, leases %q; want a refusal and the lease given back", err, f.commands[before:], f.leaseEvents)
+					t.Errorf("error %v after %q, lease events %q; want an error and a released lease", err, f.commands[before:], f.leaseEvents)
 				}
 			})
 		})
