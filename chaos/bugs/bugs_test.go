@@ -103,8 +103,9 @@ func TestEveryBugCompiles(t *testing.T) {
 	}
 }
 
-// TestRepro plants the bugs named in CAIRN_BUGS and expects their searches to find them. The value
-// "all" selects every bug that is found quickly, and "sample" selects an eighth of those.
+// TestRepro plants the bugs named in CAIRN_BUGS and expects the test that each patch names to
+// detect its bug. The value "all" selects every bug that is found quickly, and "sample" selects an
+// eighth of those.
 func TestRepro(t *testing.T) {
 	selection := os.Getenv("CAIRN_BUGS")
 	if selection == "" {
@@ -124,7 +125,7 @@ func TestRepro(t *testing.T) {
 		}
 	}
 	for _, b := range all {
-		t.Run(b.name, func(t *testing.T) { b.mustBeFound(t, budget) })
+		t.Run(b.name, func(t *testing.T) { b.requireDetected(t, budget) })
 	}
 }
 
@@ -142,9 +143,9 @@ func sampleBugs(t *testing.T, all []*bug, n uint64) []*bug {
 	return some
 }
 
-// mustBeFound reruns the bug's search with new seeds until it fails with the expected message. It
-// fails the test if that takes longer than budget.
-func (b *bug) mustBeFound(t *testing.T, budget time.Duration) {
+// requireDetected reruns the test that should detect the planted bug, with new seeds, until it
+// fails with the expected message. It fails t if that takes longer than budget.
+func (b *bug) requireDetected(t *testing.T, budget time.Duration) {
 	search := filepath.Join(t.TempDir(), "search")
 	if out, err := runCommand(t.Context(), root, nil, "go", "test", "-c", "-overlay", b.writeOverlay(t), "-o", search, "./"+b.pkg); err != nil {
 		t.Fatalf("the search does not compile: %v\n%s", err, out)
@@ -160,7 +161,8 @@ func (b *bug) mustBeFound(t *testing.T, budget time.Duration) {
 	began := time.Now()
 	first := testseed.Get(t)
 	for tries := uint64(1); ; tries++ {
-		seed := first + (tries-1)*1000 // A search also uses the seeds after its own, so leave a gap.
+		// The detecting test also uses the seeds after its own, so leave a gap.
+		seed := first + (tries-1)*1000
 		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed)}, b.env...)
 		out, err := runCommand(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
 		var failed *exec.ExitError

@@ -14,16 +14,16 @@ import (
 type bug struct {
 	name        string
 	description string         // description of the defect
-	pkg         string         // package of the search, relative to the repository root
-	run         string         // pattern that selects the search's tests
-	env         []string       // environment variables for the search
-	finds       *regexp.Regexp // pattern that the output of the failing search must match
-	timeToFind  string         // time that the search needed; "" if too slow for routine runs
+	pkg         string         // package of the test that must detect the bug, relative to the repository root
+	run         string         // -run pattern that selects the detecting test
+	env         []string       // environment variables for the detecting test
+	finds       *regexp.Regexp // pattern that the output of the failing test must match
+	timeToFind  string         // time needed to detect the bug; "" if too slow for routine runs
 	files       []filePatch
 }
 
 type filePatch struct {
-	path  string // relative to the repository root
+	path  string // path of the file, relative to the repository root
 	hunks []hunk
 }
 

@@ -26,7 +26,7 @@ type Config struct {
 	User        string // user of an access rule; "" for address-based rules
 	Password    string
 	Connections int           // maximum number of open connections; 1 if 0
-	Timeout     time.Duration // per request, including its body; 1 minute if 0
+	Timeout     time.Duration // limit for one request, including its body; 1 minute if 0
 	Source      netip.Addr    // local address of connections; chosen by the system if zero
 }
 

@@ -117,7 +117,7 @@ func TestListRejectsTruncatedResponse(t *testing.T) {
 		_, _ = io.WriteString(w, answer)
 	})))
 	if tree, err := client.List(t.Context()); err != nil || tree.Files["a"] != 7 {
-		t.Fatalf("the whole list: %v, %v", tree, err)
+		t.Fatalf("List() of a complete response = %v, %v", tree, err)
 	}
 	for _, cut := range []int{0, len(whole) / 2, strings.Index(whole, "</D:multistatus>")} {
 		answer = whole[:cut]
@@ -134,7 +134,7 @@ func TestLockRefreshUnlock(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := client.Put(ctx, "file", strings.NewReader("x"), 1); StatusOf(err) != http.StatusLocked {
-		t.Errorf("without the token: %v, want 423", err)
+		t.Errorf("write without the lock token: %v, want 423", err)
 	}
 	if err := client.PutLocked(ctx, "file", token, strings.NewReader("x"), 1); err != nil {
 		t.Error(err)
@@ -149,6 +149,6 @@ func TestLockRefreshUnlock(t *testing.T) {
 		t.Errorf("refresh of a released lock: %v, want 412", err)
 	}
 	if err := client.Put(ctx, "file", strings.NewReader("x"), 1); err != nil {
-		t.Errorf("after the lock: %v", err)
+		t.Errorf("write after Unlock: %v, want nil", err)
 	}
 }

@@ -130,14 +130,14 @@ func TestFaultsAffectOnlyModifications(t *testing.T) {
 	} {
 		d.Set(Fault{Err: syscall.EIO})
 		if err := change.do(); !errors.Is(err, syscall.EIO) {
-			t.Errorf("%s on a disk that fails: %v", change.name, err)
+			t.Errorf("%s on a failing disk: got error %v, want the injected one", change.name, err)
 		}
 		d.Set(Fault{Hang: true})
 		done := make(chan error, 1)
 		go func() { done <- change.do() }()
 		select {
 		case err := <-done:
-			t.Errorf("%s on a disk that hangs has ended: %v", change.name, err)
+			t.Errorf("%s on a hanging disk returned %v, want it to block", change.name, err)
 		case <-time.After(20 * time.Millisecond):
 		}
 		if got, err := os.ReadFile(path); err != nil || change.name != "write" && string(got) != "before" {
@@ -151,7 +151,7 @@ func TestFaultsAffectOnlyModifications(t *testing.T) {
 	if pieces := (&handle{disk: d}); true {
 		d.Set(Fault{Err: syscall.EIO})
 		if _, errno := pieces.Writev(t.Context(), [][]byte{{1}, {2}}, 0); errno != syscall.EIO {
-			t.Errorf("a write in pieces to a disk that fails: %v", errno)
+			t.Errorf("Writev() on a failing disk = %v, want the injected error", errno)
 		}
 	}
 	d.Set(Fault{Delay: 30 * time.Millisecond})
@@ -197,7 +197,7 @@ func TestSupportsDirPoolOperations(t *testing.T) {
 	must(t, os.WriteFile(b, []byte("b"), 0o600))
 	must(t, renameExchange(a, b))
 	if err := unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_NOREPLACE); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("a rename that must not replace: %v", err)
+		t.Errorf("rename with RENAME_NOREPLACE: got error %v, want EEXIST", err)
 	}
 	if got, err := os.ReadFile(filepath.Join(backing, "a")); err != nil || string(got) != "b" {
 		t.Errorf("after the exchange: %q (%v)", got, err)
@@ -208,13 +208,13 @@ func TestSupportsDirPoolOperations(t *testing.T) {
 	must(t, unix.Stat(filepath.Join(dir, "hard"), &other))
 	must(t, unix.Stat(filepath.Join(backing, "a"), &space))
 	if one.Ino != other.Ino || one.Nlink != 2 || one.Ino != space.Ino || one.Ctim != space.Ctim {
-		t.Errorf("a hard link is %+v, and what it was made of %+v; below it is %+v", other, one, space)
+		t.Errorf("hard link = %+v, original = %+v, backing file = %+v", other, one, space)
 	}
 	var at, below unix.Statfs_t
 	must(t, unix.Statfs(dir, &at))
 	must(t, unix.Statfs(backing, &below))
 	if at.Blocks*uint64(at.Frsize) != below.Blocks*uint64(below.Frsize) {
-		t.Errorf("a disk of %d blocks, want %d", at.Blocks, below.Blocks)
+		t.Errorf("disk size = %d blocks, want %d", at.Blocks, below.Blocks)
 	}
 	must(t, withWritableFD(b, func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) }))
 	in, err := os.Open(a)
@@ -224,7 +224,7 @@ func TestSupportsDirPoolOperations(t *testing.T) {
 		t.Error("FICLONE succeeded, but is documented as unsupported")
 	}
 	if _, err := d.DropUnsynced(false); err == nil {
-		t.Error("a lasting disk has lost what was not synced")
+		t.Error("DropUnsynced() succeeded on a disk from MountLasting, want an error")
 	}
 }
 

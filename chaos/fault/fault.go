@@ -29,7 +29,7 @@ type World struct {
 	// nil if servers never change version.
 	Versions []string
 	API      *client.Client
-	Guest    string // name of the node whose disks may be wiped; "" if none
+	Guest    string // name of the spare node, whose disks may be wiped; "" if none
 	Log      func(format string, args ...any)
 
 	mu    sync.Mutex

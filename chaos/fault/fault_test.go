@@ -51,10 +51,10 @@ func TestChooseSkipsUnsupportedFaults(t *testing.T) {
 				names = append(names, f.Name)
 			}
 			if got := strings.Join(names, ","); got != test.chosen {
-				t.Errorf("chosen: %s, want %s", got, test.chosen)
+				t.Errorf("chosen faults = %s, want %s", got, test.chosen)
 			}
 			if got := strings.Join(cannot, "; "); !strings.HasPrefix(got, test.cannot) || (got == "") != (test.cannot == "") {
-				t.Errorf("cannot: %s, want %s", got, test.cannot)
+				t.Errorf("unsupported faults = %s, want %s", got, test.cannot)
 			}
 		})
 	}
@@ -127,13 +127,13 @@ func TestPoolFaultsAffectOnlyPoolWrites(t *testing.T) {
 		if c.isExpected == nil {
 			select {
 			case err := <-changed:
-				t.Errorf("%s: a change has ended: %v", c.fault, err)
+				t.Errorf("%s: a write returned %v, want it to block", c.fault, err)
 				changed <- nil
 			case <-time.After(20 * time.Millisecond):
 			}
 		}
 		if err := heal(t.Context()); err != nil {
-			t.Errorf("%s is not over: %v", c.fault, err)
+			t.Errorf("%s: heal() = %v, want nil", c.fault, err)
 		}
 		if c.isExpected == nil {
 			if err := <-changed; err != nil {
@@ -145,6 +145,6 @@ func TestPoolFaultsAffectOnlyPoolWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if all, err := s.ListPoolContents(); err != nil || len(all) > 0 {
-		t.Errorf("a new disk holds %v (%v)", all, err)
+		t.Errorf("new disk contains %v (%v), want nothing", all, err)
 	}
 }

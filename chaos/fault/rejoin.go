@@ -16,74 +16,74 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// removeAndRejoin drains the guest node, removes it from the cluster, wipes its disks and joins it
+// removeAndRejoin drains the spare node, removes it from the cluster, wipes its disks and joins it
 // again. A second machine concurrently tries to join with the same token.
 func removeAndRejoin(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
-	guest := w.Cluster.Server(w.Guest)
+	spare := w.Cluster.Server(w.Guest)
 	heal := func(ctx context.Context) error {
-		if guest.Running() {
+		if spare.Running() {
 			return nil
 		}
-		return w.rejoinWithEmptyDisks(ctx, guest)
+		return w.rejoinWithEmptyDisks(ctx, spare)
 	}
-	if err := w.drainAndWait(ctx, guest); err != nil {
-		return func(context.Context) error { return ensureRunning(guest) }, err
+	if err := w.drainAndWait(ctx, spare); err != nil {
+		return func(context.Context) error { return ensureRunning(spare) }, err
 	}
-	if err := guest.Kill(); err != nil {
+	if err := spare.Kill(); err != nil {
 		return heal, err
 	}
 	return heal, heal(ctx)
 }
 
-// drainAndWait drains the guest node and waits until it has no active replica.
-func (w *World) drainAndWait(ctx context.Context, guest *local.Server) error {
-	if _, err := w.API.Nodes().DrainNode(ctx, &cairnv1.DrainNodeRequest{Node: guest.Name}); err != nil {
+// drainAndWait drains the spare node and waits until it has no active replica.
+func (w *World) drainAndWait(ctx context.Context, spare *local.Server) error {
+	if _, err := w.API.Nodes().DrainNode(ctx, &cairnv1.DrainNodeRequest{Node: spare.Name}); err != nil {
 		return err
 	}
-	return local.Await(ctx, "no active replica on "+guest.Name, func(ctx context.Context) (bool, error) {
+	return local.Await(ctx, "no active replica on "+spare.Name, func(ctx context.Context) (bool, error) {
 		shares, err := w.API.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*"})
 		for _, share := range shares.GetShares() {
-			if replicas := share.GetReplicas(); len(replicas) > 0 && replicas[0].GetNode() == guest.Name {
-				return false, fmt.Errorf("share %s is at %s", share.GetName(), guest.Name)
+			if replicas := share.GetReplicas(); len(replicas) > 0 && replicas[0].GetNode() == spare.Name {
+				return false, fmt.Errorf("share %s is at %s", share.GetName(), spare.Name)
 			}
 		}
 		return err == nil, err
 	})
 }
 
-// rejoinWithEmptyDisks removes the stopped guest node, wipes it, joins it again and starts it. It
+// rejoinWithEmptyDisks removes the stopped spare node, wipes it, joins it again and starts it. It
 // can be retried after a failure at any step.
-func (w *World) rejoinWithEmptyDisks(ctx context.Context, guest *local.Server) error {
+func (w *World) rejoinWithEmptyDisks(ctx context.Context, spare *local.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	_, err := w.API.Nodes().RemoveNode(ctx, &cairnv1.RemoveNodeRequest{Node: guest.Name, Force: true})
+	_, err := w.API.Nodes().RemoveNode(ctx, &cairnv1.RemoveNodeRequest{Node: spare.Name, Force: true})
 	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
-		return fmt.Errorf("remove %s: %w", guest.Name, err)
+		return fmt.Errorf("remove %s: %w", spare.Name, err)
 	}
-	if err := w.wipeDisks(ctx, guest); err != nil {
+	if err := w.wipeDisks(ctx, spare); err != nil {
 		return err
 	}
-	if err := w.deleteJoinTokens(ctx, guest.Name); err != nil {
+	if err := w.deleteJoinTokens(ctx, spare.Name); err != nil {
 		return err
 	}
-	resp, err := w.API.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: guest.Name})
+	resp, err := w.API.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: spare.Name})
 	if err != nil {
-		return fmt.Errorf("token for %s: %w", guest.Name, err)
+		return fmt.Errorf("token for %s: %w", spare.Name, err)
 	}
-	if err := w.raceToJoin(ctx, guest, resp); err != nil {
+	if err := w.raceToJoin(ctx, spare, resp); err != nil {
 		_, deleteErr := w.API.Nodes().DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: resp.GetId()})
 		return errors.Join(err, deleteErr)
 	}
-	return guest.Start()
+	return spare.Start()
 }
 
-func (w *World) wipeDisks(ctx context.Context, guest *local.Server) error {
+func (w *World) wipeDisks(ctx context.Context, spare *local.Server) error {
 	w.mu.Lock()
 	w.wiped = true
 	w.mu.Unlock()
-	dirs := []string{guest.DataDir(), guest.PoolDir()}
+	dirs := []string{spare.DataDir(), spare.PoolDir()}
 	if w.Disks != nil { // Only the btrfs tool can delete btrfs snapshots, so mount a new pool instead.
-		if err := w.Disks.mountPool(ctx, guest); err != nil {
+		if err := w.Disks.mountPool(ctx, spare); err != nil {
 			return fmt.Errorf("wipe: %w", err)
 		}
 		dirs = dirs[:1]
@@ -119,11 +119,11 @@ func (w *World) deleteJoinTokens(ctx context.Context, name string) error {
 	return nil
 }
 
-// raceToJoin joins the guest and an impostor with the same name concurrently, using one token. If
-// the impostor wins, this attempt fails. The impostor never starts and so never announces itself,
-// and the next attempt uses a new token.
-func (w *World) raceToJoin(ctx context.Context, guest *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
-	impostor, remove, err := guest.Impostor()
+// raceToJoin concurrently joins the spare node and an impostor with the same name, using one token.
+// If the impostor wins, this attempt fails. The impostor never starts and so never announces
+// itself, and the next attempt uses a new token.
+func (w *World) raceToJoin(ctx context.Context, spare *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
+	impostor, remove, err := spare.Impostor()
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (w *World) raceToJoin(ctx context.Context, guest *local.Server, token *cair
 	}()
 	var group sync.WaitGroup
 	var errs [2]error
-	for i, machine := range []*local.Server{guest, impostor} {
+	for i, machine := range []*local.Server{spare, impostor} {
 		group.Go(func() {
 			errs[i] = w.Cluster.Enrol(ctx, machine, token.GetToken())
 			w.recordJoin(model.Join{Token: token.GetId(), Machine: machine.Dir, Joined: errs[i] == nil})
@@ -142,7 +142,7 @@ func (w *World) raceToJoin(ctx context.Context, guest *local.Server, token *cair
 	}
 	group.Wait()
 	if errs[0] != nil {
-		return fmt.Errorf("rejoin %s: %w", guest.Name, errs[0])
+		return fmt.Errorf("rejoin %s: %w", spare.Name, errs[0])
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func (s *wrappedTool) setFault(what func(string, *rand.Rand) error) {
 	}
 }
 
-func (s *wrappedTool) run(ctx context.Context) (string, error) {
+func (s *wrappedTool) runTool(ctx context.Context) (string, error) {
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: s.path, Args: []string{"an argument"}, Stdin: []byte("and more")})
 	return string(result.Stdout), err
 }
@@ -54,7 +54,7 @@ func (s *wrappedTool) run(ctx context.Context) (string, error) {
 // checkRunsNormally checks that the wrapper passes arguments, input and output through unchanged.
 func (s *wrappedTool) checkRunsNormally() {
 	s.t.Helper()
-	if out, err := s.run(s.t.Context()); out != "1 an argument\nand more" || err != nil {
+	if out, err := s.runTool(s.t.Context()); out != "1 an argument\nand more" || err != nil {
 		s.t.Errorf("a tool without a fault returned %q, %v", out, err)
 	}
 }
@@ -89,13 +89,13 @@ func TestToolFaultsSetExitStatus(t *testing.T) {
 			s.checkRunsNormally()
 			s.hasRun()
 			s.setFault(test.ails)
-			_, err := s.run(t.Context())
+			_, err := s.runTool(t.Context())
 			var exit *tool.ExitError
 			if !errors.As(err, &exit) || exit.Code != test.want.Code || exit.Signal != test.want.Signal {
-				t.Errorf("the tool ends with %v, want code %d, signal %v", err, test.want.Code, test.want.Signal)
+				t.Errorf("tool error = %v, want code %d, signal %v", err, test.want.Code, test.want.Signal)
 			}
 			if s.hasRun() != test.runs {
-				t.Errorf("the tool got to its end: %t, want %t", !test.runs, test.runs)
+				t.Errorf("tool ran to completion = %t, want %t", !test.runs, test.runs)
 			}
 			if err := errors.Join(clearToolFault(faultFile(s.path)), clearToolFault(faultFile(s.path))); err != nil {
 				t.Error(err)
@@ -112,8 +112,8 @@ func TestHangingToolTimesOutOrResumes(t *testing.T) {
 	s.setFault(makeToolHang)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if _, err := s.run(ctx); !errors.Is(err, cairn.ErrTimeout) || s.hasRun() {
-		t.Errorf("a tool that hangs: %v", err)
+	if _, err := s.runTool(ctx); !errors.Is(err, cairn.ErrTimeout) || s.hasRun() {
+		t.Errorf("hanging tool: unexpected result %v", err)
 	}
 	hanging, err := tool.Start(tool.Spec{Name: s.path})
 	if err != nil {
@@ -127,7 +127,7 @@ func TestHangingToolTimesOutOrResumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.hasRun() {
-		t.Error("a tool that hangs has run")
+		t.Error("the tool ran although its wrapper should hang")
 	}
 	if err := clearToolFault(faultFile(s.path)); err != nil {
 		t.Fatal(err)
@@ -154,6 +154,6 @@ func TestToolDiesMidwayOrAfterFinishing(t *testing.T) {
 		seen[how] = true
 	}
 	if len(seen) != 2 || !seen["dies"] || !seen["done"] {
-		t.Errorf("it dies in these ways: %v", seen)
+		t.Errorf("kill modes = %v, want both", seen)
 	}
 }

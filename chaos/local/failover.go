@@ -84,7 +84,7 @@ func (c *Cluster) newWriters(ctx context.Context, share string, leader *Server) 
 			return nil, err
 		}
 		w := writer{s, api, share, "warm"}
-		if err := w.write(ctx, uuid.NewString()); err != nil {
+		if err := w.updateMetadata(ctx, uuid.NewString()); err != nil {
 			return nil, fmt.Errorf("write through %s before the kill: %w", s.Name, err)
 		}
 		w.value = strconv.Itoa(i) + "-" + uuid.NewString()
@@ -96,7 +96,7 @@ func (c *Cluster) newWriters(ctx context.Context, share string, leader *Server) 
 // metadataKey returns the metadata key that this writer sets.
 func (w writer) metadataKey() string { return "failover-" + w.server.Name }
 
-func (w writer) write(ctx context.Context, token string) error {
+func (w writer) updateMetadata(ctx context.Context, token string) error {
 	_, err := w.api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{
 		Mutation: &cairnv1.Mutation{Token: token}, Share: w.share, SetMetadata: map[string]string{w.metadataKey(): w.value},
 	})
@@ -124,7 +124,7 @@ func awaitFirstWrite(ctx context.Context, writers []writer) (committedWrite, int
 			token := uuid.NewString()
 			for ctx.Err() == nil {
 				attempt, done := context.WithTimeout(ctx, attemptTimeout)
-				err := w.write(attempt, token)
+				err := w.updateMetadata(attempt, token)
 				done()
 				at := time.Now()
 				mu.Lock()

@@ -49,7 +49,7 @@ type Config struct {
 // and Close.
 type Cluster struct {
 	config Config
-	base   uint32 // the servers' addresses are base+1, base+2, …
+	base   uint32 // numeric IPv4 address just before the first server's
 	tools  tool.Runner
 	// repository is the backup section of the server configuration. AddRepository sets it.
 	repository string

@@ -40,9 +40,9 @@ type Server struct {
 	Log       string
 
 	executable  string
-	launcher    string                       // see Config.Launcher
-	repository  string                       // see AddRepository
-	clockOffset atomic.Int64                 // see SetClock
+	launcher    string                       // optional script that starts the process; see Config.Launcher
+	repository  string                       // backup section of the configuration; see AddRepository
+	clockOffset atomic.Int64                 // offset of the monotonic clocks; see SetClock
 	process     atomic.Pointer[tool.Process] // most recently started process; nil before the first start
 }
 

@@ -48,10 +48,10 @@ type Listing struct {
 	Fault string // error of the request; "" if the listing was complete
 }
 
-// Copy is one replica's instance of a snapshot that was reported as available.
+// Copy is one replica's instance of a snapshot that the API reported as available.
 type Copy struct {
 	Share, Snapshot, Node string
-	Counts                bool   // the replica is active or in sync
+	Counts                bool   // whether the replica is active or in sync, and so must have the snapshot
 	Sum                   string // checksum of the whole snapshot; "" if it is missing
 }
 

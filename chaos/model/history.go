@@ -30,7 +30,8 @@ const (
 // or a share's access rules. A removed entry may still be listed as Leaving for a while.
 const (
 	Put Kind = "set.put" // stores Value under Name; fails with Exists if the name has another value
-	Try Kind = "set.try" // acts like Set or like Put, depending on the server version
+	// Try acts like Set or like Put, depending on the server version.
+	Try Kind = "set.try"
 	// Add takes a Name and stores the assigned ID as its value. It fails with Exists if the name is
 	// in use.
 	Add     Kind = "set.add"

@@ -19,9 +19,9 @@ func (s State) Step(op Operation) (State, bool) {
 	var ok bool
 	known := op.Outcome == Known
 	if strings.HasPrefix(string(op.Kind), "set.") {
-		s.set, ok = s.set.step(op.Kind, op.Input, op.Output, known)
+		s.set, ok = s.set.applyOperation(op.Kind, op.Input, op.Output, known)
 	} else {
-		s.slot, ok = s.slot.step(op.Kind, op.Input, op.Output, known)
+		s.slot, ok = s.slot.applyOperation(op.Kind, op.Input, op.Output, known)
 	}
 	return s, ok
 }

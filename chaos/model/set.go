@@ -11,7 +11,7 @@ type set struct{ entries []entry }
 
 type entry struct {
 	name, value string
-	leaving     bool // removed, but not yet enforced by every node
+	leaving     bool // the entry is removed, but some nodes do not enforce the removal yet
 }
 
 func (s set) equal(other set) bool { return slices.Equal(s.entries, other.entries) }
@@ -24,9 +24,9 @@ func (s set) String() string {
 	return strings.Join(all, " ")
 }
 
-// find returns the named entry's value, whether it exists and is not being removed, and its index
-// or -1.
-func (s set) find(name string) (value string, exists bool, at int) {
+// findEntry returns the named entry's value, whether it exists and is not being removed, and its
+// index or -1.
+func (s set) findEntry(name string) (value string, exists bool, at int) {
 	at, found := slices.BinarySearchFunc(s.entries, name, func(e entry, name string) int { return strings.Compare(e.name, name) })
 	if !found {
 		return "", false, -1
@@ -44,12 +44,12 @@ func (s set) withEntry(name, value string, leaving bool) set {
 	return set{next}
 }
 
-func (s set) step(kind Kind, in Input, out Output, known bool) (set, bool) {
-	value, exists, at := s.find(in.Name)
+func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, bool) {
+	value, exists, at := s.findEntry(in.Name)
 	if known && out.Refusal != "" {
 		switch out.Refusal {
 		case NotFound:
-			// An entry with an unobserved ID may not be the requested one.
+			// An entry whose ID no client has seen yet may differ from the requested entry.
 			exists = exists && (in.ID == "" || in.ID == value)
 			return s, (kind == Get || kind == Remove) && !exists
 		case Exists:
@@ -93,7 +93,7 @@ func matchesID(value, id string) bool { return id == "" || value == "" || value 
 // are being removed are optional.
 func (s set) applyList(items []Item) (set, bool) {
 	for _, item := range items {
-		value, exists, _ := s.find(item.Name)
+		value, exists, _ := s.findEntry(item.Name)
 		if item.Leaving == exists || exists && !matchesID(value, item.Value) {
 			return s, false
 		}

@@ -16,8 +16,8 @@ const (
 	Precondition = "precondition not met"
 )
 
-// shareRow is a share in a slot. An empty ID means that the create request got no response and no
-// client has observed the share yet.
+// shareRow is the modelled state of one share. An empty ID means that the create request got no
+// response and no client has observed the share yet.
 type shareRow struct {
 	id, name, value string
 	size            int64
@@ -32,7 +32,7 @@ type snapshotRow struct {
 	deleting bool
 }
 
-// slot is the immutable state of the model of shares.
+// slot is the immutable modelled state of one project's shares and snapshots.
 type slot struct{ rows []shareRow }
 
 func (s slot) equal(other slot) bool {
@@ -97,10 +97,10 @@ func (s slot) observeAbsent(i int) (slot, bool) {
 	return s.withoutRow(i), s.rows[i].deleting
 }
 
-// step applies an operation atomically, and returns the new state and whether the response is
-// legal. Background work, such as a finished deletion, is assumed to have happened just before the
-// response that reveals it.
-func (s slot) step(kind Kind, in Input, out Output, known bool) (slot, bool) {
+// applyOperation applies an operation atomically, and returns the new state and whether the
+// response is legal. Background work, such as a finished deletion, is assumed to have happened just
+// before the response that reveals it.
+func (s slot) applyOperation(kind Kind, in Input, out Output, known bool) (slot, bool) {
 	if known && out.Refusal != "" {
 		return s.applyRejection(kind, in, out.Refusal)
 	}
@@ -208,7 +208,7 @@ func (s slot) observeShare(item Item) (slot, bool) {
 	}), true
 }
 
-// applyList reports whether items is a legal listing of all shares in the slot, and returns the
+// applyList reports whether items is a legal listing of all shares in the project, and returns the
 // resulting state.
 func (s slot) applyList(items []Item) (slot, bool) {
 	for _, item := range items {

@@ -37,7 +37,7 @@ type Network struct {
 	mu     sync.Mutex
 	cuts   map[*[]Wire]bool
 	losses map[Wire]int                    // packet loss in percent
-	delays map[[2]netip.Addr]time.Duration // by source and destination
+	delays map[[2]netip.Addr]time.Duration // latency by source and destination address
 }
 
 // Prepare sets up the current namespaces for a server network. It mounts a private /run for

@@ -83,23 +83,23 @@ func (c *Client) Put(ctx context.Context, name string, content []byte) error {
 			return err
 		}
 		for at := 0; at < len(content); at += chunkSize {
-			if err := c.write(ctx, name, state, at, content[at:min(at+chunkSize, len(content))]); err != nil {
+			if err := c.writeChunk(ctx, name, state, at, content[at:min(at+chunkSize, len(content))]); err != nil {
 				return err
 			}
 		}
-		_, err = c.call(ctx, c.opsOnFile(name, compound.Op(opClose).U32(c.seqID).Raw(state)))
+		_, err = c.callCompound(ctx, c.opsOnFile(name, compound.Op(opClose).U32(c.seqID).Raw(state)))
 		c.seqID++
 		return err
 	})
 }
 
-func (c *Client) write(ctx context.Context, name string, state []byte, at int, data []byte) error {
-	reply, err := c.call(ctx, c.opsOnFile(name, compound.Op(opWrite).Raw(state).U64(uint64(at)).U32(fileSync).Opaque(string(data))))
+func (c *Client) writeChunk(ctx context.Context, name string, state []byte, at int, data []byte) error {
+	reply, err := c.callCompound(ctx, c.opsOnFile(name, compound.Op(opWrite).Raw(state).U64(uint64(at)).U32(fileSync).Opaque(string(data))))
 	if err != nil {
 		return err
 	}
 	in := decoder{reply, nil}
-	if count, committed := in.u32(), in.u32(); in.err != nil || int(count) != len(data) || committed != fileSync {
+	if count, committed := in.readUint32(), in.readUint32(); in.err != nil || int(count) != len(data) || committed != fileSync {
 		return fmt.Errorf("%d of %d bytes are written, committed: %d: %w", count, len(data), committed, errors.Join(in.err, ErrAnswer))
 	}
 	return nil
@@ -110,21 +110,21 @@ func (c *Client) createAndOpen(ctx context.Context, name string) (state []byte, 
 	open := compound.Op(opOpen).U32(c.seqID).U32(accessWrite).U32(denyNothing).Raw(c.id).Opaque(c.config.Name)
 	open.U32(openCreate).U32(unchecked).U32(2).U32(0).U32(modeBit).U32(4).U32(0o644) // Set only the mode attribute.
 	open.U32(claimNull).Opaque(name)
-	reply, err := c.call(ctx, append(compound.Walk(c.path...), open))
+	reply, err := c.callCompound(ctx, append(compound.Walk(c.path...), open))
 	c.seqID++
 	if err != nil {
 		return nil, err
 	}
 	in := decoder{reply, nil}
-	state = in.bytes(stateBytes)
-	in.bytes(4 + 8 + 8) // Skip the directory's change info.
-	if in.u32()&confirmOpen == 0 || in.err != nil {
+	state = in.readBytes(stateBytes)
+	in.readBytes(4 + 8 + 8) // Skip the directory's change info.
+	if in.readUint32()&confirmOpen == 0 || in.err != nil {
 		return state, in.err
 	}
-	reply, err = c.call(ctx, c.opsOnFile(name, compound.Op(opOpenConfirm).Raw(state).U32(c.seqID)))
+	reply, err = c.callCompound(ctx, c.opsOnFile(name, compound.Op(opOpenConfirm).Raw(state).U32(c.seqID)))
 	c.seqID++
 	in = decoder{reply, err}
-	return in.bytes(stateBytes), in.err
+	return in.readBytes(stateBytes), in.err
 }
 
 // Get reads a whole file.
@@ -132,10 +132,10 @@ func (c *Client) Get(ctx context.Context, name string) (content []byte, err erro
 	err = c.runWithRetry(ctx, "read of "+name, func(ctx context.Context) error {
 		content = nil
 		for {
-			reply, err := c.call(ctx, c.opsOnFile(name, compound.Op(opRead).Raw(make([]byte, stateBytes)).U64(uint64(len(content))).U32(chunkSize)))
+			reply, err := c.callCompound(ctx, c.opsOnFile(name, compound.Op(opRead).Raw(make([]byte, stateBytes)).U64(uint64(len(content))).U32(chunkSize)))
 			in := decoder{reply, err}
-			end := in.u32() != 0
-			data := in.opaque()
+			end := in.readUint32() != 0
+			data := in.readOpaque()
 			if in.err != nil {
 				return in.err
 			}
@@ -155,16 +155,16 @@ func (c *Client) List(ctx context.Context) (names []string, err error) {
 		for {
 			// Request no attributes.
 			list := compound.Op(opReaddir).U64(cookie).Raw(verifier).U32(chunkSize).U32(chunkSize).U32(0)
-			reply, err := c.call(ctx, append(compound.Walk(c.path...), list))
+			reply, err := c.callCompound(ctx, append(compound.Walk(c.path...), list))
 			in := decoder{reply, err}
-			verifier = in.bytes(verifierBytes)
-			for in.u32() != 0 {
-				cookie = in.u64()
-				names = append(names, string(in.opaque()))
-				in.bytes(4 * int(in.u32()))
-				in.opaque()
+			verifier = in.readBytes(verifierBytes)
+			for in.readUint32() != 0 {
+				cookie = in.readUint64()
+				names = append(names, string(in.readOpaque()))
+				in.readBytes(4 * int(in.readUint32()))
+				in.readOpaque()
 			}
-			if end := in.u32() != 0; in.err != nil || end {
+			if end := in.readUint32() != 0; in.err != nil || end {
 				return in.err
 			}
 		}
@@ -212,18 +212,18 @@ func (c *Client) connect(ctx context.Context) (err error) {
 	c.boots, c.seqID = c.boots+1, 0
 	setClientID := compound.Op(opSetClientID).U64(c.boots).Opaque(c.config.Name)
 	setClientID.U32(0x40000000).Opaque("tcp").Opaque("0.0.0.0.0.0").U32(1) // The client has no callback address.
-	reply, err := c.call(ctx, []*compound.Args{setClientID})
+	reply, err := c.callCompound(ctx, []*compound.Args{setClientID})
 	in := decoder{reply, err}
-	c.id = in.bytes(8)
-	confirm := in.bytes(verifierBytes)
+	c.id = in.readBytes(8)
+	confirm := in.readBytes(verifierBytes)
 	if in.err != nil {
 		return in.err
 	}
-	_, err = c.call(ctx, []*compound.Args{compound.Op(opSetClientIDConfirm).Raw(c.id).Raw(confirm)})
+	_, err = c.callCompound(ctx, []*compound.Args{compound.Op(opSetClientIDConfirm).Raw(c.id).Raw(confirm)})
 	return err
 }
 
-func (c *Client) call(ctx context.Context, ops []*compound.Args) ([]byte, error) {
+func (c *Client) callCompound(ctx context.Context, ops []*compound.Args) ([]byte, error) {
 	reply, status, err := c.conn.Call(ctx, ops...)
 	switch {
 	case err != nil:
@@ -257,7 +257,7 @@ type decoder struct {
 	err  error
 }
 
-func (d *decoder) bytes(n int) []byte {
+func (d *decoder) readBytes(n int) []byte {
 	if d.err == nil && (n < 0 || n > len(d.rest)) {
 		d.err = fmt.Errorf("reply is truncated: %d bytes of %d: %w", len(d.rest), n, ErrAnswer)
 	}
@@ -269,18 +269,18 @@ func (d *decoder) bytes(n int) []byte {
 	return taken
 }
 
-func (d *decoder) u32() uint32 {
-	if data := d.bytes(4); data != nil {
+func (d *decoder) readUint32() uint32 {
+	if data := d.readBytes(4); data != nil {
 		return binary.BigEndian.Uint32(data)
 	}
 	return 0
 }
 
-func (d *decoder) u64() uint64 { return uint64(d.u32())<<32 | uint64(d.u32()) }
+func (d *decoder) readUint64() uint64 { return uint64(d.readUint32())<<32 | uint64(d.readUint32()) }
 
-func (d *decoder) opaque() []byte {
-	size := int(d.u32())
-	data := d.bytes(size)
-	d.bytes((4 - size%4) % 4)
+func (d *decoder) readOpaque() []byte {
+	size := int(d.readUint32())
+	data := d.readBytes(size)
+	d.readBytes((4 - size%4) % 4)
 	return data
 }

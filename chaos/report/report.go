@@ -202,8 +202,8 @@ func newPageData(r Run) pageData {
 	return s
 }
 
-// resourceKind returns the part of a resource name before the slash, or "slots" for a slot's
-// project.
+// resourceKind returns the part of a resource name before the slash. It returns "slots" for a
+// project in which clients concurrently create and delete shares.
 func resourceKind(resource string) string {
 	kind, _, named := strings.Cut(resource, "/")
 	if !named && strings.Contains(kind, "-slot-") {

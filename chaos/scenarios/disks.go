@@ -19,8 +19,8 @@ import (
 )
 
 // inspectDisks compares the pools' contents with the replicated state. Orphaned objects may remain
-// until the settle limit after healing, because servers need time to notice abandoned uploads and
-// to clean up after deletions.
+// until the convergence timeout after healing, because servers need time to notice abandoned
+// uploads and to clean up after deletions.
 func (r *run) inspectDisks(ctx context.Context, healed time.Duration, f *model.Final) error {
 	for {
 		shares, err := r.world.API.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*"})

@@ -94,13 +94,13 @@ func (r *run) collectFinalState(ctx context.Context, healed time.Duration, f *mo
 	return r.inspectDisks(ctx, healed, f)
 }
 
-// awaitConvergence polls until no resource is in a transitional state or the settle limit has
-// passed. It returns the transitional states that it observed.
+// awaitConvergence polls until no resource is in a transitional state or the convergence timeout
+// has passed. It returns the transitional states that it observed.
 func (r *run) awaitConvergence(ctx context.Context, healed time.Duration) []model.Transient {
 	limit := r.Limits.Settle + r.Limits.Settle/4
 	seen := map[string]model.Transient{}
 	for {
-		unsettled, err := r.unsettledResources(ctx)
+		unsettled, err := r.listUnconvergedResources(ctx)
 		since := r.traffic.Now() - healed
 		if err != nil {
 			unsettled = map[string]string{"the cluster": "not answering: " + err.Error()}
@@ -122,8 +122,9 @@ func (r *run) awaitConvergence(ctx context.Context, healed time.Duration) []mode
 	}
 }
 
-// unsettledResources returns the state of each resource that has not converged, keyed by resource.
-func (r *run) unsettledResources(ctx context.Context) (map[string]string, error) {
+// listUnconvergedResources returns the state of each resource that has not converged, keyed by
+// resource.
+func (r *run) listUnconvergedResources(ctx context.Context) (map[string]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	unsettled := map[string]string{}
@@ -162,10 +163,10 @@ func (r *run) unsettledResources(ctx context.Context) (map[string]string, error)
 			unsettled["snapshot/"+s.GetId()] = fmt.Sprintf("%s (%s)", s.GetStatus(), s.GetFault().GetMessage())
 		}
 	}
-	return unsettled, r.addUnsettledRules(ctx, unsettled)
+	return unsettled, r.addUnconvergedRules(ctx, unsettled)
 }
 
-func (r *run) addUnsettledRules(ctx context.Context, unsettled map[string]string) error {
+func (r *run) addUnconvergedRules(ctx context.Context, unsettled map[string]string) error {
 	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.Rules()}})
 	for _, rule := range rules.GetRules() {
 		if rule.GetState() != "active" {
@@ -209,9 +210,9 @@ func stateFromStatus(s *cairnv1.GetClusterStatusResponse) model.StateAt {
 	return model.StateAt{Node: s.GetAnsweredBy(), Index: s.GetAppliedIndex(), Digest: s.GetDigest(), Diverged: s.GetDiverged()}
 }
 
-// retryUntilSettleLimit calls attempt until it succeeds, which it must on a converged cluster. It
-// starts no new attempt after the settle limit.
-func (r *run) retryUntilSettleLimit(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
+// retryUntilConvergenceTimeout calls attempt until it succeeds, which it must on a converged
+// cluster. It starts no new attempt after the convergence timeout.
+func (r *run) retryUntilConvergenceTimeout(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
 	began := r.traffic.Now()
 	return local.Await(ctx, what, func(ctx context.Context) (bool, error) {
 		err := attempt(ctx)
@@ -232,7 +233,7 @@ func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Fin
 		}
 		var files map[string]string
 		broken := false
-		err = r.retryUntilSettleLimit(ctx, "the whole content of share "+share.Name, func(ctx context.Context) error {
+		err = r.retryUntilConvergenceTimeout(ctx, "the whole content of share "+share.Name, func(ctx context.Context) error {
 			if files, err = traffic.Read(ctx, endpoints[i%len(endpoints)]); err != nil {
 				broken = true
 				r.addNote("share %s: read failed: %v", share.Name, err)

@@ -16,7 +16,7 @@ func TestPlanIsDeterministicPerSeed(t *testing.T) {
 		text := ""
 		for _, step := range Plan(seed, 5, duration, fault.Table()) {
 			if step.At >= duration || step.Hold < step.Fault.Least || step.Hold > step.Fault.Most || step.Victim.Place >= 5 {
-				t.Errorf("seed %d: %s", seed, step)
+				t.Errorf("seed %d: invalid step %s", seed, step)
 			}
 			text += fmt.Sprintln(step, step.Seed)
 		}
@@ -24,10 +24,10 @@ func TestPlanIsDeterministicPerSeed(t *testing.T) {
 	}
 	first, again := plan(1), plan(1)
 	if first != again {
-		t.Error("a seed has two plans")
+		t.Error("the same seed produced different plans")
 	}
 	if first == plan(2) {
-		t.Error("two seeds have one plan")
+		t.Error("different seeds produced the same plan")
 	}
 	seen := map[string]bool{}
 	for seed := range uint64(20) {
@@ -44,6 +44,6 @@ func TestPlanIsDeterministicPerSeed(t *testing.T) {
 		}
 	}
 	if Plan(1, 3, duration, nil) != nil {
-		t.Error("without faults something is planned")
+		t.Error("Plan() without faults returned steps, want none")
 	}
 }

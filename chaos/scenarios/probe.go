@@ -41,7 +41,7 @@ func (r *run) probeAccess(ctx context.Context, healed time.Duration, f *model.Fi
 			if e.readOnly && p.Granted != "" {
 				p.Granted = "ro"
 			}
-			err := r.retryUntilSettleLimit(ctx, fmt.Sprintf("an answer to %s, %s", source, e.name), func(ctx context.Context) (err error) {
+			err := r.retryUntilConvergenceTimeout(ctx, fmt.Sprintf("an answer to %s, %s", source, e.name), func(ctx context.Context) (err error) {
 				// A node whose lease renewal is late rejects all clients, so retry.
 				p.Read, p.Write, err = r.tryReadAndWrite(ctx, e.url, source)
 				return err

@@ -81,7 +81,7 @@ type run struct {
 }
 
 // overhead is the time allowed for creating, healing and inspecting the cluster, in addition to the
-// traffic duration and the settle limit.
+// traffic duration and the convergence timeout.
 const overhead = 5 * time.Minute
 
 // Run executes a chaos run. An error means that the run could not start or finish. Violations by
@@ -104,11 +104,11 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	if err := r.setUpTraffic(ctx); err != nil {
 		return *r.result, err
 	}
-	r.logf("%d clients' worth of traffic for %s, %d faults", r.slotCount()*2, cfg.Duration, len(r.result.Plan))
+	r.logf("%d clients' worth of traffic for %s, %d faults", r.testProjectCount()*2, cfg.Duration, len(r.result.Plan))
 	r.traffic.Start(ctx)
 	err = r.injectPlannedFaults(ctx)
 	if err == nil {
-		err = r.checkVisibility(ctx, faults)
+		err = r.checkHealthShowsFault(ctx, faults)
 	}
 	healed := r.traffic.Now()
 	r.traffic.Stop()
@@ -222,11 +222,11 @@ func (r *run) detectClockSupport(ctx context.Context) {
 // sourceCount is the number of client addresses used in access rules.
 const sourceCount = 3
 
-func (r *run) slotCount() int { return 3 }
+func (r *run) testProjectCount() int { return 3 }
 
 func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
-		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.slotCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
+		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
 		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.Earlier != "",
 	}
 	switch {

@@ -14,9 +14,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// checkVisibility injects one more fault, chosen by the seed, and heals it only after the cluster
-// reports a new health condition for it. The planned faults are too short for this check.
-func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
+// checkHealthShowsFault injects one more fault, chosen by the seed, and heals it only after the
+// cluster reports a new health condition for it. The planned faults are too short for this check.
+func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) error {
 	r.visibility = validate.Verdict{Check: "faults are visible"}
 	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.IsPersistent() })
 	if len(lasting) == 0 || r.Earlier != "" { // Earlier versions do not report health.

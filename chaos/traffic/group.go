@@ -146,8 +146,8 @@ func (k *groupAdmin) runRandomOp(ctx context.Context) {
 	}
 }
 
-// moveRandomMember moves a member to a random pool. It avoids the guest node, whose disks get
-// wiped.
+// moveRandomMember moves a member of the group to a random pool. It avoids the spare node, whose
+// disks get wiped.
 func (k *groupAdmin) moveRandomMember(ctx context.Context) error {
 	resp, err := k.api.Pools().ListPools(ctx, &cairnv1.ListPoolsRequest{})
 	if err != nil {

@@ -25,10 +25,10 @@ func TestErrorClassification(t *testing.T) {
 		{"refused", fmt.Errorf("share a: %w", cairn.ErrNotFound), model.Known, "not found", 0},
 		{"nothing was changed", fmt.Errorf("no leader: %w", cairn.ErrUnavailable), model.Known, "unavailable", 0},
 		{"unknown outcome", fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), model.Unknown, "", 0},
-		{"late", fmt.Errorf("a call: %w", cairn.ErrTimeout), model.Unknown, "", 0},
+		{"timeout", fmt.Errorf("a call: %w", cairn.ErrTimeout), model.Unknown, "", 0},
 		{"interrupted", context.Canceled, model.Unknown, "", 0},
-		{"done, and gone again", fmt.Errorf("type a: the request was carried out, and it is gone since: %w", cairn.ErrNotFound), model.Unknown, "", 0},
-		{"nonsense", errors.New("index out of range"), model.Unknown, "", 1},
+		{"succeeded, then deleted", fmt.Errorf("type a: the request was carried out, and it is gone since: %w", cairn.ErrNotFound), model.Unknown, "", 0},
+		{"error without a sentinel", errors.New("index out of range"), model.Unknown, "", 1},
 		{"unexpected sentinel", fmt.Errorf("a row: %w", cairn.ErrCorrupt), model.Unknown, "", 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -131,9 +131,9 @@ func (a *worker) tokenWorkload(machine string) func(context.Context) {
 
 // accessRuleWorkload returns a function that lists a share's access rules or, if changes is set,
 // modifies them for the given addresses. Only one client may modify a share's rules, because the
-// server resolves an address to a rule before it builds the command. The kind allow models a
-// repeated grant: Set, or Try if a server may run the first release, which rejects a different
-// level.
+// server resolves an address to a rule before it builds the command. Grants are recorded with the
+// kind allow. That is Set, or Try if a server may run the first release, which rejects a second
+// grant with a different access level.
 func (a *worker) accessRuleWorkload(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
 	service, target := a.api.Access(), &cairnv1.AccessTarget{Share: share}
 	return func(ctx context.Context) {

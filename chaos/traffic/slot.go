@@ -25,8 +25,8 @@ type snapshots []model.Item
 
 const mebibyte = 1 << 20
 
-// run executes random operations until ctx is done.
-func (s *slotClient) run(ctx context.Context) {
+// runRandomOps executes random operations until ctx is done.
+func (s *slotClient) runRandomOps(ctx context.Context) {
 	for s.sleepBetweenOps(ctx) {
 		s.runRandomOp(ctx)
 	}

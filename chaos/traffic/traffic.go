@@ -89,7 +89,7 @@ func (t *Traffic) createResourcesAndClients(ctx context.Context) error {
 				return err
 			}
 			s := &slotClient{worker: a, project: fmt.Sprintf("%s-slot-%d", t.config.Prefix, i), zone: t.config.Zone, knownIDs: map[string]string{}, knownSnapshots: map[string]snapshots{}}
-			t.runs = append(t.runs, s.run)
+			t.runs = append(t.runs, s.runRandomOps)
 		}
 	}
 	for i := range 2 {
@@ -136,7 +136,7 @@ func (t *Traffic) addWatcher(ctx context.Context, admin *client.Client) error {
 		return fmt.Errorf("events: %w", err)
 	}
 	w := &watcher{worker: a, seen: resp.GetNewest(), stream: model.Stream{Watcher: fmt.Sprintf("watcher %d", a.number), After: resp.GetNewest()}}
-	t.watchers, t.runs = append(t.watchers, w), append(t.runs, w.run)
+	t.watchers, t.runs = append(t.watchers, w), append(t.runs, w.followUntilDone)
 	return nil
 }
 

@@ -15,8 +15,8 @@ type watcher struct {
 	seen   uint64
 }
 
-// run follows events until ctx is done.
-func (w *watcher) run(ctx context.Context) {
+// followUntilDone follows events until ctx is done.
+func (w *watcher) followUntilDone(ctx context.Context) {
 	for w.sleepBetweenOps(ctx) {
 		w.followEvents(ctx, func() bool { return ctx.Err() == nil })
 	}

@@ -16,7 +16,7 @@ func expectViolation(t *testing.T, found []Violation, words ...string) {
 	t.Helper()
 	if len(words) == 0 {
 		if len(found) > 0 {
-			t.Errorf("found %v, want nothing", found)
+			t.Errorf("violations = %v, want none", found)
 		}
 		return
 	}
@@ -25,7 +25,7 @@ func expectViolation(t *testing.T, found []Violation, words ...string) {
 	}
 	for _, word := range words {
 		if !strings.Contains(found[0].String(), word) {
-			t.Errorf("%q does not say %q", found[0], word)
+			t.Errorf("violation %q does not contain %q", found[0], word)
 		}
 	}
 }
@@ -34,11 +34,11 @@ func newAck(record uint64, node string, epoch uint64, call, end time.Duration) m
 	return model.Ack{Share: "docs", Path: "p" + string(rune('0'+record)), Record: record, Sum: "sum", Node: node, Epoch: epoch, Call: call, Return: end}
 }
 
-func newStateAt(node string, index uint64, digest string, diverged bool) model.StateAt {
+func newNodeState(node string, index uint64, digest string, diverged bool) model.StateAt {
 	return model.StateAt{Node: node, Index: index, Digest: digest, Diverged: diverged}
 }
 
-func newTransient(resource, state string, since time.Duration) model.Transient {
+func newTransientState(resource, state string, since time.Duration) model.Transient {
 	return model.Transient{Resource: resource, State: state, For: since}
 }
 
@@ -50,7 +50,7 @@ func newJoin(token, machine string, in bool) model.Join {
 	return model.Join{Token: token, Machine: machine, Joined: in}
 }
 
-func TestLocksHoldReportsLostLocks(t *testing.T) {
+func TestLockCheckReportsLostLocks(t *testing.T) {
 	hold := func(taken time.Duration, broken string) []model.Hold {
 		return []model.Hold{{Share: "docs", Path: "letter", Call: taken - second, Return: taken, Broken: broken, At: 20 * second}}
 	}
@@ -80,13 +80,13 @@ func TestOneWriterReportsSplitBrain(t *testing.T) {
 	}
 }
 
-func TestListsWholeReportsFailedListings(t *testing.T) {
+func TestListingCheckReportsFailedListings(t *testing.T) {
 	whole, broken := model.Listing{Share: "docs"}, model.Listing{Share: "docs", Fault: "unexpected EOF"}
 	expectViolation(t, ListsWhole([]model.Listing{whole, whole}))
 	expectViolation(t, ListsWhole([]model.Listing{whole, broken, whole, broken}), "docs", "2 lists", "unexpected EOF")
 }
 
-func TestNothingLostReportsLostRecords(t *testing.T) {
+func TestDataLossCheckReportsLostRecords(t *testing.T) {
 	written := []model.Ack{newAck(1, "n1", 1, 9*second, 10*second)}
 	failover := func(at, window time.Duration) []model.Takeover {
 		return []model.Takeover{{Share: "docs", From: 1, LeftBehind: window, At: at}}
@@ -101,12 +101,12 @@ func TestNothingLostReportsLostRecords(t *testing.T) {
 		{"there", nil, model.Contents{Share: "docs", Files: map[string]string{"p1": "sum"}}, nil},
 		{"torn", nil, model.Contents{Share: "docs", Files: map[string]string{"p1": "other"}}, []string{"reads other"}},
 		{"gone", nil, empty, []string{"is lost"}},
-		{"left behind and kept", failover(11*second, 2*second), kept, nil},
-		{"left behind and discarded", failover(11*second, 2*second), empty, []string{"not preserved anywhere"}},
-		{"left behind on a disk that is gone", failover(11*second, 2*second), model.Contents{Share: "docs", DiskLost: true}, nil},
+		{"in the loss window and preserved", failover(11*second, 2*second), kept, nil},
+		{"in the loss window and discarded", failover(11*second, 2*second), empty, []string{"not preserved anywhere"}},
+		{"in the loss window on a wiped disk", failover(11*second, 2*second), model.Contents{Share: "docs", DiskLost: true}, nil},
 		{"outside the loss window", failover(20*second, 2*second), kept, []string{"is lost"}},
 		{"acknowledged after the failover", failover(5*second, time.Minute), kept, []string{"is lost"}},
-		{"a planned promotion excuses nothing", []model.Takeover{{Share: "docs", From: 1, Planned: true, At: 11 * second}}, kept, []string{"is lost"}},
+		{"a planned promotion permits no loss", []model.Takeover{{Share: "docs", From: 1, Planned: true, At: 11 * second}}, kept, []string{"is lost"}},
 		{"a failover of an earlier epoch", []model.Takeover{{Share: "docs", From: 0, LeftBehind: time.Minute, At: 11 * second}}, kept, []string{"is lost"}},
 		{"a failover of another share", []model.Takeover{{Share: "other", From: 1, LeftBehind: time.Minute, At: 11 * second}}, kept, []string{"is lost"}},
 	} {
@@ -117,9 +117,9 @@ func TestNothingLostReportsLostRecords(t *testing.T) {
 	expectViolation(t, NothingLost(written, nil, nil), "content was not read")
 }
 
-// TestNothingLostOverNFS checks that an acknowledgement without an epoch is judged by its time. A
-// write that the old replica acknowledged after a takeover counts as lost.
-func TestNothingLostOverNFS(t *testing.T) {
+// TestDataLossCheckUsesTimeForNFSWrites checks that an acknowledgement without an epoch is judged
+// by its time. A write that the old replica acknowledged after a takeover counts as lost.
+func TestDataLossCheckUsesTimeForNFSWrites(t *testing.T) {
 	record := func(call, end time.Duration) []model.Ack {
 		a := newAck(1, "", 0, call, end)
 		a.Protocol = model.NFS
@@ -138,16 +138,16 @@ func TestNothingLostOverNFS(t *testing.T) {
 	}{
 		{"there", record(9*second, 10*second), nil, there, nil},
 		{"torn", record(9*second, 10*second), nil, model.Contents{Share: "docs", Files: half}, []string{"reads half", "over NFS"}},
-		{"torn by a failover and kept", record(9*second, 10*second), failover, model.Contents{Share: "docs", Files: half, Kept: kept.Kept}, nil},
+		{"torn by a failover and preserved", record(9*second, 10*second), failover, model.Contents{Share: "docs", Files: half, Kept: kept.Kept}, nil},
 		{"torn by a failover and discarded", record(9*second, 10*second), failover, model.Contents{Share: "docs", Files: half}, []string{"not preserved anywhere"}},
 		{"torn before the loss window", record(7*second, 8*second), failover, model.Contents{Share: "docs", Files: half, Kept: kept.Kept}, []string{"reads half"}},
-		{"gone", record(9*second, 10*second), nil, kept, []string{"record 1 (p1), acknowledged over NFS at 10s, is lost"}},
-		{"left behind and kept", record(9*second, 10*second), failover, kept, nil},
-		{"left behind and discarded", record(9*second, 10*second), failover, model.Contents{Share: "docs"}, []string{"not preserved anywhere"}},
+		{"missing without a failover", record(9*second, 10*second), nil, kept, []string{"record 1 (p1), acknowledged over NFS at 10s, is lost"}},
+		{"in the loss window and preserved", record(9*second, 10*second), failover, kept, nil},
+		{"in the loss window and discarded", record(9*second, 10*second), failover, model.Contents{Share: "docs"}, []string{"not preserved anywhere"}},
 		{"outside the loss window", record(7*second, 8*second), failover, kept, []string{"is lost"}},
 		{"in flight at the takeover", record(10*second, 13*second), failover, kept, nil},
-		{"by the old copy after it was taken over", record(12*second, 13*second), failover, kept, []string{"is lost"}},
-		{"by the old copy after a promotion", record(12*second, 13*second), planned, kept, []string{"is lost"}},
+		{"acknowledged by the old replica after a failover", record(12*second, 13*second), failover, kept, []string{"is lost"}},
+		{"acknowledged by the old replica after a promotion", record(12*second, 13*second), planned, kept, []string{"is lost"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			expectViolation(t, NothingLost(test.acks, test.takeovers, []model.Contents{test.has}), test.words...)
@@ -156,7 +156,7 @@ func TestNothingLostOverNFS(t *testing.T) {
 	}
 }
 
-func TestSnapshotsWholeComparesReplicas(t *testing.T) {
+func TestSnapshotCheckComparesReplicas(t *testing.T) {
 	one := func(node, sum string, counts bool) model.Copy {
 		return model.Copy{Share: "docs", Snapshot: "s", Node: node, Sum: sum, Counts: counts}
 	}
@@ -165,24 +165,24 @@ func TestSnapshotsWholeComparesReplicas(t *testing.T) {
 	expectViolation(t, SnapshotsWhole([]model.Copy{one("n1", "x", true), one("n2", "", true)}), "is not on node n2")
 }
 
-func TestDisksAndRowsReportsOrphanedAndMissingObjects(t *testing.T) {
+func TestDiskCheckReportsOrphanedAndMissingObjects(t *testing.T) {
 	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: []string{"a"}, Want: []string{"a"}}}))
 	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: []string{"a", "b"}, Want: []string{"a"}}}), "n1", "b is on its disk")
 	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: nil, Want: []string{"a"}}}), "a is not on its disk")
 }
 
 func TestSameStateComparesDigests(t *testing.T) {
-	expectViolation(t, SameState([]model.StateAt{newStateAt("n1", 7, "x", false), newStateAt("n2", 7, "x", false), newStateAt("n3", 8, "y", false)}))
-	expectViolation(t, SameState([]model.StateAt{newStateAt("n1", 7, "x", false), newStateAt("n2", 7, "y", false)}), "n2", "digest y at entry 7")
-	expectViolation(t, SameState([]model.StateAt{newStateAt("n1", 7, "x", true)}), "n1", "says that nodes differ")
+	expectViolation(t, SameState([]model.StateAt{newNodeState("n1", 7, "x", false), newNodeState("n2", 7, "x", false), newNodeState("n3", 8, "y", false)}))
+	expectViolation(t, SameState([]model.StateAt{newNodeState("n1", 7, "x", false), newNodeState("n2", 7, "y", false)}), "n2", "digest y at entry 7")
+	expectViolation(t, SameState([]model.StateAt{newNodeState("n1", 7, "x", true)}), "n1", "says that nodes differ")
 }
 
-func TestSettledEnforcesTimeLimit(t *testing.T) {
-	expectViolation(t, Settled([]model.Transient{newTransient("share/a", "creating", 3*second)}, 30*second))
-	expectViolation(t, Settled([]model.Transient{newTransient("share/a", "creating", 31*second)}, 30*second), "share/a", "creating", "31s")
+func TestConvergenceCheckEnforcesTimeLimit(t *testing.T) {
+	expectViolation(t, Settled([]model.Transient{newTransientState("share/a", "creating", 3*second)}, 30*second))
+	expectViolation(t, Settled([]model.Transient{newTransientState("share/a", "creating", 31*second)}, 30*second), "share/a", "creating", "31s")
 }
 
-func TestRulesHoldComparesAccessWithGrants(t *testing.T) {
+func TestRuleCheckComparesAccessWithGrants(t *testing.T) {
 	expectViolation(t, RulesHold([]model.Probe{newProbe("docs", "ann", "rw", true, true), newProbe("docs", "bob", "ro", true, false), newProbe("docs", "eve", "", false, false)}))
 	expectViolation(t, RulesHold([]model.Probe{newProbe("docs", "bob", "ro", true, true)}), `bob is granted "ro"`, "writing is possible: true")
 	expectViolation(t, RulesHold([]model.Probe{newProbe("docs", "ann", "rw", true, false)}), "writing is possible: false")
@@ -202,7 +202,7 @@ func TestEventsReportsGapsAndDuplicates(t *testing.T) {
 	expectViolation(t, Events([]model.Stream{stream("w1", two, three), stream("w2", two, model.Event{Seq: 3, Index: 5, Kind: "c"})}), "w2", "another watcher")
 }
 
-func TestTokensOnceReportsTokenReuse(t *testing.T) {
+func TestTokenCheckReportsTokenReuse(t *testing.T) {
 	expectViolation(t, TokensOnce([]model.Join{newJoin("t", "m1", true), newJoin("t", "m2", false), newJoin("t", "m1", true)}))
 	expectViolation(t, TokensOnce([]model.Join{newJoin("t", "m1", true), newJoin("t", "m2", true)}), "let m1 in, and m2 too")
 }
@@ -216,7 +216,7 @@ func TestAllRunsEveryCheck(t *testing.T) {
 	}
 	for _, v := range verdicts {
 		if v.Looked != 0 || len(v.Violations) != 0 {
-			t.Errorf("of an empty history %q says %+v", v.Check, v)
+			t.Errorf("empty history: check %q = %+v, want no facts or violations", v.Check, v)
 		}
 	}
 }

@@ -37,8 +37,8 @@ func outputWith(items ...model.Item) model.Output {
 	return model.Output{Items: items}
 }
 
-// shareA returns a view of the share that the test histories use.
-func shareA(value string, size int64, epoch uint64) model.Item {
+// newShareItem returns a view of the share that the test histories use.
+func newShareItem(value string, size int64, epoch uint64) model.Item {
 	return model.Item{Name: "a", ID: "A", Value: value, Size: size, Epoch: epoch}
 }
 
@@ -61,9 +61,9 @@ func TestLinearizable(t *testing.T) {
 	}{
 		{"full life cycle", []testOp{
 			create,
-			{2, 3, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{2, 3, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 			{4, 5, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{6, 7, model.ListShares, model.Input{}, outputWith(shareA("2", 10, 2)), false},
+			{6, 7, model.ListShares, model.Input{}, outputWith(newShareItem("2", 10, 2)), false},
 			{8, 9, model.DeleteShare, byID, done, false},
 			{10, 11, model.GetShare, byName, rejectedWith(model.NotFound), false},
 			{12, 13, model.CreateShare, createInput, model.Output{ID: "B"}, false},
@@ -71,19 +71,19 @@ func TestLinearizable(t *testing.T) {
 		{"stale read", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 		}, true},
-		{"read that goes back", []testOp{
+		{"stale read", []testOp{
 			create,
 			{2, 20, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("2", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
+			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 		}, true},
-		{"while it is written either is right", []testOp{
+		{"a read during a write may return either value", []testOp{
 			create,
 			{2, 20, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(shareA("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
 		}, false},
 		{"lost update", []testOp{
 			create,
@@ -93,52 +93,52 @@ func TestLinearizable(t *testing.T) {
 		{"an unknown outcome that happened later", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, true},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(shareA("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
 		}, false},
 		{"an unknown outcome cannot happen twice", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, true},
-			{4, 5, model.GetShare, byName, outputWith(shareA("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
 			{6, 7, model.UpdateShare, model.Input{ID: "A", Value: "3"}, done, false},
-			{8, 9, model.GetShare, byName, outputWith(shareA("2", 10, 1)), false},
+			{8, 9, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
 		}, true},
 		{"an unknown create is seen", []testOp{
 			{0, 1, model.CreateShare, createInput, done, true},
 			{2, 3, model.GetShare, byName, rejectedWith(model.NotFound), false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 		}, false},
-		{"two of one name", []testOp{create, {2, 3, model.CreateShare, createInput, model.Output{ID: "B"}, false}}, true},
-		{"a refusal without a reason", []testOp{{0, 1, model.CreateShare, createInput, rejectedWith(model.Exists), false}}, true},
-		{"a deletion that is not over yet", []testOp{
+		{"duplicate share name", []testOp{create, {2, 3, model.CreateShare, createInput, model.Output{ID: "B"}, false}}, true},
+		{"unjustified rejection", []testOp{{0, 1, model.CreateShare, createInput, rejectedWith(model.Exists), false}}, true},
+		{"deletion in progress", []testOp{
 			create, deleted,
 			{4, 5, model.CreateShare, createInput, rejectedWith(model.Exists), false},
 			{6, 7, model.UpdateShare, model.Input{ID: "A", Value: "2"}, rejectedWith(model.Precondition), false},
 		}, false},
 		{"listing the snapshots of a share that is being deleted", []testOp{create, deleted, {4, 5, model.ListSnapshots, byID, done, false}}, false},
-		{"a change of what is being deleted", []testOp{create, deleted, {4, 5, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false}}, true},
+		{"update of a share that is being deleted", []testOp{create, deleted, {4, 5, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false}}, true},
 		{"a deleted share reappears", []testOp{
 			create, deleted,
 			{4, 5, model.GetShare, byName, rejectedWith(model.NotFound), false},
 			{6, 7, model.GetShare, byName, outputWith(model.Item{Name: "a", ID: "A", Value: "1", Size: 10, Epoch: 1, Leaving: true}), false},
 		}, true},
-		{"a resize shows when its node has done it", []testOp{
+		{"a resize becomes visible later", []testOp{
 			create,
 			{2, 3, model.ResizeShare, model.Input{ID: "A", Size: 20}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(shareA("1", 20, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false},
 		}, false},
-		{"a size that was never requested", []testOp{create, {2, 3, model.GetShare, byName, outputWith(shareA("1", 20, 1)), false}}, true},
-		{"a size that goes back", []testOp{
+		{"a size that was never requested", []testOp{create, {2, 3, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false}}, true},
+		{"size reverts", []testOp{
 			create,
 			{2, 3, model.ResizeShare, model.Input{ID: "A", Size: 20}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 20, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false},
+			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 		}, true},
-		{"an epoch that goes back", []testOp{
+		{"epoch decreases", []testOp{
 			create,
-			{2, 3, model.GetShare, byName, outputWith(shareA("1", 10, 2)), false},
-			{4, 5, model.GetShare, byName, outputWith(shareA("1", 10, 1)), false},
+			{2, 3, model.GetShare, byName, outputWith(newShareItem("1", 10, 2)), false},
+			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
 		}, true},
 		{"renamed", []testOp{
 			create,
@@ -151,8 +151,8 @@ func TestLinearizable(t *testing.T) {
 			{2, 3, model.CreateShare, model.Input{Name: "b", Size: 1}, model.Output{ID: "B"}, false},
 			{4, 5, model.RenameShare, model.Input{ID: "A", Name: "b"}, done, false},
 		}, true},
-		{"a list that lacks one", []testOp{create, {2, 3, model.ListShares, model.Input{}, done, false}}, true},
-		{"a snapshot holds its share", []testOp{
+		{"a listing omits a share", []testOp{create, {2, 3, model.ListShares, model.Input{}, done, false}}, true},
+		{"a snapshot prevents deleting its share", []testOp{
 			create,
 			{2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false},
 			{4, 5, model.DeleteShare, byID, rejectedWith(model.InUse), false},
@@ -162,9 +162,9 @@ func TestLinearizable(t *testing.T) {
 			{12, 13, model.DeleteShare, byID, done, false},
 		}, false},
 		{"a share deleted under its snapshot", []testOp{create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.DeleteShare, byID, done, false}}, true},
-		{"in use by nothing", []testOp{create, {2, 3, model.DeleteShare, byID, rejectedWith(model.InUse), false}}, true},
-		{"a snapshot that is gone", []testOp{create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.ListSnapshots, byID, done, false}}, true},
-		{"two snapshots of one name", []testOp{
+		{"rejected as in use without a snapshot", []testOp{create, {2, 3, model.DeleteShare, byID, rejectedWith(model.InUse), false}}, true},
+		{"a listing omits a snapshot", []testOp{create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.ListSnapshots, byID, done, false}}, true},
+		{"duplicate snapshot name", []testOp{
 			create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.CreateSnapshot, snap, model.Output{ID: "T"}, false},
 		}, true},
 		{"a set", []testOp{
@@ -178,14 +178,14 @@ func TestLinearizable(t *testing.T) {
 			{14, 15, model.Replace, model.Input{Items: []model.Item{{Name: "l", Value: "1"}}}, done, false},
 			{16, 17, model.List, model.Input{}, outputWith(model.Item{Name: "l", Value: "1"}), false},
 		}, false},
-		{"a set of two versions", []testOp{
+		{"servers of two versions", []testOp{
 			{0, 1, model.Try, model.Input{Name: "k", Value: "1"}, done, false},
 			{2, 3, model.Try, model.Input{Name: "k", Value: "2"}, rejectedWith(model.Exists), false},
 			{4, 5, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "1"}), false},
 			{6, 7, model.Try, model.Input{Name: "k", Value: "2"}, done, false},
 			{8, 9, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "2"}), false},
 		}, false},
-		{"a refusal that no version gives", []testOp{
+		{"a rejection that no version returns", []testOp{
 			{0, 1, model.Try, model.Input{Name: "k", Value: "1"}, done, false},
 			{2, 3, model.Try, model.Input{Name: "k", Value: "1"}, rejectedWith(model.Exists), false},
 		}, true},
@@ -193,7 +193,7 @@ func TestLinearizable(t *testing.T) {
 			{0, 1, model.Set, model.Input{Name: "k", Value: "1"}, done, false},
 			{2, 3, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "2"}), false},
 		}, true},
-		{"a value that comes back", []testOp{
+		{"an old value reappears", []testOp{
 			{0, 1, model.Put, model.Input{Name: "k", Value: "1"}, done, false},
 			{2, 3, model.Remove, model.Input{Name: "k"}, done, false},
 			{4, 5, model.List, model.Input{}, outputWith(model.Item{Name: "k", Value: "1"}), false},
@@ -214,19 +214,19 @@ func TestLinearizable(t *testing.T) {
 			{8, 9, model.Remove, model.Input{Name: "k", ID: "T"}, rejectedWith(model.NotFound), false},
 			{10, 11, model.Add, model.Input{Name: "k"}, rejectedWith(model.Exists), false},
 		}, false},
-		{"a token that is there and is not found", []testOp{
+		{"an existing token is not found", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
 			{2, 3, model.Remove, model.Input{Name: "k", ID: "T"}, rejectedWith(model.NotFound), false},
 		}, true},
-		{"a token twice", []testOp{
+		{"duplicate token", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
 			{2, 3, model.Add, model.Input{Name: "k"}, model.Output{ID: "U"}, false},
 		}, true},
-		{"another token's removal", []testOp{
+		{"removal with another token's ID", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
 			{2, 3, model.Remove, model.Input{Name: "k", ID: "U"}, done, false},
 		}, true},
-		{"a removal of nothing", []testOp{{0, 1, model.Remove, model.Input{Name: "k"}, done, false}}, true},
+		{"removal of a missing entry", []testOp{{0, 1, model.Remove, model.Input{Name: "k"}, done, false}}, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			found := Linearizable(buildHistory(test.history), time.Minute)
@@ -242,9 +242,9 @@ func TestLinearizable(t *testing.T) {
 	}
 }
 
-// TestUndecidedIsAViolation checks that a linearizability check that times out is reported as a
-// violation.
-func TestUndecidedIsAViolation(t *testing.T) {
+// TestLinearizabilityTimeoutIsViolation checks that a linearizability check that times out is
+// reported as a violation.
+func TestLinearizabilityTimeoutIsViolation(t *testing.T) {
 	var lines []testOp
 	for i := range 60 { // All writes are concurrent, and the final read matches none of them.
 		value := strings.Repeat("x", i+1)

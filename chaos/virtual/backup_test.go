@@ -43,7 +43,7 @@ const transferChunks = 5
 // backupCopier implements saver.Copier for one process on top of the fake repository.
 type backupCopier struct{ *process }
 
-func (p *process) newVisitor() *replica.Locker {
+func (p *process) newReplicaLocker() *replica.Locker {
 	return &replica.Locker{Actor: p.actor, Wake: p.runtime.Wake}
 }
 
@@ -78,7 +78,7 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
 	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
-	err = b.newVisitor().Read(ctx, id, func(frozen replica.TempSnapshot) error {
+	err = b.newReplicaLocker().Read(ctx, id, func(frozen replica.TempSnapshot) error {
 		for n := range transferChunks {
 			time.Sleep(w.randomDuration(scale * time.Second))
 			c, err := b.pool.readSnapshot(id, cairn.SnapshotID(strings.TrimPrefix(frozen.Root, "@")))
@@ -226,7 +226,7 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 		return nil, fmt.Errorf("backup %s: %w", job.Backup, cairn.ErrNotFound)
 	}
 	lines := all[at].lines
-	return nil, b.newVisitor().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
+	return nil, b.newReplicaLocker().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
 		for n := range transferChunks {
 			time.Sleep(b.world.randomDuration(scale * time.Second))
 			if _, isServed := b.exporter.writableExport(job.Share.ID); isServed {
@@ -246,7 +246,7 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 // applyWithRetry submits a command to random nodes, with one idempotency token, until it gets a
 // definite result.
 func (u *users) applyWithRetry(c fsm.Command) error {
-	meta := u.newMeta()
+	meta := u.newCommandMeta()
 	for meta.Token = u.newToken(); u.sleepRandom(scale * 100 * time.Millisecond); {
 		p := u.randomProcess()
 		if p == nil {

@@ -118,7 +118,7 @@ func (t *nemesis) crashMachine(m *machine) {
 	t.killProcess(m, silently)
 }
 
-// killProcess hides the machine's process from the users and then crashes it.
+// killProcess hides the machine's process from the simulated clients and then crashes it.
 func (t *nemesis) killProcess(m *machine, silently bool) {
 	p := m.process
 	t.users.mu.Lock()
@@ -128,8 +128,9 @@ func (t *nemesis) killProcess(m *machine, silently bool) {
 	p.crash(silently)
 }
 
-// restartFailed restarts processes that have stopped themselves, as a service manager would.
-func (t *nemesis) restartFailed() {
+// restartFailedProcesses restarts processes that have stopped themselves, as a service manager
+// would.
+func (t *nemesis) restartFailedProcesses() {
 	for _, m := range t.runningMachines() {
 		if m.process.failed.Load() {
 			t.logEvent("failed", "%s has stopped itself", m.name)
@@ -143,7 +144,7 @@ func (t *nemesis) startOneMachine() {
 	for _, m := range t.machines {
 		if m.process == nil {
 			t.logEvent("start", "%s starts", m.name)
-			p := m.boot()
+			p := m.startProcess()
 			t.users.mu.Lock()
 			m.process = p
 			t.users.mu.Unlock()
@@ -181,7 +182,7 @@ func (t *nemesis) breakLogDisk(m *machine) {
 
 // promoteOrTransferLeadership promotes a random standby or transfers Raft leadership.
 func (t *nemesis) promoteOrTransferLeadership() {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return
 	}
@@ -192,7 +193,7 @@ func (t *nemesis) promoteOrTransferLeadership() {
 	share := t.shares[t.randomInt(len(t.shares))]
 	for row := range p.member.View().ReplicasOf(share) {
 		if row.Role == cairn.RoleStandby && t.withProbability(60) {
-			result, err := p.member.Apply(t.ctx, t.newMeta(), &fsm.PromoteShare{Share: share, Replica: row.ID, Task: cairn.TaskID(t.newToken())})
+			result, err := p.member.Apply(t.ctx, t.newCommandMeta(), &fsm.PromoteShare{Share: share, Replica: row.ID, Task: cairn.TaskID(t.newToken())})
 			t.logEvent("promote", "%s to %s: %v %v", share, row.ID, err, result.Err)
 			return
 		}

@@ -110,7 +110,7 @@ func (w *world) triggerWriteBurst() {
 
 // createGroupSnapshot requests a group snapshot, as an operator would.
 func (t *nemesis) createGroupSnapshot(id cairn.GroupID) cairn.GroupSnapshotID {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return ""
 	}
@@ -118,14 +118,14 @@ func (t *nemesis) createGroupSnapshot(id cairn.GroupID) cairn.GroupSnapshotID {
 	for s := range p.member.View().Members(id) {
 		c.Members = append(c.Members, fsm.MemberSnapshot{Share: s.ID, Snapshot: cairn.SnapshotID(t.newToken())})
 	}
-	result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+	result, err := p.member.Apply(t.ctx, t.newCommandMeta(), c)
 	t.logEvent("group snapshot", "snapshot %s of group %s: %v %v", c.Snapshot.ID, id, err, result.Err)
 	return c.Snapshot.ID
 }
 
 // promoteGroup promotes a random replica of every replicated share in one group promotion.
 func (t *nemesis) promoteGroup() {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return
 	}
@@ -134,13 +134,13 @@ func (t *nemesis) promoteGroup() {
 		all := slices.Collect(v.ReplicasOf(s.ID))
 		c.Members = append(c.Members, fsm.MemberPromotion{Share: s.ID, Replica: all[t.randomInt(len(all))].ID, Task: cairn.TaskID(t.newToken())})
 	}
-	result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+	result, err := p.member.Apply(t.ctx, t.newCommandMeta(), c)
 	t.logEvent("group promotion", "group %s: %v %v", allGroup, err, result.Err)
 }
 
 // moveRandomReplica moves a replica of a random share to a machine that has none.
 func (t *nemesis) moveRandomReplica() {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return
 	}
@@ -154,7 +154,7 @@ func (t *nemesis) moveRandomReplica() {
 			continue
 		}
 		from := all[t.randomInt(len(all))]
-		result, err := p.member.Apply(t.ctx, t.newMeta(), &fsm.MoveShare{
+		result, err := p.member.Apply(t.ctx, t.newCommandMeta(), &fsm.MoveShare{
 			Share: share, Task: cairn.TaskID(t.newToken()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(t.newToken()), Pool: cairn.MakePoolID(id, "tank")},
 		})
 		t.logEvent("move", "%s of %s to %s: %v %v", from.ID, share, id, err, result.Err)
@@ -170,7 +170,7 @@ func (t *nemesis) checkGroups() {
 	}
 	id := cairn.GroupSnapshotID("")
 	t.waitFor("a snapshot of a group", scale*5*time.Minute, func() bool {
-		p := t.leader()
+		p := t.findLeader()
 		if p == nil {
 			return false
 		}
@@ -186,7 +186,7 @@ func (t *nemesis) checkGroups() {
 		live = append(live, t.readRecordNumbers(v.Replica(v.Share(share).Active), "")...)
 	}
 	if newest, err := validate.InOrder(live); err != nil || newest < acknowledged {
-		t.fail("group %s has the records up to %d, and %d were acknowledged: %v", roundRobinGroup, newest, acknowledged, err)
+		t.failWithTrace("group %s has the records up to %d, and %d were acknowledged: %v", roundRobinGroup, newest, acknowledged, err)
 	}
 	for groupSnapshot := range v.GroupSnapshots(roundRobinGroup) {
 		if groupSnapshot.State != cairn.GroupSnapshotAvailable {
@@ -197,7 +197,7 @@ func (t *nemesis) checkGroups() {
 			records = append(records, t.readRecordNumbers(v.Replica(v.Share(v.Snapshot(id).Share).Active), id)...)
 		}
 		if _, err := validate.InOrder(records); err != nil {
-			t.fail("snapshot %s of group %s: %v", groupSnapshot.ID, roundRobinGroup, err)
+			t.failWithTrace("snapshot %s of group %s: %v", groupSnapshot.ID, roundRobinGroup, err)
 		}
 		t.logEvent("group snapshot in order", "snapshot %s of group %s has %d records", groupSnapshot.ID, roundRobinGroup, len(records))
 		if !groupSnapshot.Scheduled && groupSnapshot.ID != id {
@@ -210,12 +210,12 @@ func (t *nemesis) checkGroups() {
 func (t *nemesis) readRecordNumbers(row *cairn.Replica, snapshot cairn.SnapshotID) (found []int64) {
 	data, err := t.readContents(row, snapshot)
 	if err != nil {
-		t.fail("%s: %v", row.ID, err)
+		t.failWithTrace("%s: %v", row.ID, err)
 	}
 	for text := range strings.FieldsSeq(data) {
 		n, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			t.fail("%s: %v", row.ID, err)
+			t.failWithTrace("%s: %v", row.ID, err)
 		}
 		found = append(found, n)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/chaos/validate"
 )
 
-// history records the users' operations and their results. It is checked both during and after the
-// run.
+// history records the simulated clients' operations and their results. It is checked both during
+// and after the run.
 type history struct {
 	world *world
 

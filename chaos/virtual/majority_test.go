@@ -19,7 +19,7 @@ func (t *nemesis) loseMajorityAndRecover() {
 	}
 	// Let the standbys catch up. They lag by one replication interval, which a failover may lose.
 	time.Sleep(3 * scale * 10 * time.Second)
-	if !t.waitFor("the cluster is healthy before the loss", scale*time.Minute, func() bool { t.restartFailed(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
+	if !t.waitFor("the cluster is healthy before the loss", scale*time.Minute, func() bool { t.restartFailedProcesses(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
 	}
 	survivor := t.machines[t.randomInt(len(t.machines))]
@@ -42,7 +42,7 @@ func (t *nemesis) loseMajorityAndRecover() {
 	}
 	t.agreement = newAgreement() // Entries that only the lost machines had are gone.
 	t.recoverFromSurvivor(survivor, names)
-	survivor.process = survivor.boot()
+	survivor.process = survivor.startProcess()
 	if !t.waitFor("one machine serves everything", scale*5*time.Minute, func() bool { return t.servesAllShares(survivor.process) }) {
 		return
 	}
@@ -75,14 +75,14 @@ func (t *nemesis) servesAllShares(p *process) bool {
 
 // replaceMachine removes a lost machine from the cluster and joins an empty one with the same name.
 func (t *nemesis) replaceMachine(m *machine, leader *process) {
-	result, err := leader.member.RemoveMember(t.t.Context(), t.newMeta(), leader.member.View().NodeByName(m.name).ID, true)
+	result, err := leader.member.RemoveMember(t.t.Context(), t.newCommandMeta(), leader.member.View().NodeByName(m.name).ID, true)
 	if err != nil || result.Err != nil {
-		t.fail("%s is not removed: %v, %v", m.name, err, result.Err)
+		t.failWithTrace("%s is not removed: %v, %v", m.name, err, result.Err)
 		return
 	}
 	m.must(os.RemoveAll(m.dir))
 	m.store, m.image = &poolStore{objects: make(map[cairn.ReplicaID]*object)}, nil
 	if t.joinMachine(m) {
-		m.process = m.boot()
+		m.process = m.startProcess()
 	}
 }

@@ -107,9 +107,9 @@ func (m *machine) dial(ctx context.Context, address string) (net.Conn, error) {
 	return m.world.network.dial(ctx, m.name, address)
 }
 
-// boot starts a process, which announces itself as soon as the cluster is reachable. The caller
-// must assign it to m.process.
-func (m *machine) boot() *process {
+// startProcess starts a process, which announces itself as soon as the cluster is reachable. The
+// caller must assign it to m.process.
+func (m *machine) startProcess() *process {
 	w, logger := m.world, slog.New(slog.NewTextHandler(&m.log, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	if w.verbose {
 		logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", m.name)
@@ -156,7 +156,7 @@ func (m *machine) boot() *process {
 	p.runtime = actors.New(actors.Config{Logger: logger, SlotTimeout: scale * 10 * time.Second, Backoff: actors.Backoff{Min: scale * 200 * time.Millisecond, Max: scale * time.Minute}})
 	p.runtime.Handle(cairn.KindReplica, p.actor)
 	p.runtime.Handle(cairn.KindPool, &replica.Sweeper{Actor: p.actor, Wake: p.runtime.Wake})
-	visitor := barrierStorage{p.newVisitor()}
+	visitor := barrierStorage{p.newReplicaLocker()}
 	shares := &share.Actor{Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.newToken, Patience: scale}
 	p.runtime.Handle(cairn.KindShare, shares)
 	p.runtime.Handle(cairn.KindGroup, &group.Actor{
@@ -186,7 +186,7 @@ func (m *machine) boot() *process {
 			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
 		}).Run(ctx)
 	})
-	p.running.Go(func() { p.announce(ctx) })
+	p.running.Go(func() { p.announceNode(ctx) })
 	p.running.Go(func() {
 		select {
 		case <-p.member.Stopped():
@@ -202,8 +202,8 @@ func (p *process) wakeActor(key actors.Key) {
 	p.runtime.Wake(key)
 }
 
-// announce registers the node and its pool with the cluster, retrying until it succeeds.
-func (p *process) announce(ctx context.Context) {
+// announceNode registers the node and its pool with the cluster, retrying until it succeeds.
+func (p *process) announceNode(ctx context.Context) {
 	pool := cairn.Pool{
 		ID: cairn.MakePoolID(p.self, "tank"), Node: p.self, Name: "tank", Driver: "memory", Total: 1 << 40, OverSubscriptionPercent: 100,
 		Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}, Capabilities: drivers.CapabilitiesOf(p.pool),

@@ -28,7 +28,7 @@ type object struct {
 	lines     string
 	snapshots map[cairn.SnapshotID]storedSnapshot
 	newest    uint64
-	head      uint64 // order of the snapshot that the live data is based on
+	head      uint64 // sequence number of the snapshot that the live data is based on
 	sending   map[cairn.SnapshotID]int
 }
 

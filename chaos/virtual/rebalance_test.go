@@ -11,13 +11,13 @@ import (
 // startRebalance starts a rebalance of active roles if they are uneven. Pool usage is always even
 // in this simulation.
 func (t *nemesis) startRebalance() {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return
 	}
 	if plan := placement.BalanceRoles(p.member.View()); len(plan) > 0 {
 		c := &fsm.StartRebalance{Task: cairn.TaskID(t.newToken()), Roles: true, Total: int64(len(plan))}
-		result, err := p.member.Apply(t.ctx, t.newMeta(), c)
+		result, err := p.member.Apply(t.ctx, t.newCommandMeta(), c)
 		t.logEvent("rebalance", "task %s of %d promotions: %v %v", c.Task, c.Total, err, result.Err)
 	}
 }
@@ -34,9 +34,9 @@ func (t *nemesis) checkRebalance() {
 
 func (t *nemesis) awaitRebalance() {
 	t.waitFor("the rebalance has ended", scale*2*time.Minute, func() bool {
-		t.restartFailed()
+		t.restartFailedProcesses()
 		t.deleteBlockingDivergedSnapshots()
-		p := t.leader()
+		p := t.findLeader()
 		return p != nil && p.member.View().Rebalance() == nil && t.isHealthy()
 	})
 }

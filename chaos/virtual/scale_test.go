@@ -34,13 +34,13 @@ func TestScale(t *testing.T) {
 		w.measurePhase("a zone fails over", func() { w.cutPower(zone) }, w.areAllSharesServed)
 		w.measurePhase("it is back in sync", func() {
 			for _, m := range zone {
-				m.process = m.boot()
+				m.process = m.startProcess()
 			}
 		}, w.isHealthy)
 		w.measurePhase("roles are evened out", w.rebalanceRoles, w.isHealthy)
 		for _, m := range zone {
-			if !t.Failed() && w.leader().member.View().CountOn(m.process.self, cairn.RoleActive) == 0 {
-				t.Errorf("%s has not got its part of the shares back", m.name)
+			if !t.Failed() && w.findLeader().member.View().CountOn(m.process.self, cairn.RoleActive) == 0 {
+				t.Errorf("%s did not regain its share of the active replicas", m.name)
 			}
 		}
 		w.reportViolations()
@@ -53,13 +53,13 @@ func (w *world) measurePhase(name string, do func(), done func() bool) {
 	if w.t.Failed() {
 		return
 	}
-	began, index := time.Now(), w.leader().member.View().Index()
+	began, index := time.Now(), w.findLeader().member.View().Index()
 	w.network.takeTraffic()
 	do()
 	if !w.waitFor(name, scale*time.Minute, done) {
 		return
 	}
-	leader, seconds := w.leader(), time.Since(began).Seconds()/scale
+	leader, seconds := w.findLeader(), time.Since(began).Seconds()/scale
 	sent := w.network.takeTraffic()[leader.name]
 	w.t.Logf("%s: %.1f s, %d log entries; the leader sends %.0f messages/s, %.0f KiB/s", name, seconds, leader.member.View().Index()-index,
 		float64(sent.messages)/seconds, float64(sent.bytes)/1024/seconds)
@@ -67,7 +67,7 @@ func (w *world) measurePhase(name string, do func(), done func() bool) {
 
 // splitOffZone selects a quarter of the machines as a zone: the leader and some non-voters.
 func (w *world) splitOffZone() (zone, others []*machine) {
-	leader, votes := w.leader(), map[cairn.NodeID]bool{}
+	leader, votes := w.findLeader(), map[cairn.NodeID]bool{}
 	for _, member := range leader.member.Status().Members {
 		votes[member.Node.ID] = member.Votes
 	}
@@ -85,7 +85,7 @@ func (w *world) splitOffZone() (zone, others []*machine) {
 // createSpreadShares creates shares with active replicas on all machines and standbys only outside
 // the zone.
 func (w *world) createSpreadShares(others []*machine, shares int) {
-	w.createType()
+	w.createShareType()
 	var all []fsm.CreateFromSnapshot
 	for n := range shares {
 		active := w.machines[n%len(w.machines)]
@@ -111,7 +111,7 @@ func (w *world) cutPower(zone []*machine) {
 }
 
 func (w *world) areAllSharesServed() bool {
-	return w.leader() != nil && !slices.ContainsFunc(w.shares, func(id cairn.ShareID) bool {
+	return w.findLeader() != nil && !slices.ContainsFunc(w.shares, func(id cairn.ShareID) bool {
 		_, served := w.findServingProcess(id)
 		return !served
 	})
@@ -120,10 +120,10 @@ func (w *world) areAllSharesServed() bool {
 // rebalanceRoles starts all promotions of the rebalance plan concurrently.
 func (w *world) rebalanceRoles() {
 	var promotions sync.WaitGroup
-	leader := w.leader().member
+	leader := w.findLeader().member
 	for _, promotion := range placement.BalanceRoles(leader.View()) {
 		promotions.Go(func() {
-			result, err := leader.Apply(w.t.Context(), w.newMeta(), &fsm.PromoteShare{Share: promotion.Share.ID, Replica: promotion.To.ID, Task: cairn.TaskID(w.newToken())})
+			result, err := leader.Apply(w.t.Context(), w.newCommandMeta(), &fsm.PromoteShare{Share: promotion.Share.ID, Replica: promotion.To.ID, Task: cairn.TaskID(w.newToken())})
 			if err := errors.Join(err, result.Err); err != nil {
 				w.t.Errorf("promotion of %s: %v", promotion.Share.ID, err)
 			}

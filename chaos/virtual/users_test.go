@@ -173,13 +173,13 @@ func (u *users) writeLines(share cairn.ShareID) {
 // createSnapshot requests a snapshot of a share. checkSnapshots later verifies its content.
 func (u *users) createSnapshot(share cairn.ShareID) {
 	id := cairn.SnapshotID(u.newToken())
-	p := u.leader()
+	p := u.findLeader()
 	if p == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(u.ctx, scale*3*time.Second)
 	defer cancel()
-	result, err := p.member.Apply(ctx, u.newMeta(), &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: share, Name: string(id)}})
+	result, err := p.member.Apply(ctx, u.newCommandMeta(), &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: share, Name: string(id)}})
 	u.logEvent("snapshot", "snapshot %s of %s: %v %v", id, share, err, result.Err)
 }
 

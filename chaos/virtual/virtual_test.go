@@ -42,7 +42,7 @@ func TestClusters(t *testing.T) {
 				dir := newScratchDir(t)
 				synctest.Test(t, func(t *testing.T) {
 					w := newWorld(t, seed+i, dir)
-					w.simulate(time.Duration(life) * time.Hour)
+					w.runFaultRounds(time.Duration(life) * time.Hour)
 					mu.Lock()
 					defer mu.Unlock()
 					lived += time.Since(w.began)
@@ -86,9 +86,9 @@ func newScratchDir(t *testing.T) string {
 	return dir
 }
 
-// simulate runs the cluster for the given duration in rounds. Each round injects faults, heals
-// them, and checks all invariants.
-func (w *world) simulate(duration time.Duration) {
+// runFaultRounds runs the cluster for the given duration in rounds. Each round injects faults,
+// heals them, and checks all invariants.
+func (w *world) runFaultRounds(duration time.Duration) {
 	t := &nemesis{}
 	defer func() {
 		if t.users != nil {
@@ -106,7 +106,7 @@ func (w *world) simulate(duration time.Duration) {
 	for time.Since(w.began) < duration && !w.t.Failed() {
 		for range 5 + w.randomInt(20) {
 			time.Sleep(w.randomDuration(scale * 8 * time.Second))
-			t.restartFailed()
+			t.restartFailedProcesses()
 			t.runRandomAction()
 			w.reportViolations()
 			if w.t.Failed() {
@@ -135,7 +135,7 @@ func (w *world) shutDown() {
 // reportViolations fails the test for each violation recorded so far.
 func (w *world) reportViolations() {
 	for _, violation := range w.history.takeViolations() {
-		w.fail("%s", violation)
+		w.failWithTrace("%s", violation)
 	}
 }
 
@@ -147,7 +147,7 @@ func (t *nemesis) healAndCheck() {
 		t.startOneMachine()
 	}
 	t.network.reconfigure(func() { t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0 })
-	if !t.waitFor("everything is well again", scale*time.Minute, func() bool { t.restartFailed(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
+	if !t.waitFor("everything is well again", scale*time.Minute, func() bool { t.restartFailedProcesses(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
 	}
 	t.checkRebalance()
@@ -168,7 +168,7 @@ func (t *nemesis) healAndCheck() {
 // deleteBlockingDivergedSnapshots acts as the operator. It saves the content of each diverged
 // snapshot that blocks the resync or removal of a replica, and then deletes the snapshot.
 func (t *nemesis) deleteBlockingDivergedSnapshots() {
-	p := t.leader()
+	p := t.findLeader()
 	if p == nil {
 		return
 	}
@@ -190,7 +190,7 @@ func (t *nemesis) deleteBlockingDivergedSnapshots() {
 				}
 				t.deletedDivergedData = append(t.deletedDivergedData, data)
 				t.logEvent("operator", "diverged snapshot %s on %s is inspected and deleted", i.Snapshot, row.ID)
-				_, _ = p.member.Apply(t.t.Context(), t.newMeta(), &fsm.DeleteSnapshot{ID: i.Snapshot})
+				_, _ = p.member.Apply(t.t.Context(), t.newCommandMeta(), &fsm.DeleteSnapshot{ID: i.Snapshot})
 			}
 		}
 	}
@@ -209,19 +209,19 @@ func (t *nemesis) checkStates() {
 	})
 	for _, m := range t.machines {
 		if at, diverged := m.process.member.Machine().Divergence(); diverged {
-			t.fail("the state of %s differs from the others' at entry %d", m.name, at)
+			t.failWithTrace("the state of %s differs from the others' at entry %d", m.name, at)
 		}
 	}
 	v := t.machines[0].process.member.View()
 	next, times := v.FirstEvent(), map[string]int{}
 	for e := range v.Events(0) {
 		if e.Seq != next {
-			t.fail("event %d follows %d", e.Seq, next-1)
+			t.failWithTrace("event %d follows %d", e.Seq, next-1)
 		}
 		next = e.Seq + 1
 		if e.Kind == "quota.set" {
 			if times[e.Message()]++; times[e.Message()] > 1 {
-				t.fail("done twice: %s", e.Message())
+				t.failWithTrace("duplicate event: %s", e.Message())
 			}
 		}
 	}
@@ -230,7 +230,7 @@ func (t *nemesis) checkStates() {
 // checkNoLostWrites checks that every acknowledged line is in its share or, after a failover, in a
 // diverged snapshot.
 func (t *nemesis) checkNoLostWrites() {
-	v := t.machines[0].process.member.View() // Any node's view will do; there may be no leader right now.
+	v := t.machines[0].process.member.View() // Any node's view is sufficient; there may be no leader right now.
 	for _, share := range t.shares {
 		// Fetch the acknowledged lines before reading the replicas, because users keep writing.
 		acknowledged := t.history.acknowledgedLines(share)
@@ -239,7 +239,7 @@ func (t *nemesis) checkNoLostWrites() {
 			if row.Role == cairn.RoleActive {
 				data, err := t.readContents(row, "")
 				if err != nil {
-					t.fail("%s: %v", row.ID, err)
+					t.failWithTrace("%s: %v", row.ID, err)
 				}
 				kept += data
 			}
@@ -247,7 +247,7 @@ func (t *nemesis) checkNoLostWrites() {
 				if v.Snapshot(i.Snapshot).Diverged {
 					data, err := t.readContents(row, i.Snapshot)
 					if err != nil {
-						t.fail("%s: %v", row.ID, err)
+						t.failWithTrace("%s: %v", row.ID, err)
 					}
 					kept += data
 				}
@@ -259,7 +259,7 @@ func (t *nemesis) checkNoLostWrites() {
 		}
 		for _, l := range acknowledged {
 			if !present[l.text] {
-				t.fail("lost: line %s of share %s was acknowledged on node %s in epoch %d at %s, and is nowhere", l.text, share, l.node, l.epoch, t.history.sinceStart(l.at))
+				t.failWithTrace("lost: line %s of share %s was acknowledged on node %s in epoch %d at %s, and is nowhere", l.text, share, l.node, l.epoch, t.history.sinceStart(l.at))
 				break
 			}
 		}
@@ -281,9 +281,9 @@ func (t *nemesis) checkSnapshots() {
 			known, had := t.history.snapshotContents[snap.ID]
 			switch {
 			case err != nil:
-				t.fail("snapshot %s on %s: %v", snap.ID, i.Replica, err)
+				t.failWithTrace("snapshot %s on %s: %v", snap.ID, i.Replica, err)
 			case had && data != known:
-				t.fail("snapshot %s differs on %s: it has %d bytes, and was known with %d", snap.ID, i.Replica, len(data), len(known))
+				t.failWithTrace("snapshot %s differs on %s: it has %d bytes, and was known with %d", snap.ID, i.Replica, len(data), len(known))
 			}
 			t.history.snapshotContents[snap.ID] = data
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// world is one simulated cluster with its users, in one synctest bubble.
+// world is one simulated cluster with its clients, in one synctest bubble.
 type world struct {
 	t                *testing.T
 	seed             uint64
@@ -100,9 +100,9 @@ func (w *world) logEvent(kind, format string, args ...any) {
 	}
 }
 
-// fail fails the test and prints the cluster's state, trace and logs. It must be called on the test
-// goroutine.
-func (w *world) fail(format string, args ...any) {
+// failWithTrace fails the test and prints the cluster's state, trace and logs. It must be called on
+// the test goroutine.
+func (w *world) failWithTrace(format string, args ...any) {
 	w.t.Helper()
 	w.mu.Lock()
 	trace := strings.Join(w.trace, "\n")
@@ -142,8 +142,8 @@ func (w *world) runningMachines() (running []*machine) {
 	return running
 }
 
-// leader returns a process that considers itself the leader, or nil.
-func (w *world) leader() *process {
+// findLeader returns a process that considers itself the leader, or nil.
+func (w *world) findLeader() *process {
 	for _, m := range w.runningMachines() {
 		if m.process.member.IsLeader() {
 			return m.process
@@ -157,7 +157,7 @@ func (w *world) waitFor(what string, timeout time.Duration, condition func() boo
 	w.t.Helper()
 	for begin := time.Now(); !condition(); {
 		if time.Since(begin) > timeout {
-			w.fail("not within %s: %s", timeout, what)
+			w.failWithTrace("not within %s: %s", timeout, what)
 			return false
 		}
 		time.Sleep(scale * 100 * time.Millisecond)
@@ -172,12 +172,12 @@ func (w *world) bootstrapCluster() bool {
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: first.dir, NodeName: first.name, ClusterName: "virtual", Hosts: []string{"10.0.0.1"}}); err != nil {
 		w.t.Fatal(err)
 	}
-	first.process = first.boot()
+	first.process = first.startProcess()
 	for _, m := range w.machines[1:] {
 		if !w.joinMachine(m) {
 			return false
 		}
-		m.process = m.boot()
+		m.process = m.startProcess()
 	}
 	return w.waitForVoters()
 }
@@ -185,13 +185,13 @@ func (w *world) bootstrapCluster() bool {
 // joinMachine joins a machine to the cluster without starting it.
 func (w *world) joinMachine(m *machine) bool {
 	return w.waitFor("a node joins", scale*time.Minute, func() bool {
-		p := w.leader()
+		p := w.findLeader()
 		if p == nil {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(w.t.Context(), scale*time.Minute)
 		defer cancel()
-		token, _, err := p.member.CreateToken(ctx, w.newMeta(), m.name, 0)
+		token, _, err := p.member.CreateToken(ctx, w.newCommandMeta(), m.name, 0)
 		if err != nil {
 			return false
 		}
@@ -205,7 +205,7 @@ func (w *world) joinMachine(m *machine) bool {
 
 func (w *world) waitForVoters() bool {
 	return w.waitFor("all vote", scale*time.Minute, func() bool {
-		p := w.leader()
+		p := w.findLeader()
 		if p == nil {
 			return false
 		}
@@ -219,9 +219,11 @@ func (w *world) waitForVoters() bool {
 	})
 }
 
-func (w *world) newMeta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
+func (w *world) newCommandMeta() fsm.Meta {
+	return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"}
+}
 
-func (w *world) createType() {
+func (w *world) createShareType() {
 	w.mustApply(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,
 		Snapshots: true, Revert: true, Specs: map[string]string{replica.IntervalSpec: (scale * 10 * time.Second).String()},
@@ -247,7 +249,7 @@ func (w *world) newShare(hosts ...*machine) *fsm.CreateShare {
 // createShares creates one to three shares with two or three replicas each, and their groups and
 // backup plans.
 func (w *world) createShares() bool {
-	w.createType()
+	w.createShareType()
 	for range 1 + w.randomInt(3) {
 		var hosts []*machine
 		for _, i := range w.randomPermutation(len(w.machines))[:2+w.randomInt(2)] {
@@ -273,11 +275,11 @@ func (w *world) randomPermutation(n int) []int {
 func (w *world) mustApply(c fsm.Command) {
 	w.t.Helper()
 	w.waitFor(fmt.Sprintf("%T", c), scale*time.Minute, func() bool {
-		p := w.leader()
+		p := w.findLeader()
 		if p == nil {
 			return false
 		}
-		result, err := p.member.Apply(w.t.Context(), w.newMeta(), c)
+		result, err := p.member.Apply(w.t.Context(), w.newCommandMeta(), c)
 		if err == nil && result.Err != nil && !errors.Is(result.Err, cairn.ErrUnavailable) {
 			w.t.Fatalf("%T: %v", c, result.Err)
 		}
@@ -288,7 +290,7 @@ func (w *world) mustApply(c fsm.Command) {
 // isHealthy reports whether every share is served, all standbys are in sync, and every machine has
 // a valid lease.
 func (w *world) isHealthy() bool {
-	p := w.leader()
+	p := w.findLeader()
 	if p == nil {
 		return false
 	}

@@ -17,13 +17,13 @@ import (
 )
 
 func main() {
-	if err := run(os.Args[1:]); err != nil {
+	if err := generateOverlay(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func run(args []string) error {
+func generateOverlay(args []string) error {
 	root, err := os.Getwd()
 	if err != nil {
 		return err

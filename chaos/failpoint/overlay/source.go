@@ -28,7 +28,7 @@ const failpointImport = `; import "github.com/cairn-storage/cairn/chaos/failpoin
 
 // source is a Go file that contains failpoints.
 type source struct {
-	path   string // relative to the module root
+	path   string // path of the file, relative to the module root
 	points []string
 	text   []byte // file content with the comments replaced by calls
 }
