@@ -39,7 +39,7 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
 			return n.removedError() // The node's join token is consumed and its row was deleted.
-		case isPermanent(err):
+		case isPermanentError(err):
 			return err
 		}
 		select {
@@ -76,7 +76,7 @@ func (n *Node) announceOnce(ctx context.Context, registration, inventory []byte)
 	}
 	request := &peerv1.AnnounceRequest{RegisterNode: registration, RegisterPools: inventory, WallTime: n.config.Now().UnixNano()}
 	if leader == n.identity.Node {
-		return n.register(ctx, leader, request)
+		return n.handleAnnouncement(ctx, leader, request)
 	}
 	conn, err := n.peers.readyConn(ctx, leader)
 	if err != nil {
@@ -92,7 +92,7 @@ func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 	if leader, _ := n.Leader(); leader != "" {
 		return leader, nil
 	}
-	for hello := range n.helloAll(ctx, n.knownAddresses()) {
+	for hello := range n.broadcastHello(ctx, n.knownAddresses()) {
 		if hello.GetLeaderId() == "" {
 			continue // Another member may know the leader.
 		}
@@ -103,9 +103,9 @@ func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 	return "", n.noLeaderError()
 }
 
-// register processes a node's announcement on the leader. It compares clocks first, because tokens
-// and certificates expire by wall-clock time.
-func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv1.AnnounceRequest) (uint64, error) {
+// handleAnnouncement registers a node on the leader. It compares clocks first, because tokens and
+// certificates expire by wall-clock time.
+func (n *Node) handleAnnouncement(ctx context.Context, sender cairn.NodeID, request *peerv1.AnnounceRequest) (uint64, error) {
 	t := n.term.Load()
 	if t == nil {
 		return 0, n.notLeaderError()
@@ -127,7 +127,7 @@ func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv
 	}
 	defer func() { <-t.liveness }()
 	// failpoint: registering
-	result, err := n.commit(ctx, request.GetRegisterNode())
+	result, err := n.commitCommand(ctx, request.GetRegisterNode())
 	if err != nil {
 		return 0, err
 	}
@@ -135,14 +135,15 @@ func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv
 	t.leases.RecordCommit(sender, true, result.Index)
 	t.leases.RecordHeartbeat(sender, 0)
 	t.wakeReconciler()
-	if _, err := n.commit(ctx, request.GetRegisterPools()); err != nil {
+	if _, err := n.commitCommand(ctx, request.GetRegisterPools()); err != nil {
 		return 0, err
 	}
 	return result.Index, nil
 }
 
-// commit applies a command on this leader and returns the state machine's rejection as an error.
-func (n *Node) commit(ctx context.Context, data []byte) (fsm.Result, error) {
+// commitCommand applies a command on this leader and returns the state machine's rejection as an
+// error.
+func (n *Node) commitCommand(ctx context.Context, data []byte) (fsm.Result, error) {
 	result, err := n.engine.Apply(ctx, data)
 	if err == nil {
 		err = result.Err
@@ -172,7 +173,8 @@ func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
 	}
-	if _, purges := command.(*fsm.ExpireShare); purges { // One wrong clock must not empty the recycle bin.
+	// A single node with a wrong clock must not be able to purge the recycle bin.
+	if _, purges := command.(*fsm.ExpireShare); purges {
 		if err := n.checkClock(meta.At); err != nil {
 			return err
 		}

@@ -75,15 +75,15 @@ func (n *Node) applyOrForward(ctx context.Context, data []byte) (result fsm.Resu
 		if leader == n.identity.Node {
 			result, err = n.engine.Apply(ctx, data)
 		} else {
-			result, err = n.forward(ctx, leader, data)
+			result, err = n.forwardToLeader(ctx, leader, data)
 		}
 		return err
 	})
 	return result, err
 }
 
-// forward sends a command to the leader without retrying.
-func (n *Node) forward(ctx context.Context, leader cairn.NodeID, data []byte) (fsm.Result, error) {
+// forwardToLeader sends a command to the leader without retrying.
+func (n *Node) forwardToLeader(ctx context.Context, leader cairn.NodeID, data []byte) (fsm.Result, error) {
 	// gRPC keeps redialing a dead leader. Give up after one election timeout, when another node
 	// should lead.
 	connecting, cancel := context.WithTimeout(ctx, n.config.Timing.Election)
@@ -132,7 +132,8 @@ func (n *Node) withLeader(ctx context.Context, call func(cairn.NodeID) error) er
 		}
 		select {
 		case <-changed:
-		case <-time.After(n.config.Timing.Raft.Heartbeat / 4): // The same leader may be ready by now.
+		case <-time.After(n.config.Timing.Raft.Heartbeat / 4):
+			// Retry after a delay, because the same leader may have become ready.
 		case <-timeout.C:
 			return err
 		case <-ctx.Done():

@@ -38,7 +38,7 @@ func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 		}
 		command.Next = next.Fingerprint()
 	}
-	return n.joinResultError(n.Apply(ctx, meta, command))
+	return n.combineResultError(n.Apply(ctx, meta, command))
 }
 
 // FinishAuthority completes a CA rotation and stops trusting the old CA. Unless force is set, it
@@ -66,11 +66,11 @@ func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) e
 	if command.Nodes, err = n.distributeCA(ctx, next, true); err != nil {
 		return err
 	}
-	return n.joinResultError(n.Apply(ctx, meta, command))
+	return n.combineResultError(n.Apply(ctx, meta, command))
 }
 
-// joinResultError combines a proposal error with the state machine's rejection.
-func (n *Node) joinResultError(result fsm.Result, err error) error {
+// combineResultError combines a proposal error with the state machine's rejection.
+func (n *Node) combineResultError(result fsm.Result, err error) error {
 	return errors.Join(err, result.Err)
 }
 
@@ -105,8 +105,8 @@ func (n *Node) distributeCA(ctx context.Context, next *identity.Authority, adopt
 		}
 	}
 	request := &peerv1.TakeAuthorityRequest{CertificatePem: certificate, KeyPem: key, Adopt: adopt}
-	// Check connectivity first. A key that reaches only some nodes is useless, but those nodes
-	// would still hold it.
+	// Check that all nodes are reachable before sending the CA's private key. Otherwise a failed
+	// rotation would leave the key on some of the nodes.
 	if err := n.forAllNodes(nodes, func(id cairn.NodeID) error { _, err := n.peers.readyConn(ctx, id); return err }); err != nil {
 		return nil, err
 	}
@@ -233,6 +233,6 @@ func (n *Node) SignAgain(ctx context.Context, meta fsm.Meta, user string, certif
 	if err != nil {
 		return nil, err
 	}
-	err = n.joinResultError(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
+	err = n.combineResultError(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
 	return identity.EncodeCertificate(der), err
 }

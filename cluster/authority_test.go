@@ -24,7 +24,7 @@ func TestReplaceAuthority(t *testing.T) {
 	down := (c.Index(leader) + 1) % 3
 	c.Kill(down)
 	if err := leader.ReplaceAuthority(t.Context(), clustertest.Meta()); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
-		t.Errorf("with a node down: %v", err)
+		t.Errorf("ReplaceAuthority() with a node down = %v", err)
 	}
 	if leader.Identity().Successor() != nil {
 		t.Error("a node received the new CA's key although not all nodes were reachable")
@@ -32,25 +32,25 @@ func TestReplaceAuthority(t *testing.T) {
 	c.Restart(down)
 	c.Settle()
 	begin := func() error { return c.Leader().ReplaceAuthority(t.Context(), clustertest.Meta()) }
-	c.WaitFor("a new authority beside the old one", func() bool {
+	c.WaitFor("the CA rotation starts", func() bool {
 		err := begin()
 		return err == nil || errors.Is(err, cairn.ErrExists)
 	})
 	if err := begin(); !errors.Is(err, cairn.ErrExists) && !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("second ReplaceAuthority() = %v", err)
 	}
 	for _, s := range c.Nodes {
 		if len(s.Authorities()) != 2 {
 			c.WaitFor("two authorities on "+s.Name, func() bool { return len(s.Authorities()) == 2 })
 		}
 		if err := tryClientCert(t, s, ann); err != nil {
-			t.Errorf("%s refuses a certificate of the old authority: %v", s.Name, err)
+			t.Errorf("%s rejects a certificate from the old CA: %v", s.Name, err)
 		}
 	}
 	c.Grow(4) // A node that joins during the rotation receives both CAs.
 
 	if err := c.Leader().FinishAuthority(t.Context(), clustertest.Meta(), false); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "ann") {
-		t.Errorf("with a user who would be locked out: %v", err)
+		t.Errorf("FinishAuthority() with a user who would be locked out = %v", err)
 	}
 	if c.Leader().Identity().Issuer().Fingerprint() != old.Fingerprint() {
 		t.Error("nodes switched to the new CA although the command was rejected")
@@ -66,7 +66,7 @@ func TestReplaceAuthority(t *testing.T) {
 	resigned := ann
 	resigned.Certificate = [][]byte{block.Bytes}
 	token := c.Token("n9")
-	c.WaitFor("the new authority is the cluster's", func() bool {
+	c.WaitFor("the CA rotation finishes", func() bool {
 		// Force is needed because the first administrator's certificate was not re-signed.
 		err := c.Leader().FinishAuthority(t.Context(), clustertest.Meta(), true)
 		if err != nil && !errors.Is(err, cairn.ErrUnavailable) && !errors.Is(err, cairn.ErrPrecondition) {
@@ -75,16 +75,16 @@ func TestReplaceAuthority(t *testing.T) {
 		return c.Leader().View().Cluster().CAFingerprint != old.Fingerprint()
 	})
 	for _, s := range c.Nodes {
-		c.WaitFor("the old authority is forgotten by "+s.Name, func() bool { return s.Identity().Authority().Fingerprint() != old.Fingerprint() })
+		c.WaitFor("the old CA is dropped by "+s.Name, func() bool { return s.Identity().Authority().Fingerprint() != old.Fingerprint() })
 		if err := tryClientCert(t, s, ann); err == nil {
-			t.Errorf("%s takes a certificate of the old authority", s.Name)
+			t.Errorf("%s accepts a certificate from the old CA", s.Name)
 		}
 		if err := tryClientCert(t, s, resigned); err != nil {
-			t.Errorf("%s refuses a certificate of the new authority: %v", s.Name, err)
+			t.Errorf("%s rejects a certificate from the new CA: %v", s.Name, err)
 		}
 	}
 	if _, err := joinCluster(t, t.TempDir(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
-		t.Errorf("a token from before: %v", err)
+		t.Errorf("Join() with a token from before the rotation = %v", err)
 	}
 	for i := range c.Nodes { // Restart all nodes together, so that every connection is new.
 		c.Kill(i)

@@ -13,7 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 )
 
-// maxVoters tolerates the loss of two machines. More voters would slow down every commit.
+// maxVoters is the maximum number of Raft voters. Five tolerate the loss of two machines, and more
+// would slow down every commit.
 const maxVoters = 5
 
 // voterCandidate holds the properties of a server that planVoterChanges considers.
@@ -21,8 +22,8 @@ type voterCandidate struct {
 	id       raft.ServerID
 	isVoter  bool
 	isLeader bool
-	healthy  bool // healthy, or unhealthy for too short a time to be replaced
-	stable   bool // healthy for long enough to be promoted
+	healthy  bool // the server is healthy, or has not been unhealthy long enough to be replaced
+	stable   bool // the server has been healthy long enough to be promoted
 }
 
 // planVoterChanges returns the servers to promote to voters and the voters to demote.
@@ -105,7 +106,7 @@ func (autopilotDelegate) NotifyState(*autopilot.State) {}
 func (v autopilotDelegate) FetchServerStats(_ context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
 	stats := make(map[raft.ServerID]*autopilot.ServerStats, len(servers))
 	for id := range servers {
-		if report, age, ok := v.term.reports.latest(cairn.NodeID(id)); ok {
+		if report, age, ok := v.term.reports.latestReport(cairn.NodeID(id)); ok {
 			stats[id] = &autopilot.ServerStats{LastContact: age, LastTerm: report.lastTerm, LastIndex: report.lastLog}
 		}
 	}
@@ -117,7 +118,7 @@ func (v autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 	servers := make(map[raft.ServerID]*autopilot.Server)
 	for node := range v.term.node.View().Nodes() {
 		status := autopilot.NodeFailed
-		if _, _, heard := v.term.reports.latest(node.ID); heard && node.State == cairn.NodeUp {
+		if _, _, heard := v.term.reports.latestReport(node.ID); heard && node.State == cairn.NodeUp {
 			status = autopilot.NodeAlive
 		}
 		servers[raftID(node.ID)] = &autopilot.Server{

@@ -35,25 +35,25 @@ func TestWallClockJumpsDoNotAffectLeases(t *testing.T) {
 			}
 			c.Grow(3)
 			victim := c.Nodes[2]
-			c.WaitFor("it holds a lease", func() bool { return victim.LeaseValid() && c.FindLeader() != nil })
+			c.WaitFor("the node holds a lease", func() bool { return victim.LeaseValid() && c.FindLeader() != nil })
 			down, cancel := watchLeaseWhenDown(victim)
 			defer cancel()
-			heartbeats.block()
+			heartbeats.blockHeartbeats()
 			offsets[0].Store(int64(test.leaders))
 			offsets[1].Store(int64(test.leaders))
 			offsets[2].Store(int64(test.node))
 			select {
 			case held := <-down:
 				if held {
-					t.Error("it held a lease when it was committed as down")
+					t.Error("the node held a lease when it was committed as down")
 				}
 			case <-time.After(time.Minute):
-				t.Error("it was never committed as down")
+				t.Error("the node was never committed as down")
 			}
 			if victim.LeaseValid() {
-				t.Error("it holds a lease while it is down")
+				t.Error("the node holds a lease while it is down")
 			}
-			heartbeats.unblock()
+			heartbeats.unblockHeartbeats()
 		})
 	}
 }

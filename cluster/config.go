@@ -27,7 +27,8 @@ type Config struct {
 	// If nil, the certificate keeps its current hosts.
 	Hosts  []string
 	Gossip GossipPort
-	// Deprecated: Use Gossip. These two fields apply where its fields are empty.
+	// Deprecated: Use Gossip. GossipBind and GossipAdvertise apply only if the matching field of
+	// Gossip is empty.
 	GossipBind, GossipAdvertise string
 	// Seeds lists member addresses at which to look for the leader when no known address works, for
 	// example after all nodes have moved.

@@ -24,7 +24,7 @@ func (n *Node) discoverPeers() {
 			gossiping[m.Address] = true
 		}
 		missing := slices.DeleteFunc(n.knownAddresses(), func(address string) bool { return gossiping[address] })
-		for hello := range n.helloAll(n.life.ctx, missing) {
+		for hello := range n.broadcastHello(n.life.ctx, missing) {
 			if err := n.gossip.Join(hello.GetGossipAddress()); err != nil {
 				n.config.Logger.Debug("gossip: cannot join member", "node", hello.GetNodeId(), "error", err)
 			}
@@ -34,9 +34,9 @@ func (n *Node) discoverPeers() {
 	runEvery(n.life.ctx, 10*n.config.Timing.Probe, discover)
 }
 
-// helloAll sends Hello to all addresses concurrently and yields the responses as they arrive. It
-// records each responding node's address as a dial hint.
-func (n *Node) helloAll(ctx context.Context, addresses []string) iter.Seq[*peerv1.HelloResponse] {
+// broadcastHello sends Hello to all addresses concurrently and yields the responses as they arrive.
+// It records each responding node's address as a dial hint.
+func (n *Node) broadcastHello(ctx context.Context, addresses []string) iter.Seq[*peerv1.HelloResponse] {
 	return func(yield func(*peerv1.HelloResponse) bool) {
 		ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Dial)
 		defer cancel()
@@ -47,7 +47,7 @@ func (n *Node) helloAll(ctx context.Context, addresses []string) iter.Seq[*peerv
 				// A node that was declared lost must stop. Otherwise several lost nodes could form
 				// a quorum and run beside the real cluster.
 				if errors.Is(errorFromStatus(err), cairn.ErrDenied) {
-					n.life.fail(n.removedError())
+					n.life.reportFatalError(n.removedError())
 				}
 				if err != nil {
 					n.config.Logger.Debug("member does not respond", "address", address, "error", err)

@@ -21,13 +21,13 @@ func (n *Node) LogError() error {
 		n.identity.Name, err, n.config.DataDir, cairn.ErrUnavailable)
 }
 
-// hasWritingMajority reports whether a majority of voters send heartbeats and can write their logs.
-// Only then does a node that cannot write lose its lease; otherwise no node could take over its
-// shares.
-func (t *term) hasWritingMajority() bool {
+// hasWritableMajority reports whether a majority of voters send heartbeats and can write their
+// logs. Only then does a node that cannot write lose its lease; otherwise no node could take over
+// its shares.
+func (t *term) hasWritableMajority() bool {
 	voters, writing := t.node.engine.Voters(), 0
 	for _, id := range voters {
-		newest, age, heard := t.reports.latest(cairn.NodeID(id))
+		newest, age, heard := t.reports.latestReport(cairn.NodeID(id))
 		if heard && newest.logError == "" && age < t.node.config.Timing.Lease.TTL {
 			writing++
 		}
@@ -38,7 +38,7 @@ func (t *term) hasWritingMajority() bool {
 // reportLogError records the log write error for which a node is about to be marked down. The node
 // cannot record it without a lease, but it reports its own recovery.
 func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
-	newest, _, _ := t.reports.latest(id)
+	newest, _, _ := t.reports.latestReport(id)
 	c := &fsm.ReportLoops{Node: id, Failing: []cairn.LoopFailure{{
 		Node: id, ID: cairn.LoopID{Loop: cairn.LoopState}, Owner: string(id), Since: t.node.config.Now().UnixNano(),
 		Message: "it cannot write its log; free some space on the disk of its data directory, or repair that disk: " + newest.logError,
@@ -51,8 +51,8 @@ func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
 	}
 }
 
-// adviseOnDamage appends recovery advice to an error about a damaged file in the data directory.
-func adviseOnDamage(err error, dataDir, node string) error {
+// addRecoveryAdvice appends recovery advice to an error about a damaged file in the data directory.
+func addRecoveryAdvice(err error, dataDir, node string) error {
 	if !errors.Is(err, cairn.ErrCorrupt) {
 		return err
 	}

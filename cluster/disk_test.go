@@ -49,9 +49,9 @@ func startClusterWithFaultyLogs(t *testing.T, n int) (*clustertest.Cluster, []*f
 	return c, logs
 }
 
-// TestFullDiskUnderTheLeader checks that the failed write reports the full disk, that another node
-// becomes leader, and that the old leader catches up once it has space.
-func TestFullDiskUnderTheLeader(t *testing.T) {
+// TestFullLeaderDiskTriggersElection checks that the failed write reports the full disk, that
+// another node becomes leader, and that the old leader catches up once it has space.
+func TestFullLeaderDiskTriggersElection(t *testing.T) {
 	t.Parallel()
 	c, logs := startClusterWithFaultyLogs(t, 3)
 	old := c.Leader()
@@ -69,9 +69,9 @@ func TestFullDiskUnderTheLeader(t *testing.T) {
 	c.WaitFor("the node catches up", func() bool { return old.View().Type("y") != nil })
 }
 
-// TestFullDiskEverywhere fills the disks of all nodes. Writes fail, no data is lost, and the
-// cluster resumes by itself once there is space.
-func TestFullDiskEverywhere(t *testing.T) {
+// TestClusterRecoversFromFullDisksOnAllNodes fills the disks of all nodes. Writes fail, no data is
+// lost, and the cluster resumes by itself once there is space.
+func TestClusterRecoversFromFullDisksOnAllNodes(t *testing.T) {
 	t.Parallel()
 	c, logs := startClusterWithFaultyLogs(t, 3)
 	writeViaLeader(t, c, "before")
@@ -85,12 +85,12 @@ func TestFullDiskEverywhere(t *testing.T) {
 		l.full.Store(false)
 	}
 	writeViaLeader(t, c, "after")
-	mustReadType(t, c, c.Leader(), "before")
+	mustReadShareType(t, c, c.Leader(), "before")
 }
 
-// TestHungDiskUnderTheLeader tests the hung-disk guard on complete nodes, with TLS, bbolt and
-// leases.
-func TestHungDiskUnderTheLeader(t *testing.T) {
+// TestLeaderWithHungDiskIsReplaced checks that another node becomes leader when the leader's disk
+// hangs. It uses complete nodes, with TLS, bbolt and leases.
+func TestLeaderWithHungDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	c, logs := startClusterWithFaultyLogs(t, 3)
 	old := c.Leader()
@@ -129,18 +129,18 @@ func TestHungDiskUnderTheLeader(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if view, err := old.ReadView(ctx); err == nil && view.Type("y") == nil {
-		t.Error("a stale read on the hung node")
+		t.Error("a read on the hung node returned stale data")
 	}
 	release()
 	if err := <-lost; !errors.Is(err, cairn.ErrUnknownOutcome) {
 		t.Errorf("the write that hung: %v, want %v", err, cairn.ErrUnknownOutcome)
 	}
-	c.WaitFor("it is back with a lease", func() bool { return old.LeaseValid() && old.View().Type("y") != nil })
+	c.WaitFor("the old leader catches up and holds a lease", func() bool { return old.LeaseValid() && old.View().Type("y") != nil })
 }
 
-// TestFullDiskUnderAFollower checks that the follower's reads fail immediately, that the leader
-// marks it down with the cause, and that it recovers by itself.
-func TestFullDiskUnderAFollower(t *testing.T) {
+// TestFollowerWithFullDiskIsMarkedDown checks that the follower's reads fail immediately, that the
+// leader marks it down with the cause, and that it recovers by itself.
+func TestFollowerWithFullDiskIsMarkedDown(t *testing.T) {
 	t.Parallel()
 	c, logs := startClusterWithFaultyLogs(t, 3)
 	index := (c.Index(c.Leader()) + 1) % 3
@@ -174,5 +174,5 @@ func TestFullDiskUnderAFollower(t *testing.T) {
 		now, why := state()
 		return now == cairn.NodeUp && why == "" && full.LeaseValid()
 	})
-	mustReadType(t, c, full, "x")
+	mustReadShareType(t, c, full, "x")
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestFailureRetainsCause(t *testing.T) {
+func TestRemoteErrorRetainsCause(t *testing.T) {
 	sent := cairn.CauseNodeNotEmpty.Wrap(cairn.ErrInUse, "n2")
 	got := errorFromPB(errorToPB(sent))
 	cause, args := cairn.CauseOf(got)

@@ -37,7 +37,7 @@ func (n *Node) runHeartbeats() {
 			err := n.streamHeartbeats(ctx, leader, &sequence)
 			cancel()
 			if errors.Is(err, cairn.ErrNotFound) && n.life.registered.Load() {
-				n.life.fail(n.removedError())
+				n.life.reportFatalError(n.removedError())
 				return
 			}
 		}

@@ -30,9 +30,9 @@ func Init(c InitConfig) (*Identity, error) {
 func LoadIdentity(dataDir string) (*Identity, error) {
 	id, err := identity.Load(dataDir)
 	if err != nil && id != nil { // The node's name was readable, so the advice can include it.
-		return id, adviseOnDamage(err, dataDir, id.Name)
+		return id, addRecoveryAdvice(err, dataDir, id.Name)
 	}
-	return id, adviseOnDamage(err, dataDir, "NAME")
+	return id, addRecoveryAdvice(err, dataDir, "NAME")
 }
 
 // ParseToken decodes a join token returned by CreateToken.

@@ -42,24 +42,24 @@ func parseVoterCandidates(text string) []voterCandidate {
 func TestPlanVoterChanges(t *testing.T) {
 	for _, test := range []struct{ name, servers, promote, demote string }{
 		{"alone", "1L", "", ""},
-		{"the second votes, so that what is acknowledged is on two disks", "1L 2s", "2", ""},
+		{"a second server votes, so that acknowledged writes are on two disks", "1L 2s", "2", ""},
 		{"a new node waits", "1L 2n", "", ""},
-		{"three", "1L 2v 3s", "3", ""},
-		{"two at once", "1L 2s 3s", "2 3", ""},
-		{"a fourth stands by", "1L 2v 3v 4s", "", ""},
-		{"five", "1L 2v 3v 4s 5s", "4 5", ""},
-		{"a sixth and a seventh stand by", "1L 2v 3v 4v 5v 6s 7s", "", ""},
+		{"three servers", "1L 2v 3s", "3", ""},
+		{"two promotions together", "1L 2s 3s", "2 3", ""},
+		{"a fourth server stays a non-voter", "1L 2v 3v 4s", "", ""},
+		{"five servers", "1L 2v 3v 4s 5s", "4 5", ""},
+		{"a sixth and a seventh server stay non-voters", "1L 2v 3v 4v 5v 6s 7s", "", ""},
 		{"a failed voter is replaced", "1L 2V 3v 4v 5v 6s 7s", "6", "2"},
 		{"two failed voters are replaced", "1L 2V 3V 4v 5v 6s 7s", "6 7", "2 3"},
-		{"of three, by the standby", "1L 2v 3V 4s", "4", "3"},
-		{"not by a new node", "1L 2v 3V 4n", "", ""},
-		{"not by one that failed too", "1L 2v 3V 4x", "", ""},
+		{"a non-voter replaces one of three voters", "1L 2v 3V 4s", "4", "3"},
+		{"a new node replaces no voter", "1L 2v 3V 4n", "", ""},
+		{"a failed node replaces no voter", "1L 2v 3V 4x", "", ""},
 		{"a failed voter without a replacement stays", "1L 2v 3V", "", ""},
-		{"also if a majority has failed", "1L 2V 3V", "", ""},
+		{"failed voters stay even if they are a majority", "1L 2V 3V", "", ""},
 		{"four voters are one too many", "1L 2v 3v 4v", "", "2"},
-		{"the failed one of four", "1L 2v 3v 4V", "", "4"},
-		{"six voters, as an operator may have made them", "1L 2v 3v 4v 5v 6v", "", "2"},
-		{"a leader that does not hear itself stays", "1L 2v 3v", "", ""},
+		{"the failed one of four voters is demoted", "1L 2v 3v 4V", "", "4"},
+		{"six manually configured voters", "1L 2v 3v 4v 5v 6v", "", "2"},
+		{"a leader without its own heartbeat stays a voter", "1L 2v 3v", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			promote, demote := planVoterChanges(parseVoterCandidates(test.servers))
@@ -151,7 +151,7 @@ func TestPlanConfigChanges(t *testing.T) {
 	}
 }
 
-func TestFailuresKeepTheirSentinel(t *testing.T) {
+func TestRemoteErrorsKeepTheirSentinel(t *testing.T) {
 	for _, sentinel := range cairn.Sentinels() {
 		err := errorFromPB(errorToPB(fmt.Errorf("share x: %w", sentinel)))
 		if got := fmt.Sprint(err); got != "share x: "+sentinel.Error() {
@@ -162,7 +162,7 @@ func TestFailuresKeepTheirSentinel(t *testing.T) {
 		}
 	}
 	if errorFromPB(errorToPB(nil)) != nil {
-		t.Error("no failure became one")
+		t.Error("a nil error became non-nil after a round trip")
 	}
 }
 

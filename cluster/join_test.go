@@ -27,10 +27,10 @@ func TestJoinRejectsOlderVersion(t *testing.T) {
 	token, dir := c.Token("n2"), t.TempDir()
 	_, err := cluster.Join(t.Context(), cluster.JoinConfig{DataDir: dir, Token: token, Version: fsm.CurrentVersion - 1})
 	if !errors.Is(err, cairn.ErrUpgrade) || !strings.Contains(err.Error(), "install the version of the other nodes") {
-		t.Errorf("an older program joins: %v", err)
+		t.Errorf("Join() with an older version = %v, want ErrUpgrade", err)
 	}
 	if _, err := joinCluster(t, dir, token); err != nil {
-		t.Errorf("the token is used up: %v", err)
+		t.Errorf("the rejected join consumed the token: %v", err)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestJoinRejections(t *testing.T) {
 	}{
 		{"not a token", "hello", now, cairn.ErrInvalid, "paste the whole line"},
 		{"half a token", good[:len(good)/2], now, cairn.ErrInvalid, "paste the whole line"},
-		{"of another machine", used, now, cairn.ErrPrecondition, "was used by another machine; a token works only once"},
+		{"used by another machine", used, now, cairn.ErrPrecondition, "was used by another machine; a token works only once"},
 		{"expired", expired, now, cairn.ErrPrecondition, "has expired; create a new one"},
 		{"wrong secret", editToken(t, good, func(token *cluster.Token) { token.Secret[0]++ }), now, cairn.ErrDenied, "wrong secret"},
 		{"unknown", editToken(t, good, func(token *cluster.Token) { token.ID = "x" }), now, cairn.ErrNotFound, "is not known"},
@@ -184,13 +184,13 @@ func TestJoinRetryAfterCrash(t *testing.T) {
 	}
 	second, err := joinCluster(t, before, token)
 	if err != nil || first.Node != second.Node {
-		t.Fatalf("the same machine: %v", err)
+		t.Fatalf("retry by the same machine: %v", err)
 	}
 	if _, err := joinCluster(t, t.TempDir(), token); !errors.Is(err, cairn.ErrPrecondition) {
 		t.Errorf("another machine: %v", err)
 	}
 	if _, err := joinCluster(t, dir, token); !errors.Is(err, cairn.ErrExists) || !strings.Contains(err.Error(), "already belongs to node n2 of cluster test") {
-		t.Errorf("a third time: %v", err)
+		t.Errorf("Join() after a completed join = %v, want ErrExists", err)
 	}
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: dir, NodeName: "n1", ClusterName: "other"}); !errors.Is(err, cairn.ErrExists) {
 		t.Errorf("another cluster in the same directory: %v", err)
@@ -226,10 +226,10 @@ func TestCreateTokenIsIdempotent(t *testing.T) {
 	}
 	second, again, err := c.Leader().CreateToken(t.Context(), meta, "n2", 0)
 	if err != nil || first != second || node != again {
-		t.Errorf("the second answer differs: %v", err)
+		t.Errorf("the retry returned a different token: %v", err)
 	}
 	if _, _, err := c.Leader().CreateToken(t.Context(), clustertest.Meta(), "n9", 25*time.Hour); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("25 hours: %v", err)
+		t.Errorf("CreateToken() with a TTL of 25 hours = %v", err)
 	}
 	if _, err := joinCluster(t, t.TempDir(), second); err != nil {
 		t.Error(err)
@@ -241,7 +241,7 @@ func TestCreateTokenIsIdempotent(t *testing.T) {
 	}
 	_, _, err = c.Leader().CreateToken(t.Context(), meta, "n2", 0)
 	if !errors.Is(err, cairn.ErrNotFound) || !strings.Contains(err.Error(), "the request was carried out") {
-		t.Errorf("again, when the token is deleted: %v", err)
+		t.Errorf("retry after the token was deleted: %v", err)
 	}
 }
 

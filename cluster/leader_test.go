@@ -53,7 +53,7 @@ func TestTransferLeadership(t *testing.T) {
 		return next != nil && next.Identity().Node == target && clustertest.Write(t.Context(), next, "x") == nil
 	})
 	if err := leader.TransferLeadership(t.Context(), ""); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("at a node that does not lead: %v", err)
+		t.Errorf("TransferLeadership() on a follower = %v", err)
 	}
 }
 
@@ -100,9 +100,9 @@ func TestIssueUser(t *testing.T) {
 	}
 }
 
-// TestDutiesRunOnlyOnLeader checks that a job in Config.Duties runs only on the leader, is canceled
-// with the term, and delays the node's next term until it returns.
-func TestDutiesRunOnlyOnLeader(t *testing.T) {
+// TestLeaderJobsRunOnlyOnLeader checks that a job in Config.Duties runs only on the leader, is
+// canceled with the term, and delays the node's next term until it returns.
+func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 	t.Parallel()
 	const nodes = 3
 	var running, started [nodes]atomic.Int32
@@ -113,7 +113,7 @@ func TestDutiesRunOnlyOnLeader(t *testing.T) {
 	c.Configure = func(index int, config *cluster.Config) {
 		config.Duties = []func(context.Context){func(ctx context.Context) {
 			if n := running[index].Add(1); n != 1 {
-				t.Errorf("%d duties run on node %d", n, index)
+				t.Errorf("%d leader jobs run on node %d", n, index)
 			}
 			started[index].Add(1)
 			<-ctx.Done()
@@ -129,7 +129,7 @@ func TestDutiesRunOnlyOnLeader(t *testing.T) {
 	first := c.Leader()
 	firstIndex := c.Index(first)
 	slow.Store(int32(firstIndex))
-	c.WaitFor("the leader does its duty", func() bool { return running[firstIndex].Load() == 1 })
+	c.WaitFor("the leader runs its job", func() bool { return running[firstIndex].Load() == 1 })
 	terms := started[firstIndex].Load()
 	observer := c.Nodes[(firstIndex+1)%nodes]
 	otherLeader := func() *clustertest.Server {
@@ -141,12 +141,12 @@ func TestDutiesRunOnlyOnLeader(t *testing.T) {
 		return nil
 	}
 	// Under load, additional elections may occur.
-	c.WaitFor("another node leads and does its duty", func() bool {
+	c.WaitFor("another node becomes leader and runs its job", func() bool {
 		_ = first.TransferLeadership(t.Context(), "")
 		return otherLeader() != nil
 	})
 	before, elected := observer.Status().Term, uint64(0)
-	c.WaitFor("the first one is elected again", func() bool {
+	c.WaitFor("the first leader is elected again", func() bool {
 		if s := otherLeader(); s != nil {
 			_ = s.TransferLeadership(t.Context(), first.Identity().Node)
 		}
@@ -156,10 +156,10 @@ func TestDutiesRunOnlyOnLeader(t *testing.T) {
 	})
 	// A leader whose term had started would serve this read.
 	if _, err := observer.ReadView(t.Context()); err == nil && observer.Status().Term == elected || started[firstIndex].Load() != terms {
-		t.Errorf("a term has begun while the duty of the one before it runs")
+		t.Errorf("a term started while the previous term's job was still running")
 	}
 	releaseDuty()
-	c.WaitFor("it does its duty again", func() bool {
+	c.WaitFor("the first leader runs its job again", func() bool {
 		if s := otherLeader(); s != nil {
 			_ = s.TransferLeadership(t.Context(), first.Identity().Node)
 		}
@@ -186,6 +186,6 @@ func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
 	self := follower.Identity().Node
 	_, err = follower.Apply(ctx, fsm.Meta{At: 1, Actor: "node/" + string(self)}, &fsm.ReportReplicas{Node: self})
 	if ctx.Err() != nil {
-		t.Fatalf("waited until its deadline: %v", err)
+		t.Fatalf("the command waited until its deadline: %v", err)
 	}
 }

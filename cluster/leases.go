@@ -21,7 +21,7 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 	t.reports.recordHeartbeat(node, request, t.node.config.Now())
 	response := &peerv1.HeartbeatResponse{Sequence: request.GetSequence()}
 	// Treat a node that cannot write its log as unresponsive.
-	if request.GetLogError() != "" && t.hasWritingMajority() {
+	if request.GetLogError() != "" && t.hasWritableMajority() {
 		return response, nil
 	}
 	grant, fenced := t.leases.RecordHeartbeat(node, request.GetAppliedIndex())
@@ -113,7 +113,7 @@ func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	}
 	t.leases.RecordCommit(id, newState == cairn.NodeUp, result.Index)
 	logger := t.node.config.Logger
-	if newest, _, _ := t.reports.latest(id); newest.logError != "" {
+	if newest, _, _ := t.reports.latestReport(id); newest.logError != "" {
 		logger = logger.With("log_error", newest.logError)
 	}
 	logger.Warn("node: is "+string(newState), "node", node.Name, "silent", t.leases.SinceHeartbeat(id).Round(time.Millisecond))

@@ -13,8 +13,8 @@ import (
 // heartbeatBlocker blocks a server's heartbeats while the rest of the server keeps running.
 type heartbeatBlocker struct{ wait atomic.Pointer[chan struct{}] }
 
-// freeSpaceHook serves as Config.Free, which every heartbeat calls. It blocks between block and
-// unblock.
+// freeSpaceHook serves as Config.Free, which every heartbeat calls. It blocks between
+// blockHeartbeats and unblockHeartbeats.
 func (s *heartbeatBlocker) freeSpaceHook() map[cairn.PoolID]int64 {
 	if wait := s.wait.Load(); wait != nil {
 		<-*wait
@@ -22,12 +22,12 @@ func (s *heartbeatBlocker) freeSpaceHook() map[cairn.PoolID]int64 {
 	return nil
 }
 
-func (s *heartbeatBlocker) block() {
+func (s *heartbeatBlocker) blockHeartbeats() {
 	wait := make(chan struct{})
 	s.wait.Store(&wait)
 }
 
-func (s *heartbeatBlocker) unblock() { close(*s.wait.Swap(nil)) }
+func (s *heartbeatBlocker) unblockHeartbeats() { close(*s.wait.Swap(nil)) }
 
 // watchLeaseWhenDown returns a channel that reports whether the server holds a lease at the moment
 // it is committed as down.
@@ -57,20 +57,20 @@ func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	c.Grow(3)
 	victim := c.Nodes[2]
 	id := victim.Identity().Node
-	c.WaitFor("it holds a lease", func() bool { return victim.LeaseValid() })
+	c.WaitFor("the node holds a lease", func() bool { return victim.LeaseValid() })
 	down, cancel := watchLeaseWhenDown(victim)
 	defer cancel()
-	heartbeats.block()
+	heartbeats.blockHeartbeats()
 	if <-down {
-		t.Error("it held a lease when it was committed as down")
+		t.Error("the node held a lease when it was committed as down")
 	}
 	if victim.LeaseValid() {
-		t.Error("it holds a lease while it is down")
+		t.Error("the node holds a lease while it is down")
 	}
-	heartbeats.unblock()
-	c.WaitFor("it holds a lease again", func() bool { return victim.LeaseValid() })
+	heartbeats.unblockHeartbeats()
+	c.WaitFor("the node holds a lease again", func() bool { return victim.LeaseValid() })
 	if state := c.Leader().View().Node(id).State; state != cairn.NodeUp {
-		t.Errorf("it holds a lease, and is committed as %s", state)
+		t.Errorf("the node holds a lease but is committed as %s", state)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestWithheldLease(t *testing.T) {
 	c.Grow(3)
 	victim := c.Nodes[2]
 	id := victim.Identity().Node
-	c.WaitFor("its lease is withheld", func() bool {
+	c.WaitFor("the node's lease is withheld", func() bool {
 		leader := c.Leader()
 		holds, release, err := leader.Withhold(t.Context(), id)
 		if err != nil {
@@ -91,13 +91,13 @@ func TestWithheldLease(t *testing.T) {
 		valid := victim.LeaseValid()
 		// The read proves that no other node became leader meanwhile.
 		if _, err := leader.ReadView(t.Context()); valid && err == nil && holds() {
-			t.Error("it holds a lease that is withheld")
+			t.Error("the node holds a lease after Withhold returned")
 		}
 		release(0)
 		return holds()
 	})
-	c.WaitFor("it holds a lease again", func() bool { return victim.LeaseValid() })
-	c.WaitFor("one that does not lead cannot withhold", func() bool {
+	c.WaitFor("the node holds a lease again", func() bool { return victim.LeaseValid() })
+	c.WaitFor("Withhold fails on a follower", func() bool {
 		for _, node := range c.Nodes {
 			if node != c.Leader() {
 				_, _, err := node.Withhold(t.Context(), id)

@@ -32,7 +32,7 @@ type configChangeKind string
 const (
 	changeAddOrUpdate configChangeKind = "place"  // add the node as a non-voter, or update its address
 	changeRemove      configChangeKind = "remove" // remove the node from the configuration
-	// transfer leadership, so that the next leader removes this node
+	// changeTransferLeadership transfers leadership, so that the next leader removes this node.
 	changeTransferLeadership configChangeKind = "handover"
 )
 
@@ -162,7 +162,7 @@ func (n *Node) watchMembers() {
 			}
 		}
 		isNodeChange := func(c fsm.Change) bool { return c.Table == fsm.TableNodes }
-		// nil means that the whole state was replaced.
+		// A nil list of changes means that the whole state was replaced.
 		if changes == nil || slices.ContainsFunc(changes, isNodeChange) {
 			select {
 			case changed <- struct{}{}:
@@ -192,7 +192,7 @@ func (n *Node) watchMembers() {
 		case now[n.identity.Node]:
 			n.life.registered.Store(true)
 		case known[n.identity.Node]:
-			n.life.fail(n.removedError())
+			n.life.reportFatalError(n.removedError())
 		}
 		known = now
 		select {
@@ -329,7 +329,7 @@ func (n *Node) nodeAddresses(id cairn.NodeID) []string {
 	return addresses
 }
 
-// isPermanent reports whether err is a rejection that a retry cannot change.
-func isPermanent(err error) bool {
+// isPermanentError reports whether err is a rejection that a retry cannot change.
+func isPermanentError(err error) bool {
 	return errors.Is(err, cairn.ErrDenied) || errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrExists)
 }

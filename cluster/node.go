@@ -39,7 +39,7 @@ type Node struct {
 	peers    *peers
 	lease    lease.Holder
 	margin   leaseMargin
-	term     atomic.Pointer[term] // set while this node leads
+	term     atomic.Pointer[term] // leader state for the current term; nil unless this node is the leader
 	reads    *consensus.Rounds    // batches this node's ReadIndex requests while it is a follower
 	life     lifecycle
 }
@@ -51,16 +51,16 @@ type lifecycle struct {
 	running      sync.WaitGroup
 	opened       chan struct{} // closed once all components exist; Raft contacts peers before Open returns
 	stopped      chan error
-	registered   atomic.Bool              // this run has seen the node's row in the state
-	announced    atomic.Bool              // this run has registered the node's pools and addresses
+	registered   atomic.Bool              // this process has seen the node's row in the replicated state
+	announced    atomic.Bool              // this process has registered the node's pools and addresses
 	transfer     sync.Mutex               // serializes leadership transfers; a second one can wedge the first
 	authority    sync.Mutex               // serializes the steps of a CA rotation
 	hosts        atomic.Pointer[[]string] // hosts for the node's certificate; nil keeps the current ones
 	hostsChanged chan struct{}
 }
 
-// fail reports a fatal error on the Stopped channel. Only the first error is kept.
-func (l *lifecycle) fail(err error) {
+// reportFatalError sends a fatal error to the Stopped channel. Only the first error is kept.
+func (l *lifecycle) reportFatalError(err error) {
 	select {
 	case l.stopped <- err:
 	default:
@@ -106,9 +106,9 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		return nil, err
 	}
 	if n.engine, err = consensus.Open(n.consensusConfig(), n.bootstrapConfiguration()); err != nil {
-		return nil, adviseOnDamage(err, config.DataDir, id.Name)
+		return nil, addRecoveryAdvice(err, config.DataDir, id.Name)
 	}
-	n.startLoops()
+	n.startBackgroundLoops()
 	return n, nil
 }
 
@@ -131,7 +131,7 @@ func (n *Node) bootstrapConfiguration() *raft.Configuration {
 	}}}
 }
 
-func (n *Node) startLoops() {
+func (n *Node) startBackgroundLoops() {
 	close(n.life.opened)
 	n.joins = newJoinServer(n)
 	// Serve returns when the listener closes.

@@ -31,7 +31,7 @@ func writeViaLeader(t *testing.T, c *clustertest.Cluster, name string) {
 	})
 }
 
-func mustReadType(t *testing.T, c *clustertest.Cluster, s *clustertest.Server, name string) {
+func mustReadShareType(t *testing.T, c *clustertest.Cluster, s *clustertest.Server, name string) {
 	t.Helper()
 	c.WaitFor("a read at "+s.Name, func() bool {
 		view, err := s.ReadView(t.Context())
@@ -52,7 +52,7 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 		name := fmt.Sprintf("t%d", i)
 		writeViaLeader(t, c, name)
 		for _, s := range c.Nodes {
-			mustReadType(t, c, s, name)
+			mustReadShareType(t, c, s, name)
 		}
 	}
 	for _, s := range c.Nodes {
@@ -76,8 +76,8 @@ func TestLeaderFailover(t *testing.T) {
 		return c.Leader().View().Node(id).State == cairn.NodeDown
 	})
 	c.Restart(index)
-	mustReadType(t, c, c.Nodes[index], "after")
-	c.WaitFor("it is up and holds a lease", func() bool {
+	mustReadShareType(t, c, c.Nodes[index], "after")
+	c.WaitFor("the restarted node is up and holds a lease", func() bool {
 		return c.Leader().View().Node(id).State == cairn.NodeUp && c.Nodes[index].LeaseValid()
 	})
 }
@@ -104,7 +104,7 @@ func TestUnavailableWithoutQuorum(t *testing.T) {
 		t.Errorf("the message does not say how many voters answer: %v", err)
 	}
 	if took := time.Since(began); took > 3*time.Second {
-		t.Errorf("took %s to say so", took)
+		t.Errorf("the write took %s to fail", took)
 	}
 	if _, err := leader.ReadView(t.Context()); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("read: %v, want %v", err, cairn.ErrUnavailable)
@@ -126,7 +126,7 @@ func TestReadsDuringTransfers(t *testing.T) {
 		go func() { transferred <- leader.TransferLeadership(t.Context(), "") }()
 		writeViaLeader(t, c, name)
 		for _, s := range c.Nodes {
-			mustReadType(t, c, s, name)
+			mustReadShareType(t, c, s, name)
 		}
 		if err := <-transferred; err != nil && !errors.Is(err, cairn.ErrUnavailable) {
 			t.Error(err)
@@ -154,7 +154,7 @@ func TestNonVoterReplacesFailedVoter(t *testing.T) {
 	}
 	dead := c.Nodes[victim].Identity().Node
 	c.Kill(victim)
-	c.WaitFor("a standby votes in place of the dead voter", func() bool {
+	c.WaitFor("a non-voter replaces the dead voter", func() bool {
 		voters, replaced := 0, false
 		for _, m := range c.Leader().Status().Members {
 			if m.Votes {
@@ -170,7 +170,7 @@ func TestNonVoterReplacesFailedVoter(t *testing.T) {
 	writeViaLeader(t, c, "after")
 	for i, s := range c.Nodes {
 		if i != victim {
-			mustReadType(t, c, s, "after")
+			mustReadShareType(t, c, s, "after")
 		}
 	}
 }
@@ -191,8 +191,8 @@ func TestCatchUpFromSnapshot(t *testing.T) {
 		writeViaLeader(t, c, fmt.Sprintf("t%d", i))
 	}
 	c.Restart(away)
-	mustReadType(t, c, c.Nodes[away], "t0")
-	mustReadType(t, c, c.Nodes[away], "t99")
+	mustReadShareType(t, c, c.Nodes[away], "t0")
+	mustReadShareType(t, c, c.Nodes[away], "t99")
 	for i := range c.Nodes {
 		c.Kill(i)
 	}
@@ -232,10 +232,10 @@ func TestNodeChangesAddress(t *testing.T) {
 	c.Nodes[moved].Address = ""
 	c.Restart(moved)
 	if c.Nodes[moved].Address == old {
-		t.Fatal("the same port again")
+		t.Fatal("the node restarted on the same port, want a new one")
 	}
 	writeViaLeader(t, c, "after")
-	mustReadType(t, c, c.Nodes[moved], "after")
+	mustReadShareType(t, c, c.Nodes[moved], "after")
 	c.Settle()
 }
 
@@ -264,7 +264,7 @@ func TestAllNodesChangeAddress(t *testing.T) {
 	}
 	for i, s := range c.Nodes {
 		c.Announce(i)
-		mustReadType(t, c, s, "before")
+		mustReadShareType(t, c, s, "before")
 	}
 	c.WaitFor("Raft's configuration has the new addresses", func() bool {
 		for _, m := range c.Leader().Status().Members {
@@ -293,7 +293,7 @@ func TestRemovedNodeStops(t *testing.T) {
 	}
 	for _, m := range leader.Status().Members {
 		if m.Node.ID == victim.Identity().Node {
-			t.Error("it is still a member")
+			t.Error("the removed node is still a member")
 		}
 	}
 	expectRemoved(t, victim)
@@ -302,12 +302,12 @@ func TestRemovedNodeStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := peerv1.NewPeerServiceClient(conn).ReadIndex(t.Context(), &peerv1.ReadIndexRequest{}); status.Code(err) != codes.NotFound {
-		t.Errorf("it is still answered: %v", err)
+		t.Errorf("a call by the removed node was not rejected: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := victim.Announce(ctx, cairn.Node{}, nil); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("it announced itself again: %v", err)
+		t.Errorf("Announce() by the removed node = %v, want a rejection", err)
 	}
 	writeViaLeader(t, c, "after")
 }
@@ -317,10 +317,10 @@ func expectRemoved(t *testing.T, s *clustertest.Server) {
 	select {
 	case err := <-s.Stopped():
 		if !errors.Is(err, cairn.ErrDenied) || !strings.Contains(err.Error(), "was removed from cluster test") {
-			t.Errorf("it stops because %v", err)
+			t.Errorf("the node stopped with %v, want a removal error", err)
 		}
 	case <-time.After(20 * time.Second):
-		t.Error("it does not stop")
+		t.Error("the removed node did not stop")
 	}
 }
 
@@ -358,7 +358,7 @@ func TestLeaderRemovesItself(t *testing.T) {
 	}
 	expectRemoved(t, old)
 	c.Kill(c.Index(old))
-	c.WaitFor("the successor has taken it out", func() bool {
+	c.WaitFor("the new leader removes the old one from Raft's configuration", func() bool {
 		leader := c.Leader()
 		return len(leader.Status().Members) == 2 && clustertest.Write(t.Context(), leader, "after") == nil
 	})
@@ -499,7 +499,7 @@ func TestCertificateIsRenewed(t *testing.T) {
 	c.Configure = nil
 	c.Restart(node) // The restart loads the renewed certificate from disk.
 	writeViaLeader(t, c, "after")
-	mustReadType(t, c, c.Nodes[node], "after")
+	mustReadShareType(t, c, c.Nodes[node], "after")
 }
 
 // TestAllCertificatesExpired starts a cluster that was powered off until all node certificates
@@ -527,7 +527,7 @@ func TestAllCertificatesExpired(t *testing.T) {
 		c.Open(i)
 	}
 	writeViaLeader(t, c, "after")
-	mustReadType(t, c, c.Nodes[0], "before")
+	mustReadShareType(t, c, c.Nodes[0], "before")
 }
 
 // TestCertificateFollowsHosts checks that a node gets a new certificate when its host names change.
@@ -545,7 +545,7 @@ func TestCertificateFollowsHosts(t *testing.T) {
 	c.Restart(node)
 	c.WaitFor("a certificate for the new names", func() bool { return leaf().VerifyHostname("files.example.com") == nil })
 	if leaf().SerialNumber.Cmp(old) == 0 || leaf().VerifyHostname("10.0.0.7") != nil || leaf().VerifyHostname("127.0.0.1") == nil {
-		t.Errorf("it is for %v and %v", leaf().DNSNames, leaf().IPAddresses)
+		t.Errorf("certificate hosts = %v and %v", leaf().DNSNames, leaf().IPAddresses)
 	}
 	c.Nodes[node].SetHosts([]string{"10.0.0.8"})
 	c.WaitFor("a certificate for the newest name", func() bool { return leaf().VerifyHostname("10.0.0.8") == nil })

@@ -158,7 +158,7 @@ func (s *peerServer) Announce(ctx context.Context, request *peerv1.AnnounceReque
 	if err != nil {
 		return nil, errorToStatus(err)
 	}
-	index, err := s.node.register(ctx, id, request)
+	index, err := s.node.handleAnnouncement(ctx, id, request)
 	if errors.Is(err, consensus.ErrNotLeader) {
 		err = s.node.notLeaderError()
 	}

@@ -38,11 +38,11 @@ type raftPort struct {
 
 func newRaftPort(n *Node, listener net.Listener) *raftPort {
 	p := &raftPort{node: n, listener: listener, done: make(chan struct{})}
-	go p.serve()
+	go p.acceptConnections()
 	return p
 }
 
-func (p *raftPort) serve() {
+func (p *raftPort) acceptConnections() {
 	defer close(p.done)
 	select {
 	case <-p.node.life.opened:

@@ -84,7 +84,7 @@ func (r *Recovery) Check(ctx context.Context, names []string) ([]*cairn.Node, er
 		lost = append(lost, node)
 	}
 	members := r.probeMembers(ctx, lost)
-	return lost, errors.Join(r.checkSafe(members), r.checkVersions(members))
+	return lost, errors.Join(r.checkRecoveryIsSafe(members), r.checkVersions(members))
 }
 
 // probeMembers concurrently probes all other members that are not already marked lost.
@@ -100,16 +100,16 @@ func (r *Recovery) probeMembers(ctx context.Context, lost []*cairn.Node) []probe
 	var calls sync.WaitGroup
 	for i := range members {
 		calls.Go(func() {
-			members[i].probe(ctx, r.identity, r.Dial)
+			members[i].probeNode(ctx, r.identity, r.Dial)
 		})
 	}
 	calls.Wait()
 	return members
 }
 
-// probe determines whether the node is running. Only a failed connection counts as absent, because
-// a node that is paused or has an expired certificate may resume.
-func (m *probedMember) probe(ctx context.Context, id *Identity, dial Dial) {
+// probeNode determines whether the node is running. Only a failed connection counts as absent,
+// because a node that is paused or has an expired certificate may resume.
+func (m *probedMember) probeNode(ctx context.Context, id *Identity, dial Dial) {
 	var connected atomic.Bool
 	response, err := sendHello(ctx, id, func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
@@ -128,9 +128,9 @@ func (r *Recovery) isVoter(id cairn.NodeID) bool {
 	return slices.ContainsFunc(r.log.Servers(), func(s raft.Server) bool { return s.ID == raftID(id) && s.Suffrage == raft.Voter })
 }
 
-// checkSafe verifies that the remaining nodes are too few to elect a leader, and that none of them
-// has a newer log than this node.
-func (r *Recovery) checkSafe(members []probedMember) error {
+// checkRecoveryIsSafe verifies that the remaining nodes are too few to elect a leader, and that
+// none of them has a newer log than this node.
+func (r *Recovery) checkRecoveryIsSafe(members []probedMember) error {
 	voters, remaining := 0, 0
 	if r.isVoter(r.identity.Node) {
 		voters, remaining = 1, 1
@@ -145,7 +145,7 @@ func (r *Recovery) checkSafe(members []probedMember) error {
 			return fmt.Errorf("node %s: may still run, because %s accepts connections; switch it off, or start its server if it is not lost: %w: %w", m.Name, m.Address, m.probeErr, cairn.ErrPrecondition)
 		case responds && m.hello.GetLeaderId() != "":
 			return fmt.Errorf("node %s: has a leader, so the cluster has a quorum; start this node as usual: %w", m.Name, cairn.ErrPrecondition)
-		case responds && r.isBehind(m.hello):
+		case responds && r.hasOlderLogThan(m.hello):
 			return fmt.Errorf("node %s: has decisions that this node lacks; recover the cluster there: %w", m.Name, cairn.ErrPrecondition)
 		case m.isVoter && !responds && !m.lost:
 			silent = append(silent, m.Name)
@@ -175,7 +175,7 @@ func lostFlagHint(silent []string) string {
 	return ", or add --lost " + strings.Join(silent, ",") + " if it is lost for good"
 }
 
-func (r *Recovery) isBehind(other *peerv1.HelloResponse) bool {
+func (r *Recovery) hasOlderLogThan(other *peerv1.HelloResponse) bool {
 	last := r.log.Last
 	return other.GetLastTerm() > last.Term || other.GetLastTerm() == last.Term && other.GetLastIndex() > last.Index
 }

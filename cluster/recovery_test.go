@@ -20,7 +20,7 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	writeViaLeader(t, c, "before")
 	const survivor = 1
 	lost := []int{0, 2}
-	c.WaitFor("the state everywhere", func() bool { return c.Nodes[survivor].View().Type("before") != nil })
+	c.WaitFor("the survivor has the first write", func() bool { return c.Nodes[survivor].View().Type("before") != nil })
 	names := []string{c.Nodes[0].Name, c.Nodes[2].Name}
 	if _, err := cluster.NewRecovery(c.Nodes[survivor].DataDir, slog.New(slog.DiscardHandler)); !errors.Is(err, cairn.ErrInUse) {
 		t.Fatalf("NewRecovery while the server runs: %v, want %v", err, cairn.ErrInUse)
@@ -60,8 +60,8 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	}
 	closeRecovery(t, r)
 	c.Restart(survivor)
-	c.WaitFor("a write by the node that is left", func() bool { return clustertest.Write(t.Context(), c.Nodes[survivor], "after") == nil })
-	mustReadType(t, c, c.Nodes[survivor], "before")
+	c.WaitFor("a write on the survivor", func() bool { return clustertest.Write(t.Context(), c.Nodes[survivor], "after") == nil })
+	mustReadShareType(t, c, c.Nodes[survivor], "before")
 	for _, name := range names {
 		if node := c.Nodes[survivor].View().NodeByName(name); node == nil || !node.Lost || node.State != cairn.NodeDown {
 			t.Errorf("node %s: %+v, want it lost", name, node)
@@ -72,7 +72,7 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	for _, i := range lost {
 		expectRemoved(t, c.Nodes[i])
 	}
-	mustReadType(t, c, c.Nodes[survivor], "after")
+	mustReadShareType(t, c, c.Nodes[survivor], "after")
 }
 
 func openRecovery(t *testing.T, s *clustertest.Server) *cluster.Recovery {

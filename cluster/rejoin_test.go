@@ -23,10 +23,10 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 	s := c.Nodes[index]
 	name, id, old := s.Name, s.Identity().Node, s.DataDir
 	if _, _, err := c.Leader().RejoinToken(t.Context(), clustertest.Meta(), name, 0); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "is up") {
-		t.Errorf("a token for a node that is up: %v", err)
+		t.Errorf("RejoinToken() for a node that is up = %v", err)
 	}
 	if _, _, err := c.Leader().RejoinToken(t.Context(), clustertest.Meta(), "n9", 0); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("a token for no node: %v", err)
+		t.Errorf("RejoinToken() for an unknown node = %v", err)
 	}
 	c.Kill(index)
 	var token string
@@ -44,15 +44,15 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	if identity.Node != id || len(identity.Pools) != 1 || identity.Pools[0].Name != "p" {
-		t.Errorf("it is node %s with pools %+v, want %s with the pool that it had", identity.Node, identity.Pools, id)
+		t.Errorf("rejoined as node %s with pools %+v, want %s with its former pool", identity.Node, identity.Pools, id)
 	}
 	c.Open(index)
 	if !s.HasEmptyLog() {
-		t.Error("it has a state before it has announced itself")
+		t.Error("the node has state before it announced itself")
 	}
 	c.Announce(index)
 	c.Settle()
-	mustReadType(t, c, s, "before")
+	mustReadShareType(t, c, s, "before")
 
 	t.Run("old directory", func(t *testing.T) {
 		c.Nodes = append(c.Nodes, &clustertest.Server{Name: name, DataDir: old})
@@ -65,12 +65,12 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 	c.Settle()
 	for e := range c.Leader().View().Events(0) {
 		if e.Kind == "node.rewound" {
-			t.Errorf("an event says: %s", e.Message())
+			t.Errorf("unexpected event: %s", e.Message())
 		}
 	}
 	c.Kill((index + 1) % 3)
 	writeViaLeader(t, c, "after")
-	mustReadType(t, c, s, "after")
+	mustReadShareType(t, c, s, "after")
 }
 
 // TestRejoinAfterRecovery checks that a node declared lost during quorum recovery can rejoin.
@@ -78,7 +78,7 @@ func TestRejoinAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 2)
 	writeViaLeader(t, c, "before")
-	c.WaitFor("the state everywhere", func() bool { return c.Nodes[0].View().Type("before") != nil })
+	c.WaitFor("the survivor has the first write", func() bool { return c.Nodes[0].View().Type("before") != nil })
 	c.Kill(0)
 	c.Kill(1)
 	r := openRecovery(t, c.Nodes[0])
@@ -102,5 +102,5 @@ func TestRejoinAfterRecovery(t *testing.T) {
 	c.Open(1)
 	c.Announce(1)
 	c.Settle()
-	mustReadType(t, c, c.Nodes[1], "before")
+	mustReadShareType(t, c, c.Nodes[1], "before")
 }

@@ -64,8 +64,8 @@ func (r *heartbeatReports) freeBytes(pool cairn.PoolID) int64 {
 	return -1
 }
 
-// latest returns a node's latest report and its age, and whether there is one.
-func (r *heartbeatReports) latest(node cairn.NodeID) (heartbeatReport, time.Duration, bool) {
+// latestReport returns a node's latest heartbeat report and its age, and whether there is one.
+func (r *heartbeatReports) latestReport(node cairn.NodeID) (heartbeatReport, time.Duration, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	newest, ok := r.nodes[node]

@@ -23,7 +23,7 @@ import (
 type Restore struct {
 	Backup    *Backup
 	Node      string // name of the node that this machine becomes
-	DataDir   string // must not belong to any node yet
+	DataDir   string // data directory to create; it must not belong to any node yet
 	Advertise string // address at which other nodes will reach this machine
 	Hosts     []string
 	Now       time.Time
@@ -44,7 +44,8 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if node == nil {
 		return fmt.Errorf("node %s: is not in the backup; it has: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrNotFound)
 	}
-	incarnation := max(r.Now.UnixNano(), node.Incarnation+1) // The state machine computes the same value.
+	// The state machine computes the same incarnation number.
+	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,
 		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.formerPools(node),
@@ -106,7 +107,7 @@ func (r *Restore) checkClusterDown(ctx context.Context, id *Identity) error {
 	}
 	var calls sync.WaitGroup
 	for _, m := range members {
-		calls.Go(func() { m.probe(ctx, id, dial) })
+		calls.Go(func() { m.probeNode(ctx, id, dial) })
 	}
 	calls.Wait()
 	if at := slices.IndexFunc(members, func(m *probedMember) bool { return m.hello != nil || m.probeErr != nil }); at >= 0 {

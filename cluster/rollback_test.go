@@ -34,7 +34,7 @@ func TestRolledBackNodeCatchesUp(t *testing.T) {
 	write("newer")
 	c.Restart(old) // The node fetches the new entry.
 	// Retry, because on a busy machine the peers may not record the position in time.
-	c.WaitFor("an event", func() bool {
+	c.WaitFor("a rollback event", func() bool {
 		c.Restart(old) // On startup the node reports its log position to its peers.
 		replace(image, dir)
 		c.Restart(old)
@@ -45,5 +45,5 @@ func TestRolledBackNodeCatchesUp(t *testing.T) {
 		}
 		return false
 	})
-	c.WaitFor("the node has everything again", func() bool { return c.Nodes[old].View().Type("newer") != nil })
+	c.WaitFor("the node has caught up", func() bool { return c.Nodes[old].View().Type("newer") != nil })
 }

@@ -18,7 +18,7 @@ type Status struct {
 	Lease   time.Duration // remaining lease time of this node; zero or less means no lease
 	// DiskWaiting is how long the current write to the local log has been pending.
 	DiskWaiting time.Duration
-	Members     []Member // sorted by node ID
+	Members     []Member // all members of the cluster, sorted by node ID
 }
 
 // Member describes one node in a Status.
@@ -57,7 +57,7 @@ func (n *Node) Status() Status {
 		_, m.Answers = n.gossip.Find(node.ID)
 		if t := n.term.Load(); t != nil {
 			var newest heartbeatReport
-			newest, m.Silent, m.Heard = t.reports.latest(node.ID)
+			newest, m.Silent, m.Heard = t.reports.latestReport(node.ID)
 			m.Skew, m.LastLog, m.Applied, m.Diverged, m.Version = newest.skew, newest.lastLog, newest.applied, newest.diverged, newest.version
 			m.LogError = newest.logError
 			m.LeaseGood = m.Heard && node.State == cairn.NodeUp && m.Silent < n.config.Timing.Lease.TTL

@@ -46,7 +46,7 @@ func (n *Node) watchLeadership() {
 				stop = n.startTerm()
 			}
 		case err := <-n.engine.Failed():
-			n.life.fail(err)
+			n.life.reportFatalError(err)
 		case <-n.life.ctx.Done():
 			return
 		}
@@ -142,7 +142,7 @@ func (n *Node) initCluster(ctx context.Context) error {
 		return err
 	}
 	if cluster != nil && cluster.ID != n.identity.Cluster.ID {
-		n.life.fail(fmt.Errorf("data directory %s: its state is of cluster %s, its identity of cluster %s: %w",
+		n.life.reportFatalError(fmt.Errorf("data directory %s: its state is of cluster %s, its identity of cluster %s: %w",
 			n.config.DataDir, cluster.Name, n.identity.Cluster.Name, cairn.ErrCorrupt))
 		return consensus.ErrNotLeader
 	}

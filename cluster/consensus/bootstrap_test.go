@@ -40,7 +40,7 @@ func TestCrashDuringBootstrap(t *testing.T) {
 			}
 			founds, err := s.canBootstrap()
 			if err != nil || founds != c.canBootstrap {
-				t.Errorf("can bootstrap: %t (%v), want %t", founds, err, c.canBootstrap)
+				t.Errorf("canBootstrap() = %t, %v, want %t", founds, err, c.canBootstrap)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func TestReadAfterWriteAtAFollower(t *testing.T) {
 		}
 		for i := range 5 {
 			name := fmt.Sprintf("t%d", i)
-			if err := w.createType(leader, name); err != nil {
+			if err := w.createShareType(leader, name); err != nil {
 				t.Fatal(err)
 			}
 			began, maxWait := time.Now(), commitBroadcastDelay

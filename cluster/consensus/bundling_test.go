@@ -71,7 +71,7 @@ func (all engines) countMismatchedResults(t *testing.T) int64 {
 	const clients, each = 64, 12
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	if _, err := all.applyWithRetry(ctx, "first", newCreateType("taken")); err != nil {
+	if _, err := all.applyWithRetry(ctx, "first", newCreateTypeCommand("taken")); err != nil {
 		t.Fatal(err)
 	}
 	var mismatches atomic.Int64
@@ -80,11 +80,11 @@ func (all engines) countMismatchedResults(t *testing.T) int64 {
 		group.Go(func() {
 			for n := range each {
 				name := fmt.Sprintf("t-%d-%d", client, n)
-				var c fsm.Command = newCreateType(name)
+				var c fsm.Command = newCreateTypeCommand(name)
 				var want error
 				switch (client + n) % 3 {
 				case 1:
-					other := newCreateType("taken")
+					other := newCreateTypeCommand("taken")
 					other.Type.Format = cairn.FormatBlock
 					c, want = other, cairn.ErrExists
 				case 2:
@@ -104,7 +104,7 @@ func (all engines) countMismatchedResults(t *testing.T) int64 {
 	return mismatches.Load()
 }
 
-func newCreateType(name string) *fsm.CreateType {
+func newCreateTypeCommand(name string) *fsm.CreateType {
 	return &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}}
 }
 
@@ -123,17 +123,17 @@ func TestBundledCommandsReturnOwnResults(t *testing.T) {
 	}
 	all.waitForLeader(t)
 	if n := all.countMismatchedResults(t); n != 0 {
-		t.Errorf("%d callers got another's answer", n)
+		t.Errorf("%d callers got another caller's result", n)
 	}
 	if entries.Load() == commands.Load() {
 		t.Errorf("%d entries for %d commands: nothing was bundled", entries.Load(), commands.Load())
 	}
 	at := freeAddress(t)
 	late := openEngine(t, "late", t.TempDir(), at, nil)
-	waitFor(t, "the late member is one", func() bool {
+	waitFor(t, "the late member joins", func() bool {
 		return all.waitForLeader(t).Raft().AddNonvoter("late", raft.ServerAddress(at), 0, 5*time.Second).Error() == nil
 	})
-	if result, err := all.applyWithRetry(t.Context(), "last", newCreateType("last")); err != nil || result.Err != nil {
+	if result, err := all.applyWithRetry(t.Context(), "last", newCreateTypeCommand("last")); err != nil || result.Err != nil {
 		t.Fatal(result.Err, err)
 	}
 	members := append(engines{late}, all...)
@@ -199,7 +199,7 @@ func TestRaftShutdownUnblocksCallers(t *testing.T) {
 		<-applying
 		committed := old.CommitIndex()
 		go propose(fmt.Sprintf("second-%d", round))
-		waitFor(t, "the second is committed, and waits behind the first", func() bool { return old.CommitIndex() > committed })
+		waitFor(t, "the second entry is committed but not applied", func() bool { return old.CommitIndex() > committed })
 		e.restarts <- "test"
 		waitFor(t, "Raft is being stopped", func() bool { return old.State() == raft.Shutdown })
 		close(release)
@@ -273,12 +273,12 @@ func TestRestartUnderLoad(t *testing.T) {
 	v := e.machine.View()
 	for _, name := range done {
 		if v.Type(name) == nil {
-			t.Errorf("%s was done, and is gone", name)
+			t.Errorf("%s was acknowledged but is missing", name)
 		}
 	}
 	for _, name := range undone {
 		if v.Type(name) != nil {
-			t.Errorf("%s was certainly not done, and is there", name)
+			t.Errorf("%s was reported as not applied but exists", name)
 		}
 	}
 	t.Logf("%d done, %d not done, %d unknown", len(done), len(undone), unknown)

@@ -56,7 +56,7 @@ type instance struct {
 	transfer atomic.Pointer[chan struct{}]
 	done     chan struct{} // closed when the instance has stopped or stopping has timed out
 	once     sync.Once
-	err      error // result of stop
+	err      error // error returned by the stop method
 }
 
 // Open opens or creates the stores and starts Raft. If bootstrap is set and the stores are empty,
@@ -81,7 +81,7 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 		cancel()
 		return nil, err
 	}
-	e.stores.fault.changed, e.machine.stalled = e.machine.advanced.fire, e.LogError
+	e.stores.fault.changed, e.machine.stalled = e.machine.advanced.broadcast, e.LogError
 	e.rewind = guard.NewRewind(config.ID, e, e.stores.stable, guard.RewindTiming{
 		Answer: config.Timing.Heartbeat, Patience: 2000 * config.Timing.Heartbeat,
 	}, config.Logger)
@@ -90,7 +90,7 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 		return nil, errors.Join(err, e.stores.close())
 	}
 	e.running.Go(e.runPositionExchange)
-	go e.supervise()
+	go e.superviseRaft()
 	return e, nil
 }
 
@@ -130,7 +130,7 @@ func (e *Engine) startInstance(bootstrap *raft.Configuration) error {
 		return ok
 	}))
 	e.instance.Store(i)
-	e.changed.fire()
+	e.changed.broadcast()
 	e.running.Go(func() { e.forwardLeadership(i) })
 	return nil
 }
@@ -174,9 +174,9 @@ func (e *Engine) forwardLeadership(i *instance) {
 		case now := <-i.notify:
 			emit(now)
 		case <-i.leader:
-			e.changed.fire()
+			e.changed.broadcast()
 		case <-i.transport.SuccessorChanged():
-			e.changed.fire()
+			e.changed.broadcast()
 		case <-i.done:
 			if leads {
 				emit(false)
@@ -186,10 +186,10 @@ func (e *Engine) forwardLeadership(i *instance) {
 	}
 }
 
-// supervise restarts the instance when a guard detects a fault that needs a restart. It also
-// triggers snapshots by command count, because Raft counts only entries and one entry can hold many
-// commands to replay.
-func (e *Engine) supervise() {
+// superviseRaft restarts the Raft instance when a guard detects a fault that needs a restart. It
+// also triggers snapshots by command count, because Raft counts only entries and one entry can hold
+// many commands to replay.
+func (e *Engine) superviseRaft() {
 	defer close(e.supervisorDone)
 	check := time.NewTicker(e.config.Timing.SnapshotCheck)
 	defer check.Stop()

@@ -112,7 +112,7 @@ func waitFor(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !condition(); <-time.After(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -137,9 +137,9 @@ func singleVoterConfig(id, at string) *raft.Configuration {
 	return &raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(id), Address: raft.ServerAddress(at)}}}
 }
 
-// TestRestartInPlace tests the restart that repairs a stuck transfer. The state must never go
-// backwards while Raft replays its log.
-func TestRestartInPlace(t *testing.T) {
+// TestRaftRestartPreservesState restarts Raft within the process, as the engine does to repair a
+// stuck leadership transfer. The state must never go backwards while Raft replays its log.
+func TestRaftRestartPreservesState(t *testing.T) {
 	at := freeAddress(t)
 	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
 	for i := range 50 {
@@ -165,14 +165,14 @@ func TestRestartInPlace(t *testing.T) {
 	mustCreateType(t, e, "after")
 	close(stop)
 	if <-watched {
-		t.Error("the state went back")
+		t.Error("the state went backwards")
 	}
 	if _, err := e.ReadIndex(t.Context()); err != nil {
 		t.Error(err)
 	}
 	for _, name := range []string{"t0", "t49", "after"} {
 		if e.machine.View().Type(name) == nil {
-			t.Errorf("%s is gone", name)
+			t.Errorf("%s is missing after the restart", name)
 		}
 	}
 }
@@ -208,9 +208,9 @@ func TestRestartDuringSnapshotInstall(t *testing.T) {
 	}
 }
 
-// TestSnapshotsCountCommands checks that one entry with many commands triggers a snapshot, because
-// a restart would replay all of them.
-func TestSnapshotsCountCommands(t *testing.T) {
+// TestCommandCountTriggersSnapshot checks that one entry with many commands triggers a snapshot,
+// because a restart would replay all of them.
+func TestCommandCountTriggersSnapshot(t *testing.T) {
 	at, timing := freeAddress(t), DefaultTiming()
 	timing.SnapshotCheck, timing.SnapshotEvery = 10*time.Millisecond, maxBundled
 	e := openEngineWithTiming(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at), timing)
@@ -227,7 +227,7 @@ func TestSnapshotsCountCommands(t *testing.T) {
 		return err == nil && len(snapshots) > 0
 	})
 	if n := e.machine.commandsSinceSnapshot(); n != 0 {
-		t.Errorf("%d commands since", n)
+		t.Errorf("%d commands since the last snapshot", n)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestConflictingLogIsRepaired(t *testing.T) {
 	mustCreateType(t, first, "after")
 	waitFor(t, "the second node has caught up", func() bool { return second.machine.View().Type("after") != nil })
 	if second.instance.Load() == before {
-		t.Error("it caught up without a restart: the test no longer shows the fault")
+		t.Error("the node caught up without a restart: the test no longer reproduces the fault")
 	}
 	if second.machine.View().Digest() != first.machine.View().Digest() {
 		t.Error("the states differ")
@@ -289,9 +289,9 @@ func writeConflictingLog(t *testing.T, path string, last, term uint64) {
 	}
 }
 
-// TestAbandonedBarrier checks that a barrier whose caller gave up does not block readers until the
-// next command.
-func TestAbandonedBarrier(t *testing.T) {
+// TestAbandonedBarrierDoesNotBlockReads checks that a barrier whose caller gave up does not block
+// readers until the next command.
+func TestAbandonedBarrierDoesNotBlockReads(t *testing.T) {
 	at := freeAddress(t)
 	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
 	mustCreateType(t, e, "x")
@@ -349,7 +349,7 @@ func TestStoresOnAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(half); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a snapshot that a crash left half written is kept: %v", err)
+		t.Errorf("an incomplete snapshot was not deleted: %v", err)
 	}
 	allocated := func() int64 {
 		var stat syscall.Stat_t

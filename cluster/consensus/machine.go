@@ -94,7 +94,7 @@ func (m *raftFSM) advanceApplied(applied, command uint64) {
 	m.mu.Lock()
 	m.applied, m.command = max(m.applied, applied), max(m.command, command)
 	m.mu.Unlock()
-	m.advanced.fire()
+	m.advanced.broadcast()
 }
 
 // waitApplied blocks until the entry at index has been applied.

@@ -32,10 +32,10 @@ func TestOlderSnapshotIsRejected(t *testing.T) {
 	types(3, 4)
 	before := m.View()
 	if err := m.Restore(io.NopCloser(&older)); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("an older snapshot: %v", err)
+		t.Errorf("Restore() of an older snapshot = %v", err)
 	}
 	if applied, command := m.appliedIndexes(); m.View() != before || applied != 4 || command != 4 {
-		t.Errorf("the position is %d, of commands %d; it is another state: %v", applied, command, m.View() != before)
+		t.Errorf("applied index = %d, command index = %d, state replaced = %v", applied, command, m.View() != before)
 	}
 }
 
@@ -78,8 +78,8 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 		for index := uint64(1); index <= entries; index++ {
 			entry := &raft.Log{Index: index, Type: rapid.SampledFrom(kinds).Draw(t, "type")}
 			if entry.Type == raft.LogCommand {
-				if entry.Data = encodeRapidCreateType(t, fmt.Sprint("t", index)); rapid.Bool().Draw(t, "bundle") {
-					entry.Data = fsm.Bundle([][]byte{entry.Data, encodeRapidCreateType(t, fmt.Sprint("u", index))})
+				if entry.Data = encodeCreateTypeForPropertyTest(t, fmt.Sprint("t", index)); rapid.Bool().Draw(t, "bundle") {
+					entry.Data = fsm.Bundle([][]byte{entry.Data, encodeCreateTypeForPropertyTest(t, fmt.Sprint("u", index))})
 				}
 				reference.Apply(index, entry.Data)
 				digests[index] = reference.View().Digest()
@@ -93,7 +93,7 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 				t.Fatalf("after entry %d the state is %016x, want %016x", v.Index(), v.Digest(), want)
 			}
 			if applied, command := n.appliedIndexes(); command != v.Index() || applied < command {
-				t.Fatalf("the position is %d, of commands %d, and the state is that of entry %d", applied, command, v.Index())
+				t.Fatalf("applied index = %d, command index = %d, but the state is at entry %d", applied, command, v.Index())
 			}
 		}
 		applyUpTo := func(n *simulatedNode, to uint64) {
@@ -178,7 +178,7 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 	})
 }
 
-func encodeRapidCreateType(t *rapid.T, name string) []byte {
+func encodeCreateTypeForPropertyTest(t *rapid.T, name string) []byte {
 	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }

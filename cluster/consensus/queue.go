@@ -84,7 +84,7 @@ func (q *proposalQueue) enqueue(p *proposal) bool {
 	q.waiting = append(q.waiting, p)
 	if q.inFlight < entries {
 		q.inFlight++
-		go q.drain()
+		go q.proposeUntilEmpty()
 	}
 	return true
 }
@@ -101,8 +101,8 @@ func (q *proposalQueue) withdraw(p *proposal) bool {
 	return true
 }
 
-// drain proposes one entry after another until the queue is empty.
-func (q *proposalQueue) drain() {
+// proposeUntilEmpty proposes one entry after another until the queue is empty.
+func (q *proposalQueue) proposeUntilEmpty() {
 	for {
 		_, maxCommands := q.limits()
 		batch, last := q.takeBatch(maxCommands)

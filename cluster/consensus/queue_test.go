@@ -94,7 +94,7 @@ func (p *fakeLog) expectNoEntry() {
 	synctest.Wait()
 	select {
 	case e := <-p.entries:
-		p.t.Errorf("an entry %q too many", e.commands)
+		p.t.Errorf("unexpected entry %q", e.commands)
 	default:
 	}
 }
@@ -112,7 +112,7 @@ func (p *fakeLog) expectOutcomes(want string, all ...pendingCommand) {
 		}
 	}
 	if strings.Join(got, ", ") != want {
-		p.t.Errorf("answers %q, want %q", strings.Join(got, ", "), want)
+		p.t.Errorf("outcomes = %q, want %q", strings.Join(got, ", "), want)
 	}
 }
 
@@ -129,7 +129,7 @@ func expectQueueEmpty(t *testing.T, q *proposalQueue) {
 
 func TestQueueBatchesCommands(t *testing.T) {
 	for name, test := range map[string]func(*fakeLog){
-		"a lone command leaves at once": func(p *fakeLog) {
+		"a single command is proposed immediately": func(p *fakeLog) {
 			a := p.submitAsync("a", 9)
 			p.expectEntry("a").decided <- nil
 			p.expectOutcomes("a", a)
@@ -308,7 +308,7 @@ func TestQueueResolvesEachCommandOnce(t *testing.T) {
 				case errors.Is(err, ErrNotLeader):
 					answers[2]++
 					if written[name] != 0 || !refused[name] {
-						t.Errorf("%s is told that this is no leader, but it was written", name)
+						t.Errorf("%s was rejected with ErrNotLeader but was written", name)
 					}
 				case errors.Is(err, cairn.ErrUnavailable):
 					answers[3]++
@@ -329,7 +329,7 @@ func TestQueueResolvesEachCommandOnce(t *testing.T) {
 			}
 		}
 		if slices.Contains(answers, 0) {
-			t.Errorf("results, unknown, no leader, withdrawn: %v; one of them has not been tried", answers)
+			t.Errorf("counts of results, unknown, no leader, withdrawn = %v, want all nonzero", answers)
 		}
 		expectQueueEmpty(t, q)
 	})

@@ -18,8 +18,8 @@ var errLeadershipUnconfirmed = fmt.Errorf("leader: could not confirm its leaders
 // started after their call.
 func (e *Engine) ReadIndex(ctx context.Context) (uint64, error) { return e.reads.Do(ctx) }
 
-// runReadRound runs the ReadIndex protocol (section 6.4 of the Raft thesis), confirming leadership
-// with the acknowledgement ledger.
+// runReadRound runs the ReadIndex protocol (section 6.4 of the Raft thesis). It confirms leadership
+// with the peer acknowledgements that guard.Ledger records.
 func (e *Engine) runReadRound(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, e.config.Timing.Read)
 	defer cancel()

@@ -42,14 +42,14 @@ func (r *spaceReserve) retryOnFullDisk(write func() error) error {
 			r.refill()
 			return nil
 		}
-		if !errors.Is(err, syscall.ENOSPC) || !r.releaseStep(err) {
+		if !errors.Is(err, syscall.ENOSPC) || !r.shrinkReserve(err) {
 			return err
 		}
 	}
 }
 
-// releaseStep shrinks the reserve file by reserveStep and reports whether it freed any space.
-func (r *spaceReserve) releaseStep(cause error) bool {
+// shrinkReserve shrinks the reserve file by reserveStep and reports whether it freed any space.
+func (r *spaceReserve) shrinkReserve(cause error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	path := filepath.Join(r.dir, reserveFile)

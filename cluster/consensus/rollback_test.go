@@ -8,10 +8,14 @@ import (
 	"time"
 )
 
-// saveImage copies the directory of a stopped node, for restoreImage to roll back to.
-func (w *virtualCluster) saveImage(id string) { w.replaceDir(id, filepath.Join(w.dir, id+".image")) }
+// backUpNodeDir copies the directory of a stopped node, for restoreNodeDir to roll back to.
+func (w *virtualCluster) backUpNodeDir(id string) {
+	w.replaceDir(id, filepath.Join(w.dir, id+".image"))
+}
 
-func (w *virtualCluster) restoreImage(id string) { w.replaceDir(id+".image", filepath.Join(w.dir, id)) }
+func (w *virtualCluster) restoreNodeDir(id string) {
+	w.replaceDir(id+".image", filepath.Join(w.dir, id))
+}
 
 func (w *virtualCluster) replaceDir(from, to string) {
 	w.t.Helper()
@@ -26,9 +30,9 @@ func (w *virtualCluster) replaceDir(from, to string) {
 // exchangeTime exceeds the time that voters need to exchange their log positions.
 const exchangeTime = 10 * time.Second
 
-// expectType waits for the engines to catch up with leader and checks that each has the named share
-// type.
-func (w *virtualCluster) expectType(leader *Engine, name string, engines ...*Engine) {
+// expectShareTypeReplicated waits for the engines to catch up with leader and checks that each has
+// the named share type.
+func (w *virtualCluster) expectShareTypeReplicated(leader *Engine, name string, engines ...*Engine) {
 	w.t.Helper()
 	index, err := leader.ReadIndex(w.t.Context())
 	if err != nil {
@@ -50,28 +54,28 @@ func TestRolledBackVoterCannotElectStaleLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newVirtualCluster(t, 3, DefaultTiming())
 		first := w.startAll()
-		if leader := w.waitForLeader(exchangeTime, first...); leader == nil || w.createType(leader, "old") != nil {
+		if leader := w.waitForLeader(exchangeTime, first...); leader == nil || w.createShareType(leader, "old") != nil {
 			t.Fatal("no cluster")
 		}
 		w.stopEngines(first...)
-		w.saveImage("n3")
+		w.backUpNodeDir("n3")
 
 		second := w.startAll()
-		if leader := w.waitForLeader(exchangeTime, second...); leader == nil || w.createType(leader, "newer") != nil {
-			t.Fatal("not after a restart of all")
+		if leader := w.waitForLeader(exchangeTime, second...); leader == nil || w.createShareType(leader, "newer") != nil {
+			t.Fatal("no leader or write after all nodes restarted")
 		}
 		<-time.After(exchangeTime)
 		w.setPartitioned("n2", true)
 		<-time.After(time.Second)
 		leader := w.waitForLeader(exchangeTime, second[0], second[2])
 		if leader == nil {
-			t.Fatal("no leader of two")
+			t.Fatal("no leader with two voters running")
 		}
-		if err := w.createType(leader, "kept"); err != nil {
+		if err := w.createShareType(leader, "kept"); err != nil {
 			t.Fatal(err)
 		}
 		w.stopEngines(second...)
-		w.restoreImage("n3")
+		w.restoreNodeDir("n3")
 		w.setPartitioned("n2", false)
 
 		lagging, rolledBack := w.startNode("n2"), w.startNode("n3")
@@ -79,22 +83,22 @@ func TestRolledBackVoterCannotElectStaleLeader(t *testing.T) {
 			t.Errorf("%s leads without an entry that was acknowledged", leader.config.ID)
 		}
 		if !rolledBack.rewind.Behind() {
-			t.Error("n3 has not noticed that it went back")
+			t.Error("n3 did not detect its rollback")
 		}
 		upToDate := w.startNode("n1")
 		if leader = w.waitForLeader(exchangeTime, upToDate, lagging, rolledBack); leader == nil {
-			t.Fatal("no leader, though all are there")
+			t.Fatal("no leader with all voters running")
 		}
-		w.expectType(leader, "kept", upToDate, lagging, rolledBack)
+		w.expectShareTypeReplicated(leader, "kept", upToDate, lagging, rolledBack)
 		<-time.After(time.Second)
 		if rolledBack.rewind.Behind() {
-			t.Error("n3 has caught up, and does not vote")
+			t.Error("n3 has caught up but still does not vote")
 		}
 		w.stopEngines(upToDate)
 		if leader = w.waitForLeader(exchangeTime, lagging, rolledBack); leader == nil {
 			t.Fatal("no leader, though n3 may vote again")
 		}
-		w.expectType(leader, "kept", lagging, rolledBack)
+		w.expectShareTypeReplicated(leader, "kept", lagging, rolledBack)
 		w.stopEngines(lagging, rolledBack)
 	})
 }
@@ -107,22 +111,22 @@ func TestRollbackInSmallCluster(t *testing.T) {
 			w := newVirtualCluster(t, voters, DefaultTiming())
 			for _, name := range []string{"old", "newer"} {
 				engines := w.startAll()
-				if leader := w.waitForLeader(exchangeTime, engines...); leader == nil || w.createType(leader, name) != nil {
+				if leader := w.waitForLeader(exchangeTime, engines...); leader == nil || w.createShareType(leader, name) != nil {
 					t.Fatal("no cluster")
 				}
 				<-time.After(exchangeTime)
 				w.stopEngines(engines...)
 				if name == "old" {
-					w.saveImage("n1")
+					w.backUpNodeDir("n1")
 				}
 			}
-			w.restoreImage("n1")
+			w.restoreNodeDir("n1")
 			engines := w.startAll()
 			leader := w.waitForLeader(exchangeTime, engines...)
 			if leader == nil {
 				t.Fatalf("%d voters: no leader", voters)
 			}
-			w.expectType(leader, want, engines...)
+			w.expectShareTypeReplicated(leader, want, engines...)
 			w.stopEngines(engines...)
 		})
 	}

@@ -8,8 +8,8 @@ type signal struct {
 	channel chan struct{}
 }
 
-// wait returns a channel that is closed by the next fire. To avoid a lost wakeup, call wait, then
-// check the condition, then receive.
+// wait returns a channel that is closed by the next broadcast. To avoid a lost wakeup, call wait,
+// then check the condition, then receive.
 func (s *signal) wait() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -19,7 +19,7 @@ func (s *signal) wait() <-chan struct{} {
 	return s.channel
 }
 
-func (s *signal) fire() {
+func (s *signal) broadcast() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.channel != nil {

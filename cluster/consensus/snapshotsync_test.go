@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestPacedSnapshotFindsItsFile fails if the Raft library stores an unfinished snapshot at another
-// path than pacedSink expects.
-func TestPacedSnapshotFindsItsFile(t *testing.T) {
+// TestIncrementalSyncFindsSnapshotFile fails if the Raft library stores an unfinished snapshot at
+// another path than pacedSink expects.
+func TestIncrementalSyncFindsSnapshotFile(t *testing.T) {
 	dir := t.TempDir()
 	files, err := raft.NewFileSnapshotStore(dir, 1, io.Discard)
 	if err != nil {
@@ -25,6 +25,6 @@ func TestPacedSnapshotFindsItsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if kept, err := files.List(); err != nil || len(kept) != 1 || kept[0].Size != flushEvery {
-		t.Errorf("kept %v, %v", kept, err)
+		t.Errorf("stored snapshots = %v, %v", kept, err)
 	}
 }

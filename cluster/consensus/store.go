@@ -28,7 +28,7 @@ const logCacheSize = 2 * maxAppendEntries
 type stores struct {
 	log       *raftlog.Log
 	stable    *raftboltdb.BoltStore
-	logs      raft.LogStore // log wrapped in its guards
+	logs      raft.LogStore // Raft log, wrapped in the workarounds of package guard
 	vote      *guard.VoteStore
 	snapshots *guard.Installs
 	disk      *guard.Disk

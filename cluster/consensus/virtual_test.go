@@ -185,7 +185,7 @@ func (p *virtualPort) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	}
 }
 
-func (w *virtualCluster) createType(e *Engine, name string) error {
+func (w *virtualCluster) createShareType(e *Engine, name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	result, err := e.Apply(ctx, encodeCreateType(w.t, name))

@@ -30,7 +30,7 @@ const leaveTimeout = time.Second
 
 // Config configures a gossip member.
 type Config struct {
-	Bind      string // host:port; port 0 picks one
+	Bind      string // listen address as host:port; port 0 selects a free port
 	Advertise string // host:port that other nodes use; "" means the bound address
 	Key       []byte // the cluster's 32-byte gossip key
 	Label     string // cluster ID; packets with another label are ignored

@@ -39,7 +39,7 @@ func TestFollowerLogNotContiguousWithSnapshot(t *testing.T) {
 		for _, guarded := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, guarded: %v", test.name, guarded), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					p := newPair(t, guarded)
+					p := newLeaderFollowerPair(t, guarded)
 					test.pair(p)
 					p.checkReplication()
 				})
@@ -57,7 +57,7 @@ type pair struct {
 	installs      *guard.Installs // the follower's snapshot store
 }
 
-func newPair(t *testing.T, guarded bool) *pair {
+func newLeaderFollowerPair(t *testing.T, guarded bool) *pair {
 	p := &pair{T: t, guarded: guarded, first: newMember("n1"), second: newMember("n2")}
 	connectMembers([]*member{p.first, p.second})
 	p.servers.Servers = []raft.Server{{Suffrage: raft.Voter, ID: "n1", Address: "n1"}, {Suffrage: raft.Nonvoter, ID: "n2", Address: "n2"}}
@@ -104,7 +104,7 @@ func (p *pair) checkReplication() {
 		<-time.After(10 * time.Second)
 	} else {
 		for range 10 {
-			<-p.installs.Loops() // Each report stands for three installs, and no virtual time passes.
+			<-p.installs.Loops() // Each loop report represents three snapshot installs, and no virtual time passes.
 		}
 	}
 	if followed := p.second.AppliedIndex() == p.first.AppliedIndex(); followed != p.guarded {
@@ -122,12 +122,12 @@ func TestSnapshotStandsInForPreviousEntry(t *testing.T) {
 		requested uint64
 		known     bool
 	}{
-		{"the log goes on from the snapshot", 20, []uint64{21, 22}, 20, true},
-		{"an entry before that", 20, []uint64{21, 22}, 19, false},
-		{"the log ends before the snapshot, which has not been taken in yet", 20, []uint64{18, 19}, 20, false},
-		{"the log goes on from an older snapshot", 22, []uint64{21, 22}, 20, false},
+		{"the log continues from the snapshot", 20, []uint64{21, 22}, 20, true},
+		{"an entry before the snapshot", 20, []uint64{21, 22}, 19, false},
+		{"the log ends before the snapshot", 20, []uint64{18, 19}, 20, false},
+		{"the log continues from an older snapshot", 22, []uint64{21, 22}, 20, false},
 		{"no log", 20, nil, 20, false},
-		{"the first entry of all", 1, []uint64{2}, 1, false},
+		{"index 1", 1, []uint64{2}, 1, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			store := raft.NewInmemSnapshotStore()
@@ -151,15 +151,15 @@ func TestSnapshotStandsInForPreviousEntry(t *testing.T) {
 	}
 }
 
-// TestGapWithoutASnapshot checks that an entry beyond a gap is rejected and nothing is deleted,
-// unless a snapshot covers the gap.
-func TestGapWithoutASnapshot(t *testing.T) {
+// TestLogGapWithoutSnapshotIsRejected checks that an entry beyond a gap is rejected and nothing is
+// deleted, unless a snapshot covers the gap.
+func TestLogGapWithoutSnapshotIsRejected(t *testing.T) {
 	installs, err := guard.NewInstalls(raft.NewInmemSnapshotStore())
 	mustSucceed(t, err)
 	logs := &guard.Contiguous{LogStore: raft.NewInmemStore(), Snapshots: installs}
 	mustSucceed(t, logs.StoreLog(&raft.Log{Index: 8}))
 	if err := logs.StoreLog(&raft.Log{Index: 10}); err == nil {
-		t.Error("an entry was stored behind a gap")
+		t.Error("an entry was stored after a gap")
 	}
 	mustSucceed(t, logs.GetLog(8, new(raft.Log)))
 }

@@ -57,7 +57,7 @@ func runFollowerWithAFullDisk(t *testing.T, guarded bool) {
 		back = second.AppliedIndex() < before
 	}
 	if back == guarded {
-		t.Errorf("the follower has gone back: %v", back)
+		t.Errorf("the follower's state went backwards: %v", back)
 	}
 	full.writes.Store(0)
 	if !guarded {
@@ -65,6 +65,6 @@ func runFollowerWithAFullDisk(t *testing.T, guarded bool) {
 	}
 	<-time.After(time.Minute)
 	if second.AppliedIndex() != first.AppliedIndex() {
-		t.Errorf("the disk is good again, and the follower has applied %d entries of %d", second.AppliedIndex(), first.AppliedIndex())
+		t.Errorf("after the disk recovered, the follower has applied %d entries of %d", second.AppliedIndex(), first.AppliedIndex())
 	}
 }

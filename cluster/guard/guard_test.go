@@ -30,7 +30,7 @@ func TestHungLeaderDiskTriggersElection(t *testing.T) {
 					t.Fatal(err)
 				}
 				<-time.After(time.Second) // Let replication stabilize and switch to pipelining where allowed.
-				release := old.disk.hang()
+				release := old.disk.blockWrites()
 				write := old.Apply([]byte("x"), time.Second)
 				began := time.Now()
 				next := waitForLeader(t, members, test.wait, old)
@@ -57,10 +57,10 @@ func TestHungLeaderDiskTriggersElection(t *testing.T) {
 	}
 }
 
-// TestLedgerIgnoresLateResponses delays heartbeat responses while the cluster elects a new leader
-// and commits a write. VerifyLeader on the old leader then wrongly accepts the late responses. The
-// ledger must not, because it knows when the requests were sent.
-func TestLedgerIgnoresLateResponses(t *testing.T) {
+// TestLeadershipProofIgnoresLateResponses delays heartbeat responses while the cluster elects a new
+// leader and commits a write. VerifyLeader on the old leader then wrongly accepts the late
+// responses. The Ledger must not, because it knows when the requests were sent.
+func TestLeadershipProofIgnoresLateResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := startCluster(t, 3, true, heartbeat)
 		old := waitForLeader(t, members, 10*time.Second)
@@ -100,10 +100,10 @@ func TestLedgerIgnoresLateResponses(t *testing.T) {
 		<-time.After(time.Microsecond) // Let Raft register the verification.
 		release()
 		if err := verify.Error(); err != nil {
-			t.Fatalf("the library has noticed by itself (%v): the test no longer shows the fault", err)
+			t.Fatalf("VerifyLeader() = %v, want nil: the test no longer reproduces the fault", err)
 		}
 		if proof, ok := old.ledger.Proof(term, voters, old.id); ok && proof.Since(start) {
-			t.Error("the ledger took a late answer for a proof")
+			t.Error("the ledger accepted a late response as proof of leadership")
 		}
 		stopMembers(t, members)
 	})
@@ -141,7 +141,7 @@ func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 		}
 		<-time.After(time.Microsecond)
 		if sent := sent.Load(); sent != 4 {
-			t.Errorf("%d heartbeats are under way to two peers that do not answer, want Raft's and ours to each", sent)
+			t.Errorf("%d heartbeats in flight to two unresponsive peers, want Raft's and one extra to each", sent)
 		}
 		began := time.Now()
 		release()
@@ -153,14 +153,14 @@ func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 			}
 		}
 		if waited := time.Since(began); waited >= heartbeat/10 {
-			t.Errorf("the proof came after %v, with the heartbeat that was due", waited)
+			t.Errorf("leadership was proven only after %v, by Raft's regular heartbeat", waited)
 		}
 		stopMembers(t, members)
 		<-time.After(2 * time.Second) // Let the last message to a stopped peer time out.
 	})
 }
 
-func TestLedgerProofNeedsMajorityInTerm(t *testing.T) {
+func TestLeadershipProofNeedsMajorityInTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := startCluster(t, 3, true, heartbeat)
 		first := waitForLeader(t, members, 10*time.Second)
@@ -174,13 +174,13 @@ func TestLedgerProofNeedsMajorityInTerm(t *testing.T) {
 			t.Error("no proof for a leader that all peers acknowledge")
 		}
 		if _, ok := first.ledger.Proof(first.CurrentTerm()+1, voters, first.id); ok {
-			t.Error("answers of one term prove another")
+			t.Error("acknowledgements from one term proved leadership in another")
 		}
 		if _, ok := first.ledger.Proof(first.CurrentTerm(), append(voters, "n4", "n5", "n6"), first.id); ok {
-			t.Error("three of six are no majority")
+			t.Error("three of six voters counted as a majority")
 		}
 		if _, ok := first.ledger.Proof(1, []raft.ServerID{first.id}, first.id); !ok {
-			t.Error("a single voter needs no acknowledgement")
+			t.Error("no proof for a single voter, which needs no acknowledgement")
 		}
 		stopMembers(t, members)
 	})
@@ -276,7 +276,7 @@ func runHalfWrittenVote(t *testing.T, guarded bool) {
 		t.Errorf("the stale candidate was granted the vote: %v", granted)
 	}
 	if guarded && !requestVote("fresh", 5, 2, 4) {
-		t.Error("the candidate whose vote was lost in the crash is refused for ever")
+		t.Error("the candidate whose vote was lost in the crash is permanently rejected")
 	}
 	if err := voter.Shutdown().Error(); err != nil {
 		t.Fatal(err)
@@ -353,10 +353,10 @@ func runSnapshotInstallLoop(t *testing.T) {
 	stopMembers(t, []*member{first, second})
 }
 
-// TestStuckTransfer interrupts a leadership transfer so that Raft never clears its
-// transfer-in-progress flag. It runs in real time, because the fault leaks a goroutine, which
+// TestStuckLeadershipTransferIsDetected interrupts a leadership transfer so that Raft never clears
+// its transfer-in-progress flag. It runs in real time, because the fault leaks a goroutine, which
 // synctest forbids. The fault depends on a random select, so the test retries until it occurs.
-func TestStuckTransfer(t *testing.T) {
+func TestStuckLeadershipTransferIsDetected(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	for range 40 {
 		members := startCluster(t, 3, true, timeout) // The guard disables pipelining, as in production.
@@ -373,13 +373,13 @@ func TestStuckTransfer(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		if !transfer.DetectStuck(ctx) {
-			t.Error("a leader that refuses every write was not noticed")
+			t.Error("a leader that rejects every write was not detected")
 		}
 		restartStuckMember(t, members, stuck, timeout)
 		stopMembers(t, members)
 		return
 	}
-	t.Fatal("no transfer stuck: the test no longer shows the fault")
+	t.Fatal("no transfer got stuck: the test no longer reproduces the fault")
 }
 
 // interruptTransfer returns a leader that permanently rejects writes, or nil if this attempt did

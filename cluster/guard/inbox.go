@@ -108,7 +108,7 @@ func (i *inbox) handleHeartbeat(rpc raft.RPC) {
 	case isKnownLeader(r, request):
 		i.respondToHeartbeat(rpc, r, request)
 	default:
-		i.recordSuccessor(r, request)
+		i.recordNewerLeader(r, request)
 		// Raft must learn of the new leader. Its disk may hang, though, and the leader needs a
 		// response, so wait only for a limited time.
 		timeout := time.NewTimer(i.deliveryTimeout)
@@ -120,14 +120,14 @@ func (i *inbox) handleHeartbeat(rpc raft.RPC) {
 }
 
 // isKnownLeader reports whether a heartbeat comes from Raft's current leader or from an earlier
-// term, and so tells Raft nothing new.
+// term, and so does not change Raft's state.
 func isKnownLeader(r *raft.Raft, request *raft.AppendEntriesRequest) bool {
 	term := r.CurrentTerm()
 	_, leader := r.LeaderWithID()
 	return request.Term < term || request.Term == term && r.State() == raft.Follower && leader == raft.ServerID(request.ID)
 }
 
-func (i *inbox) recordSuccessor(r *raft.Raft, request *raft.AppendEntriesRequest) {
+func (i *inbox) recordNewerLeader(r *raft.Raft, request *raft.AppendEntriesRequest) {
 	for {
 		last := i.successor.Load()
 		if request.Term <= r.CurrentTerm() || last != nil && request.Term <= last.Term {

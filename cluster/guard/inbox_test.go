@@ -190,12 +190,12 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 		close(n.vote)
 		synctest.Wait()
 		term := n.term
-		release := n.logs.hang()
+		release := n.logs.blockWrites()
 		n.Apply([]byte("x"), time.Second)
 		synctest.Wait()
 
 		if _, _, ok := n.guarding.Successor(); ok {
-			t.Error("there is a successor before there is one")
+			t.Error("Successor() reports a leader before any heartbeat of a later term")
 		}
 		late := n.sendHeartbeat(term + 1)
 		synctest.Wait()
@@ -208,30 +208,30 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 			t.Error("the new successor was not signaled")
 		}
 		if got := responded(late); got != nil {
-			t.Errorf("answered %+v, and Raft had not heard of it", got)
+			t.Errorf("got response %+v before Raft received the heartbeat", got)
 		}
 		if n.State() != raft.Leader || n.CurrentTerm() != term {
-			t.Errorf("Raft is a %s in term %d beside its own main loop", n.State(), n.CurrentTerm())
+			t.Errorf("Raft became a %s in term %d while its main loop was blocked", n.State(), n.CurrentTerm())
 		}
 		<-time.After(diskLimit)
 		synctest.Wait()
 		if got := responded(late); got == nil || !got.Success || got.Term != term+1 {
-			t.Errorf("after %s answered %+v, want success in term %d", diskLimit, got, term+1)
+			t.Errorf("after %s: response = %+v, want success in term %d", diskLimit, got, term+1)
 		}
 		old := n.sendHeartbeat(term - 1)
 		synctest.Wait()
 		if got := responded(old); got == nil || got.Success || got.Term != term {
-			t.Errorf("answered %+v to the leader of an earlier term", got)
+			t.Errorf("response to the leader of an earlier term = %+v", got)
 		}
 
 		again := n.sendHeartbeat(term + 1)
 		release()
 		synctest.Wait()
 		if got := responded(again); got == nil || !got.Success || got.Term != term+1 {
-			t.Errorf("answered %+v, want success in term %d", got, term+1)
+			t.Errorf("response = %+v, want success in term %d", got, term+1)
 		}
 		if _, _, ok := n.guarding.Successor(); ok || n.State() != raft.Follower || n.CurrentTerm() != term+1 {
-			t.Errorf("it is a %s in term %d, and its leader is its successor: %v", n.State(), n.CurrentTerm(), ok)
+			t.Errorf("state = %s, term = %d, Successor() ok = %v", n.State(), n.CurrentTerm(), ok)
 		}
 	})
 }

@@ -28,10 +28,10 @@ func (f *failingStore) SetUint64(key []byte, value uint64) error {
 	return f.StableStore.SetUint64(key, value)
 }
 
-// TestTermOnAFailingDisk checks that a failed term write, on which Raft would panic, is logged once
-// and retried. The write completes when the disk recovers, and its goroutine exits if the engine
-// stops.
-func TestTermOnAFailingDisk(t *testing.T) {
+// TestFailedTermWriteIsRetried checks that a failed term write, on which Raft would panic, is
+// logged once and retried. The write completes when the disk recovers, and its goroutine exits if
+// the engine stops.
+func TestFailedTermWriteIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		stopped := make(chan struct{})
@@ -55,7 +55,7 @@ func TestTermOnAFailingDisk(t *testing.T) {
 		synctest.Wait()
 		close(stopped)
 		if err, answered := <-ended; answered {
-			t.Errorf("after the engine has stopped Raft was answered: %v", err)
+			t.Errorf("the write returned %v to Raft after the engine stopped", err)
 		}
 		vote.Logger = nil
 		if err := vote.SetUint64([]byte("CurrentTerm"), 9); !errors.Is(err, syscall.EIO) {

@@ -98,7 +98,7 @@ func (t *Transport) handleVoteRequest(rpc raft.RPC, from raft.RPCHeader, term ui
 	<-t.rewind.firstExchangeDone
 	for _, server := range t.rewind.member.Servers() { // Raft itself rejects candidates outside the configuration.
 		if server.ID == raft.ServerID(from.ID) {
-			hasReport = t.rewind.ensureReport(t, server)
+			hasReport = t.rewind.ensurePositionReport(t, server)
 		}
 	}
 	if hasReport && t.rewind.canVoteFor(term, last) {
@@ -116,7 +116,7 @@ func (t *Transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, requ
 		<-t.rewind.firstExchangeDone
 		t.rewind.exchangeWithPeer(t, raft.Server{ID: id, Address: to})
 	}
-	if err := t.checkCandidacy(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
+	if err := t.checkMayRequestVote(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
 		return err
 	}
 	return t.Inner.RequestPreVote(id, to, request, response)
@@ -124,14 +124,14 @@ func (t *Transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, requ
 
 // RequestVote implements raft.Transport.
 func (t *Transport) RequestVote(id raft.ServerID, to raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
-	if err := t.checkCandidacy(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
+	if err := t.checkMayRequestVote(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
 		return err
 	}
 	return t.Inner.RequestVote(id, to, request, response)
 }
 
-// checkCandidacy returns an error if this node may not request a vote from the given peer.
-func (t *Transport) checkCandidacy(id raft.ServerID, to raft.ServerAddress, term uint64, last Point) error {
+// checkMayRequestVote returns an error if this node may not request a vote from the given peer.
+func (t *Transport) checkMayRequestVote(id raft.ServerID, to raft.ServerAddress, term uint64, last Point) error {
 	if t.Unfit != nil {
 		if err := t.Unfit(); err != nil {
 			return fmt.Errorf("this node cannot write its log: %w", err)
@@ -140,7 +140,7 @@ func (t *Transport) checkCandidacy(id raft.ServerID, to raft.ServerAddress, term
 	switch {
 	case t.rewind == nil:
 		return nil
-	case !t.rewind.ensureReport(t, raft.Server{ID: id, Address: to}):
+	case !t.rewind.ensurePositionReport(t, raft.Server{ID: id, Address: to}):
 		return errNoPositionReport
 	case !t.rewind.canVoteFor(term, last):
 		return errRolledBack

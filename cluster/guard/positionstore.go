@@ -58,7 +58,7 @@ func (m *positionStore) loadLocked(id raft.ServerID) (Position, error) {
 	record, err := m.store.Get(positionKey(id))
 	switch {
 	case err != nil && err.Error() == "not found" || err == nil && len(record) == 0:
-		// Raft detects a missing key in the same way.
+		// Raft detects a missing key in the same way, by the error's text.
 	case err != nil:
 		return Position{}, fmt.Errorf("position of node %s: %w", id, err)
 	case len(record) != positionSize:

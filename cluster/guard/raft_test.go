@@ -43,7 +43,7 @@ type hangingLog struct {
 	hung chan struct{}
 }
 
-func (d *hangingLog) hang() (release func()) {
+func (d *hangingLog) blockWrites() (release func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	hung := make(chan struct{})

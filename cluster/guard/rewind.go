@@ -34,7 +34,7 @@ type Rewind struct {
 	querying map[raft.ServerID]bool
 	lost     rollback
 	leader   raft.ServerID
-	goal     Point // end of that leader's log, which this node must reach to catch up
+	goal     Point // end of the leader's log, which this node must reach to catch up
 }
 
 // rollback describes the state that this node lost when its disk was rolled back.
@@ -208,9 +208,9 @@ func (r *Rewind) recordCatchUpGoal() {
 	}
 }
 
-// ensureReport queries peer unless it has already sent a position report, and reports whether one
-// is available.
-func (r *Rewind) ensureReport(t *Transport, peer raft.Server) bool {
+// ensurePositionReport queries peer unless it has already sent a position report, and reports
+// whether one is available.
+func (r *Rewind) ensurePositionReport(t *Transport, peer raft.Server) bool {
 	<-r.firstExchangeDone
 	known := func() bool {
 		r.mu.Lock()

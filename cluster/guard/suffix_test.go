@@ -94,9 +94,9 @@ func runSuffixOnAFullDisk(t *testing.T, guarded bool) {
 	}
 }
 
-// TestSuffixLetsOtherErrorsPass checks that errors are returned to Raft for writes that replace no
-// suffix, including writes after a completed replacement.
-func TestSuffixLetsOtherErrorsPass(t *testing.T) {
+// TestSuffixGuardReturnsUnrelatedWriteErrors checks that errors are returned to Raft for writes
+// that replace no truncated suffix, including writes after a completed replacement.
+func TestSuffixGuardReturnsUnrelatedWriteErrors(t *testing.T) {
 	full := &fullDiskLog{InmemStore: raft.NewInmemStore()}
 	log := &guard.Suffix{LogStore: full, Persistence: guard.Persistence{Stopped: make(chan struct{}), Logger: slog.New(slog.DiscardHandler)}}
 	mustSucceed(t, log.StoreLogs([]*raft.Log{{Index: 1}, {Index: 2}, {Index: 3}}))

@@ -94,7 +94,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, reque
 // is sent after it. An unresponsive peer blocks one goroutine until the underlying transport times
 // out.
 func (t *Transport) Heartbeat(peer raft.Server, self raft.ServerID, term uint64) {
-	t.enqueueOnLane(peer, lane{peer: peer.ID}, t.newEmptyAppend(self, term))
+	t.enqueueForPeer(peer, lane{peer: peer.ID}, t.newEmptyAppend(self, term))
 }
 
 // Commit notifies peer that the leader's log is committed up to entry. Raft itself does so only
@@ -104,7 +104,7 @@ func (t *Transport) Heartbeat(peer raft.Server, self raft.ServerID, term uint64)
 func (t *Transport) Commit(peer raft.Server, self raft.ServerID, term uint64, entry Point) {
 	request := t.newEmptyAppend(self, term)
 	request.PrevLogEntry, request.PrevLogTerm, request.LeaderCommitIndex = entry.Index, entry.Term, entry.Index
-	t.enqueueOnLane(peer, lane{peer: peer.ID, commit: true}, request)
+	t.enqueueForPeer(peer, lane{peer: peer.ID, commit: true}, request)
 }
 
 func (t *Transport) newEmptyAppend(self raft.ServerID, term uint64) *raft.AppendEntriesRequest {
@@ -113,7 +113,7 @@ func (t *Transport) newEmptyAppend(self raft.ServerID, term uint64) *raft.Append
 	}
 }
 
-func (t *Transport) enqueueOnLane(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) enqueueForPeer(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_, inFlight := t.next[to]
@@ -122,15 +122,15 @@ func (t *Transport) enqueueOnLane(peer raft.Server, to lane, request *raft.Appen
 		return
 	}
 	t.next[to] = nil
-	go t.drainLane(peer, to, request)
+	go t.sendQueuedToPeer(peer, to, request)
 }
 
-func (t *Transport) drainLane(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) sendQueuedToPeer(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	for pause := firstPause; request != nil; {
 		response := &raft.AppendEntriesResponse{}
 		// A failure records no acknowledgement, and Raft logs its own errors.
 		err := t.AppendEntries(peer.ID, peer.Address, request, response)
-		retry := err == nil && to.commit && arrivedBeforeEntry(request, response) && pause <= lastPause
+		retry := err == nil && to.commit && didCommitOvertakeEntry(request, response) && pause <= lastPause
 		if retry {
 			time.Sleep(pause)
 			pause *= 4
@@ -149,12 +149,13 @@ func (t *Transport) drainLane(peer raft.Server, to lane, request *raft.AppendEnt
 // A commit notification can overtake its entry at a peer that was not needed for the majority. It
 // is then resent, with backoff between these bounds.
 const (
-	firstPause  = time.Millisecond
-	lastPause   = 16 * time.Millisecond
-	maxRetryLag = 64 // in entries; a peer that lags more learns of the commit while it catches up
+	firstPause = time.Millisecond
+	lastPause  = 16 * time.Millisecond
+	// maxRetryLag is in entries. A peer that lags more learns of the commit while it catches up.
+	maxRetryLag = 64
 )
 
-func arrivedBeforeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
+func didCommitOvertakeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
 	return !response.Success && response.Term == request.Term && response.LastLog < request.PrevLogEntry && request.PrevLogEntry-response.LastLog <= maxRetryLag
 }
 

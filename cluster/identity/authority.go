@@ -35,7 +35,7 @@ const (
 type Authority struct {
 	Certificate *x509.Certificate
 	key         *ecdsa.PrivateKey
-	secret      []byte // see Identity.Secret; empty for a cluster's first CA
+	secret      []byte // key returned by Identity.Secret; empty for a cluster's first CA
 }
 
 // NewAuthority creates the CA of a new cluster.

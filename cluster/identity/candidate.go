@@ -102,7 +102,7 @@ func (c *Candidate) Accept(g Grant) (*Identity, error) {
 		return nil, err
 	}
 	pinned := func(a *Authority) bool { return a.Fingerprint() == c.Token.Fingerprint }
-	if !slices.ContainsFunc(trusted.all(), pinned) || g.Cluster.ID != c.Token.Cluster {
+	if !slices.ContainsFunc(trusted.listCAs(), pinned) || g.Cluster.ID != c.Token.Cluster {
 		return nil, fmt.Errorf("join: the response is from a different cluster than the token: %w", cairn.ErrUnauthenticated)
 	}
 	if len(g.GossipKey) != KeyBytes || len(g.ClusterKey) != KeyBytes {
@@ -119,5 +119,5 @@ func (c *Candidate) Accept(g Grant) (*Identity, error) {
 	}
 	i.credential.Store(credential)
 	// failpoint: accepted
-	return i, i.commit(c.staging)
+	return i, i.commitStagingDir(c.staging)
 }

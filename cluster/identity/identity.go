@@ -120,7 +120,7 @@ func Bootstrap(dataDir, nodeName, clusterName string, hosts []string, timeoutSca
 	if err := staging.writeFile(fileAdmin, admin.PEM()); err != nil {
 		return nil, err
 	}
-	return i, i.commit(staging)
+	return i, i.commitStagingDir(staging)
 }
 
 // newClusterIdentity generates the CA, keys and IDs of a new cluster, without a node certificate.
@@ -219,7 +219,7 @@ func (i *Identity) verifyCredential(der, keyPEM []byte) (*tls.Certificate, error
 
 // findIssuer returns the trusted CA that signed the certificate, or nil.
 func (i *Identity) findIssuer(certificate *x509.Certificate) *Authority {
-	for _, a := range i.authorities.Load().all() {
+	for _, a := range i.authorities.Load().listCAs() {
 		if certificate.CheckSignatureFrom(a.Certificate) == nil {
 			return a
 		}

@@ -123,14 +123,14 @@ func TestBootstrapRejectsUsedDirectory(t *testing.T) {
 		want    error
 		text    string
 	}{
-		{"a node's", func(string) error { return nil }, cairn.ErrExists, "already belongs to node n1 of cluster demo"},
+		{"directory of a node", func(string) error { return nil }, cairn.ErrExists, "already belongs to node n1 of cluster demo"},
 		{"state without an identity", func(dir string) error {
 			if err := os.RemoveAll(filepath.Join(dir, "identity")); err != nil {
 				return err
 			}
 			return os.Mkdir(filepath.Join(dir, "raft"), 0o700)
 		}, cairn.ErrExists, "has raft from another node"},
-		{"half an identity", func(dir string) error { return os.Remove(filepath.Join(dir, "identity", "identity.json")) }, cairn.ErrExists, "has identity"},
+		{"incomplete identity", func(dir string) error { return os.Remove(filepath.Join(dir, "identity", "identity.json")) }, cairn.ErrExists, "has identity"},
 		{"unreadable", func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, "identity", "identity.json"), []byte("{"), 0o600)
 		}, cairn.ErrCorrupt, "identity.json"},
@@ -155,7 +155,7 @@ func TestBootstrapRejectsUsedDirectory(t *testing.T) {
 		})
 	}
 	if loaded, err := identity.Load(dir); err != nil || loaded.Node != id.Node {
-		t.Errorf("the refused attempts changed something: %v", err)
+		t.Errorf("the rejected attempts modified the directory: %v", err)
 	}
 }
 
@@ -167,8 +167,9 @@ func copyIdentityFile(to, from, name string) error {
 	return os.WriteFile(filepath.Join(to, "identity", name), data, 0o600)
 }
 
-// TestRequestsDoNotChooseTheirName checks that the subject in a certificate request is ignored.
-func TestRequestsDoNotChooseTheirName(t *testing.T) {
+// TestCertificateRequestSubjectIsIgnored checks that a requester cannot choose the subject of its
+// certificate.
+func TestCertificateRequestSubjectIsIgnored(t *testing.T) {
 	id, _ := bootstrapIdentity(t, t.TempDir())
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -204,9 +205,9 @@ func TestRequestsDoNotChooseTheirName(t *testing.T) {
 	}
 }
 
-// TestUsersAreNotNodes checks that a user's certificate is rejected both as a node's server
-// certificate and as a Raft client certificate.
-func TestUsersAreNotNodes(t *testing.T) {
+// TestUserCertificateCannotActAsNode checks that a user's certificate is rejected both as a node's
+// server certificate and as a Raft client certificate.
+func TestUserCertificateCannotActAsNode(t *testing.T) {
 	id, admin := bootstrapIdentity(t, t.TempDir())
 	user, err := tls.X509KeyPair(admin.CertificatePEM, admin.KeyPEM)
 	if err != nil {
@@ -216,16 +217,16 @@ func TestUsersAreNotNodes(t *testing.T) {
 	posing.GetConfigForClient = nil // The callback would return the node's certificate.
 	posing.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &user, nil }
 	if err := runHandshake(t, posing, id.ClientConfig(identity.ProtocolRaft, "")); err == nil {
-		t.Error("a user's certificate was taken for a node's")
+		t.Error("a user certificate was accepted as a node's")
 	}
 	client := id.ClientConfig(identity.ProtocolRaft, id.Node)
 	client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &user, nil }
 	if err := runHandshake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft), client); err == nil {
-		t.Error("a user was let in to Raft")
+		t.Error("a user certificate was accepted for Raft")
 	}
 	client.NextProtos = []string{identity.ProtocolGRPC}
 	if err := runHandshake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC), client); err != nil {
-		t.Errorf("a user was not let in to gRPC: %v", err)
+		t.Errorf("a user certificate was rejected for gRPC: %v", err)
 	}
 }
 
@@ -266,9 +267,9 @@ func runHandshake(t *testing.T, server, client *tls.Config) error {
 	return errors.Join(err, b.Close(), <-served)
 }
 
-// TestCandidateKeepsItsKey checks that a retry with the same token reuses the key, and that another
+// TestJoinRetryReusesKey checks that a retry with the same token reuses the key, and that another
 // token gets a new key.
-func TestCandidateKeepsItsKey(t *testing.T) {
+func TestJoinRetryReusesKey(t *testing.T) {
 	id, _ := bootstrapIdentity(t, t.TempDir())
 	dir := t.TempDir()
 	token := identity.Token{ID: "t1", Cluster: id.Cluster.ID, Fingerprint: id.Cluster.CAFingerprint, Node: "x", Name: "n2"}
@@ -285,11 +286,11 @@ func TestCandidateKeepsItsKey(t *testing.T) {
 	}
 	first := hash(token)
 	if hash(token) != first {
-		t.Error("another key for the same token")
+		t.Error("a retry with the same token used a new key")
 	}
 	token.ID = "t2"
 	if hash(token) == first {
-		t.Error("the same key for another token")
+		t.Error("a different token reused the key")
 	}
 }
 
@@ -337,10 +338,10 @@ func TestJoinInterruptedAtCommit(t *testing.T) {
 		}
 	}
 	if !bytes.Equal(keys[0], keys[1]) {
-		t.Error("the second attempt asks with another key, and its token is used up")
+		t.Error("the retry used a new key although the token is consumed")
 	}
 	if left, err := filepath.Glob(filepath.Join(dir, "identity", "join.json")); err != nil || len(left) > 0 {
-		t.Errorf("%v is left of the join (%v)", left, err)
+		t.Errorf("leftover join files: %v (%v)", left, err)
 	}
 }
 

@@ -85,5 +85,5 @@ func (r *Restored) Commit(dataDir string, createLog func(raft string) error) err
 	if err := staging.writeFile(fileAdmin, r.bundle.PEM()); err != nil {
 		return err
 	}
-	return r.commit(staging)
+	return r.commitStagingDir(staging)
 }

@@ -36,7 +36,7 @@ func selectTrustedCAs(known []*Authority, fingerprint string) (*trustedCAs, erro
 	return nil, fmt.Errorf("certificate authority: belongs to another cluster: %w", cairn.ErrCorrupt)
 }
 
-func (a *trustedCAs) all() []*Authority {
+func (a *trustedCAs) listCAs() []*Authority {
 	if a.next == nil {
 		return []*Authority{a.current}
 	}
@@ -52,7 +52,7 @@ func (i *Identity) Successor() *Authority { return i.authorities.Load().next }
 // Roots returns a pool of the currently trusted CA certificates. The set changes during a rotation.
 func (i *Identity) Roots() *x509.CertPool {
 	pool := x509.NewCertPool()
-	for _, a := range i.authorities.Load().all() {
+	for _, a := range i.authorities.Load().listCAs() {
 		pool.AddCert(a.Certificate)
 	}
 	return pool
@@ -60,7 +60,7 @@ func (i *Identity) Roots() *x509.CertPool {
 
 // EncodeAuthorities returns the certificates of Roots and their keys, as PEM.
 func (i *Identity) EncodeAuthorities() (certificates, keys []byte, err error) {
-	for _, a := range i.authorities.Load().all() {
+	for _, a := range i.authorities.Load().listCAs() {
 		certPEM, keyPEM, err := a.EncodePEM()
 		if err != nil {
 			return nil, nil, err
@@ -74,7 +74,7 @@ func (i *Identity) EncodeAuthorities() (certificates, keys []byte, err error) {
 // other nodes' certificates.
 func (i *Identity) Issuer() *Authority {
 	own := i.credential.Load().Certificate[1]
-	for _, a := range i.authorities.Load().all() {
+	for _, a := range i.authorities.Load().listCAs() {
 		if bytes.Equal(a.Certificate.Raw, own) {
 			return a
 		}

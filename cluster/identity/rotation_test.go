@@ -25,29 +25,29 @@ func TestReplaceAuthority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := id.Adopt(nil, time.Now()); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("a certificate of no authority: %v", err)
+		t.Errorf("Adopt() without a successor CA = %v", err)
 	}
 	if err := id.Prepare(next); err != nil {
 		t.Fatal(err)
 	}
 	if id.Authority() != first || id.Issuer() != first || !bytes.Equal(id.Secret(), secret) || !trustsCA(id, first) || !trustsCA(id, next) {
-		t.Error("another authority is the cluster's before it was decided, or one of them is not trusted")
+		t.Error("the successor CA became current too early, or one of the CAs is not trusted")
 	}
 	if err := id.CommitAuthority(first.Fingerprint()); err != nil || id.Successor() == nil {
-		t.Errorf("a state from before the decision: %v, successor %v", err, id.Successor())
+		t.Errorf("CommitAuthority() with the old fingerprint = %v, successor %v", err, id.Successor())
 	}
 	before := issueNodeCert(t, first, id)
 	if err := id.Adopt([]string{"127.0.0.1"}, time.Now()); err != nil || id.Issuer() != next {
 		t.Fatalf("%v, issuer %v", err, id.Issuer())
 	}
 	if err := id.Renew(before.der, before.key); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("a renewal by a leader that has not changed over: %v", err)
+		t.Errorf("Renew() with a certificate from the old CA = %v", err)
 	}
 	if err := id.CommitAuthority(next.Fingerprint()); err != nil {
 		t.Fatal(err)
 	}
 	if err := id.CommitAuthority(first.Fingerprint()); err != nil {
-		t.Errorf("an old state: %v", err)
+		t.Errorf("CommitAuthority() with a stale fingerprint = %v", err)
 	}
 	loaded, err := identity.Load(dir)
 	if err != nil {
@@ -55,7 +55,7 @@ func TestReplaceAuthority(t *testing.T) {
 	}
 	for name, id := range map[string]*identity.Identity{"running": id, "started again": loaded} {
 		if id.Authority().Fingerprint() != next.Fingerprint() || id.Successor() != nil || trustsCA(id, first) || bytes.Equal(id.Secret(), secret) {
-			t.Errorf("%s: the first authority still counts", name)
+			t.Errorf("%s: the old CA is still trusted", name)
 		}
 	}
 	admin, err := identity.LoadAdmin(dir)
@@ -130,7 +130,7 @@ func TestCrashDuringCARotation(t *testing.T) {
 			}
 		}
 		if _, err := os.Stat(filepath.Join(crashed, "identity", "ca.next")); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("after %d files: the new authority is still beside the old one: %v", n, err)
+			t.Errorf("after %d files: the successor CA file still exists: %v", n, err)
 		}
 	}
 }

@@ -151,9 +151,9 @@ func openStagingDir(dataDir string) (*stagingDir, error) {
 
 func (s *stagingDir) writeFile(name string, data []byte) error { return replaceFile(s.dir, name, data) }
 
-// commit writes the remaining files and renames the staging directory. The node has an identity
-// only after the rename.
-func (i *Identity) commit(s *stagingDir) error {
+// commitStagingDir writes the remaining files and renames the staging directory. The node has an
+// identity only after the rename.
+func (i *Identity) commitStagingDir(s *stagingDir) error {
 	known := i.authorities.Load()
 	certPEM, keyPEM, err := known.current.EncodePEM()
 	if err != nil {

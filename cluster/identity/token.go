@@ -32,7 +32,7 @@ type Token struct {
 	Name        string       `json:"name"`
 	Secret      []byte       `json:"secret"`
 	Addresses   []string     `json:"addresses"`
-	ExpiresAt   int64        `json:"expires"` // Unix ns
+	ExpiresAt   int64        `json:"expires"` // expiry time in Unix nanoseconds
 	// Incarnation is the incarnation of a rejoining node, or 0 for a new node.
 	Incarnation int64 `json:"incarnation,omitempty"`
 }

@@ -16,7 +16,7 @@ var terms = lease.Terms{TTL: 2 * time.Second, Margin: 500 * time.Millisecond}
 // fakeClock is a clock that the test advances manually.
 type fakeClock struct{ now time.Duration }
 
-func (c *fakeClock) read() time.Duration { return c.now }
+func (c *fakeClock) currentTime() time.Duration { return c.now }
 
 func TestHolderRemainingTime(t *testing.T) {
 	const ttl = 2 * time.Second
@@ -27,10 +27,10 @@ func TestHolderRemainingTime(t *testing.T) {
 		left  time.Duration
 	}{
 		{"nothing granted", func(*lease.Holder) {}, 0, 0},
-		{"counted from before sending", func(h *lease.Holder) { h.Grant(time.Second, 0, ttl) }, 2500 * time.Millisecond, 500 * time.Millisecond},
-		{"less the age of the proof", func(h *lease.Holder) { h.Grant(time.Second, 300*time.Millisecond, ttl) }, time.Second, 1700 * time.Millisecond},
-		{"an answer that took longer than the lease", func(h *lease.Holder) { h.Grant(time.Second, 0, ttl) }, 4 * time.Second, -time.Second},
-		{"a late answer does not shorten", func(h *lease.Holder) {
+		{"counted from the send time", func(h *lease.Holder) { h.Grant(time.Second, 0, ttl) }, 2500 * time.Millisecond, 500 * time.Millisecond},
+		{"minus the age of the leadership proof", func(h *lease.Holder) { h.Grant(time.Second, 300*time.Millisecond, ttl) }, time.Second, 1700 * time.Millisecond},
+		{"a response that took longer than the lease", func(h *lease.Holder) { h.Grant(time.Second, 0, ttl) }, 4 * time.Second, -time.Second},
+		{"a late response does not shorten the lease", func(h *lease.Holder) {
 			h.Grant(2*time.Second, 0, ttl)
 			h.Grant(time.Second, 0, ttl)
 		}, 3 * time.Second, time.Second},
@@ -56,7 +56,7 @@ func TestHolderRemainingTime(t *testing.T) {
 
 func TestNewTermWaitsOutEarlierLeases(t *testing.T) {
 	c := &fakeClock{now: time.Hour}
-	table := lease.NewTable(terms, c.read, 0)
+	table := lease.NewTable(terms, c.currentTime, 0)
 	c.now += terms.TTL + terms.Margin
 	if table.FenceIfSilent("n1") {
 		t.Error("fenced before the earlier leader's lease had certainly expired")
@@ -69,7 +69,7 @@ func TestNewTermWaitsOutEarlierLeases(t *testing.T) {
 
 func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
 	c := &fakeClock{}
-	table := lease.NewTable(terms, c.read, 7)
+	table := lease.NewTable(terms, c.currentTime, 7)
 	c.now = time.Second
 	if grant, fenced := table.RecordHeartbeat("n1", 6); grant || fenced {
 		t.Errorf("a node that has not applied all entries before the term: granted %v, fenced %v", grant, fenced)
@@ -85,7 +85,7 @@ func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
 		t.Error("granted between the decision and its commit")
 	}
 	if !table.HasReturned("n1") {
-		t.Error("heard again, and not noticed")
+		t.Error("HasReturned() = false after a new heartbeat, want true")
 	}
 	if grant, _ := table.RecordHeartbeat("n1", 8); grant {
 		t.Error("granted before its return was committed")
@@ -101,10 +101,10 @@ func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
 
 func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
 	c := &fakeClock{}
-	table := lease.NewTable(terms, c.read, 7)
+	table := lease.NewTable(terms, c.currentTime, 7)
 	for range 2 {
 		if !table.Withhold("n1") {
-			t.Error("said that a node which is up holds no lease")
+			t.Error("Withhold() = false for a node that is up, want true")
 		}
 	}
 	if grant, fenced := table.RecordHeartbeat("n1", 8); grant || fenced {
@@ -112,14 +112,14 @@ func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
 	}
 	table.Release("n1", 9)
 	if grant, _ := table.RecordHeartbeat("n1", 9); grant {
-		t.Error("granted while it is withheld by another one")
+		t.Error("granted while a second Withhold is in effect")
 	}
 	table.Release("n1", 0)
 	if grant, _ := table.RecordHeartbeat("n1", 8); grant {
-		t.Error("granted to a node that does not know what was decided meanwhile")
+		t.Error("granted before the node applied the release index")
 	}
 	if grant, _ := table.RecordHeartbeat("n1", 9); !grant {
-		t.Error("refused after it knew")
+		t.Error("denied after the node applied the release index")
 	}
 	c.now += terms.TTL + terms.Margin + 1
 	table.FenceIfSilent("n1")
@@ -135,10 +135,10 @@ func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
 
 func TestDownNodeStaysDownUntilHeartbeat(t *testing.T) {
 	c := &fakeClock{now: time.Hour}
-	table := lease.NewTable(terms, c.read, 0)
+	table := lease.NewTable(terms, c.currentTime, 0)
 	c.now += time.Second
 	if table.HasReturned("n1") {
-		t.Error("the beginning of a term was taken for a heartbeat")
+		t.Error("the start of a term counted as a heartbeat")
 	}
 	if grant, _ := table.RecordHeartbeat("n1", 9); grant {
 		t.Error("a node that is down was granted a lease")
@@ -176,7 +176,7 @@ func simulateLeases(t *testing.T, random *rand.Rand) {
 	// log is the newest entry, applied is the node's applied index, and up is the entry that last
 	// marked the node as up.
 	log, applied, up := uint64(0), uint64(0), uint64(0)
-	current := &leader{table: lease.NewTable(terms, c.read, log)}
+	current := &leader{table: lease.NewTable(terms, c.currentTime, log)}
 	old := current // A deposed leader may keep responding, unaware that it was replaced.
 	var holder lease.Holder
 	var responses []heartbeatResponse
@@ -186,7 +186,7 @@ func simulateLeases(t *testing.T, random *rand.Rand) {
 		current.proof = c.now
 		switch random.IntN(20) {
 		case 0: // Elect a new leader.
-			old, current = current, &leader{table: lease.NewTable(terms, c.read, log), proof: c.now}
+			old, current = current, &leader{table: lease.NewTable(terms, c.currentTime, log), proof: c.now}
 		case 1: // Pause all processes.
 			c.now += time.Duration(random.Int64N(int64(4 * time.Second)))
 		}

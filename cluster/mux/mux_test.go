@@ -122,10 +122,10 @@ func TestInvalidHandshakesAreRejected(t *testing.T) {
 		}
 	}
 	if all := strings.Join(reported, "; "); !strings.Contains(all, "unknown authority") || !strings.Contains(all, "didn't provide") {
-		t.Errorf("told of %q", all)
+		t.Errorf("reported rejections = %q", all)
 	}
 	if len(refused) > 0 {
-		t.Errorf("also told of: %v", <-refused)
+		t.Errorf("unexpected extra rejection: %v", <-refused)
 	}
 }
 

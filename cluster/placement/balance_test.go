@@ -97,7 +97,7 @@ func TestBalanceProperties(t *testing.T) {
 		v, before := f.machine.View(), f.candidates()
 		shifts := Balance(v, before)
 		if again := Balance(v, before); !reflect.DeepEqual(shifts, again) {
-			r.Fatalf("another answer: %v, then %v", shifts, again)
+			r.Fatalf("Balance() is not deterministic: %v, then %v", shifts, again)
 		}
 		fullest := func(all []Candidate) (highest int64) {
 			for _, c := range all {
@@ -108,7 +108,7 @@ func TestBalanceProperties(t *testing.T) {
 		for _, s := range shifts {
 			for other := range v.ReplicasOf(s.Share.ID) {
 				if other.ID != s.From.ID && other.Node == v.Pool(s.To).Node {
-					r.Fatalf("%s would meet %s", s.From.ID, other.ID)
+					r.Fatalf("%s would be on the same node as %s", s.From.ID, other.ID)
 				}
 			}
 			f.mustApply(t, &fsm.MoveShare{Share: s.Share.ID, Task: cairn.TaskID("t-" + s.Share.ID), From: s.From.ID, To: fsm.Placement{ID: "new-" + s.From.ID, Pool: s.To}})
@@ -172,7 +172,7 @@ func TestAddingOneShareMovesFewBytes(t *testing.T) {
 		more := location{size.Draw(r, "more") * gib, node.Draw(r, "where")}
 		locations = append(locations, more)
 		if moved := balance(); moved > more.size+largest {
-			r.Fatalf("%d GiB more, and %d GiB are moved", more.size/gib, moved/gib)
+			r.Fatalf("adding %d GiB moved %d GiB", more.size/gib, moved/gib)
 		}
 	})
 }

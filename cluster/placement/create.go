@@ -74,7 +74,9 @@ func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Com
 	}
 	fenced := fsm.CreateFencedShare{Create: *cmd, Address: c.Address}
 	switch {
-	case c.IsDerived(): // The command type must not depend on placement: a token covers one type.
+	case c.IsDerived():
+		// The command type must not depend on placement, because an idempotency token is bound to
+		// one command type.
 		return &fsm.CreateFromSnapshot{Create: fenced, From: c.From}
 	case c.fenced:
 		return &fenced
@@ -101,7 +103,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	switch {
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
-		share.Protocol = old.Protocol // The default may have changed since it was created.
+		// Use the existing share's protocol, because the default may have changed since its
+		// creation.
+		share.Protocol = old.Protocol
 	case c.Protocol != "" || share.Protocol == "":
 		if share.Protocol, err = names.FindProtocol(v, c.Protocol, share.Format); err != nil {
 			return nil, err
@@ -132,11 +136,11 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	set := replicaSet{Candidates(v, p.Free), c.Replicas}
 	switch {
 	case c.CopyOf != "":
-		pools, err = set.placeCopy(req, v.Pool(v.Replica(origin.Active).Pool))
+		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
 	case c.Source != "":
 		pools, c.From, err = set.placeClone(req, v, cairn.SnapshotID(c.Source))
 	default:
-		pools, err = set.placeAll(req)
+		pools, err = set.placeAllReplicas(req)
 	}
 	if err != nil {
 		return nil, err
@@ -223,9 +227,9 @@ type replicaSet struct {
 	count      int
 }
 
-// placeAll places the active replica, and then each standby on a different node. The source pool
-// and affinity constraints apply only to the active replica.
-func (s replicaSet) placeAll(req Request) (pools []cairn.PoolID, err error) {
+// placeAllReplicas places the active replica, and then each standby on a different node. The source
+// pool and affinity constraints apply only to the active replica.
+func (s replicaSet) placeAllReplicas(req Request) (pools []cairn.PoolID, err error) {
 	for range s.count {
 		pool, err := Place(req, s.candidates)
 		if err != nil {
@@ -241,14 +245,14 @@ func (s replicaSet) placeAll(req Request) (pools []cairn.PoolID, err error) {
 // placeInPool places a clone in the pool of its source, so that no data is copied.
 func (s replicaSet) placeInPool(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
 	req.Pool, req.Needs = pool, []cairn.Capability{cairn.CapClone}
-	return s.placeAll(req)
+	return s.placeAllReplicas(req)
 }
 
-// placeReceiver places a clone whose data is streamed from the pool source. The destination must
-// use the same driver.
-func (s replicaSet) placeReceiver(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
+// placeStreamedClone places a clone whose data is streamed from the pool source. The destination
+// must use the same driver.
+func (s replicaSet) placeStreamedClone(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
 	req.Driver, req.Needs = source.Driver, []cairn.Capability{cairn.CapReplicate}
-	return s.placeAll(req)
+	return s.placeAllReplicas(req)
 }
 
 // placeClone places a clone of a snapshot, preferably in a pool that has the snapshot. If it
@@ -273,18 +277,18 @@ func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.Snapshot
 	if sender == nil {
 		return nil, "", cmp.Or(rejection, fmt.Errorf("snapshot %s: is not on any pool yet: %w", snapshot, cairn.ErrPrecondition))
 	}
-	pools, err := s.placeReceiver(req, v.Pool(sender.Pool))
+	pools, err := s.placeStreamedClone(req, v.Pool(sender.Pool))
 	if err != nil {
 		return nil, "", err
 	}
 	return pools, sender.ID, nil
 }
 
-// placeCopy places the clone of a share whose active replica is in the pool source.
-func (s replicaSet) placeCopy(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
+// placeShareClone places the clone of a share whose active replica is in the pool source.
+func (s replicaSet) placeShareClone(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
 	pools, err := s.placeInPool(req, source.ID)
 	if err == nil || !slices.Contains(source.Capabilities, cairn.CapReplicate) {
 		return pools, err
 	}
-	return s.placeReceiver(req, source)
+	return s.placeStreamedClone(req, source)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func TestCheckSpec(t *testing.T) {
+func TestCheckSpecValidatesExpressions(t *testing.T) {
 	for _, tc := range []struct{ key, text, want string }{
 		{SpecFilter, `node.labels.disk == "ssd" && pool.free > 100 * GiB`, ""},
 		{SpecFilter, `node.labels["rack"] in ["a", "b"]`, ""},
@@ -47,7 +47,7 @@ func TestFilterAndGoodnessExpressions(t *testing.T) {
 		{"filter", `node.labels.disk == "ssd"`, "", "fast", `the type excludes it: node.labels.disk == "ssd"`},
 		{"filter that fails", `100 % node.active >= 0`, "", "fast", "the type's expression fails for it: runtime error: integer divide by zero"},
 		{"goodness outweighs the rest", "", `node.labels.disk == "ssd" ? 100 : 0`, "fast", ""},
-		{"goodness out of bounds is none", "", `node.labels.disk == "ssd" ? 101 : 0`, "slow", ""},
+		{"goodness out of range scores 0", "", `node.labels.disk == "ssd" ? 101 : 0`, "slow", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			chosen, verdicts, err := placeAndExplain(requestWithExpressions(tc.filter, tc.goodness), []Candidate{fast, slow})

@@ -28,7 +28,7 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	func(j *evaluator, c Candidate) *fsm.Misfit { return j.Check(c.Node, c.Pool) },
 	newFilter("clear", true, checkZeroOnDelete),
 	func(j *evaluator, c Candidate) *fsm.Misfit {
-		return newMisfit("filter", false, j.exprs.rejectionReason(j.Request, c))
+		return newPoolRejection("filter", false, j.exprs.rejectionReason(j.Request, c))
 	},
 	newFilter("capacity", false, checkCapacity),
 	newFilter("free space", false, checkFreeSpace),
@@ -37,10 +37,12 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 // newFilter wraps check, which returns a reason or "", as the filter named rule. permanent means
 // that neither time nor free space changes the result.
 func newFilter(rule string, permanent bool, check func(Request, Candidate) string) func(*evaluator, Candidate) *fsm.Misfit {
-	return func(j *evaluator, c Candidate) *fsm.Misfit { return newMisfit(rule, permanent, check(j.Request, c)) }
+	return func(j *evaluator, c Candidate) *fsm.Misfit {
+		return newPoolRejection(rule, permanent, check(j.Request, c))
+	}
 }
 
-func newMisfit(rule string, permanent bool, reason string) *fsm.Misfit {
+func newPoolRejection(rule string, permanent bool, reason string) *fsm.Misfit {
 	if reason == "" {
 		return nil
 	}

@@ -21,7 +21,7 @@ import (
 // Request describes a replica to place.
 type Request struct {
 	fsm.Fit
-	Size int64        // in bytes
+	Size int64        // size of the share in bytes
 	Zone string       // required zone; "" allows any
 	Pool cairn.PoolID // required pool, such as that of a clone's source; "" allows any
 	// Apart lists the nodes that already have a replica. A second one there would add no

@@ -52,7 +52,7 @@ func placeAndExplain(req Request, candidates []Candidate) (*cairn.Pool, []Verdic
 	return chosen, verdicts, err
 }
 
-func TestFilters(t *testing.T) {
+func TestFiltersRejectUnsuitablePools(t *testing.T) {
 	fullType := func(r *Request) {
 		r.Type = &cairn.ShareType{Name: "full", Format: cairn.FormatFiles, Snapshots: true, Clone: true, Revert: true}
 	}
@@ -74,8 +74,8 @@ func TestFilters(t *testing.T) {
 		{"fits", newRequest(), newCandidate("n1", "data"), "", ""},
 		{"fits exactly", newRequest(func(r *Request) { r.Size = 100 * gib }), newCandidate("n1", "data"), "", ""},
 		{"one byte too many", newRequest(func(r *Request) { r.Size = 100*gib + 1 }), newCandidate("n1", "data"), "capacity", "100GiB of 100GiB left"},
-		{"promised to others", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }), "capacity", "3GiB of 100GiB left"},
-		{"promised more than there is", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 200 * gib }), "capacity", "0B of 100GiB left"},
+		{"mostly provisioned", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 97 * gib }), "capacity", "3GiB of 100GiB left"},
+		{"overprovisioned", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Provisioned = 200 * gib }), "capacity", "0B of 100GiB left"},
 		{"reserved", newRequest(func(r *Request) { r.Size = 9000 * gib }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Total, c.Pool.ReservedPercent = 10000*gib, 20 }), "capacity", "7.81TiB of 7.81TiB left"},
 		{"over-subscribed", newRequest(func(r *Request) { r.Size = 150 * gib }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.OverSubscriptionPercent = 200 }), "", ""},
 		{"thin: larger than what is free", newRequest(), newCandidate("n1", "data", func(c *Candidate) { c.Free = gib }), "", ""},
@@ -97,9 +97,9 @@ func TestFilters(t *testing.T) {
 		{"other protocol", newRequest(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), newCandidate("n1", "data"), "protocol", "serves webdav, not nfs"},
 		{"replicas over NFS", newRequest(overNFS), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "protocol",
 			"dir cannot create snapshots while clients of nfs write, which replicas need; use webdav, or another driver"},
-		{"replicas over NFS, cut while clients write", newRequest(overNFS), newCandidate("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "", ""},
-		{"replicas beyond the type", newRequest(func(r *Request) { r.Replicated = true }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Capabilities = nil }), "capability", "driver dir cannot replicate"},
-		{"replicas beyond the type over NFS", newRequest(overNFS, func(r *Request) { r.Type.Replication, r.Replicated = "", true }), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "protocol",
+		{"replicas over NFS with live snapshots", newRequest(overNFS), newCandidate("n1", "data", nfs(cairn.CapLiveSnapshot, cairn.CapReplicate)), "", ""},
+		{"replicas requested for an unreplicated type", newRequest(func(r *Request) { r.Replicated = true }), newCandidate("n1", "data", func(c *Candidate) { c.Pool.Capabilities = nil }), "capability", "driver dir cannot replicate"},
+		{"replicas requested for an unreplicated type over NFS", newRequest(overNFS, func(r *Request) { r.Type.Replication, r.Replicated = "", true }), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "protocol",
 			"dir cannot create snapshots while clients of nfs write, which replicas need; use webdav, or another driver"},
 		{"no replicas over NFS", newRequest(overNFS, func(r *Request) { r.Type.Replication = "" }), newCandidate("n1", "data", nfs()), "", ""},
 		{"replicas over WebDAV", newRequest(overNFS, func(r *Request) { r.Protocol = cairn.ProtocolWebDAV }), newCandidate("n1", "data", nfs(cairn.CapReplicate)), "", ""},
@@ -114,11 +114,11 @@ func TestFilters(t *testing.T) {
 		{"other zone", newRequest(func(r *Request) { r.Zone = "east" }), newCandidate("n1", "data", func(c *Candidate) { c.Node.Zone = "west" }), "zone", "is in zone west, not in east"},
 		{"no zone", newRequest(func(r *Request) { r.Zone = "east" }), newCandidate("n1", "data"), "zone", "is in no zone, not in east"},
 		{"pinned here", newRequest(func(r *Request) { r.Pool = "id-n1/data" }), newCandidate("n1", "data"), "", ""},
-		{"with another share", newRequest(func(r *Request) { r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}} }), newCandidate("n1", "data"), "", ""},
-		{"with shares of two nodes", newRequest(func(r *Request) {
+		{"affinity", newRequest(func(r *Request) { r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}} }), newCandidate("n1", "data"), "", ""},
+		{"affinity to shares on two nodes", newRequest(func(r *Request) {
 			r.Near = []Neighbour{{"share/docs", []cairn.NodeID{"id-n1"}}, {"share/mail", []cairn.NodeID{"id-n2"}}}
 		}), newCandidate("n1", "data"), "affinity", "is not on the node of share/mail"},
-		{"without another share", newRequest(func(r *Request) { r.Far = []Neighbour{{"share/docs", []cairn.NodeID{"id-n2", "id-n1"}}} }), newCandidate("n1", "data"),
+		{"anti-affinity", newRequest(func(r *Request) { r.Far = []Neighbour{{"share/docs", []cairn.NodeID{"id-n2", "id-n1"}}} }), newCandidate("n1", "data"),
 			"anti-affinity", "the node has share/docs"},
 		{"pinned elsewhere", newRequest(func(r *Request) { r.Pool = "id-n2/fast" }), newCandidate("n1", "data"), "pinned", "only pool fast of the requested node may take it"},
 	} {
@@ -151,7 +151,7 @@ func TestPlacementErrorNamesEveryPool(t *testing.T) {
 	}
 	_, _, err = placeAndExplain(newRequest(func(r *Request) { r.Protocol = cairn.ProtocolNFS }), []Candidate{newCandidate("n1", "data")})
 	if !errors.Is(err, cairn.ErrNotSupported) {
-		t.Errorf("error %v, want not supported: no space in the world makes a pool serve nfs", err)
+		t.Errorf("Place() = %v, want ErrNotSupported, because no pool serves nfs", err)
 	}
 	_, _, err = placeAndExplain(newRequest(), nil)
 	if !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), "the cluster has no pools") {
@@ -159,15 +159,15 @@ func TestPlacementErrorNamesEveryPool(t *testing.T) {
 	}
 }
 
-func TestWeighers(t *testing.T) {
+func TestWeighersRankPools(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		pools []Candidate
 		want  string
 	}{
 		{"more left", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Provisioned = 50 * gib }), newCandidate("n2", "b")}, "id-n2/b"},
-		{"fewer leaders among equals", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Leaders = 8 })}, "id-n2/b"},
-		{"space before leaders", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Provisioned, c.Leaders = 80*gib, 5 })}, "id-n1/a"},
+		{"fewer active replicas break a tie", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Leaders = 8 })}, "id-n2/b"},
+		{"free space outweighs active replicas", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Leaders = 9 }), newCandidate("n2", "b", func(c *Candidate) { c.Provisioned, c.Leaders = 80*gib, 5 })}, "id-n1/a"},
 		{"lowest ID among equals", []Candidate{newCandidate("n2", "b"), newCandidate("n1", "z"), newCandidate("n1", "c")}, "id-n1/c"},
 		{"the best is rejected", []Candidate{newCandidate("n1", "a", func(c *Candidate) { c.Pool.Frozen = true }), newCandidate("n2", "b", func(c *Candidate) { c.Provisioned = 90 * gib })}, "id-n2/b"},
 	} {
@@ -222,7 +222,7 @@ func TestPlaceProperties(t *testing.T) {
 		shuffled := rapid.Permutation(candidates).Draw(t, "order")
 		again, verdictsAgain, _ := placeAndExplain(req, shuffled)
 		if !reflect.DeepEqual(again, chosen) || fmt.Sprint(verdicts) != fmt.Sprint(verdictsAgain) {
-			t.Fatalf("the order of the candidates changed the answer: %v, then %v", chosen, again)
+			t.Fatalf("the order of the candidates changed the result: %v, then %v", chosen, again)
 		}
 	})
 }

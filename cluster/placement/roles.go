@@ -19,8 +19,8 @@ type RoleChange struct {
 type route struct {
 	from, to cairn.NodeID
 	changes  []RoleChange
-	// Shared counters of the two nodes' active replicas. With a map lookup instead,
-	// BenchmarkBalanceRoles takes over 90 s instead of 1.2 s.
+	// fromActive and toActive point to the shared counters of the two nodes' active replicas. With
+	// a map lookup instead, BenchmarkBalanceRoles takes over 90 s instead of 1.2 s.
 	fromActive, toActive *int
 }
 
@@ -28,7 +28,7 @@ type route struct {
 // more than a node that could take one over. This restores a node's load after it was drained or
 // down. Each share changes at most once.
 func BalanceRoles(v *fsm.View) []RoleChange {
-	return selectRoleChanges(collectRoutes(v))
+	return selectRoleChanges(collectPossiblePromotions(v))
 }
 
 func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (changes []RoleChange) {
@@ -71,9 +71,9 @@ func (r *route) hasPendingChange(done map[cairn.ShareID]bool) bool {
 	return len(r.changes) > 0
 }
 
-// collectRoutes counts each node's active replicas, and finds the standbys that could take over
-// now. It skips draining nodes, which the drain logic handles.
-func collectRoutes(v *fsm.View) (activeCounts map[cairn.NodeID]int, routes []route) {
+// collectPossiblePromotions counts each node's active replicas, and finds the standbys that could
+// take over now. It skips draining nodes, which the drain logic handles.
+func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, routes []route) {
 	activeCounts = make(map[cairn.NodeID]int)
 	at := make(map[[2]cairn.NodeID]int)
 	for share := range v.Shares("") {

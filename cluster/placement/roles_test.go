@@ -36,8 +36,8 @@ func TestBalanceRoles(t *testing.T) {
 		after  func(*testCluster)
 		want   []string
 	}{
-		{"a node that comes back gets its part", [][]int{{1, 3}, {1, 3}, {1, 2}, {2, 3}, {2, 3}, {2, 1}}, nil, []string{"s0 from n1 to n3", "s3 from n2 to n3"}},
-		{"one share more or less is even", [][]int{{1, 2}, {1, 2}, {2, 1}}, nil, nil},
+		{"a returning node regains active replicas", [][]int{{1, 3}, {1, 3}, {1, 2}, {2, 3}, {2, 3}, {2, 1}}, nil, []string{"s0 from n1 to n3", "s3 from n2 to n3"}},
+		{"a difference of one share is balanced", [][]int{{1, 2}, {1, 2}, {2, 1}}, nil, nil},
 		{"by way of another node", [][]int{{1, 2}, {1, 2}, {1, 2}, {2, 3}, {2, 3}}, nil, []string{"s3 from n2 to n3", "s0 from n1 to n2"}},
 		{"without standbys nothing changes", [][]int{{1}, {1}, {1}}, nil, nil},
 		{"a draining node gets nothing", [][]int{{1, 3}, {1, 3}, {1, 3}}, func(f *testCluster) { f.mustApply(t, &fsm.DrainNode{Node: "n3", Draining: true}) }, nil},
@@ -71,7 +71,7 @@ func TestBalanceRolesProperties(t *testing.T) {
 		v := f.machine.View()
 		turns := BalanceRoles(v)
 		if again := BalanceRoles(v); !reflect.DeepEqual(turns, again) {
-			r.Fatalf("another answer: %v, then %v", turns, again)
+			r.Fatalf("BalanceRoles() is not deterministic: %v, then %v", turns, again)
 		}
 		serves := map[cairn.NodeID]int{}
 		at := map[cairn.ShareID]cairn.NodeID{}
@@ -86,7 +86,7 @@ func TestBalanceRolesProperties(t *testing.T) {
 		changed := map[cairn.ShareID]bool{}
 		for _, turn := range turns {
 			if turn.From.Node != at[turn.Share.ID] || changed[turn.Share.ID] {
-				r.Fatalf("%s changes twice, or not from where it is: %v", turn.Share.ID, turns)
+				r.Fatalf("%s changes twice, or from the wrong node: %v", turn.Share.ID, turns)
 			}
 			f.mustApply(t, &fsm.PromoteShare{Share: turn.Share.ID, Replica: turn.To.ID, Task: cairn.TaskID("t-" + turn.Share.ID)})
 			changed[turn.Share.ID] = true

@@ -47,7 +47,7 @@ func TestChangedNotesTriggerAnnouncement(t *testing.T) {
 		driver.notes = step.notes
 		f.Measure(t.Context())
 		if told, logs := len(reannounce), strings.Count(log.String(), "nearly full"); told != step.told || logs != step.logs || strings.Contains(log.String(), "always") {
-			t.Errorf("notes %q: told %d times, want %d; the log:\n%s", step.notes, told, step.told, log)
+			t.Errorf("notes %q: %d announcements, want %d; log:\n%s", step.notes, told, step.told, log)
 		}
 		for len(reannounce) > 0 {
 			<-reannounce
@@ -60,7 +60,7 @@ func TestChangedNotesTriggerAnnouncement(t *testing.T) {
 
 func TestWarningsToError(t *testing.T) {
 	if err := warningsToError([]string{"no reflink"}); err != nil {
-		t.Errorf("a note that only informs: %v", err)
+		t.Errorf("warningsToError() of an informational note = %v, want nil", err)
 	}
 	err := warningsToError([]string{cairn.WarningPrefix + "one", "no reflink", cairn.WarningPrefix + "two"})
 	if err == nil || err.Error() != "one; two" {

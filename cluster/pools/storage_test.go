@@ -69,7 +69,7 @@ func TestMissingDiskIsUnavailableUntilItReturns(t *testing.T) {
 		pools := openPools(t, config)
 		defer func() { mustSucceed(t, pools.Close()) }()
 		if _, err := pools[0].Driver().Stat(t.Context(), replicaID); err != nil {
-			t.Errorf("the pool that is there: %v", err)
+			t.Errorf("available pool: %v", err)
 		}
 		missing := pools[1].Driver().(replica.Missing) // The replica actor relies on this interface.
 		if _, err := missing.Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrNotFound) {
@@ -100,7 +100,7 @@ func TestReplaceDisk(t *testing.T) {
 		}
 		mustSucceed(t, pools[1].Replace(t.Context(), false))
 		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrNotFound) {
-			t.Errorf("what was on the old disk: %v", err)
+			t.Errorf("replica from the old disk after Replace: %v", err)
 		}
 		mustSucceed(t, pools.Close())
 
@@ -109,10 +109,10 @@ func TestReplaceDisk(t *testing.T) {
 		defer func() { mustSucceed(t, pools.Close()) }()
 		mustSucceed(t, errors.Join(os.Remove(disk), os.Rename(away, disk)))
 		if err := pools[1].Replace(t.Context(), false); !errors.Is(err, cairn.ErrPrecondition) {
-			t.Errorf("replace a disk that is there again: %v", err)
+			t.Errorf("Replace() after the original disk returned = %v", err)
 		}
 		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); err != nil {
-			t.Errorf("what is on it: %v", err)
+			t.Errorf("replica on the original disk: %v", err)
 		}
 	})
 }

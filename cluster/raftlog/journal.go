@@ -50,9 +50,9 @@ type journal struct {
 	buffer    []byte
 }
 
-// seal marks the journal as full, so that it accepts no records until the next reset.
-func (j *journal) seal()          { j.remaining = 0 }
-func (j *journal) isSealed() bool { return j.remaining == 0 }
+// markFull marks the journal as full, so that it accepts no records until the next reset.
+func (j *journal) markFull()    { j.remaining = 0 }
+func (j *journal) isFull() bool { return j.remaining == 0 }
 
 func (j *journal) reset(seed uint64) { j.seed, j.remaining = seed, journalSize }
 
@@ -64,8 +64,8 @@ func (j *journal) hasSpaceFor(entries []*raft.Log) bool {
 	return size <= j.remaining
 }
 
-// appendRecord writes entries as one record; they must fit. A failed write seals the journal, so
-// that no record follows it.
+// appendRecord writes entries as one record; they must fit. A failed write marks the journal as
+// full, so that no record follows it.
 func (j *journal) appendRecord(entries []*raft.Log) (err error) {
 	record := append(j.buffer[:0], make([]byte, recordHeader)...)
 	for _, e := range entries {
@@ -79,7 +79,7 @@ func (j *journal) appendRecord(entries []*raft.Log) (err error) {
 	binary.BigEndian.PutUint64(record, checksum(j.seed, record[checksumSize:]))
 	j.buffer = append(record, make([]byte, roundUpToPage(len(record))-len(record))...)
 	if _, err := j.file.WriteAt(j.buffer, int64(journalSize-j.remaining)); err != nil {
-		j.seal()
+		j.markFull()
 		return err
 	}
 	j.remaining -= len(j.buffer)

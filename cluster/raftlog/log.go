@@ -30,7 +30,7 @@ type Log struct {
 	database database
 
 	writing sync.Mutex // held for each change; readers do not wait for the disk
-	journal *journal   // nil in format 1
+	journal *journal   // journal of new entries; nil if the log has format 1
 
 	mu     sync.RWMutex
 	recent []raft.Log // in-memory copy of the journal's entries
@@ -90,7 +90,7 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 		if err := l.flushJournal(); err != nil {
 			return err
 		}
-		return l.sealOnError(l.database.StoreLogs(entries))
+		return l.blockJournalOnError(l.database.StoreLogs(entries))
 	}
 	if err := l.journal.appendRecord(entries); err != nil {
 		return fmt.Errorf("raft journal: %w", err)
@@ -103,12 +103,12 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// sealOnError seals the journal if err is not nil, and returns err. After a failed database write
-// the last entry on disk is unknown, so the journal must not extend the database until its next
-// commit.
-func (l *Log) sealOnError(err error) error {
+// blockJournalOnError marks the journal as full if err is not nil, and returns err. After a failed
+// database write the last entry on disk is unknown, so the journal must not extend the database
+// until its next commit.
+func (l *Log) blockJournalOnError(err error) error {
 	if err != nil && l.journal != nil {
-		l.journal.seal()
+		l.journal.markFull()
 	}
 	return err
 }
@@ -129,7 +129,8 @@ func (l *Log) flushJournal() error {
 	if l.journal == nil {
 		return nil
 	}
-	l.journal.seal() // Stay sealed after an error, because the seed on disk is then unknown.
+	// The journal stays marked as full after an error, because the seed on disk is then unknown.
+	l.journal.markFull()
 	if len(l.recent) > 0 {
 		entries := make([]*raft.Log, len(l.recent))
 		for i := range entries {
@@ -177,12 +178,12 @@ func (l *Log) deleteBatch(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	if to >= last || l.journal != nil && l.journal.isSealed() {
+	if to >= last || l.journal != nil && l.journal.isFull() {
 		if err := l.flushJournal(); err != nil {
 			return err
 		}
 	}
-	return l.sealOnError(l.database.DeleteRange(from, to))
+	return l.blockJournalOnError(l.database.DeleteRange(from, to))
 }
 
 // Close closes the files. It writes nothing, so every start uses the crash recovery path.

@@ -40,7 +40,7 @@ func newEntry(index, term uint64, size int) *raft.Log {
 	}
 }
 
-// decodeEntries appends n entries, one per write, and returns them.
+// appendNewEntries appends n entries, one per write, and returns them.
 func appendNewEntries(t rapid.TB, l *Log, n uint64) (added []*raft.Log) {
 	t.Helper()
 	last, err := l.LastIndex()
@@ -179,8 +179,8 @@ func (h *logModel) checkContents(t *rapid.T) {
 	if !equalEntries(got, h.want) && !slices.ContainsFunc(h.unknown, func(other []*raft.Log) bool { return equalEntries(got, other) }) {
 		t.Fatalf("has %d entries, which are not the %d acknowledged ones", len(got), len(h.want))
 	}
-	if len(h.unknown) > 0 && !h.log.journal.isSealed() {
-		t.Fatal("the journal takes entries after a write of unknown outcome")
+	if len(h.unknown) > 0 && !h.log.journal.isFull() {
+		t.Fatal("the journal accepts entries after a write with an unknown outcome")
 	}
 	h.want = got
 }
