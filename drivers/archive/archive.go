@@ -25,8 +25,8 @@ const (
 	recordXattrs = "SCHILY.xattr."
 	// recordLeft describes the omitted entries for operators. Older nodes ignore it.
 	recordLeft = "CAIRN.left"
-	// These records exist since version 2: how many directories to ascend before the entry, the
-	// size of a sparse file, and its data ranges.
+	// recordUp and the next two records exist since version 2. They hold the number of directories
+	// to ascend before the entry, the size of a sparse file, and its data ranges.
 	recordUp   = "CAIRN.up"
 	recordSize = "CAIRN.size"
 	recordData = "CAIRN.data"

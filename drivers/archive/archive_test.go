@@ -58,7 +58,7 @@ func TestFullAndIncrementalStreams(t *testing.T) {
 		want, err := drivertest.Tree{}.Fingerprint(from)
 		must(t, err)
 		if got, err := (drivertest.Tree{}).Fingerprint(to); err != nil || got != want {
-			t.Errorf("version %d made (%v)\n%s\nof\n%s", version, err, got, want)
+			t.Errorf("version %d: error %v, received tree:\n%s\nwant:\n%s", version, err, got, want)
 		}
 	}
 }
@@ -107,7 +107,7 @@ func TestLargeFileSendsOnlyChanges(t *testing.T) {
 		label = archive.Label{Tree: fmt.Sprint("s", round+1), Base: label.Tree}
 		must(t, archive.Diff{Tree: mustOpenDir(t, from), Base: mustOpenDir(t, before)}.Write(t.Context(), &stream, label, archive.Version))
 		if limit := changed + 32<<10; int64(stream.Len()) > limit {
-			t.Errorf("round %d: a stream of %d bytes for %d that were written", round, stream.Len(), changed)
+			t.Errorf("round %d: stream has %d bytes, but only %d bytes changed", round, stream.Len(), changed)
 		}
 		r, err := archive.Open(&stream, label)
 		must(t, err)
@@ -122,7 +122,7 @@ func TestLargeFileSendsOnlyChanges(t *testing.T) {
 	var sent, received unix.Stat_t
 	must(t, errors.Join(unix.Stat(file, &sent), unix.Stat(filepath.Join(to, "disk"), &received)))
 	if received.Blocks > 2*sent.Blocks+2048 {
-		t.Errorf("%d blocks on disk, and %d at the sender: holes are lost", received.Blocks, sent.Blocks)
+		t.Errorf("receiver allocates %d blocks, sender %d: holes were not preserved", received.Blocks, sent.Blocks)
 	}
 }
 

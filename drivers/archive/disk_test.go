@@ -28,13 +28,13 @@ func TestDiskReaderRejectsInvalidStreams(t *testing.T) {
 		cut   int // bytes to truncate from the end of the stream
 		want  error
 	}{
-		"a volume":               {files: []string{"disk"}},
-		"a volume that is short": {files: []string{"disk"}, cut: 4000, want: cairn.ErrCorrupt},
-		"a volume without end":   {files: []string{"disk"}, cut: 3000, want: cairn.ErrCorrupt},
-		"nothing":                {want: cairn.ErrCorrupt},
-		"another file":           {files: []string{"other"}, want: cairn.ErrCorrupt},
-		"one more file":          {files: []string{"disk", "other"}, want: cairn.ErrCorrupt},
-		"a directory":            {files: []string{"disk/disk"}, want: cairn.ErrCorrupt},
+		"a volume":              {files: []string{"disk"}},
+		"truncated volume data": {files: []string{"disk"}, cut: 4000, want: cairn.ErrCorrupt},
+		"missing trailer":       {files: []string{"disk"}, cut: 3000, want: cairn.ErrCorrupt},
+		"nothing":               {want: cairn.ErrCorrupt},
+		"another file":          {files: []string{"other"}, want: cairn.ErrCorrupt},
+		"extra file":            {files: []string{"disk", "other"}, want: cairn.ErrCorrupt},
+		"a directory":           {files: []string{"disk/disk"}, want: cairn.ErrCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var stream bytes.Buffer

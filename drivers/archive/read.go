@@ -186,7 +186,7 @@ func (u *extractor) seekRelative(h *tar.Header, _ bool) (string, error) {
 		return "", err
 	}
 	if len(u.dirs) <= len(u.names) {
-		return "", entryOrderError()
+		return "", newEntryOrderError()
 	}
 	return names[0], nil
 }
@@ -202,7 +202,9 @@ func (u *extractor) seekFullPath(h *tar.Header, removed bool) (string, error) {
 	return names[last], u.enterPath(names[:last], removed)
 }
 
-func entryOrderError() error { return fmt.Errorf("comes before its directory: %w", cairn.ErrCorrupt) }
+func newEntryOrderError() error {
+	return fmt.Errorf("comes before its directory: %w", cairn.ErrCorrupt)
+}
 
 // enterPath moves to a directory that the stream has already listed or, if allowUnlisted is set, to
 // any existing directory.
@@ -215,7 +217,7 @@ func (u *extractor) enterPath(names []string, allowUnlisted bool) error {
 		return err
 	}
 	if !allowUnlisted && (common < len(names) || len(u.dirs) <= len(names)) {
-		return entryOrderError()
+		return newEntryOrderError()
 	}
 	for _, name := range names[common:] {
 		if err := u.descendInto(name); err != nil {
@@ -470,7 +472,7 @@ func (u *extractor) setAttributes(fd int, h *tar.Header) error {
 	}
 	st := headerToStat(h)
 	if len(found) == 0 && hasMetadata(fd, &st) {
-		return nil // This applies to most directories. Not writing them avoids copying them.
+		return nil // Most directories are unchanged. Leaving them untouched avoids a copy-on-write.
 	}
 	return tree.SetAttributes(fd, &st, found)
 }
