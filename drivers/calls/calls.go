@@ -81,17 +81,17 @@ func (c *Calls) acquireLock(ctx context.Context, key string) (release func(), er
 	if key == "" {
 		return func() {}, nil
 	}
-	k := c.refLock(key)
+	k := c.addLockRef(key)
 	select {
 	case k.taken <- struct{}{}:
-		return func() { <-k.taken; c.unrefLock(key, k) }, nil
+		return func() { <-k.taken; c.dropLockRef(key, k) }, nil
 	case <-ctx.Done():
-		c.unrefLock(key, k)
+		c.dropLockRef(key, k)
 		return nil, ctx.Err()
 	}
 }
 
-func (c *Calls) refLock(key string) *lock {
+func (c *Calls) addLockRef(key string) *lock {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.locks == nil {
@@ -106,7 +106,7 @@ func (c *Calls) refLock(key string) *lock {
 	return k
 }
 
-func (c *Calls) unrefLock(key string, k *lock) {
+func (c *Calls) dropLockRef(key string, k *lock) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if k.users--; k.users == 0 {

@@ -21,16 +21,16 @@ func TestDoKeepsLockAfterTimeout(t *testing.T) {
 			t.Errorf("Do of a hanging function: %v", err)
 		}
 		if got, err := Do(t.Context(), &c, "r2", func() (int, error) { return 2, nil }); got != 2 || err != nil {
-			t.Errorf("Do of another key meanwhile: %d, %v", got, err)
+			t.Errorf("Do(other key) during a hung call = %d, %v", got, err)
 		}
 		if got, err := Do(t.Context(), &c, "", func() (int, error) { return 3, nil }); got != 3 || err != nil {
-			t.Errorf("Do without a key meanwhile: %d, %v", got, err)
+			t.Errorf("Do(no key) during a hung call = %d, %v", got, err)
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err = Do(ctx, &c, "r1", func() (int, error) { t.Error("two calls on one key"); return 0, nil })
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Do of the same key meanwhile: %v", err)
+			t.Errorf("Do(same key) during a hung call = %v", err)
 		}
 		close(resume)
 		if got, err := Do(t.Context(), &c, "r1", func() (int, error) { return 4, nil }); got != 4 || err != nil {
@@ -49,7 +49,7 @@ func TestDoSkipsWorkIfCancelled(t *testing.T) {
 	cancel()
 	for _, key := range []string{"", "r1"} {
 		if _, err := Do(ctx, &c, key, func() (int, error) { t.Error("ran"); return 0, nil }); !errors.Is(err, context.Canceled) {
-			t.Errorf("Do with an ended context and key %q: %v", key, err)
+			t.Errorf("Do(cancelled context, key %q) = %v", key, err)
 		}
 	}
 }

@@ -16,21 +16,23 @@ type Claims struct {
 
 // Read takes a shared claim on all of the snapshots until release is called. If one is being
 // removed, it claims none and returns cairn.ErrInUse.
-func (c *Claims) Read(names ...string) (release func(), err error) { return c.claim(1, names...) }
+func (c *Claims) Read(names ...string) (release func(), err error) {
+	return c.claimSnapshots(1, names...)
+}
 
 // Remove takes an exclusive claim on a snapshot until release is called, so that the caller can
 // remove it. It returns cairn.ErrInUse if the snapshot is already claimed.
-func (c *Claims) Remove(name string) (release func(), err error) { return c.claim(-1, name) }
+func (c *Claims) Remove(name string) (release func(), err error) { return c.claimSnapshots(-1, name) }
 
 // Check returns cairn.ErrInUse if the snapshot is claimed.
 func (c *Claims) Check(name string) error {
-	_, err := c.claim(0, name)
+	_, err := c.claimSnapshots(0, name)
 	return err
 }
 
-// claim adds n to the count of each snapshot: 1 to read, -1 to remove, or 0 to only check for
-// conflicts.
-func (c *Claims) claim(n int, names ...string) (release func(), err error) {
+// claimSnapshots adds n to the count of each snapshot: 1 to read, -1 to remove, or 0 to only check
+// for conflicts.
+func (c *Claims) claimSnapshots(n int, names ...string) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {

@@ -35,11 +35,11 @@ func TestClaimsDetectConflicts(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			release, err := tt.first()
 			if err != nil {
-				t.Fatalf("the first: %v", err)
+				t.Fatalf("first claim: %v", err)
 			}
 			releaseSecond, err := tt.second()
 			if errors.Is(err, cairn.ErrInUse) != tt.collide {
-				t.Errorf("the second: %v; in use: want %t", err, tt.collide)
+				t.Errorf("second claim: %v; want conflict: %t", err, tt.collide)
 			}
 			if err == nil {
 				releaseSecond()

@@ -18,7 +18,7 @@ import (
 
 // Change runs f, which may modify the replica, under the replica's lock.
 func Change[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
-	if id == "" { // Unlike in Inspect, the empty ID does not stand for the pool.
+	if id == "" { // An empty ID is invalid here, although Inspect accepts it for the pool.
 		var none T
 		return none, cairn.CheckName("replica", "")
 	}

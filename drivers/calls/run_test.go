@@ -30,10 +30,10 @@ func TestErrorsNameOperationAndWrapSentinel(t *testing.T) {
 		{"over quota", "r1", syscall.EDQUOT, cairn.ErrNoSpace, "replica r1: look: "},
 		{"busy", "r1", syscall.EBUSY, cairn.ErrInUse, "replica r1: look: "},
 		{"cancelled", "r1", context.Canceled, cairn.ErrUnknownOutcome, "replica r1: look: "},
-		{"too late", "r1", context.DeadlineExceeded, cairn.ErrTimeout, "replica r1: look: outcome unknown, check before trying again: "},
+		{"deadline exceeded", "r1", context.DeadlineExceeded, cairn.ErrTimeout, "replica r1: look: outcome unknown, check before trying again: "},
 		{"has a sentinel", "r1", unavailable, cairn.ErrUnavailable, "replica r1: look: " + unavailable.Error()},
-		{"not known", "r1", syscall.EIO, syscall.EIO, "replica r1: look: " + syscall.EIO.Error()},
-		{"of the pool", "", syscall.EIO, syscall.EIO, "pool p1: look: " + syscall.EIO.Error()},
+		{"unclassified error", "r1", syscall.EIO, syscall.EIO, "replica r1: look: " + syscall.EIO.Error()},
+		{"pool-level call", "", syscall.EIO, syscall.EIO, "pool p1: look: " + syscall.EIO.Error()},
 		{"bad ID", "../r1", nil, cairn.ErrInvalid, "replica"},
 	}
 	for _, tt := range tests {
@@ -45,7 +45,7 @@ func TestErrorsNameOperationAndWrapSentinel(t *testing.T) {
 		})
 	}
 	if _, err := Change(t.Context(), &c, "", "change", func() (int, error) { return 0, nil }); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("Change of no replica: %v", err)
+		t.Errorf("Change(empty replica ID) = %v", err)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestOnlyChangeWaitsForChange(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			_, err := tt.call(ctx, &c, "r1", tt.name, func() (int, error) { return 0, nil })
 			if cancel(); errors.Is(err, cairn.ErrTimeout) != tt.waits {
-				t.Errorf("%s beside a change: %v", tt.name, err)
+				t.Errorf("%s during a Change: %v", tt.name, err)
 			}
 		}
 		close(resume)
@@ -116,7 +116,7 @@ func TestUndoKeepsOriginalError(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := Undo(ctx, cause, func() error { t.Error("removed something after the caller has left"); return nil }); !errors.Is(err, cause) {
-		t.Errorf("Undo after the caller has left: %v", err)
+	if err := Undo(ctx, cause, func() error { t.Error("Undo ran the cleanup after the context was cancelled"); return nil }); !errors.Is(err, cause) {
+		t.Errorf("Undo(cancelled context) = %v", err)
 	}
 }
