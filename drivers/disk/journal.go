@@ -10,11 +10,13 @@ import (
 // loses power loses these writes. The kernel would not notice, and would assume that its next flush
 // had made them durable, so the relay replays them.
 type journal struct {
-	changes      []*exchange // in acknowledgement order; after is each one's sequence number
-	size         int64       // memory used by changes, in bytes
-	acknowledged uint64      // total number of acknowledged changes
-	verifier     string      // verifier of the server that has received all of changes
-	lost         bool        // a change was lost, so the kernel's next flush must fail
+	// unflushed changes in acknowledgement order; exchange.after holds each one's sequence number
+	changes      []*exchange
+	size         int64  // memory used by changes, in bytes
+	acknowledged uint64 // total number of acknowledged changes
+	// verifier identifies the server instance that has received all journaled changes.
+	verifier string
+	lost     bool // a change was lost, so the kernel's next flush must fail
 }
 
 // memorySize returns the memory that journaling the change uses, including overhead.
@@ -42,7 +44,7 @@ func (j *journal) recordReply(x *exchange, reply *client.Reply) {
 
 func (j *journal) recordFlush(x *exchange, reply *client.Reply) {
 	if reply.Error != 0 && x.Cookie != ownCookie {
-		return // The kernel receives the error itself.
+		return // The flush failed, and the kernel receives that error in the reply.
 	}
 	if reply.Error != 0 {
 		j.lost = true

@@ -54,7 +54,7 @@ type Relay struct {
 	mu       sync.Mutex
 	progress *sync.Cond // signaled after each reply and when the relay stops
 	server   net.Conn   // the current connection
-	ready    bool       // the connection accepts requests
+	ready    bool       // whether the server connection accepts requests
 	// isShared is set while changes are sent with FUA and not journaled. It changes between
 	// connections.
 	isShared bool
@@ -161,7 +161,7 @@ func (r *Relay) readKernelRequests() error {
 			}
 			r.waitForJournalSpace()
 		}
-		r.submit(x)
+		r.submitRequest(x)
 	}
 }
 
@@ -172,7 +172,7 @@ func (r *Relay) waitForJournalSpace() {
 	defer r.mu.Unlock()
 	if r.journal.size > r.config.Keep/2 && r.waiting[ownCookie] == nil {
 		r.mu.Unlock()
-		r.submit(&exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}})
+		r.submitRequest(&exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}})
 		r.mu.Lock()
 	}
 	for r.journal.size > r.config.Keep && !r.stopped {
@@ -180,8 +180,8 @@ func (r *Relay) waitForJournalSpace() {
 	}
 }
 
-// submit sends a request, or queues it for the next connection.
-func (r *Relay) submit(x *exchange) {
+// submitRequest sends a request, or queues it for the next connection.
+func (r *Relay) submitRequest(x *exchange) {
 	r.sending.Lock()
 	defer r.sending.Unlock()
 	r.mu.Lock()
@@ -269,7 +269,8 @@ func (r *Relay) replayJournal(server net.Conn, in io.Reader, state client.State)
 				r.journal.lost = true
 			}
 		}
-		r.journal.verifier = state.Verifier // Set last, so that an interrupted replay starts again.
+		// Record the verifier last, so that an interrupted replay starts again.
+		r.journal.verifier = state.Verifier
 	}
 	if !state.IsShared || len(r.journal.changes) == 0 {
 		return nil

@@ -155,7 +155,7 @@ func (m *fixture) readKernelReply(length int) (code uint32, data []byte) {
 	reply, err := client.ParseReply(header)
 	m.must(err)
 	if reply.Cookie != m.cookie {
-		m.Fatalf("answer to %d, want one to %d", reply.Cookie, m.cookie)
+		m.Fatalf("reply has cookie %d, want %d", reply.Cookie, m.cookie)
 	}
 	data = make([]byte, length)
 	if reply.Error == 0 {
@@ -165,7 +165,7 @@ func (m *fixture) readKernelReply(length int) (code uint32, data []byte) {
 	return reply.Error, data
 }
 
-func (m *fixture) write(offset uint64, text string) {
+func (m *fixture) mustWrite(offset uint64, text string) {
 	m.Helper()
 	m.sendKernelRequest(client.Write, offset, len(text), []byte(text))
 	if code, _ := m.readKernelReply(0); code != 0 {
@@ -173,7 +173,7 @@ func (m *fixture) write(offset uint64, text string) {
 	}
 }
 
-func (m *fixture) flush() (code uint32) {
+func (m *fixture) sendFlush() (code uint32) {
 	m.Helper()
 	m.sendKernelRequest(client.Flush, 0, 0, nil)
 	code, _ = m.readKernelReply(0)
@@ -192,25 +192,25 @@ func (m *fixture) checkRead(offset uint64, want string) {
 // after the server loses power.
 func TestReplayAfterPowerLoss(t *testing.T) {
 	m := newFixture(t, size)
-	m.write(0, "flushed")
-	if code := m.flush(); code != 0 {
+	m.mustWrite(0, "flushed")
+	if code := m.sendFlush(); code != 0 {
 		t.Fatalf("flush: error %d", code)
 	}
 	before := m.readBackingFile()
-	m.write(4096, "1st of two")
-	m.write(4096, "2nd")
-	m.write(9000, "another")
+	m.mustWrite(4096, "1st of two")
+	m.mustWrite(4096, "2nd")
+	m.mustWrite(9000, "another")
 	for range 2 { // The second power loss also precedes any flush.
 		m.simulatePowerLoss(before)
 		m.checkRead(4096, "2nd of two")
 		m.checkRead(0, "flushed")
 		m.checkRead(9000, "another")
 	}
-	if code := m.flush(); code != 0 {
+	if code := m.sendFlush(); code != 0 {
 		t.Errorf("flush: error %d", code)
 	}
 	after := m.readBackingFile()
-	m.write(4096, "3rd")
+	m.mustWrite(4096, "3rd")
 	m.simulatePowerLoss(after)
 	m.checkRead(4096, "3rd of two")
 }
@@ -227,8 +227,8 @@ func (m *fixture) writeFromOtherHost(offset int64, text string) {
 // nothing, but keeps the journal for a later power loss.
 func TestReconnectDoesNotReplay(t *testing.T) {
 	m := newFixture(t, size)
-	m.write(0, "older")
-	m.write(4096, "unflushed")
+	m.mustWrite(0, "older")
+	m.mustWrite(4096, "unflushed")
 	m.writeFromOtherHost(0, "newer")
 	m.relay.Reconnect()
 	m.checkRead(0, "newer")
@@ -240,10 +240,10 @@ func TestReconnectDoesNotReplay(t *testing.T) {
 // another host's data, even with a write from before the volume became shared.
 func TestSharedVolumeIsNeverReplayed(t *testing.T) {
 	m := newFixture(t, size)
-	m.write(0, "older")
+	m.mustWrite(0, "older")
 	m.spec.MultiAttach = true
 	m.exportVolume()
-	m.write(4096, "older")
+	m.mustWrite(4096, "older")
 	m.writeFromOtherHost(0, "newer")
 	m.writeFromOtherHost(4096, "newer")
 	m.unexportVolume()
@@ -262,7 +262,7 @@ func TestSharedWritesAreDurable(t *testing.T) {
 		r.progress = sync.NewCond(&r.mu)
 		var running sync.WaitGroup
 		running.Go(func() { r.serveConnection(theirs, client.State{Verifier: "v", IsShared: true}) })
-		running.Go(func() { r.submit(&exchange{Request: client.Request{Command: command, Cookie: 1}}) })
+		running.Go(func() { r.submitRequest(&exchange{Request: client.Request{Command: command, Cookie: 1}}) })
 		header := make([]byte, client.RequestSize)
 		_, err := io.ReadFull(server, header)
 		if q, _ := client.ParseRequest(header); err != nil || q.Flags&client.FlagFUA == 0 {
@@ -290,15 +290,15 @@ func TestRequestWaitsForServer(t *testing.T) {
 // flush, as the kernel does for lost pages.
 func TestFailedReplayFailsNextFlush(t *testing.T) {
 	m := newFixture(t, size)
-	m.write(0, "text")
+	m.mustWrite(0, "text")
 	m.spec.Rules[0].Level = cairn.AccessRO
 	m.unexportVolume()
 	m.exportVolume()
 	m.checkRead(0, "text")
-	if code := m.flush(); code != uint32(unix.EIO) {
+	if code := m.sendFlush(); code != uint32(unix.EIO) {
 		t.Errorf("flush: error %d, want %d", code, unix.EIO)
 	}
-	if code := m.flush(); code != 0 {
+	if code := m.sendFlush(); code != 0 {
 		t.Errorf("second flush: error %d", code)
 	}
 }
@@ -310,12 +310,12 @@ func TestJournalSizeIsBounded(t *testing.T) {
 	m := newFixture(t, keep)
 	text := string(bytes.Repeat([]byte("x"), 8<<10))
 	for i := range uint64(100) {
-		m.write(i*8<<10, text)
+		m.mustWrite(i*8<<10, text)
 		m.relay.mu.Lock()
 		kept := m.relay.journal.size
 		m.relay.mu.Unlock()
 		if kept > keep+9<<10 {
-			t.Fatalf("%d bytes are kept after %d writes, want %d at most", kept, i+1, keep)
+			t.Fatalf("journal holds %d bytes after %d writes, want at most %d", kept, i+1, keep)
 		}
 	}
 }
@@ -327,9 +327,9 @@ func TestReconnectDetectsLargerVolume(t *testing.T) {
 	m.exportVolume()
 	m.relay.Reconnect()
 	if got := <-m.grown; got != 2*size {
-		t.Errorf("has grown to %d, want %d", got, 2*size)
+		t.Errorf("Grown was called with size %d, want %d", got, 2*size)
 	}
-	m.write(2*size-4, "last")
+	m.mustWrite(2*size-4, "last")
 }
 
 // TestRunStopsOnDisconnectOrDetach checks that Run returns when the kernel disconnects or the
@@ -349,10 +349,10 @@ func TestRunStopsOnDisconnectOrDetach(t *testing.T) {
 		m.mu.Unlock()
 		m.unexportVolume()
 		if err := <-m.done; !errors.Is(err, cairn.ErrNotFound) {
-			t.Errorf("ended with %v", err)
+			t.Errorf("Run() = %v", err)
 		}
 		if _, err := m.kernel.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("the kernel's socket: %v, want its end", err)
+			t.Errorf("read from the kernel's socket: %v, want it closed", err)
 		}
 	})
 }
