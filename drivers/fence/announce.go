@@ -30,7 +30,7 @@ func Announce(iface string, address netip.Addr) error {
 	allNodes := &unix.SockaddrInet6{Addr: netip.MustParseAddr("ff02::1").As16(), ZoneId: uint32(card.Index)}
 	return sendRawPacket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, neighborAdvertisement(card.HardwareAddr, address), allNodes, func(socket int) error {
 		return errors.Join(
-			// Receivers discard other hop limits.
+			// Receivers discard neighbor advertisements whose hop limit is not 255.
 			unix.SetsockoptInt(socket, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_HOPS, 255),
 			unix.SetsockoptInt(socket, unix.IPPROTO_IPV6, unix.IPV6_MULTICAST_IF, card.Index),
 			unix.Bind(socket, &unix.SockaddrInet6{Addr: address.As16()}),

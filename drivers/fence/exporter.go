@@ -22,7 +22,7 @@ func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([
 		return locations, err
 	}
 	if cause := k.SupportError(); cause != nil {
-		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, errNoGate(cause))
+		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, newNoGateError(cause))
 	}
 	k.beginExport(spec)
 	defer k.endExport(spec.ID)
@@ -145,7 +145,8 @@ func (k *FencedExporter) listFencedExports(ctx context.Context) ([]drivers.Expor
 		all = append(all, spec)
 	}
 	k.mu.Unlock()
-	// Read last, so that an export that finishes meanwhile is in one of the lists.
+	// Read the served exports after the pending ones, so that an export that finishes meanwhile is
+	// in one of the lists.
 	served, err := k.config.Exporter.Exports(ctx)
 	for _, spec := range served {
 		if needsFencing(spec) {

@@ -54,7 +54,7 @@ const callTimeout = 10 * time.Second
 // immutable, so they never need fencing.
 func needsFencing(spec drivers.ExportSpec) bool { return spec.Fenced && spec.ID.Snapshot == "" }
 
-// errNoGate returns the error for a machine that cannot create a gate.
-func errNoGate(cause error) error {
+// newNoGateError returns the error for a machine that cannot create the packet filter gate.
+func newNoGateError(cause error) error {
 	return fmt.Errorf("automatic failover needs a gate in the packet filter, which this node cannot create: %w: %w", cause, cairn.ErrNotSupported)
 }

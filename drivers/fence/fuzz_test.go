@@ -48,6 +48,6 @@ func FuzzAddresses(f *testing.F) {
 				return
 			}
 		}
-		t.Errorf("%q of %v (%v)", name, links, listErr)
+		t.Errorf("chose interface %q, which is not in %v (%v)", name, links, listErr)
 	})
 }

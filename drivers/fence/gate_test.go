@@ -30,9 +30,9 @@ func loadTranscript(t *testing.T) *transcript.Transcript {
 	return recorded
 }
 
-// volatileFields returns the transcript masks for values that differ between runs: MAC addresses,
-// link-local addresses and link states.
-func volatileFields() *transcript.Names {
+// newTranscriptMasks returns the transcript masks for values that differ between runs: MAC
+// addresses, link-local addresses and link states.
+func newTranscriptMasks() *transcript.Names {
 	cells := []struct {
 		form    string
 		pattern *regexp.Regexp
@@ -66,7 +66,7 @@ func volatileFields() *transcript.Names {
 // TestReplayToolTranscript runs the gate and address commands against recorded output of the real
 // tools, including failures.
 func TestReplayToolTranscript(t *testing.T) {
-	exerciseToolCommands(t, transcript.NewPlayer(t, loadTranscript(t), volatileFields()))
+	exerciseToolCommands(t, transcript.NewPlayer(t, loadTranscript(t), newTranscriptMasks()))
 }
 
 // exerciseToolCommands runs every Gate and Addresses command, including some that must fail.
@@ -82,13 +82,13 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	checkIntact := func(want bool) {
 		t.Helper()
 		if got, err := g.IsIntact(ctx); err != nil || got != want {
-			t.Errorf("whole %t, %v; want %t", got, err, want)
+			t.Errorf("IsIntact() = %t, %v; want %t", got, err, want)
 		}
 	}
 	isOpen := func(want bool) {
 		t.Helper()
 		if got, err := g.IsOpen(ctx); err != nil || got != want {
-			t.Errorf("open %t, %v; want %t", got, err, want)
+			t.Errorf("IsOpen() = %t, %v; want %t", got, err, want)
 		}
 	}
 	hour := func() time.Duration { return time.Hour }
@@ -109,7 +109,7 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	timeout, err := g.Open(ctx, hour, nothing)
 	check("open", err, nil)
 	if timeout != time.Hour-15*time.Minute-safetyMargin {
-		t.Errorf("open for %s", timeout)
+		t.Errorf("Open() returned the unexpected timeout %s", timeout)
 	}
 	isOpen(true)
 	_, err = g.Renew(ctx, hour)
@@ -168,9 +168,9 @@ func TestFakeNetfilterMatchesTranscript(t *testing.T) {
 		_, err := f.Run(t.Context(), tool.Cmd{Name: "nft", Args: x.Argv[1:], Stdin: []byte(x.Stdin)})
 		var exit *tool.ExitError
 		if failed := errors.As(err, &exit); failed != (x.Code != 0) {
-			t.Errorf("line %d:\n%s\nthe simulation says %v", x.Line, x, err)
+			t.Errorf("line %d:\n%s\nthe fake returned %v", x.Line, x, err)
 		} else if failed && strings.Contains(x.Stderr, "No such file") != strings.Contains(string(exit.Stderr), "No such file") {
-			t.Errorf("line %d: %s, not %s", x.Line, exit.Stderr, x.Stderr)
+			t.Errorf("line %d: stderr = %s, want %s", x.Line, exit.Stderr, x.Stderr)
 		}
 	}
 }

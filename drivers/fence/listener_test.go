@@ -18,9 +18,9 @@ func TestCheckPortOwner(t *testing.T) {
 	port := uint16(listener.Addr().(*net.TCPAddr).Port)
 	self, notRunning, parent := os.Getpid, func() int { return 0 }, os.Getppid
 	if err := CheckPortOwner(port, self); err != nil {
-		t.Errorf("our own: %v", err)
+		t.Errorf("CheckPortOwner(own listener) = %v", err)
 	}
-	for name, own := range map[string]func() int{"server not running": notRunning, "another process": parent, "one that has ended": func() int { return 1 << 30 }} {
+	for name, own := range map[string]func() int{"server not running": notRunning, "another process": parent, "exited process": func() int { return 1 << 30 }} {
 		if err := CheckPortOwner(port, own); !errors.Is(err, cairn.ErrInUse) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -53,15 +53,15 @@ func TestForeignListenerClosesGate(t *testing.T) {
 	w.exporter.renewAt, w.exporter.checkAt = time.Time{}, time.Time{} // Make the renewal and the check due.
 	w.exporter.reconcile(t.Context())
 	if w.filter.passesTraffic() {
-		t.Error("clients are let through to a server that is not ours")
+		t.Error("the gate is open although a foreign server listens")
 	}
 	w.exporter.reconcile(t.Context())
 	if w.filter.passesTraffic() {
-		t.Error("opened again, and the server still is not ours")
+		t.Error("the gate reopened although a foreign server still listens")
 	}
 	foreign = nil
 	w.exporter.reconcile(t.Context())
 	if !w.filter.passesTraffic() {
-		t.Error("not opened again")
+		t.Error("the gate did not reopen")
 	}
 }

@@ -18,14 +18,14 @@ func TestCheckPorts(t *testing.T) {
 		ports   string
 		wantErr string // expected error text; "" if the gate covers all ports
 	}{
-		"its port, IPv4 and IPv6": {"tcp 2049\ntcp 2049\n", ""},
-		"and UDP":                 {"udp 2049\ntcp 2049\n", ""},
-		"a server that is down":   {"", ""},
-		"another port too":        {"tcp 2049\ntcp 20490\n", `tcp port "20490"`},
-		"another port alone":      {"udp 2050\n", `udp port "2050"`},
-		"RDMA":                    {"rdma 20049\ntcp 2049\n", `rdma port "20049"`},
-		"RDMA at the same number": {"rdma 2049\n", `rdma port "2049"`},
-		"what is not known":       {"tcp\n", `tcp port ""`},
+		"gate port on IPv4 and IPv6": {"tcp 2049\ntcp 2049\n", ""},
+		"gate port on TCP and UDP":   {"udp 2049\ntcp 2049\n", ""},
+		"server is down":             {"", ""},
+		"additional port":            {"tcp 2049\ntcp 20490\n", `tcp port "20490"`},
+		"only another port":          {"udp 2050\n", `udp port "2050"`},
+		"RDMA":                       {"rdma 20049\ntcp 2049\n", `rdma port "20049"`},
+		"RDMA on the gate port":      {"rdma 2049\n", `rdma port "2049"`},
+		"malformed line":             {"tcp\n", `tcp port ""`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := &Gate{Runner: newFakeNetfilter(), Table: "cairn_nfs", Port: 2049, Ports: filepath.Join(t.TempDir(), "portlist")}
@@ -33,7 +33,7 @@ func TestCheckPorts(t *testing.T) {
 				t.Errorf("no server: %v, want fs.ErrNotExist", err)
 			}
 			if err := g.Check(t.Context()); err != nil {
-				t.Errorf("a node whose server is not there yet is unfit: %v", err)
+				t.Errorf("Check() before the server has started = %v", err)
 			}
 			if err := os.WriteFile(g.Ports, []byte(tt.ports), 0o600); err != nil {
 				t.Fatal(err)
@@ -100,19 +100,19 @@ func TestUncoveredPortRemovesFencedExports(t *testing.T) {
 	w.failUnexport = true
 	w.exporter.reconcile(t.Context())
 	if w.filter.passesTraffic() {
-		t.Error("the gate is open although there is a way round it")
+		t.Error("the gate is open although clients can bypass it")
 	}
 	w.failUnexport = false
 	w.exporter.reconcile(t.Context())
 	if _, served := w.exports[newFencedSpec("r1", 1).ID]; served || len(w.exports) != 1 {
-		t.Errorf("served beside the gate: %v", w.exports)
+		t.Errorf("exports after an uncovered port appeared: %v", w.exports)
 	}
 	if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); !errors.Is(err, cairn.ErrNotSupported) {
-		t.Errorf("served again: %v", err)
+		t.Errorf("Export with an uncovered port = %v", err)
 	}
 	listen("tcp 2049\n")
 	w.exporter.reconcile(t.Context())
 	if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil || len(w.exports) != 2 {
-		t.Errorf("not served again: %v, %v", err, w.exports)
+		t.Errorf("Export after the uncovered port closed = %v, exports %v", err, w.exports)
 	}
 }

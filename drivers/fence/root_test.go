@@ -253,11 +253,11 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 			}
 		}
 		if whole, err := g.IsIntact(t.Context()); err != nil || !whole {
-			t.Errorf("whole %t, %v", whole, err)
+			t.Errorf("IsIntact() = %t, %v", whole, err)
 		}
 		n.mustRun("nft", "flush", "chain", "inet", "cairn_nfs", "refused")
 		if whole, err := g.IsIntact(t.Context()); err != nil || whole {
-			t.Errorf("a chain was flushed: whole %t, %v", whole, err)
+			t.Errorf("IsIntact() after a chain was flushed = %t, %v", whole, err)
 		}
 		for range 2 {
 			if err := g.Remove(t.Context()); err != nil {
@@ -265,7 +265,7 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 			}
 		}
 		if after := n.mustRun("nft", "list", "ruleset"); after != before {
-			t.Errorf("others' rules were\n%s\nand are\n%s", before, after)
+			t.Errorf("foreign rules changed from\n%s\nto\n%s", before, after)
 		}
 	})
 }
@@ -279,7 +279,7 @@ func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 			t.Fatal(err)
 		}
 		stopped := func(context.Context) error {
-			n.waitFor("the end of the ticket", func() bool {
+			n.waitFor("ticket expiry", func() bool {
 				return !strings.Contains(n.mustRun("nft", "list", "set", "inet", "cairn_nfs", "ticket"), "elements")
 			})
 			return nil
@@ -292,19 +292,19 @@ func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 			return open
 		}
 		if _, err := g.Open(t.Context(), func() time.Duration { return 2 * time.Second }, stopped); !errors.Is(err, errGateLost) || isOpen() {
-			t.Errorf("late: %v, open %t", err, isOpen())
+			t.Errorf("late command: error %v, gate open %t", err, isOpen())
 		}
 		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errGateLost) || isOpen() {
-			t.Errorf("renewed although closed: %v, open %t", err, isOpen())
+			t.Errorf("Renew() on a closed gate = %v, gate open %t", err, isOpen())
 		}
 		nothing := func(context.Context) error { return nil }
 		n.waitFor("open", func() bool {
 			_, err := g.Open(t.Context(), func() time.Duration { return 8 * time.Second }, nothing)
 			return err == nil
 		})
-		n.waitFor("closed by itself", func() bool { return !isOpen() })
+		n.waitFor("gate expiry", func() bool { return !isOpen() })
 		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errGateLost) {
-			t.Errorf("renewed after it had closed: %v", err)
+			t.Errorf("Renew() after the gate expired = %v", err)
 		}
 	})
 }
@@ -338,7 +338,7 @@ func TestRootClosedGateResetsLateReply(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := server.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("the server's connection: %v, want that it is reset", err)
+			t.Errorf("server connection: %v, want a reset", err)
 		}
 		if err := n.gate.Remove(t.Context()); err != nil {
 			t.Fatal(err)
@@ -374,9 +374,9 @@ func TestRootGateExpiresWithoutRenewal(t *testing.T) {
 				}
 				return !ok && start-stopped > 2*ttl
 			})
-			t.Logf("%v: the last exchange that was answered began %v later; the lease has %v", end, last, ttl)
+			t.Logf("%v: the last successful request started %v later; the lease TTL is %v", end, last, ttl)
 			if last > ttl {
-				t.Errorf("%v: an exchange that began %v later was answered", end, last)
+				t.Errorf("%v: a request that started %v later got a reply", end, last)
 			}
 			n.waitFor("no address", func() bool { return !strings.Contains(n.mustRun("ip", "-j", "address", "show"), "10.0.0.9") })
 			if end == syscall.SIGSTOP {
@@ -409,7 +409,7 @@ func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
 				if !strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", prefix.Addr().String()), "lladdr") {
 					n.runInClientNamespace("ip", "neighbour", "replace", prefix.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "eth0", "nud", "stale")
 				}
-				a.assigned = nil // Restart the limited announcements, as the link may still be coming up.
+				a.assigned = nil // Reset the announcement count, as the link may still be coming up.
 				if err := a.AddOrRenew(t.Context(), prefix, time.Minute, yes); err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
 					t.Fatal(err)
 				}
@@ -442,7 +442,7 @@ func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
 func TestRootRecordToolTranscript(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		version := strings.TrimSpace(n.mustRun("nft", "--version")) + ", " + strings.TrimSpace(n.mustRun("ip", "-V"))
-		recorder := &transcript.Recorder{Tools: tool.NewMachine(), Names: volatileFields(), Header: []string{version}}
+		recorder := &transcript.Recorder{Tools: tool.NewMachine(), Names: newTranscriptMasks(), Header: []string{version}}
 		exerciseToolCommands(t, recorder)
 		recorded, err := recorder.Transcript()
 		if err != nil {

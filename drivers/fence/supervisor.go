@@ -164,7 +164,7 @@ func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 	defer k.gateMu.Unlock()
 	var timeout time.Duration
 	var err error
-	switch bypassErr := k.checkBypass(); {
+	switch bypassErr := k.checkGateBypass(); {
 	case k.state == absent:
 	case k.isIdle():
 		err = k.removeGateIfUnused(ctx)
@@ -228,9 +228,9 @@ func (k *FencedExporter) countFencedExports() int {
 	return len(k.fenced)
 }
 
-// checkBypass returns an error if the server has started to listen on a port that the gate does not
-// cover.
-func (k *FencedExporter) checkBypass() error {
+// checkGateBypass returns an error if the server has started to listen on a port that the gate does
+// not cover.
+func (k *FencedExporter) checkGateBypass() error {
 	if k.state == absent {
 		return nil
 	}
@@ -263,7 +263,7 @@ func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	if now.Before(k.renewAt) {
 		return 0, nil
 	}
-	if err := k.checkIntegrity(ctx, now); err != nil {
+	if err := k.checkGateIntegrity(ctx, now); err != nil {
 		return 0, err
 	}
 	timeout, err := k.config.Gate.Renew(ctx, k.config.Lease)
@@ -273,9 +273,9 @@ func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	return k.scheduleRenewal(timeout, err)
 }
 
-// checkIntegrity periodically verifies that the table is unchanged and that the exporter's own
-// server is behind it.
-func (k *FencedExporter) checkIntegrity(ctx context.Context, now time.Time) error {
+// checkGateIntegrity periodically verifies that the gate's nftables table is unchanged and that the
+// exporter's own server listens behind it.
+func (k *FencedExporter) checkGateIntegrity(ctx context.Context, now time.Time) error {
 	if !now.After(k.checkAt) {
 		return nil
 	}
@@ -358,7 +358,7 @@ func (k *FencedExporter) ensureGate(ctx context.Context) error {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	if k.state != absent {
-		return k.checkBypass()
+		return k.checkGateBypass()
 	}
 	if err := k.config.Gate.Create(ctx, true); err != nil {
 		return err

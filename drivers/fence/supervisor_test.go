@@ -172,7 +172,7 @@ func (w *fakeNode) reconcileTimes(n int) {
 
 func TestGateLifecycle(t *testing.T) {
 	for name, scenario := range map[string]func(*testing.T, *fakeNode){
-		"no gate for what needs none": func(t *testing.T, w *fakeNode) {
+		"unfenced export needs no gate": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
 			spec := newFencedSpec("r1", 1)
 			spec.Fenced = false
@@ -180,14 +180,14 @@ func TestGateLifecycle(t *testing.T) {
 				t.Errorf("%v, tables %v", err, w.filter.tables)
 			}
 		},
-		"without a lease nothing is served": func(t *testing.T, w *fakeNode) {
+		"no export without a lease": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
 			w.setActiveEpoch("r1", 1)
 			if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); !errors.Is(err, cairn.ErrUnavailable) || len(w.exports) != 0 || !w.filter.passesTraffic() {
 				t.Errorf("%v, %d exports", err, len(w.exports))
 			}
 		},
-		"renewed under a lease, with the address": func(t *testing.T, w *fakeNode) {
+		"gate and address are renewed under a lease": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
 			w.setActiveEpoch("r1", 1)
 			w.grantLease()
@@ -209,10 +209,10 @@ func TestGateLifecycle(t *testing.T) {
 			}
 			w.reconcileTimes(1)
 			if len(w.filter.tables) != 0 {
-				t.Errorf("the table stays: %v", w.filter.tables)
+				t.Errorf("table was not removed: %v", w.filter.tables)
 			}
 		},
-		"closed when it is not renewed": func(t *testing.T, w *fakeNode) {
+		"gate closes without renewal": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
 			w.setActiveEpoch("r1", 1)
 			w.grantLease()
@@ -228,15 +228,15 @@ func TestGateLifecycle(t *testing.T) {
 			w.grantLease()
 			w.reconcileTimes(3)
 			if w.filter.passesTraffic() {
-				t.Error("open with an export of an old epoch behind it")
+				t.Error("the gate is open although an export has a stale epoch")
 			}
 			w.unexportRejected()
 			w.reconcileTimes(1)
 			if w.exporter.state != absent || !w.filter.passesTraffic() {
-				t.Errorf("state %d, nothing is served that needs a gate", w.exporter.state)
+				t.Errorf("gate state = %d although no export needs fencing", w.exporter.state)
 			}
 		},
-		"opened again when all is well": func(t *testing.T, w *fakeNode) {
+		"gate reopens with a new lease": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
 			w.setActiveEpoch("r1", 1)
 			w.grantLease()
@@ -254,7 +254,7 @@ func TestGateLifecycle(t *testing.T) {
 				t.Errorf("open %t, address %v", w.filter.passesTraffic(), w.filter.addrs)
 			}
 		},
-		"a new process finds what the old one served, and closes first": func(t *testing.T, w *fakeNode) {
+		"new process closes the gate before verifying inherited exports": func(t *testing.T, w *fakeNode) {
 			w.setActiveEpoch("r1", 1)
 			w.exports[newFencedSpec("r1", 1).ID] = newFencedSpec("r1", 1)
 			w.startProcess()
@@ -264,7 +264,7 @@ func TestGateLifecycle(t *testing.T) {
 			w.grantLease()
 			w.reconcileTimes(1)
 			if !w.filter.passesTraffic() {
-				t.Error("closed although it is this node's")
+				t.Error("the gate is closed although this node owns the export")
 			}
 		},
 		"a flushed table is re-created": func(t *testing.T, w *fakeNode) {
@@ -313,14 +313,14 @@ func TestLateCommandDoesNotOpenGate(t *testing.T) {
 				w.filter.before = func(string) {}
 				for range 50 {
 					if wrong := w.fencingViolations(); len(wrong) > 0 {
-						t.Fatalf("stopped for %s before %q: open after the lease", stop, pauseAt)
+						t.Fatalf("paused for %s before %q: the gate is open after the lease expired", stop, pauseAt)
 					}
 					time.Sleep(50 * time.Millisecond)
 				}
 				w.grantLease()
 				w.reconcileTimes(10)
 				if !w.filter.passesTraffic() {
-					t.Fatalf("stopped for %s before %q: not open again", stop, pauseAt)
+					t.Fatalf("paused for %s before %q: the gate did not reopen", stop, pauseAt)
 				}
 				w.grantLease()
 			}
@@ -393,7 +393,7 @@ func runRandomHistory(t *testing.T, random *rand.Rand) {
 		}
 	}
 	if opened == 0 {
-		t.Error("nothing was ever served: the history proves nothing")
+		t.Error("no export was ever reachable, so the test is vacuous")
 	}
 }
 
@@ -409,7 +409,7 @@ func TestFencedExportFailsWithoutNft(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(w.exports) != 0 {
-		t.Error("what the last process served behind a gate is still served, without one")
+		t.Error("the previous process's fenced export is still served without a gate")
 	}
 	if _, err := k.Export(t.Context(), newFencedSpec("r1", 1)); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("%v; want cairn.ErrNotSupported", err)
@@ -417,7 +417,7 @@ func TestFencedExportFailsWithoutNft(t *testing.T) {
 	spec := newFencedSpec("r1", 1)
 	spec.Fenced = false
 	if _, err := k.Export(t.Context(), spec); err != nil {
-		t.Errorf("what needs no gate: %v", err)
+		t.Errorf("Export(unfenced spec) = %v", err)
 	}
 }
 
@@ -449,19 +449,19 @@ func TestRecoversFromTemporaryNftFailure(t *testing.T) {
 			return err
 		}
 		if time.Sleep(2 * checkInterval); k.SupportError() == nil || !errors.Is(try(), cairn.ErrNotSupported) || len(w.exports) > 0 {
-			t.Errorf("without a gate it is served: %v", w.exports)
+			t.Errorf("fenced exports are served without a gate: %v", w.exports)
 		}
 		broken.stopFailing()
 		select {
 		case <-k.Supported():
 		case <-time.After(2 * checkInterval):
-			t.Fatal("nft works, and the node has not noticed")
+			t.Fatal("the exporter did not detect that nft works again")
 		}
 		if err := errors.Join(k.SupportError(), try()); err != nil || len(w.exports) != 1 {
-			t.Errorf("with a gate it is not served: %v", err)
+			t.Errorf("Export() after nft recovered = %v", err)
 		}
 		if open, err := k.config.Gate.IsOpen(ctx); !open || err != nil {
-			t.Errorf("the gate is open: %t, %v", open, err)
+			t.Errorf("IsOpen() = %t, %v", open, err)
 		}
 	})
 }

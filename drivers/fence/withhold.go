@@ -46,7 +46,8 @@ table inet %[1]s {
 `, table, g.Port, limit.Milliseconds())); err != nil {
 		return nil, errors.Join(fmt.Errorf("pause clients of %s: %w", k.config.Protocol, err), remove())
 	}
-	stop := context.AfterFunc(ctx, func() { _ = remove() }) // By then the set is empty.
+	// When ctx is done, remove the table. Its set is empty by then.
+	stop := context.AfterFunc(ctx, func() { _ = remove() })
 	return func(ctx context.Context) error {
 		stop()
 		// The deletion succeeds only if the element has not expired, which proves that no packet

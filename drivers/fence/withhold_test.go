@@ -47,7 +47,7 @@ func TestRootWithholdPausesClients(t *testing.T) {
 			t.Helper()
 			for _, c := range clients {
 				if c.sendLine(); c.receivesReply(100 * time.Millisecond) {
-					t.Errorf("%s: %s gets an answer", when, c.RemoteAddr())
+					t.Errorf("%s: %s got a reply, want none", when, c.RemoteAddr())
 				}
 			}
 		}
@@ -55,7 +55,7 @@ func TestRootWithholdPausesClients(t *testing.T) {
 			t.Helper()
 			for _, c := range clients {
 				if !c.receivesReply(testTimeout) {
-					t.Errorf("%s: %s gets no answer", when, c.RemoteAddr())
+					t.Errorf("%s: %s got no reply", when, c.RemoteAddr())
 				}
 			}
 		}
@@ -65,7 +65,7 @@ func TestRootWithholdPausesClients(t *testing.T) {
 			t.Error(err)
 		}
 		if clients[0].receivesReply(100 * time.Millisecond) {
-			t.Error("the end of one hold has ended the other")
+			t.Error("releasing one pause also released the other")
 		}
 		if err := other(t.Context()); err != nil {
 			t.Error(err)
@@ -73,17 +73,17 @@ func TestRootWithholdPausesClients(t *testing.T) {
 		expectReplies("released")
 
 		late := hold(t.Context(), 500*time.Millisecond)
-		expectNoReplies("held for a while")
+		expectNoReplies("paused with a short timeout")
 		expectReplies("after the timeout")
 		if err := late(t.Context()); !errors.Is(err, cairn.ErrTimeout) {
-			t.Errorf("released too late: %v", err)
+			t.Errorf("release() after the timeout = %v", err)
 		}
 
 		ctx, cancel := context.WithCancel(t.Context())
 		hold(ctx, time.Minute)
-		expectNoReplies("held by a coordinator")
+		expectNoReplies("paused by a coordinator")
 		cancel()
-		expectReplies("the coordinator is gone")
+		expectReplies("after the coordinator exited")
 		n.waitFor("nothing left", func() bool { return n.mustRun("nft", "list", "ruleset") == before })
 	})
 }
