@@ -74,7 +74,7 @@ func TestNativeClientNetworks(t *testing.T) {
 	spec := n.spec
 	spec.Rules = parseRules("rw 127.0.0.1, rw fd00::/112")
 	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrNotSupported) || !reflect.DeepEqual(n.listExports(), last) {
-		t.Errorf("Export to a network that Ganesha cannot be told: %v; want cairn.ErrNotSupported, and the rules of before", err)
+		t.Errorf("Export(unsupported network) = %v; want cairn.ErrNotSupported and the previous rules in force", err)
 	}
 }
 
@@ -101,18 +101,18 @@ func TestNativeRejectedChangeKeepsOldRules(t *testing.T) {
 		kept := n.spec
 		kept.Rules = kept.Rules[:1] // The second rule is no longer granted.
 		if list := n.listExports(); !reflect.DeepEqual(list, []drivers.ExportSpec{kept}) {
-			t.Errorf("Exports after squash %q was refused: %+v", mode, list)
+			t.Errorf("Exports after squash %q was rejected: %+v", mode, list)
 		}
 		n.expectFileContent(at, "hello", "world")
 		text, err := os.ReadFile(filepath.Join(n.config.StateDir, "ganesha.conf"))
 		if err != nil || strings.Contains(string(text), string(mode)) {
-			t.Errorf("what was refused is still in the configuration: %v\n%s", err, text)
+			t.Errorf("the rejected settings are still in the configuration: %v\n%s", err, text)
 		}
 	}
 	n.spec.Rules = parseRules("ro 127.0.0.1")
 	n.mustExport(n.spec)
 	if got := n.accessLevel("127.0.0.1"); got != cairn.AccessRO {
-		t.Errorf("a change of rules after a refusal: level %q, want ro", got)
+		t.Errorf("access after a rule change that follows a rejection = %q, want ro", got)
 	}
 }
 
@@ -132,8 +132,8 @@ func TestNativeExternalSIGHUP(t *testing.T) {
 		spec := n.spec
 		spec.Rules = parseRules(string(want) + " 127.0.0.1")
 		n.mustExport(spec)
-		// A reload that started just before the file was written may be mistaken for ours. The
-		// right one follows immediately.
+		// A reload that started just before the file was written may be mistaken for the exporter's
+		// reload, which follows immediately.
 		for deadline := time.Now().Add(5 * time.Second); n.accessLevel("127.0.0.1") != want; {
 			if time.Now().After(deadline) {
 				t.Fatalf("round %d: level %q after Export, want %q", i, n.accessLevel("127.0.0.1"), want)

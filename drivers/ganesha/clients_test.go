@@ -23,14 +23,14 @@ func parseIPRules(text string) (rules []cairn.AccessRule) {
 
 func TestRenderClientBlocks(t *testing.T) {
 	tests := []struct{ name, rules, want string }{
-		{"everybody", "rw 0.0.0.0/0, ro ::/0", "RW 0.0.0.0/1 128.0.0.0/1, RO ::/1 8000::/1"},
+		{"all addresses", "rw 0.0.0.0/0, ro ::/0", "RW 0.0.0.0/1 128.0.0.0/1, RO ::/1 8000::/1"},
 		{"a host", "rw 10.0.0.7, rw fd00::7", "RW 10.0.0.7/32 fd00::7"},
-		{"nobody's address is not everybody", "rw 0.0.0.0", "RW 0.0.0.0/32"},
-		{"an address of IPv4 in IPv6", "ro ::ffff:10.0.0.7", "RO 10.0.0.7/32"},
-		{"a writer among readers", "ro ::/0, rw fd00::7", "RW fd00::7, RO ::/1 8000::/1"},
-		{"a reader among writers", "rw 10.0.0.0/8, ro 10.0.0.7", "RW 10.0.0.0/8, RO 10.0.0.7/32"},
-		{"the longest length", "ro fd00::/99", "RO fd00::/99"},
-		{"few addresses", "ro fd00::10/126", "RO fd00::10 fd00::11 fd00::12 fd00::13"},
+		{"unspecified address is not a wildcard", "rw 0.0.0.0", "RW 0.0.0.0/32"},
+		{"IPv4-mapped IPv6 address", "ro ::ffff:10.0.0.7", "RO 10.0.0.7/32"},
+		{"rw host in ro network", "ro ::/0, rw fd00::7", "RW fd00::7, RO ::/1 8000::/1"},
+		{"ro host in rw network", "rw 10.0.0.0/8, ro 10.0.0.7", "RW 10.0.0.0/8, RO 10.0.0.7/32"},
+		{"longest supported prefix", "ro fd00::/99", "RO fd00::/99"},
+		{"small network is expanded", "ro fd00::10/126", "RO fd00::10 fd00::11 fd00::12 fd00::13"},
 	}
 	block := regexp.MustCompile(`\tCLIENT \{ Clients = (.*); Access_Type = (.*); \}\n`)
 	for _, tt := range tests {
@@ -41,13 +41,13 @@ func TestRenderClientBlocks(t *testing.T) {
 				got = append(got, m[2]+" "+strings.ReplaceAll(m[1], ", ", " "))
 			}
 			if err != nil || strings.Join(got, ", ") != tt.want {
-				t.Errorf("clientBlocks: %q, %v; want %s", got, err, tt.want)
+				t.Errorf("renderClientBlocks() = %q, %v; want %s", got, err, tt.want)
 			}
 		})
 	}
 	for _, who := range []string{"fd00::/100", "fd00::/112", "fd00::/119"} {
 		if text, err := renderClientBlocks(parseIPRules("rw "+who), false); !errors.Is(err, cairn.ErrNotSupported) {
-			t.Errorf("clientBlocks of %s: %q, %v; want cairn.ErrNotSupported", who, text, err)
+			t.Errorf("renderClientBlocks(%s) = %q, %v; want cairn.ErrNotSupported", who, text, err)
 		}
 	}
 }
@@ -78,12 +78,12 @@ func TestFormatNetwork(t *testing.T) {
 		network := netip.PrefixFrom(addr, 1+random.IntN(addr.BitLen())).Masked()
 		list, err := formatNetwork(network)
 		if wide := addr.Is6() && network.Bits() > 99 && network.Bits() < 120; wide != (err != nil) {
-			t.Fatalf("seed %d: spell %s: %v", seed, network, err)
+			t.Fatalf("seed %d: formatNetwork(%s): %v", seed, network, err)
 		}
 		covered := 0.0
 		for _, text := range list {
 			if text == lexerAny || !lexerV4.MatchString(text) && !lexerV6.MatchString(text) {
-				t.Fatalf("seed %d: %s has %q, which Ganesha does not read", seed, network, text)
+				t.Fatalf("seed %d: formatNetwork(%s) contains %q, which Ganesha cannot parse", seed, network, text)
 			}
 			part, err := cairn.ParseClient(text)
 			if err != nil || !network.Contains(part.Addr()) || part.Bits() < network.Bits() {
@@ -92,7 +92,7 @@ func TestFormatNetwork(t *testing.T) {
 			covered += 1 / float64(uint64(1)<<(part.Bits()-network.Bits()))
 		}
 		if err == nil && covered != 1 {
-			t.Fatalf("seed %d: %s is spelled %q, which is %g of it", seed, network, list, covered)
+			t.Fatalf("seed %d: formatNetwork(%s) = %q, which covers %g of the network", seed, network, list, covered)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func TestConfigValidation(t *testing.T) {
 		change func(*Config)
 		want   error
 	}{
-		{"as it is", func(*Config) {}, nil},
+		{"valid config", func(*Config) {}, nil},
 		{"root is relative", func(c *Config) { c.Root = "srv" }, cairn.ErrInvalid},
 		{"root with a quote", func(c *Config) { c.Root = `/srv"; }` }, cairn.ErrInvalid},
 		{"root not clean", func(c *Config) { c.Root = "/srv/../etc" }, cairn.ErrInvalid},
@@ -80,7 +80,7 @@ func TestConfigValidation(t *testing.T) {
 		{"no addresses", func(c *Config) { c.ServiceAddresses = nil }, cairn.ErrInvalid},
 		{"no port", func(c *Config) { c.Port = 0 }, cairn.ErrInvalid},
 		{"no grace", func(c *Config) { c.Grace = 0 }, cairn.ErrInvalid},
-		{"too much grace", func(c *Config) { c.Grace = time.Hour }, cairn.ErrInvalid},
+		{"grace period too long", func(c *Config) { c.Grace = time.Hour }, cairn.ErrInvalid},
 		{"no silence", func(c *Config) { c.Silence = 0 }, cairn.ErrInvalid},
 		{"unknown squash", func(c *Config) { c.Squash = "none; }" }, cairn.ErrInvalid},
 	}
@@ -120,17 +120,17 @@ func TestParseLogLine(t *testing.T) {
 		{"reread", begin + "reread_exports :CONFIG :EVENT :Reread exports complete", logEntry{"reread_exports", "CONFIG", "EVENT", "Reread exports complete"}, false},
 		{"two words", begin + "nfs_start :NFS STARTUP :EVENT :             NFS SERVER INITIALIZED", logEntry{"nfs_start", "NFS STARTUP", "EVENT", "             NFS SERVER INITIALIZED"}, false},
 		{"severe", begin + "fsal_cfg_commit :CONFIG :CRIT :Could not create export for (/a) to (/b)", logEntry{"fsal_cfg_commit", "CONFIG", "CRIT", "Could not create export for (/a) to (/b)"}, true},
-		{"what it does not need", begin + "gsh_dbus_pkginit :DBUS :CRIT :dbus_bus_get failed", logEntry{"gsh_dbus_pkginit", "DBUS", "CRIT", "dbus_bus_get failed"}, false},
+		{"ignored D-Bus error", begin + "gsh_dbus_pkginit :DBUS :CRIT :dbus_bus_get failed", logEntry{"gsh_dbus_pkginit", "DBUS", "CRIT", "dbus_bus_get failed"}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, ok := parseLogLine(tt.text)
 			if !ok || got != tt.want || got.isSevere() != tt.severe {
-				t.Errorf("parseLine: %+v, %v, severe %v; want %+v, severe %v", got, ok, got.isSevere(), tt.want, tt.severe)
+				t.Errorf("parseLogLine() = %+v, %v, severe %v; want %+v, severe %v", got, ok, got.isSevere(), tt.want, tt.severe)
 			}
 		})
 	}
 	if got, ok := parseLogLine("Segmentation fault"); ok {
-		t.Errorf("parseLine of no log line: %+v", got)
+		t.Errorf("parseLogLine(malformed line) = %+v", got)
 	}
 }

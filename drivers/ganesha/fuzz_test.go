@@ -33,11 +33,11 @@ func FuzzLines(f *testing.F) {
 		}
 		whole, pieces := read([][]byte{data}), read(chunks)
 		if len(whole) != bytes.Count(data, []byte("\n")) || len(pieces) != len(whole) {
-			t.Fatalf("%d lines at once, %d in pieces", len(whole), len(pieces))
+			t.Fatalf("%d lines from one write, %d from split writes", len(whole), len(pieces))
 		}
 		for i := range whole {
 			if whole[i] != pieces[i] {
-				t.Errorf("line %d is %q at once, %q in pieces", i, whole[i], pieces[i])
+				t.Errorf("line %d is %q from one write, %q from split writes", i, whole[i], pieces[i])
 			}
 		}
 	})

@@ -219,7 +219,7 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 		return err
 	}
 	e.start.Do(func() {
-		e.server.update(func() { e.server.started = true })
+		e.server.updateState(func() { e.server.started = true })
 		e.wg.Go(func() { e.server.supervise(e.running) })
 	})
 	if err := e.server.waitReady(ctx); err != nil {
@@ -386,7 +386,8 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	served := e.record.Served()
 	for _, entry := range e.record.Entries() {
-		active := served[record.Name(entry.Spec)] // This entry, or the one that takes precedence for its name.
+		// active is this entry, or the entry that takes precedence for the same name.
+		active := served[record.Name(entry.Spec)]
 		if entry.Withdrawn || e.server.checkServed(active.Number) != nil {
 			entry.Spec.Rules = nil
 		}

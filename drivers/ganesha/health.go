@@ -40,7 +40,7 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 		}
 	}
 	s.logger.Error("ganesha: killed because it does not respond", "silence", s.silence)
-	s.update(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
+	s.updateState(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
 	_ = process.Kill() // runOnce reports the exit.
 }
 

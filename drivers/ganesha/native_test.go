@@ -215,11 +215,11 @@ func TestNativeRejectsInvalidSpecs(t *testing.T) {
 		change func(*drivers.ExportSpec)
 		want   error
 	}{
-		{"a size that nobody enforces", func(s *drivers.ExportSpec) { s.EnforceSize = true }, cairn.ErrNotSupported},
+		{"unenforced size", func(s *drivers.ExportSpec) { s.EnforceSize = true }, cairn.ErrNotSupported},
 		{"a standby", func(s *drivers.ExportSpec) { s.ID.Snapshot, s.Standby = "0198c000-0000-7000-8000-0000000000c1", true }, cairn.ErrNotSupported},
 		{"a user rule", func(s *drivers.ExportSpec) { s.Rules[0].Kind = cairn.AccessUser }, cairn.ErrNotSupported},
 		{"no share", func(s *drivers.ExportSpec) { s.Share = "" }, cairn.ErrInvalid},
-		{"a root that breaks out", func(s *drivers.ExportSpec) { s.Root = "/\"; } EXPORT {" }, cairn.ErrInvalid},
+		{"root with config syntax", func(s *drivers.ExportSpec) { s.Root = "/\"; } EXPORT {" }, cairn.ErrInvalid},
 		{"no root", func(s *drivers.ExportSpec) { s.Root = "/no/such/root" }, cairn.ErrNotFound},
 		{"a file", func(s *drivers.ExportSpec) { s.Root = "/etc/passwd" }, cairn.ErrInvalid},
 	}
@@ -246,7 +246,7 @@ func TestNativeUnexportRejectedExport(t *testing.T) {
 	spec := n.spec
 	spec.ID.Snapshot, spec.Root = snapshotID, "/proc/sys"
 	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "has refused") {
-		t.Fatalf("Export: %v; want a refusal", err)
+		t.Fatalf("Export() = %v; want a rejection", err)
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, 20*time.Second)
 	defer cancel()
@@ -353,7 +353,7 @@ func TestNativeNotInstalled(t *testing.T) {
 	n.openExporter()
 	_, err := n.e.Export(n.ctx, n.spec)
 	if !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "executable file not found") {
-		t.Errorf("Export: %v; want cairn.ErrUnavailable that says why", err)
+		t.Errorf("Export() = %v; want cairn.ErrUnavailable with the cause", err)
 	}
 	n.requireNoError(n.e.Unexport(n.ctx, n.spec.ID))
 }

@@ -154,10 +154,10 @@ func TestNativeReclaimAfterRestart(t *testing.T) {
 	}
 	stranger.connect()
 	if _, status := stranger.openFile("hello", false); status != statusGrace {
-		t.Errorf("OPEN of a stranger during the grace period: status %d, want %d", status, statusGrace)
+		t.Errorf("OPEN by a new client during the grace period: status %d, want %d", status, statusGrace)
 	}
 	if _, status := stranger.openFile("hello", true); status != statusReclaimBad && status != statusNoGrace {
-		t.Errorf("OPEN of a stranger that reclaims what it never had: status %d", status)
+		t.Errorf("OPEN that reclaims a file the client never opened: status %d", status)
 	}
 
 	// Without the records nothing can be reclaimed.

@@ -130,7 +130,7 @@ func TestLabOpenFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 			mustRun(t, "kill", "-KILL", strings.TrimSpace(string(pid)))
-			nfstest.Eventually(t, "Ganesha serves again and the client goes on writing", func() bool {
+			nfstest.Eventually(t, "Ganesha restarts and the client resumes writing", func() bool {
 				return writeSync(open, "after!") == nil
 			})
 

@@ -81,7 +81,7 @@ func (s *server) runOnce(ctx context.Context) error {
 		return s.recordExit(err)
 	}
 	log := &tool.Lines{Each: s.handleLogLine}
-	s.update(func() {
+	s.updateState(func() {
 		s.errorLines = nil
 		s.wanted, s.inUse = toSet(wanted), toSet(wanted)
 		s.live, s.ready = make(map[uint16]bool), false
@@ -97,7 +97,7 @@ func (s *server) runOnce(ctx context.Context) error {
 	if err != nil {
 		return s.recordExit(err)
 	}
-	s.update(func() { s.process = process })
+	s.updateState(func() { s.process = process })
 	stop := context.AfterFunc(ctx, func() { _ = process.Kill() })
 	defer stop()
 	hung := time.AfterFunc(startTimeout, func() { s.killIfNotReady(process) })
@@ -121,7 +121,7 @@ func (s *server) killIfNotReady(process *tool.Process) {
 }
 
 func (s *server) recordExit(err error) error {
-	s.update(func() {
+	s.updateState(func() {
 		s.failure = fmt.Errorf("ganesha is not running: %w", err)
 		if len(s.errorLines) > 0 {
 			s.failure = fmt.Errorf("%w: %s", s.failure, strings.Join(s.errorLines, "; "))
@@ -143,7 +143,7 @@ func (s *server) handleLogLine(text string) {
 	if l.isSevere() {
 		s.logger.Warn("ganesha: "+l.text, "component", l.component, "severity", l.level)
 	}
-	s.update(func() { s.applyLogEntry(l) })
+	s.updateState(func() { s.applyLogEntry(l) })
 }
 
 func (s *server) applyLogEntry(l logEntry) {
@@ -181,8 +181,8 @@ func (s *server) applyLogEntry(l logEntry) {
 	}
 }
 
-// update runs do under the mutex and wakes all waiters.
-func (s *server) update(do func()) {
+// updateState runs do under the mutex and wakes all waiters.
+func (s *server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do()
@@ -240,7 +240,7 @@ func (s *server) reloadConfig(ctx context.Context, wanted []uint16) error {
 	}
 	var process *tool.Process
 	before := 0
-	s.update(func() {
+	s.updateState(func() {
 		process, before, s.errorLines = s.process, s.lastReload.serial, nil
 		s.wanted = toSet(wanted)
 		for _, n := range wanted {

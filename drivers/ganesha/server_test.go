@@ -28,12 +28,12 @@ func TestErrorLinesKeepRootCause(t *testing.T) {
 		"Could not create export for (/srv/cairn/s) to (/p/r/data/files)",
 	}
 	if !slices.Equal(s.errorLines, want) || !s.lastReload.errorsLogged {
-		t.Errorf("words %q, errors %t; want %q", s.errorLines, s.lastReload.errorsLogged, want)
+		t.Errorf("errorLines = %q, errorsLogged = %t; want %q", s.errorLines, s.lastReload.errorsLogged, want)
 	}
 	s.errorLines = nil
 	s.handleLogLine(begin + conf + "Unexpected token")
 	if len(s.errorLines) != 1 {
-		t.Errorf("words %q of what nothing else is said of", s.errorLines)
+		t.Errorf("errorLines = %q after only a summary line", s.errorLines)
 	}
 }
 
@@ -53,16 +53,16 @@ func TestOnlyUnlistedExportsAreForgotten(t *testing.T) {
 	reread()
 	s.handleLogLine(begin + "log_an_export :EXPORT :INFO :Export     2 pseudo (/srv/cairn/s) with path (/p/r) and tag ((null)) perms")
 	if !s.inUse[1] || !s.inUse[2] {
-		t.Errorf("held while both are wanted: %v", s.inUse)
+		t.Errorf("inUse = %v while both exports are wanted", s.inUse)
 	}
 	s.wanted = map[uint16]bool{}
 	reread()
 	if s.inUse[1] || !s.inUse[2] {
-		t.Errorf("held when both are withdrawn: %v; want what was listed", s.inUse)
+		t.Errorf("inUse = %v after both exports were removed; want only the listed export", s.inUse)
 	}
 	s.handleLogLine(begin + "free_export_resources :EXPORT :INFO :Free resources for export 0x1 id 2 path /p/r")
 	if s.inUse[2] {
-		t.Error("held after it was freed")
+		t.Error("export is still in use after Ganesha freed it")
 	}
 }
 
@@ -81,12 +81,12 @@ func TestWaitReadyNeedsProcessHandle(t *testing.T) {
 		}()
 		synctest.Wait()
 		if !s.isReady() || up {
-			t.Errorf("ready: %t; up without a process: %t", s.isReady(), up)
+			t.Errorf("isReady() = %t; waitReady succeeded without a process handle: %t", s.isReady(), up)
 		}
-		s.update(func() { s.process = new(tool.Process) })
+		s.updateState(func() { s.process = new(tool.Process) })
 		synctest.Wait()
 		if !up {
-			t.Error("not up with its process")
+			t.Error("waitReady failed although the process handle is set")
 		}
 	})
 }

@@ -44,7 +44,7 @@ func TestCheckSubvolumes(t *testing.T) {
 		want   error // nil if supported, cairn.ErrNotSupported if not, any other error if unknown
 	}{
 		{"with", build("with", program, "-l:libganesha_nfsd.so.4"), nil},
-		{"in one piece", build("whole", program, "-l:libbtrfsutil.so.1"), nil},
+		{"single binary", build("whole", program, "-l:libbtrfsutil.so.1"), nil},
 		{"without", build("without", program, "-l:libganesha_nfsd.so.5"), cairn.ErrNotSupported},
 		{"not there", filepath.Join(dir, "none"), os.ErrNotExist},
 	} {
