@@ -102,7 +102,7 @@ func (l *Listener) addOrEvict(c *Conn) (victim *Conn, added bool) {
 	if time.Since(victim.idleSince) < grace {
 		return nil, false
 	}
-	l.remove(victim)
+	l.removeConn(victim)
 	return victim, false
 }
 
@@ -117,15 +117,15 @@ func (l *Listener) unmarkIdle(c *Conn) {
 	}
 	l.idle.Remove(c.element)
 	c.element = nil
-	decrement(l.idleFrom, c.host)
+	decrementCount(l.idleFrom, c.host)
 }
 
-func (l *Listener) remove(c *Conn) {
+func (l *Listener) removeConn(c *Conn) {
 	l.unmarkIdle(c)
 	c.isClosed = true
 }
 
-func decrement[K comparable](counts map[K]int, key K) {
+func decrementCount[K comparable](counts map[K]int, key K) {
 	if counts[key]--; counts[key] == 0 {
 		delete(counts, key)
 	}
@@ -138,7 +138,7 @@ type Conn struct {
 	listener *Listener
 	host     netip.Addr
 
-	// Guarded by the listener's mutex.
+	// The listener's mutex guards the following fields.
 	element   *list.Element // entry in the idle list; nil unless idle
 	idleSince time.Time
 	refs      int
@@ -148,7 +148,7 @@ type Conn struct {
 // Close implements net.Conn. Acquisitions count until they are released.
 func (c *Conn) Close() error {
 	c.listener.mu.Lock()
-	c.listener.remove(c)
+	c.listener.removeConn(c)
 	c.listener.mu.Unlock()
 	return c.Conn.Close()
 }
@@ -185,7 +185,7 @@ func (c *Conn) Acquire(client string) (release func(), err error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.active--
-		decrement(l.activeOf, client)
+		decrementCount(l.activeOf, client)
 		if c.refs--; c.refs == 0 && !c.isClosed {
 			l.markIdle(c)
 		}

@@ -39,7 +39,7 @@ func acceptFrom(t *testing.T, l *Listener, host string) *Conn {
 
 func isClosed(c *Conn) bool { return c.Conn.(*fakeConn).isClosed }
 
-func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
+func TestConnectionFloodEvictsOnlyIdleConnectionsOfSameAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := Listen(&fakeListener{}, Limits{Idle: 8, Active: 2, PerClient: 2})
 		other, pinned, busy := acceptFrom(t, l, "127.0.0.2"), acceptFrom(t, l, "127.0.0.1"), acceptFrom(t, l, "127.0.0.1")
@@ -65,7 +65,7 @@ func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
 			acceptFrom(t, l, "127.0.0.1")
 		}
 		if _, err := busy.Acquire("a"); !isClosed(busy) || err == nil {
-			t.Errorf("a released connection was not displaced: %v", err)
+			t.Errorf("a released connection was not evicted: %v", err)
 		}
 	})
 }
@@ -76,7 +76,7 @@ func TestNewConnectionHasTimeForItsHandshake(t *testing.T) {
 		acceptFrom(t, l, "127.0.0.1")
 		acceptFrom(t, l, "127.0.0.1")
 		if waited := time.Since(start); waited != grace {
-			t.Errorf("displaced after %v, want %v", waited, grace)
+			t.Errorf("evicted after %v, want %v", waited, grace)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestAcquisitionsAreLimited(t *testing.T) {
 	}
 }
 
-func TestLimitsFitTheDescriptors(t *testing.T) {
+func TestLimitsAreCappedByFileDescriptorLimit(t *testing.T) {
 	limits := Limits{Idle: 1024, Active: 2048, PerClient: 1024}
 	for descriptors, want := range map[uint64]Limits{1024: {128, 128, 64}, 1 << 20: limits, ^uint64(0): limits} {
 		if got := limits.capToFileLimit(descriptors); got != want {
