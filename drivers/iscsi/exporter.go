@@ -80,8 +80,8 @@ type Exporter struct {
 type export struct {
 	spec      drivers.ExportSpec
 	targets   []TargetConfig
-	isApplied bool // the targets match spec
-	paused    bool // paused by Quiesce and not exported again since
+	isApplied bool // whether the targets match spec
+	paused    bool // whether Quiesce has paused the export since the last Export
 }
 
 var (
@@ -321,9 +321,9 @@ func (x *export) openTargets(ctx context.Context, server Server, wanted []Target
 	return nil
 }
 
-// pause stops all I/O on the export's targets. If the server is not a Pauser, it removes the
+// pauseTargets stops all I/O on the export's targets. If the server is not a Pauser, it removes the
 // targets, which loses their reservations.
-func (x *export) pause(ctx context.Context, server Server) error {
+func (x *export) pauseTargets(ctx context.Context, server Server) error {
 	stop := server.Shut
 	if pauser, ok := server.(Pauser); ok {
 		stop = pauser.Pause
@@ -420,7 +420,7 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	if x == nil {
 		return func() {}, nil
 	}
-	if err := e.withDiskLock(ctx, spec, func() error { return x.pause(ctx, e.config.Server) }); err != nil {
+	if err := e.withDiskLock(ctx, spec, func() error { return x.pauseTargets(ctx, e.config.Server) }); err != nil {
 		e.markUnapplied(x) // Some hosts may already be locked out.
 		return nil, fmt.Errorf("quiesce %s: %w", id, err)
 	}

@@ -80,14 +80,14 @@ func TestTargetsRejectsInvalidSpecs(t *testing.T) {
 		change func(*drivers.ExportSpec)
 		want   error
 	}{
-		"no volume":        {func(s *drivers.ExportSpec) { s.Share = "" }, cairn.ErrInvalid},
-		"a standby":        {func(s *drivers.ExportSpec) { s.Standby = true }, cairn.ErrNotSupported},
-		"an address":       {func(s *drivers.ExportSpec) { s.Rules[0].Kind = cairn.AccessIP }, cairn.ErrInvalid},
-		"no initiator":     {func(s *drivers.ExportSpec) { s.Rules[0].Initiator = "" }, cairn.ErrInvalid},
-		"a strange name":   {func(s *drivers.ExportSpec) { s.Rules[0].Initiator = "iqn.a,b" }, cairn.ErrInvalid},
-		"no level":         {func(s *drivers.ExportSpec) { s.Rules[0].Level = "" }, cairn.ErrInvalid},
-		"no secret":        {func(s *drivers.ExportSpec) { s.Rules[0].Secret = cairn.Secret{} }, cairn.ErrInvalid},
-		"another's secret": {func(s *drivers.ExportSpec) { s.Rules[0].Secret = newHostRule("other", cairn.AccessRW).Secret }, cairn.ErrInvalid},
+		"no volume":              {func(s *drivers.ExportSpec) { s.Share = "" }, cairn.ErrInvalid},
+		"a standby":              {func(s *drivers.ExportSpec) { s.Standby = true }, cairn.ErrNotSupported},
+		"an address":             {func(s *drivers.ExportSpec) { s.Rules[0].Kind = cairn.AccessIP }, cairn.ErrInvalid},
+		"no initiator":           {func(s *drivers.ExportSpec) { s.Rules[0].Initiator = "" }, cairn.ErrInvalid},
+		"invalid initiator name": {func(s *drivers.ExportSpec) { s.Rules[0].Initiator = "iqn.a,b" }, cairn.ErrInvalid},
+		"no level":               {func(s *drivers.ExportSpec) { s.Rules[0].Level = "" }, cairn.ErrInvalid},
+		"no secret":              {func(s *drivers.ExportSpec) { s.Rules[0].Secret = cairn.Secret{} }, cairn.ErrInvalid},
+		"another's secret":       {func(s *drivers.ExportSpec) { s.Rules[0].Secret = newHostRule("other", cairn.AccessRW).Secret }, cairn.ErrInvalid},
 	} {
 		t.Run(name, func(t *testing.T) {
 			spec := newSpec(newHostRule("w1", cairn.AccessRW))
@@ -109,10 +109,10 @@ func TestCheckDiskSize(t *testing.T) {
 		want   error
 	}{
 		{"a file", 10 << 20, false, nil},
-		{"a file that grows", 20 << 20, false, nil},
+		{"file larger than the volume", 20 << 20, false, nil},
 		{"a device", 10 << 20, true, nil},
-		{"a device of whole extents", 12 << 20, true, cairn.ErrNotSupported},
-		{"less than the volume", 8 << 20, false, cairn.ErrPrecondition},
+		{"device rounded up to extents", 12 << 20, true, cairn.ErrNotSupported},
+		{"disk smaller than the volume", 8 << 20, false, cairn.ErrPrecondition},
 		{"nothing", 0, false, cairn.ErrPrecondition},
 	} {
 		if err := checkDiskSize(spec, c.size, c.device); !errors.Is(err, c.want) {
