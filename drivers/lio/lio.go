@@ -76,7 +76,8 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 	if _, err := s.files.List("core"); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the kernel has no target, or configfs is not mounted; try: modprobe -a target_core_mod iscsi_target_mod: %w", cairn.ErrNotSupported)
 	}
-	if err := s.ensureDir("iscsi"); err != nil { // This loads the kernel module.
+	// Creating the iscsi directory loads the kernel module.
+	if err := s.ensureDir("iscsi"); err != nil {
 		return err
 	}
 	targets, err := s.files.List("iscsi")

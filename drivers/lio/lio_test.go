@@ -58,12 +58,12 @@ func TestOpenAndShutTargets(t *testing.T) {
 		group := portalGroupPath(cfg.Name)
 		hosts, err := k.List(group + "/acls")
 		if err != nil || len(hosts) != len(cfg.Hosts) || k.nodes[group+"/enable"] != "1" || k.nodes[group+"/attrib/authentication"] != "1" || k.nodes[group+"/attrib/generate_node_acls"] != "0" {
-			t.Errorf("%v are let in, %v; want %v", hosts, err, cfg.Hosts)
+			t.Errorf("admitted hosts = %v, %v; want %v", hosts, err, cfg.Hosts)
 		}
 		for _, host := range cfg.Hosts {
 			acl := group + "/acls/" + host.Initiator
 			if k.nodes[acl+"/auth/password"] != host.CHAP.Password || k.nodes[acl+"/auth/password_mutual"] != host.CHAP.TargetPassword || (k.nodes[acl+"/lun_1/write_protect"] == "1") != cfg.ReadOnly {
-				t.Errorf("host %s of %s has another password or other rights", host.Initiator, cfg.Name)
+				t.Errorf("host %s of %s has the wrong password or access level", host.Initiator, cfg.Name)
 			}
 		}
 	}

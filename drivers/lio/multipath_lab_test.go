@@ -40,11 +40,11 @@ func TestLabMultipath(t *testing.T) {
 		mustRunShell(t, "%s --login; udevadm settle", node)
 		device := mustRunShell(t, "readlink -f /dev/disk/by-path/ip-%s-*", at)
 		if name := mustRunShell(t, "cat /sys/block/$(basename %s)/device/wwid", device); name != "naa."+iscsi.DiskOf(spec).NAA {
-			t.Errorf("by %s the disk is %s", at, name)
+			t.Errorf("WWID through portal %s = %s", at, name)
 		}
 		// Hosts may query a path's state but not change it.
 		if state := mustRunShell(t, "sg_rtpg --decode %s; sg_inq %s", device, device); !strings.Contains(state, "active/optimized") || !strings.Contains(state, "TPGS=1") {
-			t.Errorf("by %s the disk is in the state\n%s", at, state)
+			t.Errorf("unexpected ALUA state through portal %s:\n%s", at, state)
 		}
 		table.WriteString(" " + mustRunShell(t, "cat /sys/block/$(basename %s)/dev", device) + " 1")
 	}
@@ -58,7 +58,7 @@ func TestLabMultipath(t *testing.T) {
 	mustRunShell(t, "ip route add blackhole 127.0.1.1/32 table local; ss -K dst 127.0.1.1")
 	mustRunShell(t, "head -c 8M /dev/urandom >/run/both/more; sync; echo 3 >/proc/sys/vm/drop_caches")
 	if again := mustRunShell(t, "sha256sum </run/both/file"); again != sum {
-		t.Error("with one path the file has changed")
+		t.Error("the file's contents changed after one path failed")
 	}
 	if paths := mustRunShell(t, "dmsetup status both"); !strings.Contains(paths, " F ") || !strings.Contains(paths, " A ") {
 		t.Errorf("the host has the paths %s; want a failed and an active one", paths)

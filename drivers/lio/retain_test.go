@@ -35,7 +35,9 @@ func TestRestartRetainsReservation(t *testing.T) {
 				if s, err = newServer(t, k); err != nil || k.nodes[portalGroupPath(cfg.Name)+"/enable"] != "0" {
 					t.Fatalf("after the restart the target is not paused: %v", err)
 				}
-				if !s.isRetained(cfg.Disk.Serial) { // Its lock also orders the reads above before the expiry.
+				// isRetained takes the server's lock, which also orders the reads above before the
+				// expiry.
+				if !s.isRetained(cfg.Disk.Serial) {
 					t.Fatal("after the restart the target is not retained")
 				}
 				test.change(&cfg)

@@ -120,7 +120,7 @@ func TestLabKernelInitiator(t *testing.T) {
 	disk := newDisk(t)
 	objects := recordConfigfsObjects(t, disk)
 	if known, err := os.ReadFile("testdata/objects.txt"); err != nil || string(known) != objects {
-		t.Errorf("the simulator has other objects than this kernel, %v:\n%s", err, objects)
+		t.Errorf("the simulator's configfs objects differ from this kernel's (%v):\n%s", err, objects)
 	}
 	at := netip.MustParseAddrPort("127.0.0.1:3260")
 	server, err := New(t.Context(), Config{Listen: []netip.AddrPort{at}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -169,7 +169,7 @@ func TestLabKernelInitiator(t *testing.T) {
 	spec.Rules = []cairn.AccessRule{other}
 	export()
 	if _, err := runShell(t, "%s --login", node); err == nil {
-		t.Error("a host logs in that is not attached any more")
+		t.Error("a detached host can log in")
 	}
 	if err := e.Unexport(t.Context(), spec.ID); err != nil {
 		t.Fatal(err)
@@ -178,6 +178,6 @@ func TestLabKernelInitiator(t *testing.T) {
 		t.Errorf("left: %s", left)
 	}
 	if _, err := runShell(t, "%s --login", node); err == nil {
-		t.Error("a host logs in to what is not served")
+		t.Error("a host can log in after Unexport")
 	}
 }
