@@ -193,7 +193,7 @@ func (s *testServer) createSparseImage() (path string, content []byte) {
 func (s *testServer) checkVolumeContent(want []byte) {
 	s.Helper()
 	if got, err := os.ReadFile(s.spec.Root); err != nil || !bytes.Equal(got, want) {
-		s.Errorf("the volume does not hold what the client has written (%v)", err)
+		s.Errorf("the volume's contents differ from what the client wrote (%v)", err)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestNbdinfoHandshakeAndAccess(t *testing.T) {
 	s := newTestServer(t, overTLS, "nbdinfo")
 	for _, want := range []string{"with TLS", "using structured packets", "can_multi_conn: true", fmt.Sprint("export-size: ", volumeSize)} {
 		if out := s.mustRun("nbdinfo", s.uri); !strings.Contains(out, want) {
-			t.Errorf("nbdinfo does not say %q:\n%s", want, out)
+			t.Errorf("nbdinfo output lacks %q:\n%s", want, out)
 		}
 	}
 	if out := s.mustRun("nbdinfo", "--list", strings.Replace(s.uri, testVolume+"/"+writer, "", 1)); strings.Contains(out, "export=") {
@@ -209,13 +209,13 @@ func TestNbdinfoHandshakeAndAccess(t *testing.T) {
 	}
 	plain := strings.Replace(s.uri, "nbds:", "nbd:", 1)
 	if out, err := s.runProgram("nbdinfo", plain[:strings.Index(plain, "?")]); err == nil {
-		t.Errorf("a client without TLS was let in:\n%s", out)
+		t.Errorf("a client without TLS was admitted:\n%s", out)
 	}
 
 	s.spec.Rules = []cairn.AccessRule{{Kind: cairn.AccessCert, Who: "machine", Level: cairn.AccessRO}}
 	s.mustExport()
 	if out := s.mustRun("nbdinfo", strings.Replace(s.uri, "/"+writer, "", 1)); !strings.Contains(out, "is_read_only: true") {
-		t.Errorf("a client with a certificate is told\n%s", out)
+		t.Errorf("unexpected nbdinfo output for a client with a certificate:\n%s", out)
 	}
 }
 
@@ -229,7 +229,7 @@ func TestNbdcopyRoundTrip(t *testing.T) {
 			back := filepath.Join(t.TempDir(), "back")
 			s.mustRun("nbdcopy", "--connections=4", s.uri, back)
 			if got, err := os.ReadFile(back); err != nil || !bytes.Equal(got, content) {
-				t.Errorf("what was copied back is not what was copied there (%v)", err)
+				t.Errorf("the data read back differs from the data written (%v)", err)
 			}
 		})
 	}
@@ -242,7 +242,7 @@ func TestQemuImgAndQemuIO(t *testing.T) {
 	s.checkVolumeContent(content)
 	s.mustRun("qemu-img", "compare", "-f", "raw", "-F", "raw", image, s.uri)
 	if got, want := s.mustRun("qemu-img", "map", "--output=json", "-f", "raw", s.uri), s.mustRun("qemu-img", "map", "--output=json", "-f", "raw", s.spec.Root); got != want {
-		t.Errorf("the map of the volume is\n%s, that of its file\n%s", got, want)
+		t.Errorf("allocation map of the volume:\n%s, want that of its file:\n%s", got, want)
 	}
 	s.mustRun("qemu-io", "-f", "raw", s.uri,
 		"-c", "write -P 7 1M 1M", "-c", "write -f -P 8 1000 1000", "-c", "read -P 7 1M 1M", "-c", "read -P 8 1000 1000",

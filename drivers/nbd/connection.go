@@ -90,17 +90,17 @@ func (c *connection) readRequests() {
 		if q.command == cmdWrite {
 			payload = c.buffers.get(int(q.length))
 			if c.readFull(payload.data()) != nil {
-				c.release(q, payload)
+				c.releaseRequest(q, payload)
 				return
 			}
 		}
-		result := c.validate(q)
+		result := c.validateRequest(q)
 		if result == codeOK && !c.waitForRateLimit(q) {
-			c.release(q, payload)
+			c.releaseRequest(q, payload)
 			return
 		}
 		if result == codeOK && (q.command == cmdRead && c.tryInlineRead(q) || q.command == cmdWrite && c.tryInlineWrite(q, payload)) {
-			c.release(q, payload)
+			c.releaseRequest(q, payload)
 			continue
 		}
 		c.sendPending()
@@ -108,9 +108,9 @@ func (c *connection) readRequests() {
 		if result != codeOK {
 			c.replyError(q, result)
 		} else {
-			c.execute(q, payload)
+			c.executeRequest(q, payload)
 		}
-		c.release(q, payload)
+		c.releaseRequest(q, payload)
 		return
 	}
 }
@@ -153,8 +153,8 @@ func (q request) budgetCost() int64 {
 	return min(max(maxPayload/maxInFlight, int64(q.length)), maxPayload)
 }
 
-// release frees a request's buffer, memory reservation and budget.
-func (c *connection) release(q request, payload *buffer) {
+// releaseRequest frees a request's buffer, memory reservation and budget.
+func (c *connection) releaseRequest(q request, payload *buffer) {
 	if payload != nil {
 		c.buffers.put(payload)
 	}
@@ -174,13 +174,13 @@ func (c *connection) readFull(p []byte) error {
 // sendPending sends the replies that the reader has batched.
 func (c *connection) sendPending() {
 	if len(c.pending) > 0 {
-		c.send(c.pending)
+		c.sendReplies(c.pending)
 		c.pending = c.pending[:0]
 	}
 }
 
-// send writes one or more complete replies, and aborts the connection if the write fails.
-func (c *connection) send(p []byte) {
+// sendReplies writes one or more complete replies, and aborts the connection if the write fails.
+func (c *connection) sendReplies(p []byte) {
 	c.sending.Lock()
 	defer c.sending.Unlock()
 	if _, err := c.conn.Write(p); err != nil {
@@ -202,9 +202,9 @@ func allowedFlags(c command) (flags uint16, known bool) {
 	return 0, c == cmdWrite || c == cmdFlush || c == cmdTrim || c == cmdCache
 }
 
-// validate returns the error code for an invalid or forbidden request, or codeOK. It does not
-// access the device.
-func (c *connection) validate(q request) code {
+// validateRequest returns the error code for an invalid or forbidden request, or codeOK. It does
+// not access the device.
+func (c *connection) validateRequest(q request) code {
 	flags, known := allowedFlags(q.command)
 	isWrite := q.command == cmdWrite || q.command == cmdTrim || q.command == cmdWriteZeroes
 	size := uint64(c.volume.settings.Load().size)
@@ -234,10 +234,10 @@ func (c *connection) validate(q request) code {
 // replyError sends an error reply to a request.
 func (c *connection) replyError(q request, result code) {
 	if !c.structured {
-		c.send(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, result))
+		c.sendReplies(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, result))
 		return
 	}
 	b := appendChunkHeader(make([]byte, 0, chunkSize+6), q.cookie, chunkError, chunkDone, 6)
 	b = binary.BigEndian.AppendUint32(b, uint32(result))
-	c.send(binary.BigEndian.AppendUint16(b, 0))
+	c.sendReplies(binary.BigEndian.AppendUint16(b, 0))
 }

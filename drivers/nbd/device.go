@@ -45,7 +45,7 @@ func openDevice(path string, readOnly bool) (*device, error) {
 	if readOnly {
 		flags = os.O_RDONLY
 	} else if block {
-		flags |= unix.O_EXCL // fails if the device is mounted or part of another device
+		flags |= unix.O_EXCL // With O_EXCL, open fails if the device is mounted or part of another device.
 	}
 	file, err := os.OpenFile(path, flags, 0)
 	if errors.Is(err, unix.EBUSY) {

@@ -82,7 +82,7 @@ func (f *fixture) checkRandomOperations(d *device, random *rand.Rand) {
 		got := make([]byte, size)
 		f.must(errors.Join(err, d.read(got, 0)))
 		if !bytes.Equal(got, want) {
-			f.Fatalf("step %d: action %d (hole %t, fast %t) on %d bytes at %d has left something else", step, action, hole, fast, length, offset)
+			f.Fatalf("step %d: action %d (hole %t, fast %t) on %d bytes at %d: device differs from the model", step, action, hole, fast, length, offset)
 		}
 		f.checkExtents(d, want, at, end)
 	}
@@ -95,7 +95,7 @@ func (f *fixture) checkExtents(d *device, content []byte, at, end int64) {
 	f.must(err)
 	for _, e := range found {
 		if e.length <= 0 || at+e.length > end || e.hole && len(bytes.Trim(content[at:at+e.length], "\x00")) > 0 {
-			f.Fatalf("extents %v up to %d: that at %d is wrong", found, end, at)
+			f.Fatalf("extents %v up to %d: the extent at %d is wrong", found, end, at)
 		}
 		at += e.length
 	}
@@ -117,8 +117,8 @@ func TestBlockDeviceInUse(t *testing.T) {
 	f.must(mounted.Close())
 	f.mustExport()
 	if file, err := os.OpenFile(f.spec.Root, os.O_RDWR|unix.O_EXCL, 0); err == nil {
-		t.Error("the machine can use a block device that is served", file.Close())
+		t.Error("the host can open an exported block device exclusively", file.Close())
 	}
-	f.must(f.mustAttach(writer).write(testSize-3, "end"))
+	f.must(f.mustConnect(writer).write(testSize-3, "end"))
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 }

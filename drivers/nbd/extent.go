@@ -21,7 +21,7 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 	for at := offset; at < end && len(found) < limit && !d.isBlock; {
 		data, err := d.seek(at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
-			data = end // no data follows
+			data = end // No data follows, so the rest of the range is a hole.
 		} else if errors.Is(err, unix.EINVAL) {
 			break // The file system does not support SEEK_DATA.
 		} else if err != nil {
@@ -35,7 +35,8 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 		if err != nil {
 			return nil, err
 		}
-		if hole = min(hole, end); hole > at { // false if a hole was punched concurrently
+		// The range is empty if a hole was punched concurrently.
+		if hole = min(hole, end); hole > at {
 			found, at = append(found, extent{hole - at, false}), hole
 		}
 	}

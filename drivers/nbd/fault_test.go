@@ -115,7 +115,7 @@ func (f *faultFixture) readResponse() string {
 			return line
 		}
 	}
-	f.Fatal("the server has ended")
+	f.Fatal("the server process exited")
 	return ""
 }
 
@@ -169,9 +169,9 @@ func (f *faultFixture) testHungDisk() {
 	}
 	f.disk.Set(disk.Fault{})
 	if response := f.sendCommand("unexport"); response != "false <nil>" {
-		f.Errorf("unexport when the disk answers again: %s", response)
+		f.Errorf("unexport after the disk recovered: %s", response)
 	}
-	f.checkDisconnected("a client of a withdrawn volume", c)
+	f.checkDisconnected("a client of an unexported volume", c)
 }
 
 // testFailedFlush checks that after a failed flush, all flushes on all connections fail until the
@@ -181,7 +181,7 @@ func (f *faultFixture) testFailedFlush() {
 	f.must(one.write(0, "x"))
 	f.disk.Set(disk.Fault{Err: syscall.EIO})
 	if err := one.flush(); err == nil {
-		f.Error("a flush succeeded that the disk has refused")
+		f.Error("flush succeeded although the disk failed it")
 	}
 	f.disk.Set(disk.Fault{})
 	for what, c := range map[string]*client{"the same": one, "another": other, "a new": f.newClient()} {

@@ -154,7 +154,7 @@ type client struct {
 	flags uint16
 }
 
-func (f *fixture) attach(name string) (*client, error) {
+func (f *fixture) connectToExport(name string) (*client, error) {
 	f.Helper()
 	return f.runHandshake(f.dial(), name)
 }
@@ -194,9 +194,9 @@ func (f *fixture) runHandshake(conn net.Conn, name string) (*client, error) {
 	}
 }
 
-func (f *fixture) mustAttach(secret string) *client {
+func (f *fixture) mustConnect(secret string) *client {
 	f.Helper()
-	c, err := f.attach(testVolume + "/" + secret)
+	c, err := f.connectToExport(testVolume + "/" + secret)
 	f.must(err)
 	return c
 }

@@ -126,9 +126,9 @@ func TestForwardedAccess(t *testing.T) {
 func TestForwardingKeepsTLSPolicy(t *testing.T) {
 	front, back := startNodes(t, 0)
 	strict := newFixture(t, func(c *Config) { c.Plain, c.TLS = false, back.e.config.TLS })
-	front.must(front.mustAttach(writer).write(0, "plain"))
+	front.must(front.mustConnect(writer).write(0, "plain"))
 	front.routeTo(&testNode{address: strict.serveLoopback()})
-	if _, err := front.attach(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "needs TLS") {
+	if _, err := front.connectToExport(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "needs TLS") {
 		t.Errorf("a client without TLS: %v", err)
 	}
 }
@@ -165,7 +165,7 @@ func TestForwardedBlockStatus(t *testing.T) {
 		t.Skip("needs nbdinfo: apt-get install libnbd-bin")
 	}
 	front, back := startNodes(t, 0)
-	back.must(back.mustAttach(writer).write(0, "data"))
+	back.must(back.mustConnect(writer).write(0, "data"))
 	mapOf := func(n *testNode) string {
 		return (&testServer{fixture: n.fixture}).mustRun("nbdinfo", "--map", "nbds://"+n.address+"/"+testVolume+"/"+reader+"?tls-certificates="+n.certificates)
 	}

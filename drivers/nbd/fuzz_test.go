@@ -54,7 +54,7 @@ func FuzzClient(f *testing.F) {
 		x.TB = t
 		x.checkOnDisk(testSize, strings.Repeat("\x00", 4096))
 		if info, err := os.Stat(x.spec.Root); err != nil || info.Size() != testSize+4096 {
-			t.Errorf("the file of the volume has become %v, %v", info, err)
+			t.Errorf("the volume's backing file changed size: %v, %v", info, err)
 		}
 	})
 }

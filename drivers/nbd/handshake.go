@@ -69,8 +69,8 @@ type query struct {
 	credential
 	nbdclient.Forwarded // options that the client has negotiated
 
-	isForwarded bool // another node forwards the connection
-	isProbe     bool // only check access, without opening the volume
+	isForwarded bool // whether another node forwards the connection
+	isProbe     bool // whether to only check access, without opening the volume
 }
 
 // transmissionFlags returns the NBD flags that tell the client which commands it can use.
@@ -115,7 +115,7 @@ type session struct {
 	credential credential
 	structured bool
 	allocation bool
-	knowsState bool // the client has requested infoState
+	knowsState bool // whether the client has requested infoState
 }
 
 // run performs the handshake. It returns errClosed if the client aborts or disconnects between

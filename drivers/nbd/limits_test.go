@@ -96,7 +96,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 			_, err := f.e.Export(f.ctx, spec)
 			f.must(err)
 			for i := range 16 {
-				c, err := f.attach(string(spec.Share) + "/" + writer)
+				c, err := f.connectToExport(string(spec.Share) + "/" + writer)
 				f.must(err)
 				command := cmdWrite // The payload is never sent.
 				if i == 1 {
@@ -110,7 +110,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 		if grown, limit := heap()-before, int64(nodeMemory+len(stalled)*256<<10); grown > limit {
 			t.Errorf("the heap grew by %d MiB, want at most %d MiB", grown>>20, limit>>20)
 		}
-		other := f.mustAttach(writer)
+		other := f.mustConnect(writer)
 		f.must(other.write(0, strings.Repeat("x", testSize)))
 		for _, c := range append(stalled, other) {
 			f.must(c.Close())
@@ -127,7 +127,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 func TestRequestsWithoutMemory(t *testing.T) {
 	f := newFixture(t, nil)
 	f.e.memory.used.Store(nodeMemory)
-	c, data := f.mustAttach(writer), strings.Repeat("0123456", 3*pieceSize/7+100)
+	c, data := f.mustConnect(writer), strings.Repeat("0123456", 3*pieceSize/7+100)
 	f.must(c.write(5, data))
 	f.checkOnDisk(5, data)
 	for _, length := range []int{0, 10, pieceSize, len(data)} {
@@ -135,7 +135,7 @@ func TestRequestsWithoutMemory(t *testing.T) {
 			t.Errorf("read of %d bytes returns other data (%v)", length, err)
 		}
 	}
-	if c.write(testSize-pieceSize, data) == nil || f.mustAttach(reader).write(0, data) == nil {
+	if c.write(testSize-pieceSize, data) == nil || f.mustConnect(reader).write(0, data) == nil {
 		t.Error("an invalid write succeeded")
 	}
 	f.checkOnDisk(testSize-pieceSize, "\x00")

@@ -41,7 +41,7 @@ func (q request) maxMemory() int64 {
 	if q.command == cmdRead || q.command == cmdWrite {
 		return requestOverhead + minBufferSize<<sizeClass(int(min(q.length, maxPayload)))
 	}
-	return requestOverhead + 2*pieceSize // an extent list and its reply, or a buffer of zeros
+	return requestOverhead + 2*pieceSize // An extent list and its reply, or a buffer of zeros, fit in two pieces.
 }
 
 // runSerially runs a request for which no memory is left. The reader runs it in pieces before it
@@ -50,7 +50,7 @@ func (q request) maxMemory() int64 {
 func (c *connection) runSerially(q request) error {
 	defer c.budget.Release(q.budgetCost())
 	c.sendPending()
-	result := c.validate(q)
+	result := c.validateRequest(q)
 	switch {
 	case result == codeOK && !c.waitForRateLimit(q):
 		return errClosed
@@ -61,7 +61,7 @@ func (c *connection) runSerially(q request) error {
 	case q.command == cmdRead && q.length > pieceSize:
 		c.readInPieces(q)
 	default:
-		c.execute(q, nil)
+		c.executeRequest(q, nil)
 	}
 	return nil
 }
@@ -75,7 +75,7 @@ func (c *connection) writeInPieces(q request, result code) error {
 	for done := uint32(0); done < q.length; done += pieceSize {
 		part := request{command: cmdWrite, offset: q.offset + uint64(done), length: min(pieceSize, q.length-done)}
 		if done+part.length == q.length {
-			part.flags = q.flags // one FUA covers all pieces
+			part.flags = q.flags // FUA on the last piece makes all pieces durable.
 		}
 		payload.length = int(part.length)
 		if err := c.readFull(payload.data()); err != nil {

@@ -16,58 +16,58 @@ import (
 
 func TestSecretAuthenticatesClient(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.mustAttach(writer)
+	c := f.mustConnect(writer)
 	f.must(c.write(4096, "hello"))
 	f.checkOnDisk(4096, "hello")
 	if c.size != testSize || c.flags&volumeReadOnly != 0 {
-		t.Errorf("a writer is told size %d and flags %#x", c.size, c.flags)
+		t.Errorf("read-write client got size %d and flags %#x", c.size, c.flags)
 	}
-	r := f.mustAttach(reader)
+	r := f.mustConnect(reader)
 	if got, err := r.read(4096, 5); err != nil || got != "hello" {
-		t.Errorf("a reader reads %q, %v", got, err)
+		t.Errorf("read-only client: read() = %q, %v", got, err)
 	}
 	if err := r.write(4096, "no"); r.flags&volumeReadOnly == 0 || err == nil {
-		t.Errorf("a reader is told flags %#x, and its write is answered with %v", r.flags, err)
+		t.Errorf("read-only client got flags %#x, and write() = %v", r.flags, err)
 	}
 	f.checkOnDisk(4096, "hello")
 	for what, name := range map[string]string{
-		"a wrong secret":          testVolume + "/" + writer + "x",
-		"the start of a secret":   testVolume + "/" + writer[:4],
-		"an empty secret":         testVolume + "/",
-		"no secret":               testVolume,
-		"no name":                 "",
-		"a secret without volume": "/" + writer,
-		"the secret elsewhere":    "0198c000-0000-7000-8000-000000000002/" + writer,
-		"a path":                  testVolume + "/" + writer + "/..",
+		"a wrong secret":                 testVolume + "/" + writer + "x",
+		"a prefix of the secret":         testVolume + "/" + writer[:4],
+		"an empty secret":                testVolume + "/",
+		"no secret":                      testVolume,
+		"no name":                        "",
+		"a secret without volume":        "/" + writer,
+		"the secret with another volume": "0198c000-0000-7000-8000-000000000002/" + writer,
+		"a path":                         testVolume + "/" + writer + "/..",
 	} {
-		if _, err := f.attach(name); err == nil || !strings.Contains(err.Error(), "0x80000006") {
-			t.Errorf("%s is answered with %v, want the answer to an unknown name", what, err)
+		if _, err := f.connectToExport(name); err == nil || !strings.Contains(err.Error(), "0x80000006") {
+			t.Errorf("%s: attach() = %v, want the error for an unknown export", what, err)
 		}
 	}
 }
 
 func TestRulesAreReplaced(t *testing.T) {
 	f := newFixture(t, nil)
-	w, r := f.mustAttach(writer), f.mustAttach(reader)
+	w, r := f.mustConnect(writer), f.mustConnect(reader)
 	f.spec.Rules = []cairn.AccessRule{userRule("reader", reader, cairn.AccessRO), userRule("other", "other", cairn.AccessRW)}
 	f.mustExport()
-	f.checkDisconnected("a client whose rule is gone", w)
+	f.checkDisconnected("a client whose rule was removed", w)
 	if _, err := r.read(0, 1); err != nil {
-		t.Errorf("a client whose rule stayed: %v", err)
+		t.Errorf("a client whose rule is unchanged: %v", err)
 	}
-	f.mustAttach("other")
+	f.mustConnect("other")
 
 	f.spec.Rules = []cairn.AccessRule{userRule("reader", reader, cairn.AccessRW), userRule("other", "other", cairn.AccessRO)}
 	f.mustExport()
-	if c := f.mustAttach(reader); c.flags&volumeReadOnly != 0 {
-		t.Error("a client that may write now is told that it may not")
+	if c := f.mustConnect(reader); c.flags&volumeReadOnly != 0 {
+		t.Error("a client upgraded to read-write got the read-only flag")
 	}
 	f.spec.Rules[0].State = cairn.RuleDenying
 	f.mustExport()
 	f.checkDisconnected("a client whose rule is being denied", r)
 	f.spec.Rules = nil
 	f.mustExport()
-	if _, err := f.attach(testVolume + "/other"); err == nil {
+	if _, err := f.connectToExport(testVolume + "/other"); err == nil {
 		t.Error("a volume without rules admits a client")
 	}
 }
@@ -84,7 +84,7 @@ func TestExportRejectsInvalidSpecs(t *testing.T) {
 		{"a rule for an address", func(s *drivers.ExportSpec) {
 			s.Rules = []cairn.AccessRule{{Kind: cairn.AccessIP, Who: "127.0.0.1", Level: cairn.AccessRW}}
 		}, cairn.ErrInvalid},
-		{"a device that is gone", func(s *drivers.ExportSpec) { s.Root += "x" }, cairn.ErrNotFound},
+		{"missing device", func(s *drivers.ExportSpec) { s.Root += "x" }, cairn.ErrNotFound},
 		{"a directory", func(s *drivers.ExportSpec) { s.Root = t.TempDir() }, cairn.ErrInvalid},
 		{"a device smaller than the volume", func(s *drivers.ExportSpec) { s.Size++ }, cairn.ErrPrecondition},
 		{"an old epoch", func(s *drivers.ExportSpec) { s.Epoch-- }, cairn.ErrStale},
@@ -100,12 +100,12 @@ func TestExportRejectsInvalidSpecs(t *testing.T) {
 	if _, err := New(Config{}); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("an exporter without TLS or plain connections: %v", err)
 	}
-	f.mustAttach(writer)
+	f.mustConnect(writer)
 }
 
 func TestExportSnapshotAlongsideVolume(t *testing.T) {
 	f := newFixture(t, nil)
-	f.must(f.mustAttach(writer).write(0, "live"))
+	f.must(f.mustConnect(writer).write(0, "live"))
 	snapshot := f.spec
 	// The snapshot predates a resize, so it is smaller than the volume.
 	snapshot.ID.Snapshot, snapshot.Root = "0198c000-0000-7000-8000-0000000000c1", f.createFile("snapshot", testSize/2)
@@ -113,9 +113,9 @@ func TestExportSnapshotAlongsideVolume(t *testing.T) {
 	at, err := f.e.Export(f.ctx, snapshot)
 	f.must(err)
 	if want := "nbd://127.0.0.1:10809/0198c000-0000-7000-8000-0000000000c1"; at[0].URL != want || !at[0].ReadOnly {
-		t.Errorf("a snapshot is at %+v, want %s", at[0], want)
+		t.Errorf("snapshot location = %+v, want %s", at[0], want)
 	}
-	c, err := f.attach(string(snapshot.ID.Snapshot) + "/" + writer)
+	c, err := f.connectToExport(string(snapshot.ID.Snapshot) + "/" + writer)
 	f.must(err)
 	if got, err := c.read(0, 4); got != "\x00\x00\x00\x00" || err != nil || c.size != testSize/2 {
 		t.Errorf("a snapshot of %d bytes has %q, %v", c.size, got, err)
@@ -132,7 +132,7 @@ func TestExportSnapshotAlongsideVolume(t *testing.T) {
 // read-only ones, when a node has several replicas of a volume.
 func TestActiveReplicaIsPreferred(t *testing.T) {
 	f := newFixture(t, nil)
-	f.must(f.mustAttach(writer).write(0, "active"))
+	f.must(f.mustConnect(writer).write(0, "active"))
 	for _, id := range []cairn.ReplicaID{"0198c000-0000-7000-8000-0000000000a0", "0198c000-0000-7000-8000-0000000000a2"} {
 		other := f.spec
 		other.ID.Replica, other.Root, other.ReadOnly, other.Epoch = id, f.createFile(string(id), testSize), true, 9
@@ -140,7 +140,7 @@ func TestActiveReplicaIsPreferred(t *testing.T) {
 		f.must(err)
 	}
 	for range 10 {
-		if got, err := f.mustAttach(reader).read(0, 6); got != "active" || err != nil {
+		if got, err := f.mustConnect(reader).read(0, 6); got != "active" || err != nil {
 			t.Fatalf("a reader gets %q, %v", got, err)
 		}
 	}
@@ -150,7 +150,7 @@ func TestActiveReplicaIsPreferred(t *testing.T) {
 // up to it.
 func TestVolumeGrows(t *testing.T) {
 	f := newFixture(t, nil)
-	before := f.mustAttach(writer)
+	before := f.mustConnect(writer)
 	if err := before.write(testSize, "x"); err == nil {
 		t.Error("a write beyond the end succeeded")
 	}
@@ -162,37 +162,37 @@ func TestVolumeGrows(t *testing.T) {
 	f.mustExport()
 	f.must(before.write(testSize, "x"))
 	f.checkOnDisk(testSize, "x")
-	if after := f.mustAttach(writer); after.size != 2*testSize {
-		t.Errorf("a new client is told %d bytes", after.size)
+	if after := f.mustConnect(writer); after.size != 2*testSize {
+		t.Errorf("a new client sees a size of %d bytes", after.size)
 	}
 }
 
 func TestUnexportAndFence(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.mustAttach(writer)
+	c := f.mustConnect(writer)
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch)) // Fencing below epoch 4 does not affect epoch 4.
 	f.must(c.write(0, "a"))
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch+1))
-	f.checkDisconnected("a client below the fence", c)
-	if _, err := f.attach(testVolume + "/" + writer); err == nil {
-		t.Error("a client was let in below the fence")
+	f.checkDisconnected("a client of a fenced epoch", c)
+	if _, err := f.connectToExport(testVolume + "/" + writer); err == nil {
+		t.Error("a client was admitted in a fenced epoch")
 	}
 	if _, err := f.e.Export(f.ctx, f.spec); !errors.Is(err, cairn.ErrStale) {
-		t.Errorf("export below the fence: %v", err)
+		t.Errorf("Export(fenced epoch) = %v", err)
 	}
 	f.spec.Epoch++
 	f.mustExport()
-	c = f.mustAttach(writer)
+	c = f.mustConnect(writer)
 	f.must(c.write(0, "b"))
 	f.spec.Epoch++
 	f.mustExport()
 	f.checkDisconnected("a client of an earlier epoch", c)
-	c = f.mustAttach(writer)
+	c = f.mustConnect(writer)
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
-	f.checkDisconnected("a client of a withdrawn volume", c)
+	f.checkDisconnected("a client of an unexported volume", c)
 	if list, err := f.e.Exports(f.ctx); err != nil || len(list) != 0 {
-		t.Errorf("exports after the last was withdrawn: %v, %v", list, err)
+		t.Errorf("Exports() after the last Unexport = %v, %v", list, err)
 	}
 	f.checkOnDisk(0, "b")
 }
@@ -202,7 +202,7 @@ func TestUnexportAndFence(t *testing.T) {
 func TestGuardFailureClosesConnection(t *testing.T) {
 	f := newFixture(t, nil)
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
-		f.must(f.mustAttach(writer).write(0, "yes"))
+		f.must(f.mustConnect(writer).write(0, "yes"))
 		for what, request := range map[string]func(*client) error{
 			"a write":      func(c *client) error { return c.write(0, "no!") },
 			"a flush":      (*client).flush,
@@ -210,14 +210,14 @@ func TestGuardFailureClosesConnection(t *testing.T) {
 			"a long read":  func(c *client) error { _, err := c.read(0, 128<<10); return err },
 		} {
 			f.guard.setCheck(nil)
-			c := f.mustAttach(writer)
+			c := f.mustConnect(writer)
 			f.guard.setCheck(func() error { return cause })
 			if err := request(c); err == nil || strings.Contains(err.Error(), "answered") {
-				t.Errorf("%s that the guard refuses: %v, want no answer", what, err)
+				t.Errorf("%s that the guard rejects: %v, want no reply", what, err)
 			}
 		}
-		if _, err := f.attach(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "0x80000007") {
-			t.Errorf("a client that the guard refuses is told %v", err)
+		if _, err := f.connectToExport(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "0x80000007") {
+			t.Errorf("attach() rejected by the guard = %v", err)
 		}
 		f.guard.setCheck(nil)
 		f.checkOnDisk(0, "yes")
@@ -228,7 +228,7 @@ func TestGuardFailureClosesConnection(t *testing.T) {
 // disk responds. A blocking guard simulates the hung disk.
 func TestCallsTimeOutWhileDiskHangs(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.mustAttach(writer)
+	c := f.mustConnect(writer)
 	hanging, answers := make(chan struct{}), make(chan struct{})
 	f.guard.setCheck(func() error { close(hanging); <-answers; return nil })
 	f.must(c.sendRequest(cmdWrite, 0, 0, 1, "x"))
@@ -263,13 +263,13 @@ func TestQuiesceBlocksWrites(t *testing.T) {
 			if ends == "context" {
 				resume = cancel
 			}
-			w, flusher, r := f.mustAttach(writer), f.mustAttach(writer), f.mustAttach(writer)
+			w, flusher, r := f.mustConnect(writer), f.mustConnect(writer), f.mustConnect(writer)
 			done := make(chan error, 2)
 			go func() { done <- w.write(0, ends) }()
 			go func() { done <- flusher.flush() }()
 			synctest.Wait()
 			if got, err := r.read(0, 1); err != nil || got == ends[:1] || len(done) > 0 {
-				t.Errorf("while writers are held the volume has %q (%v), and %d are answered", got, err, len(done))
+				t.Errorf("while quiesced, the volume contains %q (%v) and %d requests were acknowledged", got, err, len(done))
 			}
 			resume()
 			f.must(errors.Join(<-done, <-done))
@@ -282,7 +282,7 @@ func TestQuiesceBlocksWrites(t *testing.T) {
 // other clients nor Quiesce and Unexport.
 func TestStalledClientBlocksNoOthers(t *testing.T) {
 	f := newFixture(t, nil)
-	stalled := f.mustAttach(writer)
+	stalled := f.mustConnect(writer)
 	f.must(stalled.sendRequest(cmdWrite, flagFUA, 0, 5, "first"))
 	for range 2 * volumeThreads {
 		// The server stops reading at the connection's in-flight limit.
@@ -294,7 +294,7 @@ func TestStalledClientBlocksNoOthers(t *testing.T) {
 	resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 	f.must(err)
 	resume()
-	other := f.mustAttach(writer)
+	other := f.mustConnect(writer)
 	f.must(other.write(0, "other"))
 	if got, err := other.read(0, 128<<10); err != nil || got[:5] != "other" {
 		t.Errorf("another client reads %.5q, %v", got, err)
@@ -315,20 +315,20 @@ func TestHandshakeTimesOut(t *testing.T) {
 			}
 		}
 		if took := time.Since(start); took != handshakeTimeout {
-			t.Errorf("a silent client was cut after %v", took)
+			t.Errorf("an idle client was disconnected after %v", took)
 		}
 	})
 }
 
 func TestSecretsAreNotLogged(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.mustAttach(writer)
-	_, _ = f.attach(testVolume + "/wrong-" + writer)
+	c := f.mustConnect(writer)
+	_, _ = f.connectToExport(testVolume + "/wrong-" + writer)
 	_, err := c.Write(make([]byte, requestSize)) // invalid request magic
 	f.must(err)
 	f.checkDisconnected("a client that breaks the protocol", c)
 	f.served.Wait()
 	if text := f.log.String(); strings.Contains(text, writer) || !strings.Contains(text, "broke the protocol") {
-		t.Errorf("the log has %s", text)
+		t.Errorf("unexpected log: %s", text)
 	}
 }

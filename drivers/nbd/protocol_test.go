@@ -129,12 +129,12 @@ func TestProtocolViolationClosesConnection(t *testing.T) {
 	f := newFixture(t, nil)
 	start := "< \"NBDMAGIC\" \"IHAVEOPT\" 0003\n"
 	for name, input := range map[string]string{
-		"unknown client flags":    "> 00000007",
-		"no option":               "> 00000003 0000000000000000 00000007 00000000",
-		"a huge option":           "> 00000003 opt 00000063 00010000",
-		"an option before it may": "> 00000000 opt 00000003 00000000",
-		"options without end":     "> 00000003" + strings.Repeat("\n> opt 00000003 00000000\n< rep 00000003 00000001 00000000", maxOptions),
-		"a write longer than it may be": "> 00000001 opt 00000001 0000002f \"" + testVolume + "/" + writer + "\"\n< 0000000000100000 0d6d 124*00\n" +
+		"unknown client flags":          "> 00000007",
+		"invalid option magic":          "> 00000003 0000000000000000 00000007 00000000",
+		"a huge option":                 "> 00000003 opt 00000063 00010000",
+		"option without fixed newstyle": "> 00000000 opt 00000003 00000000",
+		"too many options":              "> 00000003" + strings.Repeat("\n> opt 00000003 00000000\n< rep 00000003 00000001 00000000", maxOptions),
+		"oversized write": "> 00000001 opt 00000001 0000002f \"" + testVolume + "/" + writer + "\"\n< 0000000000100000 0d6d 124*00\n" +
 			"> req 0000 0001 0000000000000001 0000000000000000 02000001",
 	} {
 		t.Run(name, func(t *testing.T) {

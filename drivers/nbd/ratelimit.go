@@ -15,7 +15,8 @@ const burst = 100 * time.Millisecond
 // that exceeds the burst size.
 type rateLimiter struct {
 	mu sync.Mutex
-	// The times at which the operation rate and the byte rate cover all admitted requests.
+	// operations and bytes are the times at which the operation rate and the byte rate cover all
+	// admitted requests.
 	operations, bytes time.Time
 }
 

@@ -27,7 +27,7 @@ func TestRateLimit(t *testing.T) {
 				f := newFixture(t, nil)
 				f.spec.Rate = c.rate
 				f.mustExport()
-				one, other := f.mustAttach(writer), f.mustAttach(writer)
+				one, other := f.mustConnect(writer), f.mustConnect(writer)
 				start := time.Now()
 				for i := range 20 {
 					f.must(one.write(uint64(i%8)*piece, strings.Repeat("x", piece)))
@@ -57,7 +57,7 @@ func TestRateLimitDoesNotDelayUnexport(t *testing.T) {
 		f := newFixture(t, nil)
 		f.spec.Rate = cairn.Rate{Bytes: 1}
 		f.mustExport()
-		c := f.mustAttach(writer)
+		c := f.mustConnect(writer)
 		f.must(c.write(0, "much"))
 		f.must(c.sendRequest(cmdRead, 0, 0, 1<<10, ""))
 		synctest.Wait()

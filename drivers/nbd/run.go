@@ -16,8 +16,8 @@ const (
 	maxStatusExtents = 4096
 )
 
-// execute runs a valid request and sends its reply.
-func (c *connection) execute(q request, payload *buffer) {
+// executeRequest runs a valid request and sends its reply.
+func (c *connection) executeRequest(q request, payload *buffer) {
 	switch q.command {
 	case cmdRead:
 		c.executeRead(q)
@@ -84,7 +84,7 @@ func (c *connection) replyResult(q request, err error) {
 		c.replyDeviceError(q, err)
 		return
 	}
-	c.send(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, codeOK))
+	c.sendReplies(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, codeOK))
 }
 
 // replyDeviceError logs a device error and sends its error code to the client.
@@ -111,7 +111,7 @@ func (c *connection) appendDataHeader(b []byte, q request, offset uint64, length
 func (c *connection) executeRead(q request) {
 	if q.length == 0 {
 		if c.structured {
-			c.send(appendChunkHeader(nil, q.cookie, chunkNone, chunkDone, 0))
+			c.sendReplies(appendChunkHeader(nil, q.cookie, chunkNone, chunkDone, 0))
 		} else {
 			c.replyResult(q, nil)
 		}
@@ -161,7 +161,7 @@ func (c *connection) sendExtent(q request, offset uint64, part extent, flags uin
 	if part.hole {
 		b := appendChunkHeader(make([]byte, 0, chunkSize+12), q.cookie, chunkHole, flags, 12)
 		b = binary.BigEndian.AppendUint64(b, offset)
-		c.send(binary.BigEndian.AppendUint32(b, uint32(part.length)))
+		c.sendReplies(binary.BigEndian.AppendUint32(b, uint32(part.length)))
 		return true
 	}
 	reply := c.buffers.get(int(part.length))
@@ -170,7 +170,7 @@ func (c *connection) sendExtent(q request, offset uint64, part extent, flags uin
 		c.replyDeviceError(q, err)
 		return false
 	}
-	c.send(reply.withHeader(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
+	c.sendReplies(reply.withHeader(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
 	return true
 }
 
@@ -195,5 +195,5 @@ func (c *connection) executeBlockStatus(q request) {
 		b = binary.BigEndian.AppendUint32(b, uint32(e.length))
 		b = binary.BigEndian.AppendUint32(b, state)
 	}
-	c.send(b)
+	c.sendReplies(b)
 }

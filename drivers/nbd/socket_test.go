@@ -50,7 +50,7 @@ func waitUntilPolling(t *testing.T, s *socket) {
 	}
 }
 
-func TestSocketReadsAfterSilence(t *testing.T) {
+func TestSocketReadsAfterIdlePeriod(t *testing.T) {
 	s, client := newBlockingSocketPair(t)
 	for _, word := range []string{"one", "two"} {
 		read := make(chan error, 1)
@@ -80,9 +80,9 @@ func TestSocketCloseWakesReader(t *testing.T) {
 	}
 }
 
-// TestSocketWritesAll checks that a write completes if the client starts reading late, and times
-// out if the client stops reading.
-func TestSocketWritesAll(t *testing.T) {
+// TestSocketWriteWaitsForSlowReader checks that a write completes if the client starts reading
+// late, and times out if the client stops reading.
+func TestSocketWriteWaitsForSlowReader(t *testing.T) {
 	s, client := newBlockingSocketPair(t)
 	sent := make([]byte, 32<<20)
 	for i := range sent {
@@ -95,10 +95,10 @@ func TestSocketWritesAll(t *testing.T) {
 	_, err := io.ReadFull(client, got)
 	must(t, errors.Join(err, <-written))
 	if string(got) != string(sent) {
-		t.Error("the client got something else than was written")
+		t.Error("the client received different data than was written")
 	}
 	must(t, s.SetWriteDeadline(time.Now().Add(20*time.Millisecond)))
 	if n, err := s.Write(sent); !errors.Is(err, os.ErrDeadlineExceeded) || n == len(sent) {
-		t.Errorf("wrote %d bytes to a client that takes none, %v; want %v", n, err, os.ErrDeadlineExceeded)
+		t.Errorf("Write() to a client that does not read = %d, %v; want %v", n, err, os.ErrDeadlineExceeded)
 	}
 }

@@ -54,7 +54,7 @@ type volume struct {
 
 	mu          sync.Mutex
 	connections map[*connection]struct{}
-	closed      bool // new connections are rejected
+	closed      bool // whether new connections are rejected
 }
 
 // openVolume opens a volume's device and applies spec.
@@ -83,7 +83,7 @@ func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 	if current := v.settings.Load(); current != nil {
 		next.size = current.size
 		v.settings.Store(next)
-		if err := v.disconnect(ctx, next.mustDisconnect); err != nil {
+		if err := v.disconnectClients(ctx, next.mustDisconnect); err != nil {
 			return err
 		}
 	}
@@ -140,11 +140,11 @@ func (v *volume) shutdown(ctx context.Context) error {
 	v.mu.Lock()
 	v.closed = true
 	v.mu.Unlock()
-	return v.disconnect(ctx, func(*connection) bool { return true })
+	return v.disconnectClients(ctx, func(*connection) bool { return true })
 }
 
-// disconnect closes the connections that match, and waits for their in-flight requests.
-func (v *volume) disconnect(ctx context.Context, match func(*connection) bool) error {
+// disconnectClients closes the connections that match, and waits for their in-flight requests.
+func (v *volume) disconnectClients(ctx context.Context, match func(*connection) bool) error {
 	v.mu.Lock()
 	var aborted []*connection
 	for c := range v.connections {
