@@ -43,7 +43,7 @@ type lab struct {
 // newLab creates two clients and starts the NFS server, with the shortest grace period and lease
 // that it accepts.
 func newLab(t *testing.T) *lab {
-	nfstest.Eventually(t, "the network of the test before is gone", func() bool { return nfstest.Absent("/sys/class/net/lab-n1") })
+	nfstest.Eventually(t, "removal of the previous test's network", func() bool { return nfstest.Absent("/sys/class/net/lab-n1") })
 	l := &lab{t, netlab.New(t, 2)}
 	l.mustRun("ip", "address", "add", server4.String()+"/24", "dev", "lab0")
 	l.mustRun("ip", "address", "add", server6.String()+"/64", "dev", "lab0", "nodad")
@@ -75,7 +75,7 @@ func (l *lab) stopServer() {
 func (l *lab) stopMountd() {
 	l.Helper()
 	l.mustRun("pkill", "-x", "rpc.mountd")
-	nfstest.Eventually(l.T, "the end of rpc.mountd", func() bool {
+	nfstest.Eventually(l.T, "exit of rpc.mountd", func() bool {
 		_, err := tool.NewMachine().Run(l.Context(), tool.Cmd{Name: "pgrep", Args: []string{"-x", "rpc.mountd"}})
 		return err != nil
 	})
@@ -165,7 +165,7 @@ func (l *lab) mustUnexport(e drivers.Exporter, id drivers.ExportID) {
 	ctx, cancel := context.WithTimeout(l.Context(), callTimeout)
 	defer cancel()
 	if err := e.Unexport(ctx, id); err != nil {
-		l.Fatalf("%v\nwhat the server knows:\n%s", err, l.mustRun("sh", "-c", `cat /proc/fs/nfsd/exports /proc/net/rpc/nfsd.*/content /proc/fs/nfsd/clients/*/states
+		l.Fatalf("%v\nserver state:\n%s", err, l.mustRun("sh", "-c", `cat /proc/fs/nfsd/exports /proc/net/rpc/nfsd.*/content /proc/fs/nfsd/clients/*/states
 			grep -E "cairn|zfs|tmpfs" /proc/self/mountinfo; true`))
 	}
 }

@@ -17,11 +17,11 @@ func FuzzExportfs(f *testing.F) {
 		}
 		for g := range table {
 			if !strings.HasPrefix(g.path, "/cairn/") {
-				t.Errorf("%q was taken for ours", g.path)
+				t.Errorf("parseExportfs returned %q, which is not below the root", g.path)
 			}
 		}
 		if list := diffTables(table, table); len(list) != 0 {
-			t.Errorf("%v to stay as it is", list)
+			t.Errorf("diff of a table with itself = %v, want none", list)
 		}
 	})
 }

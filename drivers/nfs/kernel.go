@@ -217,7 +217,7 @@ func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 		case busy == nil:
 			continue // Another mount may remain at or below path.
 		case ctx.Err() != nil:
-			return errBusy(path, ctx, busy)
+			return newBusyMountError(path, ctx, busy)
 		case !isBusy(busy):
 			return busy
 		}
@@ -232,7 +232,7 @@ func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 			}
 		}
 		if sleepContext(ctx, pause) != nil {
-			return errBusy(path, ctx, busy)
+			return newBusyMountError(path, ctx, busy)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func (l *lab) runFioLoad(root, version string) {
 	})
 	l.requireNoError(err)
 	defer func() { l.requireNoError(endless.Kill()) }()
-	nfstest.Eventually(l.T, "the load has written", func() bool {
+	nfstest.Eventually(l.T, "fio has written data", func() bool {
 		info, err := os.Stat(filepath.Join(root, "endless"))
 		return err == nil && info.Size() > 0
 	})
@@ -78,10 +78,10 @@ func (l *lab) runFioLoad(root, version string) {
 	select {
 	case <-endless.Done():
 	case <-time.After(fioTimeout):
-		l.Fatal("a client whose rule is gone goes on")
+		l.Fatal("a client keeps writing after its rule was removed")
 	}
 	if err := endless.Wait(); err == nil || !strings.Contains(output.String(), "Permission denied") && !strings.Contains(output.String(), "Stale file handle") {
-		l.Errorf("the load of a client whose rule is gone: %v; want that it was refused:\n%s", err, &output)
+		l.Errorf("fio after the client's rule was removed: %v; want a rejection:\n%s", err, &output)
 	}
 	l.mustUnexport(e, spec.ID)
 	l.mustRun("sh", "-c", "rm "+filepath.Join(root, "load.*")+" "+filepath.Join(root, "endless"))

@@ -68,7 +68,7 @@ func (l *lab) testContinuousWritesOnLVM(kind string) {
 	waitForProgress := func() {
 		l.Helper()
 		before := size(object.Root)
-		nfstest.Eventually(l.T, "the client goes on writing", func() bool { return size(object.Root) > before+5 })
+		nfstest.Eventually(l.T, "the client keeps writing", func() bool { return size(object.Root) > before+5 })
 	}
 	waitForProgress()
 

@@ -13,12 +13,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// probe sends the server a request that forces it to query rpc.mountd about the client, and returns
-// after any reply. No access rule is needed for that. If the server is not running, it serves no
-// clients and probe does nothing.
+// triggerMountdQuery sends the server a request that forces it to query rpc.mountd about the
+// client, and returns after any reply. No access rule is needed for that. If the server is not
+// running, it serves no clients and triggerMountdQuery does nothing.
 //
-// The server may listen on only some addresses, so probe tries each local one.
-func (k kernel) probe(ctx context.Context, addresses []netip.Addr) error {
+// The server may listen on only some addresses, so each local one is tried.
+func (k kernel) triggerMountdQuery(ctx context.Context, addresses []netip.Addr) error {
 	if err := k.checkRunning(ctx); errors.Is(err, cairn.ErrUnavailable) {
 		return nil
 	} else if err != nil {

@@ -201,7 +201,7 @@ func (e *Exporter) confirmCaches(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := e.kernel.probe(ctx, e.config.ServiceAddresses); err != nil {
+	if err := e.kernel.triggerMountdQuery(ctx, e.config.ServiceAddresses); err != nil {
 		return err
 	}
 	if err := e.kernel.flushCaches(ctx); err != nil {
@@ -279,7 +279,7 @@ func isMountCurrent(all map[string]mounts.Mount, path string, spec drivers.Expor
 	return ok && ours.Device == root.Device
 }
 
-// errBusy returns the timeout error for a mount that clients still keep busy.
-func errBusy(path string, ctx context.Context, err error) error {
+// newBusyMountError returns the timeout error for a mount that clients still keep busy.
+func newBusyMountError(path string, ctx context.Context, err error) error {
 	return fmt.Errorf("%s: requests in progress, or files that clients hold: %w: %w: %w", path, cairn.ErrTimeout, context.Cause(ctx), err)
 }

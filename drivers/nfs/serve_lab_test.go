@@ -86,10 +86,10 @@ func testUnexportFreesDataset(l *lab) {
 		spec.Rules = []cairn.AccessRule{newIPRule(other.IPv4.String(), cairn.AccessRW)}
 		l.mustExport(e, spec)
 		if _, err := c.Read(t.Context(), at, "hello"); !errors.Is(err, cairn.ErrDenied) && !errors.Is(err, cairn.ErrStale) {
-			t.Errorf("read by a mounted client whose rule is gone: %v; want a refusal", err)
+			t.Errorf("read by a mounted client after its rule was removed: %v; want a rejection", err)
 		}
 		if _, err := open.WriteAt([]byte("late"), 0); err == nil && open.Sync() == nil {
-			t.Error("a mounted client whose rule is gone wrote to a file that it had open")
+			t.Error("a mounted client wrote to an open file after its rule was removed")
 		}
 		spec.Rules = []cairn.AccessRule{newIPRule(client.IPv4.String(), cairn.AccessRO)}
 		l.mustExport(e, spec)
@@ -211,7 +211,8 @@ func testAutomountedSnapshots(l *lab) {
 	l.mustUnexport(e, live.ID)
 	l.requireNoError(os.Remove(below))
 	l.mustExport(e, live)
-	// ZFS does this after some minutes, and cannot remount the snapshot while it is exported.
+	// ZFS unmounts an automounted snapshot after some minutes, and cannot remount it while it is
+	// exported.
 	l.mustRun("umount", snap.Root)
 	c := nfstest.New(t, node, "4.2")
 	l.expectFileContent(c, old, "hello", "world")
@@ -287,15 +288,15 @@ func testRejectsInvalidSpecs(l *lab) {
 		change func(*drivers.ExportSpec)
 		want   error
 	}{
-		{"a directory of a file system", func(s *drivers.ExportSpec) { s.Root = t.TempDir() }, cairn.ErrNotSupported},
-		{"a directory of a mount", func(s *drivers.ExportSpec) {
+		{"plain directory", func(s *drivers.ExportSpec) { s.Root = t.TempDir() }, cairn.ErrNotSupported},
+		{"subdirectory of a mount", func(s *drivers.ExportSpec) {
 			s.Root = filepath.Join(own, "sub")
 			l.requireNoError(os.MkdirAll(s.Root, 0o755))
 		}, cairn.ErrNotSupported},
 		{"a file system without handles", func(s *drivers.ExportSpec) { s.Root = "/proc" }, cairn.ErrNotSupported},
 		{"no root", func(s *drivers.ExportSpec) { s.Root = "/no/such/root" }, cairn.ErrNotFound},
 		{"a user rule", func(s *drivers.ExportSpec) { s.Rules[0].Kind = cairn.AccessUser }, cairn.ErrNotSupported},
-		{"a share that is no UUID", func(s *drivers.ExportSpec) { s.Share = "../etc" }, cairn.ErrInvalid},
+		{"share ID is not a UUID", func(s *drivers.ExportSpec) { s.Share = "../etc" }, cairn.ErrInvalid},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -344,13 +345,13 @@ func testExternalChanges(l *lab) {
 			t.Errorf("%s: Exports: %+v, %v; want the export", what, list, err)
 		}
 		if text, err := os.ReadFile(config.ExportsFile); err != nil || string(text) != string(good) {
-			t.Errorf("%s: the exports file is not what it was: %v\n%s", what, err, text)
+			t.Errorf("%s: the exports file was not restored: %v\n%s", what, err, text)
 		}
 		if got := readOwnGrants(); got != table {
 			t.Errorf("%s: the table is\n%s\nand was\n%s", what, got, table)
 		}
 		if all := l.mustRun("exportfs", "-s"); !strings.Contains(all, theirs+" ") {
-			t.Errorf("%s: the export of others is gone:\n%s", what, all)
+			t.Errorf("%s: a foreign export was removed:\n%s", what, all)
 		}
 		l.expectFileContent(c, at, "hello", "world")
 	}
@@ -361,9 +362,9 @@ func testExternalChanges(l *lab) {
 	l.mustRun("exportfs", "-i", "-o", "rw,fsid=99", "10.77.0.2:"+filepath.Join(config.Root, string(shareID)))
 	expectIntact("after the table was edited")
 	l.mustRun("exportfs", "-u", l.net.Nodes[0].IPv4.String()+":"+filepath.Join(config.Root, string(shareID)))
-	expectIntact("after a grant was taken from the table")
+	expectIntact("after a grant was removed from the table")
 	l.mustRun("exportfs", "-a")
-	expectIntact("after others have read all files")
+	expectIntact("after another program reloaded all exports files")
 	l.requireNoError(os.Remove(config.ExportsFile))
 	expectIntact("after the file was removed")
 
@@ -389,7 +390,7 @@ func testExternalChanges(l *lab) {
 		t.Errorf("Exports without the mount: %+v, %v; want the export without rules", list, err)
 	}
 	l.mustExport(e, spec)
-	expectIntact("after the mount was taken away")
+	expectIntact("after the mount was removed")
 
 	again, err := nfs.New(config) // Simulate a restart of Cairn.
 	l.requireNoError(err)
@@ -426,7 +427,7 @@ func testFenceWithUnwritableFile(l *lab) {
 		t.Errorf("Fence: %v; want an error about the exports file", err)
 	}
 	if err := c.Write(t.Context(), at, "after", []byte("x")); err == nil || !nfstest.Absent(filepath.Join(spec.Root, "after")) {
-		t.Errorf("a write below the fence: %v; want that it is refused", err)
+		t.Errorf("write in a fenced epoch: %v; want a rejection", err)
 	}
 	if !nfstest.Absent(filepath.Join(config.Root, string(shareID))) {
 		t.Error("the mount is still there")
@@ -434,7 +435,7 @@ func testFenceWithUnwritableFile(l *lab) {
 	l.requireNoError(os.RemoveAll(config.ExportsFile))
 	l.requireNoError(e.Fence(t.Context(), replicaID, 5))
 	if _, err := e.Export(t.Context(), spec); !errors.Is(err, cairn.ErrStale) {
-		t.Errorf("Export below the fence: %v; want cairn.ErrStale", err)
+		t.Errorf("Export(fenced epoch) = %v; want cairn.ErrStale", err)
 	}
 }
 
@@ -471,7 +472,7 @@ func testUnexportWaitsForBusyMount(l *lab) {
 	defer cancel()
 	waiting.onThirdFailure = cancel
 	if err := e.Unexport(ctx, spec.ID); !errors.Is(err, cairn.ErrTimeout) {
-		t.Errorf("Unexport while something is in progress: %v; want cairn.ErrTimeout", err)
+		t.Errorf("Unexport while the mount is busy: %v; want cairn.ErrTimeout", err)
 	}
 	if text := l.mustRun("exportfs", "-s"); text != "" {
 		t.Errorf("in the table:\n%s", text)

@@ -124,9 +124,9 @@ func TestDiffTables(t *testing.T) {
 		run        []string
 	}{
 		{"nothing", table{one: {"hide", "ro", "sync"}}, table{one: ro}, nil},
-		{"another level", table{one: {"hide", "ro", "sync"}}, table{one: rw}, []string{"-i -o rw,sync 10.0.0.1:" + sharePath}},
-		{"grants come first", table{one: rw}, table{two: rw}, []string{"-i -o rw,sync 10.0.0.2:" + sharePath, "-u 10.0.0.1:" + sharePath}},
-		{"levels apart", nil, table{one: ro, two: rw}, []string{"-i -o ro,sync 10.0.0.1:" + sharePath, "-i -o rw,sync 10.0.0.2:" + sharePath}},
+		{"changed level", table{one: {"hide", "ro", "sync"}}, table{one: rw}, []string{"-i -o rw,sync 10.0.0.1:" + sharePath}},
+		{"additions precede removals", table{one: rw}, table{two: rw}, []string{"-i -o rw,sync 10.0.0.2:" + sharePath, "-u 10.0.0.1:" + sharePath}},
+		{"one command per level", nil, table{one: ro, two: rw}, []string{"-i -o ro,sync 10.0.0.1:" + sharePath, "-i -o rw,sync 10.0.0.2:" + sharePath}},
 		{"IPv6", table{three: rw}, nil, []string{"-u [fd00::]/64:" + sharePath}},
 	}
 	for _, tt := range tests {
@@ -151,7 +151,7 @@ func TestDiffTables(t *testing.T) {
 
 func TestSuperblockPattern(t *testing.T) {
 	if got, want := superblockPattern(mounts.Device{Minor: 0x1e}), `superblock: "00:1e:`; got != want {
-		t.Errorf("inStates: %s; want %s", got, want)
+		t.Errorf("superblockPattern() = %s; want %s", got, want)
 	}
 }
 
@@ -161,9 +161,9 @@ func TestConfigValidation(t *testing.T) {
 		change func(*Config)
 		want   error
 	}{
-		{"as it is", func(*Config) {}, nil},
+		{"valid config", func(*Config) {}, nil},
 		{"root is relative", func(c *Config) { c.Root = "srv" }, cairn.ErrInvalid},
-		{"root with a blank", func(c *Config) { c.Root = "/srv *(rw)" }, cairn.ErrInvalid},
+		{"root with a space", func(c *Config) { c.Root = "/srv *(rw)" }, cairn.ErrInvalid},
 		{"root not clean", func(c *Config) { c.Root = "/srv/../etc" }, cairn.ErrInvalid},
 		{"a file that exportfs does not read", func(c *Config) { c.ExportsFile = "/etc/exports.d/cairn" }, cairn.ErrInvalid},
 		{"no addresses", func(c *Config) { c.ServiceAddresses = nil }, cairn.ErrInvalid},

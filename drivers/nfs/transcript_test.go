@@ -54,14 +54,14 @@ func exerciseTools(t *testing.T, run tool.Runner, hold, release func()) {
 	// For an unresolvable host, exportfs exits with 0 and does nothing.
 	_, err := k.applyTable(t.Context(), "/srv/cairn", table{{sharePath, "no-such-host.invalid"}: rw})
 	if !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "Failed to resolve") {
-		t.Errorf("a grant that exportfs does not take: %v; want cairn.ErrUnavailable and what it says", err)
+		t.Errorf("applyTable(unresolvable host) = %v; want cairn.ErrUnavailable with exportfs's message", err)
 	}
 
 	expectFailure := func(what string, err error) {
 		t.Helper()
 		var exit *tool.ExitError
 		if !errors.As(err, &exit) || isBusy(err) {
-			t.Errorf("%s: %v; want an exit that is not taken for busy", what, err)
+			t.Errorf("%s: %v; want an exit error that is not classified as busy", what, err)
 		}
 	}
 	_, err = run.Run(t.Context(), tool.Cmd{Name: "exportfs", Args: change{grants: []grant{other}}.exportfsArgs()})
@@ -73,7 +73,7 @@ func exerciseTools(t *testing.T, run tool.Runner, hold, release func()) {
 	umount := tool.Cmd{Name: "umount", Args: []string{"-i", sharePath}}
 	hold()
 	if _, err := run.Run(t.Context(), umount); !isBusy(err) {
-		t.Errorf("unmount what is in use: %v; want busy", err)
+		t.Errorf("unmount of a busy mount: %v; want busy", err)
 	}
 	release()
 	if _, err := run.Run(t.Context(), umount); err != nil {

@@ -88,7 +88,7 @@ func TestCallDecodesReplies(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, _, err := newScriptedConn(t).Call(ended, Op(24)); !errors.Is(err, context.Canceled) {
-		t.Errorf("after the end of the context: %v", err)
+		t.Errorf("Call(cancelled context) = %v", err)
 	}
 }
 
@@ -113,6 +113,6 @@ func TestIsDirectory(t *testing.T) {
 
 func TestProbeRejectsHostName(t *testing.T) {
 	if err := Probe(t.Context(), "n1:/srv"); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("a name: %v, want cairn.ErrInvalid", err)
+		t.Errorf("Probe(host name) = %v, want cairn.ErrInvalid", err)
 	}
 }
