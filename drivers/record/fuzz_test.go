@@ -17,7 +17,7 @@ func FuzzParse(f *testing.F) {
 		lines := r.Lines()
 		again, damage := record.Parse(lines)
 		if len(damage) > 0 || !bytes.Equal(again.Lines(), lines) {
-			t.Errorf("%s\nis read as\n%s\nwith %v", lines, again.Lines(), damage)
+			t.Errorf("%s\nparses as\n%s\nwith damage %v", lines, again.Lines(), damage)
 		}
 	})
 }

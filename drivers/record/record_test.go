@@ -50,7 +50,7 @@ func TestLinesParseRoundTrip(t *testing.T) {
 
 	text := string(r.Lines())
 	if lines := strings.Count(text, "\n"); lines != 4 {
-		t.Errorf("%d lines for 3 exports and a fence: what is in a path or a rule has broken out:\n%s", lines, text)
+		t.Errorf("%d lines for 3 exports and a fence; a path or rule was not escaped:\n%s", lines, text)
 	}
 	again, damage := record.Parse([]byte("/a line of the server *(rw)\n" + text + "# a comment\n"))
 	if len(damage) > 0 || !reflect.DeepEqual(again, r) {
@@ -63,15 +63,15 @@ func TestParseSkipsCorruptLines(t *testing.T) {
 	mustPut(t, r, newExportSpec(replicaA, 4))
 	good := string(r.Lines())
 	for name, line := range map[string]string{
-		"cut off":         good[:len(good)/2],
-		"not JSON":        "# cairn: rw for everybody",
-		"nothing":         "# cairn: {}",
-		"unknown field":   `# cairn: {"Fence":{"Replica":"` + string(replicaB) + `","Below":1,"Above":2}}`,
-		"path for an ID":  strings.ReplaceAll(good, string(share), "../../../etc/0198c000-0000-7000-8000"),
-		"upper case":      strings.ReplaceAll(good, string(share), strings.ToUpper(string(share))),
-		"rule of a user":  strings.ReplaceAll(good, `"Kind":"ip"`, `"Kind":"user"`),
-		"rule of options": strings.ReplaceAll(good, "10.0.0.0/8", "*(rw)"),
-		"fence of a path": `# cairn: {"Fence":{"Replica":"/","Below":1}}`,
+		"cut off":                  good[:len(good)/2],
+		"not JSON":                 "# cairn: rw for everybody",
+		"empty object":             "# cairn: {}",
+		"unknown field":            `# cairn: {"Fence":{"Replica":"` + string(replicaB) + `","Below":1,"Above":2}}`,
+		"path for an ID":           strings.ReplaceAll(good, string(share), "../../../etc/0198c000-0000-7000-8000"),
+		"upper case":               strings.ReplaceAll(good, string(share), strings.ToUpper(string(share))),
+		"user rule":                strings.ReplaceAll(good, `"Kind":"ip"`, `"Kind":"user"`),
+		"export options as client": strings.ReplaceAll(good, "10.0.0.0/8", "*(rw)"),
+		"path as fenced replica":   `# cairn: {"Fence":{"Replica":"/","Below":1}}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, damage := record.Parse([]byte(strings.TrimSuffix(line, "\n") + "\n"))
@@ -112,8 +112,8 @@ func TestServedPrefersWritableThenNewerEpoch(t *testing.T) {
 		specs []drivers.ExportSpec
 		want  cairn.ReplicaID
 	}{
-		{"the writable one", []drivers.ExportSpec{readOnly, writable}, replicaA},
-		{"then the higher epoch", []drivers.ExportSpec{writable, newer}, replicaB},
+		{"writable wins", []drivers.ExportSpec{readOnly, writable}, replicaA},
+		{"higher epoch wins", []drivers.ExportSpec{writable, newer}, replicaB},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -137,7 +137,7 @@ func TestExportNumbersAreUniqueAndStable(t *testing.T) {
 		mustPut(t, r, s)
 		e, _ := r.Entry(s.ID)
 		if e.Number == 0 || used[e.Number] {
-			t.Fatalf("export %d has the number %d: 0, or of another", i, e.Number)
+			t.Fatalf("export %d has number %d, which is zero or a duplicate", i, e.Number)
 		}
 		used[e.Number] = true
 	}
@@ -147,12 +147,12 @@ func TestExportNumbersAreUniqueAndStable(t *testing.T) {
 	s.Rules = nil
 	mustPut(t, r, s)
 	if after, _ := r.Entry(s.ID); after.Number != before.Number {
-		t.Error("a change of rules changed the number, and so clients' handles")
+		t.Error("a rule change altered the export number, which invalidates file handles")
 	}
 	s.Root = "/elsewhere"
 	mustPut(t, r, s)
 	if after, _ := r.Entry(s.ID); after.Number == before.Number {
-		t.Error("another root has the number of the one before: Ganesha would go on serving that")
+		t.Error("a new root reuses the previous export number, so Ganesha would keep serving the old root")
 	}
 }
 
@@ -166,11 +166,11 @@ func TestClientsResolvesOverlappingRules(t *testing.T) {
 		{"none", "", false, ""},
 		{"host and network", "rw 10.0.0.7, ro 10.1.0.0/16", false, "rw 10.0.0.7, ro 10.1.0.0/16"},
 		{"IPv6", "ro fd00::/64, rw fd00:1::7", false, "ro fd00::/64, rw fd00:1::7"},
-		{"everybody", "rw 0.0.0.0/0, ro ::/0", false, "rw 0.0.0.0/1, rw 128.0.0.0/1, ro ::/1, ro 8000::/1"},
-		{"half of all", "ro 0.0.0.0/0, rw 0.0.0.0/1", false, "rw 0.0.0.0/1, ro 128.0.0.0/1"},
-		{"the same twice", "ro 10.0.0.0/8, rw 10.0.0.0/8", false, "rw 10.0.0.0/8"},
-		{"a reader within writers", "rw 10.0.0.0/8, ro 10.0.0.7", false, "rw 10.0.0.0/8"},
-		{"a writer within readers", "ro 10.0.0.0/30, rw 10.0.0.2", false, "ro 10.0.0.0/31, rw 10.0.0.2, ro 10.0.0.3"},
+		{"all addresses", "rw 0.0.0.0/0, ro ::/0", false, "rw 0.0.0.0/1, rw 128.0.0.0/1, ro ::/1, ro 8000::/1"},
+		{"half of the address space", "ro 0.0.0.0/0, rw 0.0.0.0/1", false, "rw 0.0.0.0/1, ro 128.0.0.0/1"},
+		{"duplicate network", "ro 10.0.0.0/8, rw 10.0.0.0/8", false, "rw 10.0.0.0/8"},
+		{"ro host in rw network", "rw 10.0.0.0/8, ro 10.0.0.7", false, "rw 10.0.0.0/8"},
+		{"rw host in ro network", "ro 10.0.0.0/30, rw 10.0.0.2", false, "ro 10.0.0.0/31, rw 10.0.0.2, ro 10.0.0.3"},
 		{"a read-only export", "rw 10.0.0.0/8, ro 10.0.0.7", true, "ro 10.0.0.0/8"},
 	}
 	for _, tt := range tests {
@@ -264,7 +264,7 @@ func TestClientsRejectsUnsupportedRules(t *testing.T) {
 func TestWriteFileLeavesNoTemporaryFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "cairn.exports")
 	if text, err := record.ReadFile(path); err != nil || text != nil {
-		t.Errorf("ReadFile of what is absent: %q, %v", text, err)
+		t.Errorf("ReadFile(missing file) = %q, %v", text, err)
 	}
 	for _, text := range []string{"one\n", "two\n"} {
 		if err := record.WriteFile(path, []byte(text), 0o600); err != nil {
