@@ -49,7 +49,8 @@ func TestPasswordChangeRevokesIdleSession(t *testing.T) {
 	must(t, before())
 
 	export("new")
-	for range 20 { // Retry, because the old admission file rejects it anyway until smbd reloads.
+	// Try repeatedly, because the old admission file rejects the session anyway until smbd reloads.
+	for range 20 {
 		if after() == nil {
 			t.Fatal("a session with the old password opens the share")
 		}

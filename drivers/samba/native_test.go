@@ -189,7 +189,7 @@ func TestPreviousVersions(t *testing.T) {
 		version.Root, version.Rules, version.ReadOnly, version.Version = t.TempDir(), nil, true, snapshotTime.UnixNano()
 		must(t, os.WriteFile(filepath.Join(version.Root, "plan"), []byte(text), 0o444))
 		if at := s.mustExport(version); len(at) != 0 {
-			t.Errorf("a snapshot without rules is at %v", at)
+			t.Errorf("a snapshot without rules has locations %v, want none", at)
 		}
 	}
 	listed := s.runSMBClient("allinfo plan")
@@ -200,11 +200,11 @@ func TestPreviousVersions(t *testing.T) {
 		}
 	}
 	if out := s.runSMBClient("get @GMT-2026.12.23-08.00.00/plan -"); !strings.HasPrefix(out, "old") {
-		t.Errorf("the version of a file: %q", out)
+		t.Errorf("previous version of the file = %q", out)
 	}
 	s.keepFileOpen("@GMT-2026.12.23-08.00.00/plan")
 	must(t, s.e.Unexport(t.Context(), drivers.ExportID{Replica: s.spec.ID.Replica, Snapshot: "0198c000-0000-7000-8000-0000000000c0"}))
 	if listed := s.runSMBClient("allinfo plan"); strings.Contains(listed, "08.00.00") || !strings.Contains(listed, "08.00.01") {
-		t.Errorf("after one of two snapshots is gone, clients see\n%s", listed)
+		t.Errorf("versions after one of two snapshots was unexported:\n%s", listed)
 	}
 }

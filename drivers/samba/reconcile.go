@@ -164,7 +164,9 @@ func (e *Exporter) writeConfigFiles() error {
 	if err := errors.Join(write("passwd", users, 0o644), write("group", groups, 0o644), write("smbpasswd", secrets, 0o600)); err != nil {
 		return err
 	}
-	revoked, err := e.revocations.recordAccounts(accounts) // Only now can no new process read an old password.
+	// Record the revocations after the files are written, when no new process can read an old
+	// password.
+	revoked, err := e.revocations.recordAccounts(accounts)
 	if err != nil {
 		return err
 	}

@@ -164,7 +164,7 @@ func (e *Exporter) CheckPool(info drivers.Info) error {
 // cairn.ErrStale for an epoch below the exported or fenced one, cairn.ErrUnavailable with Samba's
 // last log lines if smbd is not running, and the guard's error if the guard rejects the export.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	if err := e.export(ctx, spec); err != nil {
+	if err := e.applyExport(ctx, spec); err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
 	if len(spec.Rules) == 0 && spec.Version != 0 {
@@ -173,7 +173,7 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	return e.config.exportLocations(spec), nil
 }
 
-func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
+func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) error {
 	if err := e.validateSpec(spec); err != nil {
 		return err
 	}
@@ -296,7 +296,7 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 // cause.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	smbd, group := e.server.pids()
-	// This prunes the records of exited processes.
+	// Listing the sessions removes the records of exited processes.
 	if _, err := listSessionPIDs(e.server.dir, "", group); err != nil && group != 0 {
 		return nil, fmt.Errorf("exports: %w", err)
 	}

@@ -33,11 +33,12 @@ type server struct {
 	port        uint16
 	logger      *slog.Logger
 
-	mu        sync.Mutex
-	changed   chan struct{} // closed whenever a field below changes
-	process   *tool.Process
-	group     int  // process group ID; 0 once all its processes have exited
-	canReload bool // smbd handles SIGHUP; earlier, the signal would kill it
+	mu      sync.Mutex
+	changed chan struct{} // closed whenever a field below changes
+	process *tool.Process
+	group   int // process group ID; 0 once all its processes have exited
+	// canReload is set once smbd handles SIGHUP. Before that, the signal would kill it.
+	canReload bool
 	ready     bool
 	failure   error // why smbd is down; nil before the first start and while it runs
 	logTail   []string

@@ -32,6 +32,6 @@ func TestListGroupProcesses(t *testing.T) {
 		t.Error("the process has not been killed")
 	}
 	if got, err := listGroupProcesses(group, ""); err != nil || got != nil {
-		t.Errorf("members of a group that has ended: %v, %v", got, err)
+		t.Errorf("listGroupProcesses(exited group) = %v, %v", got, err)
 	}
 }

@@ -106,6 +106,6 @@ func TestPortIsNotSharedWithAnotherSamba(t *testing.T) {
 	must(t, err)
 	defer first.Close()
 	if _, err := e.Export(t.Context(), s.spec); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "that Cairn has not started") {
-		t.Errorf("export beside a server that started earlier: %v", err)
+		t.Errorf("Export() while another server has the port = %v", err)
 	}
 }

@@ -85,7 +85,7 @@ func TestTorture(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("smbtorture: %d tests pass here and there, %d of %d here", passed, countSuccesses(ours), len(ours))
+	t.Logf("smbtorture: %d tests pass on both servers, %d of %d on Cairn", passed, countSuccesses(ours), len(ours))
 	if passed == 0 {
 		t.Error("smbtorture has run nothing")
 	}
