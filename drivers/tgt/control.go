@@ -52,9 +52,9 @@ type request struct {
 	Session    uint64
 	LUN        uint64
 	Connection uint32
-	_          [2]uint32 // host number and device type; type 0 is a disk
+	_          [2]uint32 // unused fields: host number and device type; type 0 is a disk
 	Direction  uint32
-	_          [2]uint32 // pack, force
+	_          [2]uint32 // unused fields: pack and force
 }
 
 // errorCode is the error in a response from tgtd, as numbered in tgtadm_error.h.

@@ -46,8 +46,8 @@ func newDaemon(c controlSocket, config Config) *daemon {
 // pollInterval is how often to poll tgtd, which sends no notifications.
 const pollInterval = 10 * time.Millisecond
 
-// poll calls done until it returns true or an error, or ctx is done.
-func poll(ctx context.Context, what string, done func() (bool, error)) error {
+// pollUntil calls done until it returns true or an error, or ctx is done.
+func pollUntil(ctx context.Context, what string, done func() (bool, error)) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
@@ -66,7 +66,7 @@ func poll(ctx context.Context, what string, done func() (bool, error)) error {
 // tgtd silently skips an address that is in use, and falls back to all addresses of the machine.
 func (d *daemon) waitForPortals(ctx context.Context) error {
 	var output string
-	err := poll(ctx, "has not started", func() (bool, error) {
+	err := pollUntil(ctx, "has not started", func() (bool, error) {
 		var err error
 		output, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
 		return err == nil, nil // tgtd creates the socket when it is ready.
@@ -298,7 +298,7 @@ func (d *daemon) removeTarget(ctx context.Context, name string) error {
 		return err
 	}
 	closed := make(map[session]bool)
-	err := poll(ctx, "requests in progress", func() (bool, error) {
+	err := pollUntil(ctx, "requests in progress", func() (bool, error) {
 		if _, err := d.closeConnections(ctx, t, closed); err != nil {
 			return false, err
 		}

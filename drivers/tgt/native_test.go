@@ -126,10 +126,10 @@ func TestNativeRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := h.Write(ctx, 2, 'b'); err != nil {
-		t.Errorf("a write over the restart: %v", err)
+		t.Errorf("write across the restart: %v", err)
 	}
 	if ok, err := h.Read(ctx, 1, 'a'); !ok || err != nil {
-		t.Errorf("what was written before the restart: %t, %v", ok, err)
+		t.Errorf("data written before the restart is intact: %t, %v", ok, err)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestNativeAddressInUse(t *testing.T) {
 	}
 	defer taken.Close()
 	if _, err := e.Export(ctx, newVolumeSpec(t)); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "another server") {
-		t.Errorf("export where another server listens: %v", err)
+		t.Errorf("Export() while another server has the port = %v", err)
 	}
 }
 

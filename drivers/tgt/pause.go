@@ -47,7 +47,7 @@ func (d *daemon) pauseTarget(ctx context.Context, t *target) (noPendingLogins bo
 
 func (d *daemon) closeSessions(ctx context.Context, t *target) error {
 	closed := make(map[session]bool)
-	return poll(ctx, "requests in progress", func() (bool, error) { return d.closeConnections(ctx, t, closed) })
+	return pollUntil(ctx, "requests in progress", func() (bool, error) { return d.closeConnections(ctx, t, closed) })
 }
 
 // awaitLogins reports whether, at some moment within loginTimeout, no login was in progress. tgtd
