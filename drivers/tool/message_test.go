@@ -19,8 +19,8 @@ func TestDiagnoseMapsStderrToSentinel(t *testing.T) {
 		name, script string
 		want, not    error
 	}{
-		{"the first that matches", "echo the moon is full >&2; exit 1", cairn.ErrNoSpace, cairn.ErrInUse},
-		{"another one", "echo the cup is full >&2; exit 1", cairn.ErrInUse, cairn.ErrNoSpace},
+		{"first match wins", "echo the moon is full >&2; exit 1", cairn.ErrNoSpace, cairn.ErrInUse},
+		{"second pattern", "echo the cup is full >&2; exit 1", cairn.ErrInUse, cairn.ErrNoSpace},
 		{"not on stderr", "echo the moon is full; exit 1", nil, cairn.ErrNoSpace},
 		{"killed by a signal", "echo the moon is full >&2; kill -KILL $$", nil, cairn.ErrNoSpace},
 	}

@@ -34,10 +34,10 @@ func TestStartReportsOutputAndExitStatus(t *testing.T) {
 		t.Errorf("output: %q and %q", &out, &errs)
 	}
 	if err := p.Signal(syscall.SIGTERM); err != nil {
-		t.Errorf("Signal after the end: %v", err)
+		t.Errorf("Signal() after exit = %v", err)
 	}
 	if err := p.Kill(); err != nil {
-		t.Errorf("Kill after the end: %v", err)
+		t.Errorf("Kill() after exit = %v", err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestSignalReachesChild(t *testing.T) {
 	}
 	select {
 	case <-p.Done():
-		t.Error("Done before the end")
+		t.Error("Done() is closed before the child exited")
 	default:
 	}
 	if err := p.Signal(syscall.SIGTERM); err != nil {

@@ -30,7 +30,7 @@ func TestStreamCopiesAllBytes(t *testing.T) {
 		t.Errorf("Stream: %+v, %v", result, err)
 	}
 	if sha256.Sum256(out.Bytes()) != sha256.Sum256(data) {
-		t.Errorf("Stream passed on %d bytes that are not the %d given", out.Len(), len(data))
+		t.Errorf("Stream output (%d bytes) differs from its input (%d bytes)", out.Len(), len(data))
 	}
 }
 
@@ -38,7 +38,7 @@ func TestStreamWithOnlyReaderOrWriter(t *testing.T) {
 	m := tool.NewMachine()
 	result, err := m.Stream(t.Context(), shellCmd("wc -c"), strings.NewReader("four"), nil)
 	if err != nil || strings.TrimSpace(string(result.Stdout)) != "4" {
-		t.Errorf("Stream without a writer: %q, %v; want what wc says", result.Stdout, err)
+		t.Errorf("Stream without a writer: %q, %v; want the output of wc", result.Stdout, err)
 	}
 	var out bytes.Buffer
 	cmd := shellCmd("cat")
@@ -62,7 +62,7 @@ func TestStreamReportsErrors(t *testing.T) {
 		{"reader", shellCmd("cat"), io.MultiReader(strings.NewReader("begun"), iotest.ErrReader(errConnectionLost)), io.Discard, errConnectionLost, "read its input"},
 		{"reader, and the tool fails too", shellCmd("cat >&2; exit 3"), iotest.ErrReader(errConnectionLost), io.Discard, errConnectionLost, "exit 3"},
 		{"writer", shellCmd("cat /dev/zero"), strings.NewReader(""), brokenWriter{}, errConnectionLost, "write its output"},
-		{"tool, before it reads", shellCmd("echo no >&2; exit 4"), never, io.Discard, nil, "exit 4: no"},
+		{"tool fails before reading", shellCmd("echo no >&2; exit 4"), never, io.Discard, nil, "exit 4: no"},
 		{"too much on stderr", shellCmd("cat /dev/zero >&2"), never, io.Discard, tool.ErrOutput, "outcome unknown"},
 		{"not installed", tool.Cmd{Name: "cairn-no-such-tool"}, never, io.Discard, cairn.ErrNotSupported, "not started"},
 	}

@@ -61,7 +61,7 @@ func quoteIfNeeded(word string) string {
 
 func (c Cmd) redact(text string) string {
 	secrets := slices.Clone(c.Redact)
-	// Longest first, because one secret may contain another.
+	// Replace the longest secrets first, because one secret may contain another.
 	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
 	for _, secret := range secrets {
 		if secret != "" {

@@ -64,7 +64,7 @@ func TestExitErrorHasOutputAndRedactsSecrets(t *testing.T) {
 	}
 	for _, sentinel := range cairn.Sentinels() {
 		if errors.Is(err, sentinel) {
-			t.Errorf("Error: %v is %v; this package cannot know", err, sentinel)
+			t.Errorf("error %v wraps %v, want no sentinel", err, sentinel)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestRunReportsStartFailures(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			if _, err := tool.NewMachine().Run(tt.ctx, tt.cmd); !errors.Is(err, tt.want) || errors.Is(err, cairn.ErrUnknownOutcome) {
-				t.Errorf("Run: %v; want %v and nothing unknown", err, tt.want)
+				t.Errorf("Run() = %v; want %v and no unknown outcome", err, tt.want)
 			}
 		})
 	}
@@ -168,7 +168,7 @@ func TestOutputIsBounded(t *testing.T) {
 	}
 	got, err := m.Run(t.Context(), shellCmd("head -c 1048576 /dev/zero"))
 	if err != nil || !bytes.Equal(got.Stdout, make([]byte, 1<<20)) {
-		t.Errorf("Run of what just fits: %d bytes, %v", len(got.Stdout), err)
+		t.Errorf("Run(output at the limit) = %d bytes, %v", len(got.Stdout), err)
 	}
 }
 
@@ -219,7 +219,7 @@ func readPid(t *testing.T, file string) (pid int) {
 // waitForExit waits until a process that is not our child has exited or is a zombie.
 func waitForExit(t *testing.T, pid int) {
 	t.Helper()
-	eventually(t, "the end of process "+strconv.Itoa(pid), func() bool {
+	eventually(t, "exit of process "+strconv.Itoa(pid), func() bool {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 		return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ESRCH) || bytes.Contains(stat, []byte(") Z "))
 	})
@@ -232,7 +232,7 @@ func TestUninterruptibleToolSurvivesTimeout(t *testing.T) {
 	speaks.Steady, fails.Steady = true, true
 	result, err := m.Run(t.Context(), speaks)
 	if err != nil || string(result.Stdout) != "said\n" || string(result.Stderr) != "complained\n" {
-		t.Errorf("said %q and %q, %v", result.Stdout, result.Stderr, err)
+		t.Errorf("Run() = stdout %q, stderr %q, %v", result.Stdout, result.Stderr, err)
 	}
 	var exit *tool.ExitError
 	if _, err := m.Run(t.Context(), fails); !errors.As(err, &exit) || exit.Code != 5 || string(exit.Stderr) != "no such disk\n" {
@@ -250,12 +250,12 @@ func TestUninterruptibleToolSurvivesTimeout(t *testing.T) {
 	waits := shellCmd(`read -r word <"$1"; echo to nobody; echo "$word" >"$2"`, ask, answer)
 	waits.Steady = true
 	if _, err := m.Run(ctx, waits); !errors.Is(err, cairn.ErrTimeout) {
-		t.Errorf("a tool whose caller has left: %v", err)
+		t.Errorf("Run() after a timeout = %v", err)
 	}
 	if err := os.WriteFile(ask, []byte("on\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(answer); err != nil || string(got) != "on\n" {
-		t.Errorf("it answered %q, %v", got, err)
+		t.Errorf("the tool replied %q, %v", got, err)
 	}
 }

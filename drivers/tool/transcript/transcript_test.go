@@ -275,7 +275,7 @@ func TestPlayerRejectsUnexpectedCommands(t *testing.T) {
 				_, err := p.Run(context.Background(), tool.Cmd{Name: name})
 				failed = failed || err != nil
 				if errors.As(err, new(*tool.ExitError)) {
-					t.Errorf("%s: %v looks like an answer", name, err)
+					t.Errorf("%s: %v is an ExitError, want another error", name, err)
 				}
 			}
 			if got := j.cleanUpAndReport(); got != tt.want || strings.HasPrefix(tt.want, "the ") != failed {
