@@ -82,7 +82,7 @@ func knownEqualRanges(a, b *os.File, size int64) ([]Difference, error) {
 	}
 	empty, err := commonHoles(a, b, size)
 	shared = append(shared, empty...)
-	// The ranges do not overlap.
+	// The ranges do not overlap, so sorting them by start is sufficient.
 	slices.SortFunc(shared, func(a, b Difference) int { return cmp.Compare(a.Start, b.Start) })
 	return shared, err
 }

@@ -32,8 +32,8 @@ func TestSameDataComparesSparseFiles(t *testing.T) {
 		{"small and different", 9, map[int64]string{0: "some text"}, map[int64]string{0: "some test"}, false},
 		{"only holes", size, nil, nil, true},
 		{"zeros and a hole", size, map[int64]string{32 << 20: string(make([]byte, 1<<20))}, nil, true},
-		{"the same behind a hole", size, map[int64]string{size - 5: "there"}, map[int64]string{size - 5: "there"}, true},
-		{"different behind a hole", size, map[int64]string{size - 5: "there"}, map[int64]string{size - 5: "these"}, false},
+		{"same data after a hole", size, map[int64]string{size - 5: "there"}, map[int64]string{size - 5: "there"}, true},
+		{"different data after a hole", size, map[int64]string{size - 5: "there"}, map[int64]string{size - 5: "these"}, false},
 		{"data and a hole", size, map[int64]string{40 << 20: "here"}, map[int64]string{0: "\x00"}, false},
 	}
 	for _, tt := range tests {

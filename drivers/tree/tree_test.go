@@ -91,7 +91,7 @@ func TestWalkDoesNotFollowSwappedSymlink(t *testing.T) {
 		return errors.Join(os.Remove(victim), os.Symlink(outside, victim))
 	})
 	if err == nil {
-		t.Error("a directory that became a link is no error")
+		t.Error("Walk succeeded although a directory was replaced by a link")
 	}
 	must(t, tree.Remove(t.Context(), unix.AT_FDCWD, filepath.Join(root, "tree"), tree.DoAlways))
 	if _, err := os.Lstat(filepath.Join(outside, "kept")); err != nil {
@@ -146,7 +146,7 @@ func TestACLXattrsArePreserved(t *testing.T) {
 		"security.NTACL": true, "security.selinux": false, "security.ima": false, "system.nfs4_acl": false,
 	} {
 		if got := tree.IsPreservedXattr(name); got != want {
-			t.Errorf("Travels(%s) = %t", name, got)
+			t.Errorf("IsPreservedXattr(%s) = %t", name, got)
 		}
 	}
 }
