@@ -89,9 +89,9 @@ func newGrant(rule cairn.AccessRule) (grant, error) {
 // isReadOnly reports whether the export rejects all writes, regardless of its access rules.
 func (t *settings) isReadOnly() bool { return t.spec.ReadOnly || t.spec.ID.Snapshot != "" }
 
-// rank orders exports that share a URL path. The writable export comes first and serves the
-// requests.
-func (t *settings) rank() int {
+// routingPriority orders exports that share a URL path. The writable export comes first and serves
+// the requests.
+func (t *settings) routingPriority() int {
 	if t.isReadOnly() {
 		return 1
 	}
@@ -127,7 +127,7 @@ type holder struct {
 	Name string           `json:"name"`
 }
 
-func (t *settings) identify(r *http.Request) identity {
+func (t *settings) identifyClient(r *http.Request) identity {
 	client := identity{certificate: certificateName(r), address: clientAddress(r)}
 	user, password, _ := r.BasicAuth()
 	for _, g := range t.rules {

@@ -53,40 +53,40 @@ func TestAccessRuleMatching(t *testing.T) {
 		tls      *tls.ConnectionState
 		ro, want int // expected status for reading and for writing; 0 means allowed
 	}{
-		"no rule":                      {nil, "10.0.0.7:1", "", nil, 403, 403},
-		"address":                      {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "10.0.0.7:1", "", nil, open, open},
-		"other address":                {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "10.0.0.8:1", "", nil, 403, 403},
-		"address, read only":           {[]cairn.AccessRule{ip("10.0.0.7", "ro")}, "10.0.0.7:1", "", nil, open, 403},
-		"range":                        {[]cairn.AccessRule{ip("10.0.0.0/8", "rw")}, "10.255.0.7:1", "", nil, open, open},
-		"out of range":                 {[]cairn.AccessRule{ip("10.0.0.0/8", "rw")}, "11.0.0.7:1", "", nil, 403, 403},
-		"IPv4 mapped":                  {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "[::ffff:10.0.0.7]:1", "", nil, open, open},
-		"IPv6":                         {[]cairn.AccessRule{ip("fd00::/64", "rw")}, "[fd00::7]:1", "", nil, open, open},
-		"IPv6 with zone":               {[]cairn.AccessRule{ip("fe80::/10", "rw")}, "[fe80::7%eth0]:1", "", nil, open, open},
-		"all addresses, both families": {[]cairn.AccessRule{ip("0.0.0.0/0", "rw"), ip("::/0", "rw")}, "[fd00::7]:1", "", nil, open, open},
-		"IPv4 wildcard is not IPv6":    {[]cairn.AccessRule{ip("0.0.0.0/0", "rw")}, "[fd00::7]:1", "", nil, 403, 403},
-		"unparsable address":           {[]cairn.AccessRule{ip("0.0.0.0/0", "rw"), ip("::/0", "rw")}, "@", "", nil, 403, 403},
-		"highest of two":               {[]cairn.AccessRule{ip("10.0.0.0/8", "rw"), ip("10.0.0.7", "ro")}, "10.0.0.7:1", "", nil, open, open},
-		"highest of two, other order":  {[]cairn.AccessRule{ip("10.0.0.7", "ro"), ip("10.0.0.0/8", "rw")}, "10.0.0.7:1", "", nil, open, open},
-		"denied rule":                  {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleDenying)}, "10.0.0.7:1", "", nil, 403, 403},
-		"rule waiting to be denied":    {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleQueuedToDeny)}, "10.0.0.7:1", "", nil, 403, 403},
-		"applying rule":                {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleApplying)}, "10.0.0.7:1", "", nil, open, open},
-		"user":                         {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:secret", nil, open, open},
-		"user, read only":              {[]cairn.AccessRule{alice("ro")}, "10.0.0.7:1", "alice:secret", nil, open, 403},
-		"user, wrong password":         {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:Secret", nil, password, password},
-		"user, empty password":         {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:", nil, password, password},
-		"other user, same password":    {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "bob:secret", nil, password, password},
-		"user without credentials":     {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "", nil, password, password},
-		"user rule without secret":     {[]cairn.AccessRule{newRule(cairn.AccessUser, "alice", "rw")}, "10.0.0.7:1", "alice:", nil, password, password},
-		"denied user rule":             {[]cairn.AccessRule{withRuleState(alice("rw"), cairn.RuleDenying)}, "10.0.0.7:1", "", nil, 403, 403},
-		"address ro, password could":   {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("rw")}, "10.0.0.7:1", "", nil, open, password},
-		"address ro, password cannot":  {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("ro")}, "10.0.0.7:1", "", nil, open, 403},
-		"address ro and user rw":       {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("rw")}, "10.0.0.7:1", "alice:secret", nil, open, open},
-		"certificate":                  {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", verified("backup"), open, open},
-		"other certificate":            {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", verified("other"), 403, 403},
-		"certificate, not verified":    {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", unverified("backup"), 403, 403},
-		"certificate rule, plain HTTP": {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", nil, 403, 403},
-		"user name is no common name":  {[]cairn.AccessRule{cert("alice", "rw")}, "10.0.0.7:1", "alice:secret", nil, 403, 403},
-		"common name is no user name":  {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "", verified("alice"), password, password},
+		"no rule":                                 {nil, "10.0.0.7:1", "", nil, 403, 403},
+		"address":                                 {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "10.0.0.7:1", "", nil, open, open},
+		"other address":                           {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "10.0.0.8:1", "", nil, 403, 403},
+		"address, read only":                      {[]cairn.AccessRule{ip("10.0.0.7", "ro")}, "10.0.0.7:1", "", nil, open, 403},
+		"range":                                   {[]cairn.AccessRule{ip("10.0.0.0/8", "rw")}, "10.255.0.7:1", "", nil, open, open},
+		"out of range":                            {[]cairn.AccessRule{ip("10.0.0.0/8", "rw")}, "11.0.0.7:1", "", nil, 403, 403},
+		"IPv4 mapped":                             {[]cairn.AccessRule{ip("10.0.0.7", "rw")}, "[::ffff:10.0.0.7]:1", "", nil, open, open},
+		"IPv6":                                    {[]cairn.AccessRule{ip("fd00::/64", "rw")}, "[fd00::7]:1", "", nil, open, open},
+		"IPv6 with zone":                          {[]cairn.AccessRule{ip("fe80::/10", "rw")}, "[fe80::7%eth0]:1", "", nil, open, open},
+		"all addresses, both families":            {[]cairn.AccessRule{ip("0.0.0.0/0", "rw"), ip("::/0", "rw")}, "[fd00::7]:1", "", nil, open, open},
+		"IPv4 wildcard is not IPv6":               {[]cairn.AccessRule{ip("0.0.0.0/0", "rw")}, "[fd00::7]:1", "", nil, 403, 403},
+		"unparsable address":                      {[]cairn.AccessRule{ip("0.0.0.0/0", "rw"), ip("::/0", "rw")}, "@", "", nil, 403, 403},
+		"highest of two":                          {[]cairn.AccessRule{ip("10.0.0.0/8", "rw"), ip("10.0.0.7", "ro")}, "10.0.0.7:1", "", nil, open, open},
+		"highest of two, other order":             {[]cairn.AccessRule{ip("10.0.0.7", "ro"), ip("10.0.0.0/8", "rw")}, "10.0.0.7:1", "", nil, open, open},
+		"denied rule":                             {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleDenying)}, "10.0.0.7:1", "", nil, 403, 403},
+		"rule waiting to be denied":               {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleQueuedToDeny)}, "10.0.0.7:1", "", nil, 403, 403},
+		"applying rule":                           {[]cairn.AccessRule{withRuleState(ip("10.0.0.7", "rw"), cairn.RuleApplying)}, "10.0.0.7:1", "", nil, open, open},
+		"user":                                    {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:secret", nil, open, open},
+		"user, read only":                         {[]cairn.AccessRule{alice("ro")}, "10.0.0.7:1", "alice:secret", nil, open, 403},
+		"user, wrong password":                    {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:Secret", nil, password, password},
+		"user, empty password":                    {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "alice:", nil, password, password},
+		"other user, same password":               {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "bob:secret", nil, password, password},
+		"user without credentials":                {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "", nil, password, password},
+		"user rule without secret":                {[]cairn.AccessRule{newRule(cairn.AccessUser, "alice", "rw")}, "10.0.0.7:1", "alice:", nil, password, password},
+		"denied user rule":                        {[]cairn.AccessRule{withRuleState(alice("rw"), cairn.RuleDenying)}, "10.0.0.7:1", "", nil, 403, 403},
+		"address ro, password would grant rw":     {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("rw")}, "10.0.0.7:1", "", nil, open, password},
+		"address ro, password would not grant rw": {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("ro")}, "10.0.0.7:1", "", nil, open, 403},
+		"address ro and user rw":                  {[]cairn.AccessRule{ip("10.0.0.7", "ro"), alice("rw")}, "10.0.0.7:1", "alice:secret", nil, open, open},
+		"certificate":                             {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", verified("backup"), open, open},
+		"other certificate":                       {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", verified("other"), 403, 403},
+		"certificate, not verified":               {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", unverified("backup"), 403, 403},
+		"certificate rule, plain HTTP":            {[]cairn.AccessRule{cert("backup", "rw")}, "10.0.0.7:1", "", nil, 403, 403},
+		"user name is not a common name":          {[]cairn.AccessRule{cert("alice", "rw")}, "10.0.0.7:1", "alice:secret", nil, 403, 403},
+		"common name is not a user name":          {[]cairn.AccessRule{alice("rw")}, "10.0.0.7:1", "", verified("alice"), password, password},
 	} {
 		t.Run(name, func(t *testing.T) {
 			terms, err := newSettings(drivers.ExportSpec{ID: drivers.ExportID{Replica: "r"}, Share: "s", Staging: "/x", Rules: c.rules})
@@ -137,7 +137,7 @@ func TestExportRejectsInvalidSpecs(t *testing.T) {
 				t.Errorf("Export: %v; want %v", err, c.want)
 			}
 			if list, _ := f.e.Exports(f.ctx); len(list) != 0 {
-				t.Errorf("a refused export is listed: %v", list)
+				t.Errorf("a rejected export is listed: %v", list)
 			}
 		})
 	}

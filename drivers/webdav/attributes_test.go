@@ -104,10 +104,10 @@ func TestReplacedFileKeepsItsAttributes(t *testing.T) {
 				f.expectStatus(204, c.method, c.path, c.body, "Destination: "+c.to)
 				got := f.getAttributes("file")
 				if got.uid != want.uid || got.gid != want.gid || got.mode != want.mode || !maps.Equal(got.extended, want.extended) {
-					t.Errorf("has %+v after %s, want %+v", got, c.method, want)
+					t.Errorf("attributes = %+v after %s, want %+v", got, c.method, want)
 				}
 				if visible.Load() > 0 {
-					t.Error("was made durable with other attributes")
+					t.Error("a file was synced with the wrong attributes")
 				}
 			})
 		}
@@ -223,13 +223,13 @@ func TestUnprivilegedServerNeverWidensAccess(t *testing.T) {
 		had  attributes
 		want uint32
 	}{
-		"private":             {attributes{uid: 1234, gid: 1235, mode: 0o600}, 0o600},
-		"public":              {attributes{uid: 1234, gid: 1235, mode: 0o644}, 0o644},
-		"of a group":          {attributes{uid: 1234, gid: 1235, mode: 0o640}, 0o600},
-		"not of a group":      {attributes{uid: 1234, gid: 1235, mode: 0o604}, 0o600},
-		"ACL":                 {attributes{uid: 1234, gid: 1235, mode: 0o674, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 4)}}, 0o600},
-		"of the server's":     {attributes{uid: 1234, gid: 1000, mode: 0o640}, 0o640},
-		"ACL of the server's": {attributes{uid: 1234, gid: 1000, mode: 0o670, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 0)}}, 0o670},
+		"private":                        {attributes{uid: 1234, gid: 1235, mode: 0o600}, 0o600},
+		"public":                         {attributes{uid: 1234, gid: 1235, mode: 0o644}, 0o644},
+		"readable by a foreign group":    {attributes{uid: 1234, gid: 1235, mode: 0o640}, 0o600},
+		"unreadable by a foreign group":  {attributes{uid: 1234, gid: 1235, mode: 0o604}, 0o600},
+		"ACL":                            {attributes{uid: 1234, gid: 1235, mode: 0o674, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 4)}}, 0o600},
+		"readable by the server's group": {attributes{uid: 1234, gid: 1000, mode: 0o640}, 0o640},
+		"ACL with the server's group":    {attributes{uid: 1234, gid: 1000, mode: 0o670, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 0)}}, 0o670},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file, err := os.Create(filepath.Join(t.TempDir(), "file"))

@@ -104,9 +104,9 @@ func (x *export) syncParent(en entry) error {
 	return nil
 }
 
-// commit runs change if the replica is still writable. Quiesce, Fence and Export wait for running
-// commits.
-func (q *request) commit(change func() error) error {
+// commitChange runs change if the replica is still writable. Quiesce, Fence and Export wait for
+// running commits.
+func (q *request) commitChange(change func() error) error {
 	if err := q.x.writes.enter(q.Context()); err != nil {
 		return err
 	}
@@ -146,13 +146,13 @@ func (en entry) createViaTmpfile(dst entry) (*os.File, error) {
 	return file, nil
 }
 
-// publish durably renames src to dst and deletes the entry that it replaces, whose attributes it
-// preserves. checkOld can reject the replacement of the existing entry. publish reports whether an
-// entry was replaced.
-func (q *request) publish(src, dst entry, space *reservation, checkOld func(old status) error) (replaced bool, err error) {
+// publishEntry durably renames src to dst and deletes the entry that it replaces, whose attributes
+// it preserves. checkOld can reject the replacement of the existing entry. publishEntry reports
+// whether an entry was replaced.
+func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func(old status) error) (replaced bool, err error) {
 	trash := q.x.newStagingEntry()
 	var trashed bool
-	err = q.commit(func() error {
+	err = q.commitChange(func() error {
 		if err := q.x.inheritAttributes(src, dst, space.ledger); err != nil {
 			return err
 		}
@@ -186,14 +186,14 @@ func (x *export) inheritAttributes(src, dst entry, l *ledger) error {
 	keepErr := x.preserveAttributes(src, dst)
 	after, err := src.overhead(l)
 	if err == nil {
-		l.free(0, before-after)
+		l.subtractUsage(0, before-after)
 	}
 	return errors.Join(keepErr, err)
 }
 
-// finalDemand returns the exact space needed to replace dst with src. An entry that goes to the
-// trash gives no credit, because its space is freed only when the trash is emptied.
-func (x *export) finalDemand(src, dst entry, space *reservation, old status, trashed bool) (d demand, err error) {
+// spaceNeededToReplace returns the exact space needed to replace dst with src. An entry that goes
+// to the trash gives no credit, because its space is freed only when the trash is emptied.
+func (x *export) spaceNeededToReplace(src, dst entry, space *reservation, old status, trashed bool) (d demand, err error) {
 	d.bytes = space.bytes
 	if src.dir == x.stagingDir {
 		if d.overhead, err = src.overhead(space.ledger); err != nil {
@@ -234,7 +234,7 @@ func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, chec
 		return false, false, err
 	}
 	trashed = old.exists && (old.dir || source.dir)
-	needed, err := x.finalDemand(src, dst, space, old, trashed)
+	needed, err := x.spaceNeededToReplace(src, dst, space, old, trashed)
 	if err == nil {
 		err = space.setDemand(needed)
 	}
@@ -286,7 +286,7 @@ func trashThenRename(src, dst, trash entry) error {
 // large the tree is.
 func (q *request) deleteEntry(en entry) error {
 	trash := q.x.newStagingEntry()
-	err := q.commit(func() error {
+	err := q.commitChange(func() error {
 		if err := en.rename(trash, 0); err != nil {
 			return err
 		}
@@ -317,7 +317,7 @@ func (q *request) createEmptyFile() error {
 		return err
 	}
 	defer en.close()
-	return q.commit(func() error {
+	return q.commitChange(func() error {
 		var file *os.File
 		err := q.settings.ledger.changeOverhead(0, nameCost, func() (err error) {
 			file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
@@ -333,12 +333,14 @@ func (q *request) createEmptyFile() error {
 
 // createDir creates a directory durably.
 func (q *request) createDir(en entry) error {
-	return q.commit(func() error {
+	return q.commitChange(func() error {
 		errExists := newHTTPError(http.StatusMethodNotAllowed, "this name exists already")
 		if old, err := en.lstat(); err != nil {
 			return err
 		} else if old.exists {
-			return errExists // Report this even in a full share, because clients create the parents of every upload.
+			// Report an existing name even in a full share, because clients create the parents of
+			// every upload.
+			return errExists
 		}
 		err := q.settings.ledger.changeOverhead(0, dirCost, func() error {
 			if err := unix.Mkdirat(int(en.dir.Fd()), en.name, 0o777); err != nil {

@@ -76,7 +76,7 @@ func TestPermissionRevokedBeforeCommit(t *testing.T) {
 					t.Errorf("%d %q %v, want %d", res.status, res.body, res.err, c.status)
 				}
 				if m.done(f.spec.Root) {
-					t.Errorf("a change was made after its permission had ended")
+					t.Errorf("a change was committed after its permission was revoked")
 				}
 				f.expectEmptyStaging()
 			})
@@ -89,7 +89,7 @@ func TestPermissionRevokedBeforeCommit(t *testing.T) {
 func (f *fixture) waitForBlockedCommits(n int) {
 	f.Helper()
 	x, _ := f.e.lookupExport(f.spec.ID)
-	f.waitFor("requests at the gate", func() bool {
+	f.waitFor("requests blocked before their commit", func() bool {
 		x.writes.mu.Lock()
 		defer x.writes.mu.Unlock()
 		return x.writes.waiting == n
@@ -117,7 +117,7 @@ func TestQuiesceBlocksEveryWriteMethod(t *testing.T) {
 			go func() { response <- f.sendRequest(m.method, m.path, m.body, "Destination: "+m.to) }()
 			f.waitForBlockedCommits(1)
 			if m.done(f.spec.Root) {
-				t.Errorf("a change was made while writers were held")
+				t.Errorf("a change was committed while the export was quiesced")
 			}
 			f.expectStatus(200, "GET", "/dir/file", "")
 			cancel() // Canceling the context resumes writes.
@@ -325,12 +325,12 @@ func TestWritableReplicaServesSharedPath(t *testing.T) {
 		f.must(err)
 		f.mustExport() // The order of the exports does not matter.
 		if got := f.expectStatus(200, "GET", "/who", "").body; got != "active" {
-			t.Errorf("answered by the %s replica", got)
+			t.Errorf("served by the %s replica", got)
 		}
 	}
 	f.must(f.e.Unexport(f.ctx, active.ID))
 	if got := f.expectStatus(200, "GET", "/who", "").body; got != "standby" {
-		t.Errorf("answered by the %s replica", got)
+		t.Errorf("served by the %s replica", got)
 	}
 }
 

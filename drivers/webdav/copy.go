@@ -180,9 +180,9 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 	return errors.Join(err, out.Close())
 }
 
-// finish gives the copy the attributes of dest, makes it durable and returns dest's version. A tree
-// is flushed with one syncfs call, which is faster than one fsync per file.
-func (c *copier) finish(en, dest entry) (version, error) {
+// finishCopy gives the copy the attributes of dest, makes it durable and returns dest's version. A
+// tree is flushed with one syncfs call, which is faster than one fsync per file.
+func (c *copier) finishCopy(en, dest entry) (version, error) {
 	found, err := en.lstat()
 	if err != nil || !found.isFileOrDir() {
 		return version{}, err // A symbolic link has no contents or attributes to flush.

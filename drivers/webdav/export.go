@@ -31,8 +31,8 @@ type export struct {
 	settings   atomic.Pointer[settings]
 	memoryUsed int64 // part of the owner's memory budget, whose mutex guards it
 
-	requests gate       // entered by every request
-	writes   gate       // entered by every commit
+	requests gate       // tracks every request in progress, so that Unexport can drain them
+	writes   gate       // tracks every commit in progress, so that writes can be blocked
 	renameMu sync.Mutex // makes stat, space check and rename atomic; never held during fsync
 
 	ctx   context.Context // canceled to abort the requests in progress
@@ -183,7 +183,7 @@ func measureUsage(ctx context.Context, root *os.Root) (*ledger, error) {
 	}
 	defer top.Close()
 	en := entry{dir: top, name: "."}
-	size, below, err := en.measure(ctx)
+	size, below, err := en.measureTree(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -52,12 +52,12 @@ func (x *export) requestPath(u *url.URL, base string) (string, error) {
 	if isLock, err := x.isLock(name); err != nil {
 		return "", err
 	} else if isLock {
-		return "", errLockName()
+		return "", newReservedLockNameError()
 	}
 	return name, nil
 }
 
-func errLockName() error {
+func newReservedLockNameError() error {
 	return newHTTPError(http.StatusForbidden, "this name is reserved for a lock of the share")
 }
 

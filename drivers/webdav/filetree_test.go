@@ -35,7 +35,7 @@ func TestPathsLongerThanPathMax(t *testing.T) {
 	f.expectStatus(204, "DELETE", name, "")
 	f.expectEmptyStaging()
 	if got := f.usedBytes(); got != 0 {
-		t.Errorf("%d bytes are counted when all is deleted", got)
+		t.Errorf("used bytes = %d after deleting everything, want 0", got)
 	}
 }
 

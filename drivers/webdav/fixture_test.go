@@ -272,7 +272,7 @@ func (f *fixture) expectStatus(status int, method, path, body string, headers ..
 		f.Fatalf("%s %s %v: %d %.300q, %v; want %d", method, path, headers, res.status, res.body, res.err, status)
 	}
 	if status >= 400 && method != "HEAD" && (strings.Count(res.body, "\n") != 1 || !strings.HasSuffix(res.body, "\n")) {
-		f.Errorf("%s %s: refusal is not one line: %q", method, path, res.body)
+		f.Errorf("%s %s: error body is not one line: %q", method, path, res.body)
 	}
 	return res
 }

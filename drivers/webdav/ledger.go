@@ -13,7 +13,7 @@ import (
 // invariants:
 //
 //	used <= size
-//	used + overhead <= size + allowance(size)
+//	used + overhead <= size + overheadAllowance(size)
 //
 // Each write reserves space before it stores data, so concurrent uploads cannot break either
 // invariant. A replica that is already over a limit accepts every change that does not increase the
@@ -37,10 +37,10 @@ func (l *ledger) quota() (available, used int64) {
 }
 
 func (l *ledger) totalFree() int64 {
-	return l.size + allowance(l.size) - l.used - l.overhead - l.reservedTotal
+	return l.size + overheadAllowance(l.size) - l.used - l.overhead - l.reservedTotal
 }
 
-func (l *ledger) chargedOverhead() int64 { return max(0, l.overhead-allowance(l.size)) }
+func (l *ledger) chargedOverhead() int64 { return max(0, l.overhead-overheadAllowance(l.size)) }
 
 // changeOverhead runs do, which changes an entry's overhead from before to after, if the share has
 // enough free space.
@@ -68,8 +68,8 @@ func (l *ledger) resize(size int64) {
 	l.size = size
 }
 
-// free subtracts the bytes and overhead of removed entries from the usage.
-func (l *ledger) free(bytes, overhead int64) {
+// subtractUsage subtracts the bytes and overhead of removed entries from the usage.
+func (l *ledger) subtractUsage(bytes, overhead int64) {
 	if l == nil {
 		return
 	}
@@ -85,8 +85,9 @@ type demand struct {
 	overhead, overheadCredit int64
 }
 
-// required returns the space that the demand needs in file contents alone, and including overhead.
-func (d demand) required() (bytes, total int64) {
+// requiredSpace returns the space that the demand needs in file contents alone, and including
+// overhead.
+func (d demand) requiredSpace() (bytes, total int64) {
 	return max(0, d.bytes-d.credit), max(0, d.bytes-d.credit+d.overhead-d.overheadCredit)
 }
 
@@ -129,8 +130,8 @@ func (r *reservation) setDemand(next demand) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	bytes, total := r.required()
-	nextBytes, nextTotal := next.required()
+	bytes, total := r.requiredSpace()
+	nextBytes, nextTotal := next.requiredSpace()
 	if more := nextBytes - bytes; more > 0 && more > l.size-l.used-l.reserved {
 		return fmt.Errorf("share is full: %s used of %s and %s being written, this needs %s more; delete files or extend the share: %w",
 			cairn.FormatSize(l.used), cairn.FormatSize(l.size), cairn.FormatSize(l.reserved), cairn.FormatSize(more), cairn.ErrNoSpace)
@@ -158,7 +159,7 @@ func (r *reservation) finish(used, overhead int64) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	bytes, total := r.required()
+	bytes, total := r.requiredSpace()
 	l.used, l.overhead = l.used+used, l.overhead+overhead
 	l.reserved, l.reservedTotal = l.reserved-bytes, l.reservedTotal-total
 	r.demand, r.top = demand{}, 0

@@ -32,7 +32,7 @@ func TestSizeIsEnforced(t *testing.T) {
 	f.expectStatus(201, "PUT", "/a", strings.Repeat("a", 50*kib))
 	refused := f.expectStatus(507, "PUT", "/b", strings.Repeat("b", 21*kib))
 	if want := "share is full: 80KiB used of 100KiB and 0B being written, this needs 21KiB more; delete files or extend the share: no space left\n"; refused.body != want {
-		t.Errorf("507 says %q, want %q", refused.body, want)
+		t.Errorf("507 body = %q, want %q", refused.body, want)
 	}
 	f.expectAbsent("b")
 	f.expectStatus(201, "PUT", "/b", strings.Repeat("b", 20*kib)) // This fills the share to the last byte.
@@ -133,7 +133,7 @@ func TestRepeatedExportDoesNotRecountUsage(t *testing.T) {
 	f.spec.Size = 2000
 	f.mustExport()
 	if used := f.usedBytes(); used != 5 {
-		t.Errorf("counted again: %d", used)
+		t.Errorf("a repeated Export recounted the usage: %d", used)
 	}
 	f.expectStatus(201, "PUT", "/more", strings.Repeat("m", 1995)) // The new size applies.
 	f.expectStatus(507, "PUT", "/too-much", "x")

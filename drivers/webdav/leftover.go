@@ -79,7 +79,7 @@ func (x *export) removeLeftover(e *leftover) error {
 	staging := int(dir.Fd())
 	if e.committed && e.ledger != nil && !e.counted {
 		en := entry{dir: dir, name: e.name}
-		size, below, err := en.measure(x.ctx)
+		size, below, err := en.measureTree(x.ctx)
 		if err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (x *export) removeLeftover(e *leftover) error {
 		return err
 	}
 	if e.committed {
-		e.ledger.free(e.bytes, e.overhead)
+		e.ledger.subtractUsage(e.bytes, e.overhead)
 	}
 	return nil
 }

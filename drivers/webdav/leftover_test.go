@@ -38,7 +38,7 @@ func TestLeftoverRemovalIsRetried(t *testing.T) {
 		t.Fatalf("left while the disk fails: %v (%v)", left, err)
 	}
 	if got := f.usedBytes(); got != 12 {
-		t.Errorf("%d bytes are counted while what was deleted is there, want 12", got)
+		t.Errorf("used bytes = %d while deleted files remain in staging, want 12", got)
 	}
 
 	setStaging(healthy)

@@ -99,7 +99,7 @@ func TestLargeRequestsShareAMemoryBudget(t *testing.T) {
 		t.Error("an incomplete list looks complete")
 	}
 	if err := other.grow(soleRequestMemory); err == nil {
-		t.Error("one request may use any amount of memory")
+		t.Error("a single request's memory is not limited")
 	}
 	other.release(other.bytes)
 	if got := f.expectStatus(207, "PROPFIND", "/", "", "Depth: infinity"); strings.Count(got.body, "<D:response>") != 504 {
@@ -187,7 +187,7 @@ func TestOverheadCountsAgainstTheSize(t *testing.T) {
 				}
 				return err
 			}))
-			if onDisk > size+allowance(size) {
+			if onDisk > size+overheadAllowance(size) {
 				t.Errorf("the share takes %d KiB", onDisk>>10)
 			}
 			f.checkLedger()
@@ -207,7 +207,7 @@ func TestShareOverItsSizeStaysUsable(t *testing.T) {
 	}
 	f.mustExport()
 	if got := f.expectStatus(507, "MKCOL", "/new", ""); !strings.Contains(got.body, "folders") {
-		t.Errorf("the response does not explain: %s", got.body)
+		t.Errorf("the response does not explain the overhead: %s", got.body)
 	}
 	f.expectStatus(507, "LOCK", "/new", lockBody)
 	f.expectProppatch(507, "/old", "<D:set><D:prop><X:a/></D:prop></D:set>")

@@ -42,7 +42,7 @@ func (x *export) resolvePath(name string, allowBadLink bool) (resolvedPath, erro
 	if isLock, err := x.isLock(found.name); err != nil {
 		return resolvedPath{}, err
 	} else if isLock {
-		return resolvedPath{}, errLockName()
+		return resolvedPath{}, newReservedLockNameError()
 	}
 	var badLink *httpError
 	found.target, err = x.evalSymlinks(found.name)
@@ -165,7 +165,7 @@ func (q *request) moveLink(source, dest entry, checkOld func(old status) error) 
 	}
 	space := q.settings.ledger.reserve(0)
 	defer space.cancel()
-	replaced, err := q.publish(from, dest, space, checkOld)
+	replaced, err := q.publishEntry(from, dest, space, checkOld)
 	if err != nil {
 		q.x.discardStaged(from)
 		return 0, err

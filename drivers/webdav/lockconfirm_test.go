@@ -15,21 +15,21 @@ func TestIfHeader(t *testing.T) {
 		method, path, condition string
 		status                  int
 	}{
-		"Office moves what it has locked":     {"MOVE", "/dir/locked", "(<TOKEN>)", 201},
+		"move of a file locked by the client": {"MOVE", "/dir/locked", "(<TOKEN>)", 201},
 		"moved without the token":             {"MOVE", "/dir/locked", "", 423},
 		"moved by another condition":          {"MOVE", "/dir/locked", "(Not <DAV:no-lock>)", 423},
 		"copied without the token":            {"COPY", "/dir/locked", "(Not <DAV:no-lock>)", 201},
 		"a token for another file":            {"PUT", "/free", "(<TOKEN>)", 412},
 		"either list":                         {"PUT", "/free", "(<TOKEN>) (Not <TOKEN>)", 204},
-		"not that version":                    {"PUT", "/free", `(Not ["x"])`, 204},
-		"not this version":                    {"PUT", "/free", `(Not [TAG])`, 412},
+		"Not with another ETag":               {"PUT", "/free", `(Not ["x"])`, 204},
+		"Not with the current ETag":           {"PUT", "/free", `(Not [TAG])`, 412},
 		"token and version":                   {"PUT", "/dir/locked", `(<TOKEN> Not ["x"])`, 204},
 		"a tagged list":                       {"PUT", "/dir/locked", "<URL/dir/locked> (<TOKEN>)", 204},
 		"a list for another path":             {"PUT", "/free", "<URL/dir/locked> (<TOKEN>)", 204},
 		"a list for another path, and locked": {"PUT", "/dir/locked", "<URL/free> (Not <DAV:no-lock>)", 423},
 		"tokens of both":                      {"MOVE", "/dir/locked", "<URL/dir/locked> (<TOKEN>) <URL/other> (<OTHER>)", 201},
 		"a directory with a lock inside":      {"DELETE", "/dir", "(Not <DAV:no-lock>)", 423},
-		"no condition at all":                 {"PUT", "/free", "nonsense", 400},
+		"malformed header":                    {"PUT", "/free", "nonsense", 400},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

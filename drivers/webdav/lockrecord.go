@@ -46,14 +46,14 @@ type lockRecord struct {
 // persistLockChange writes to disk the lock that the request created, refreshed or released.
 func (q *request) persistLockChange(locks *requestLocks) error {
 	if locks.released != nil {
-		return q.commit(func() error { return q.x.removeLockLinks(locks.lockTable, locks.released) })
+		return q.commitChange(func() error { return q.x.removeLockLinks(locks.lockTable, locks.released) })
 	}
 	l := locks.acquired
 	if l == nil || l.expires.Unix() < l.Until {
 		return nil // The record on disk already outlasts the new expiry.
 	}
 	isNew := l.Until == 0 // The client has not received the token yet.
-	err := q.commit(func() error {
+	err := q.commitChange(func() error {
 		if err := q.x.removeLockLinks(locks.lockTable, locks.takeExpired()...); err != nil {
 			return err
 		}
@@ -142,7 +142,7 @@ func (q *request) releaseLocksUnder(name string) {
 	if len(ended) == 0 {
 		return
 	}
-	if err := q.commit(func() error { return q.x.removeLockLinks(q.settings.locks, ended...) }); err != nil {
+	if err := q.commitChange(func() error { return q.x.removeLockLinks(q.settings.locks, ended...) }); err != nil {
 		q.x.owner.config.Logger.Debug("webdav: cannot remove the locks of a deleted file", "export", q.x.path, "err", err)
 	}
 }

@@ -70,7 +70,7 @@ func TestLocksSurviveRestart(t *testing.T) {
 	f.expectStatus(204, "DELETE", "/tree", "", "If: ("+tree+")")
 	f.checkLedger()
 	if left := f.lockPathsOnDisk(); len(left) > 0 {
-		t.Errorf("locks that have ended are on disk: %q", left)
+		t.Errorf("released locks are still on disk: %q", left)
 	}
 	f.restartExporter()
 	f.expectStatus(204, "PUT", "/dir/file", "anybody's")
@@ -86,7 +86,7 @@ func TestLockIsDurableBeforeResponse(t *testing.T) {
 	f.e.disk.sync = func(*os.File) error { return errors.New("broken disk") }
 	f.expectStatus(500, "LOCK", "/file", lockBody)
 	if left := f.lockPathsOnDisk(); len(left) > 0 {
-		t.Errorf("on disk after a refusal: %q", left)
+		t.Errorf("locks on disk after a failed LOCK: %q", left)
 	}
 	f.e.disk.sync = sync
 	f.expectStatus(204, "PUT", "/file", "free")
@@ -133,10 +133,10 @@ func TestLockExpiry(t *testing.T) {
 		refresh, release int // times in seconds; the lock is acquired at 0 for 60, and a request uses it from 10
 		free             map[int]bool
 	}{
-		"over before the request": {0, 100, map[int]bool{59: false, 61: false, 99: false, 101: true}},
-		"over after the request":  {0, 20, map[int]bool{21: false, 59: false, 61: true}},
-		"refreshed":               {50, 80, map[int]bool{61: false, 81: false, 109: false, 111: true}},
-		"refreshed when over":     {70, 80, map[int]bool{81: false, 129: false, 131: true}},
+		"expires during the request":  {0, 100, map[int]bool{59: false, 61: false, 99: false, 101: true}},
+		"expires after the request":   {0, 20, map[int]bool{21: false, 59: false, 61: true}},
+		"refreshed":                   {50, 80, map[int]bool{61: false, 81: false, 109: false, 111: true}},
+		"refreshed after the timeout": {70, 80, map[int]bool{81: false, 129: false, 131: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var err error
@@ -172,7 +172,7 @@ func TestLockExpiry(t *testing.T) {
 					t.Errorf("after %d s: %v, want free: %v", second, err, free)
 				}
 				if err == nil && locksFor("PUT").Unlock(at(second), other) != nil {
-					t.Error("the lock of a request cannot be given up")
+					t.Error("cannot release the request's temporary lock")
 				}
 			}
 		})
@@ -255,11 +255,11 @@ func TestLockDiscovery(t *testing.T) {
 		owner string
 		want  owner
 	}{
-		"link":                  {`<owner><href>mailto:me</href></owner>`, owner{Href: "mailto:me"}},
-		"text":                  {"<owner> Me &amp; you </owner>", owner{Text: "Me & you"}},
-		"a prefix of elsewhere": {`<owner xmlns:o="urn:o"><o:name>me</o:name></owner>`, owner{Text: "me"}},
-		"none":                  {"", owner{Text: "127.0.0.1"}},
-		"long":                  {"<owner>" + strings.Repeat("ä", 2000) + "</owner>", owner{Text: strings.Repeat("ä", maxOwner)}},
+		"link":                     {`<owner><href>mailto:me</href></owner>`, owner{Href: "mailto:me"}},
+		"text":                     {"<owner> Me &amp; you </owner>", owner{Text: "Me & you"}},
+		"foreign namespace prefix": {`<owner xmlns:o="urn:o"><o:name>me</o:name></owner>`, owner{Text: "me"}},
+		"none":                     {"", owner{Text: "127.0.0.1"}},
+		"long":                     {"<owner>" + strings.Repeat("ä", 2000) + "</owner>", owner{Text: strings.Repeat("ä", maxOwner)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			token := f.expectStatus(200, "LOCK", "/a%20&%20b", body(c.owner)).header.Get("Lock-Token")
@@ -320,10 +320,11 @@ func TestExportDropsStaleLockRecords(t *testing.T) {
 		edit   func(*lockRecord)
 		status int
 	}{
-		"held":               {func(*lockRecord) {}, 423},
-		"expired":            {func(r *lockRecord) { r.Until = time.Now().Unix() - 1 }, 204},
-		"of another share":   {func(r *lockRecord) { r.Share = "share-0" }, 204}, // as in a share cloned from share-0
-		"of what is deleted": {func(r *lockRecord) { r.Path = "/gone" }, 204},
+		"held":    {func(*lockRecord) {}, 423},
+		"expired": {func(r *lockRecord) { r.Until = time.Now().Unix() - 1 }, 204},
+		// as in a share cloned from share-0
+		"lock of another share":  {func(r *lockRecord) { r.Share = "share-0" }, 204},
+		"lock of a deleted file": {func(r *lockRecord) { r.Path = "/gone" }, 204},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -336,7 +337,7 @@ func TestExportDropsStaleLockRecords(t *testing.T) {
 			}
 		})
 	}
-	t.Run("unlocked, and back by a power failure", func(t *testing.T) {
+	t.Run("released lock reappears after a power failure", func(t *testing.T) {
 		f := newFixture(t)
 		f.writeFile("file", "old")
 		writeRecord(f, "older", func(r *lockRecord) { r.Taken-- })

@@ -129,7 +129,7 @@ func (q *request) servePut() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	replaced, err := q.publish(from, to, space, checkPutTarget)
+	replaced, err := q.publishEntry(from, to, space, checkPutTarget)
 	if err != nil {
 		q.x.discardStaged(from)
 		return 0, err
@@ -376,7 +376,7 @@ func (q *request) serveCopyOrMove() (int, error) {
 	}
 	space := q.settings.ledger.reserve(0)
 	defer space.cancel()
-	replaced, err := q.publish(source, dest, space, checkOld)
+	replaced, err := q.publishEntry(source, dest, space, checkOld)
 	return successStatus(replaced), err
 }
 
@@ -392,11 +392,11 @@ func (q *request) serveCopy(source, dest entry, old status, checkOld func(old st
 	from := q.x.newStagingEntry()
 	err = c.copyEntry(source, from)
 	if err == nil {
-		from.attributesFrom, err = c.finish(from, dest)
+		from.attributesFrom, err = c.finishCopy(from, dest)
 	}
 	replaced := false
 	if err == nil {
-		replaced, err = q.publish(from, dest, space, checkOld)
+		replaced, err = q.publishEntry(from, dest, space, checkOld)
 	}
 	if err != nil {
 		q.x.discardStaged(from)

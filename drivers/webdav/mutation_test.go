@@ -77,7 +77,7 @@ func TestMethodStatusCodes(t *testing.T) {
 	f.expectStatus(204, "DELETE", "/d/f", "")
 	f.expectEmptyStaging()
 	if log := f.log.String(); log != "" {
-		t.Errorf("refusals were logged as faults:\n%s", log)
+		t.Errorf("client errors were logged as server errors:\n%s", log)
 	}
 }
 
@@ -104,14 +104,14 @@ func TestFailedReplaceKeepsDestination(t *testing.T) {
 	f.expectFileContent("tree/deep/file", "precious")
 	f.expectAbsent("tree/deep/copy")
 
-	f.expectStatus(204, "MOVE", "/other", "", "Destination: /tree") // directory over directory
+	f.expectStatus(204, "MOVE", "/other", "", "Destination: /tree") // A directory replaces a directory.
 	f.expectFileContent("tree/file", "other")
 	f.expectAbsent("tree/deep")
 	f.expectAbsent("other")
-	f.expectStatus(204, "MOVE", "/tree", "", "Destination: /keep") // directory over file
+	f.expectStatus(204, "MOVE", "/tree", "", "Destination: /keep") // A directory replaces a file.
 	f.expectFileContent("keep/file", "other")
 	f.expectStatus(201, "PUT", "/file", "f")
-	f.expectStatus(204, "MOVE", "/file", "", "Destination: /keep") // file over directory
+	f.expectStatus(204, "MOVE", "/file", "", "Destination: /keep") // A file replaces a directory.
 	f.expectFileContent("keep", "f")
 	f.expectEmptyStaging()
 }

@@ -19,9 +19,9 @@ const (
 	dirCost   = nameCost + blockSize // also the cost of a symbolic link
 )
 
-// allowance returns the overhead that does not count against the size, so that a few large files
-// can fill a share to the last byte.
-func allowance(size int64) int64 { return 256<<10 + size/256 }
+// overheadAllowance returns the metadata overhead that does not count against a share's size, so
+// that a few large files can fill the share to the last byte.
+func overheadAllowance(size int64) int64 { return 256<<10 + size/256 }
 
 // blockPadding returns the unused bytes in the last block of a file of the given size.
 func blockPadding(bytes int64) int64 { return -bytes & (blockSize - 1) }
@@ -66,8 +66,8 @@ func (en entry) overhead(l *ledger) (int64, error) {
 	return entryOverhead(int(en.dir.Fd()), en.name, &stat)
 }
 
-// measure returns the size of an entry and the overhead of the entries below it.
-func (en entry) measure(ctx context.Context) (size tree.Size, below int64, err error) {
+// measureTree returns the size of an entry and the overhead of the entries below it.
+func (en entry) measureTree(ctx context.Context) (size tree.Size, below int64, err error) {
 	err = tree.Visit(ctx, int(en.dir.Fd()), en.name, func(n *tree.Node) error {
 		if n.Dir != nil { // Dir is nil for the top entry.
 			cost, err := entryOverhead(n.Dir.FD(), n.Name, &n.Stat)

@@ -249,7 +249,7 @@ func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 	for _, one := range patches {
 		response.Props = append(response.Props, one.Props...)
 	}
-	err := q.commit(func() error {
+	err := q.commitChange(func() error {
 		file, _, err := openForReading(q.x.root, q.resolved.target)
 		if err != nil {
 			return err

@@ -72,7 +72,7 @@ func TestAttributesAsProperties(t *testing.T) {
 		return info.ModTime().UTC().Truncate(time.Second)
 	}
 	if got := f.expectStatus(201, "PUT", "/synced", "123", fmt.Sprintf("X-OC-Mtime: %d", then.Unix())); got.header.Get("X-OC-Mtime") != "accepted" || !modified("synced").Equal(then) {
-		t.Errorf("the file is of %s, and the client hears %q", modified("synced"), got.header.Get("X-OC-Mtime"))
+		t.Errorf("modification time = %s, X-OC-Mtime response header = %q", modified("synced"), got.header.Get("X-OC-Mtime"))
 	}
 	first := f.expectStatus(200, "GET", "/synced", "").header.Get("ETag")
 	if second := f.expectStatus(204, "PUT", "/synced", "456", fmt.Sprintf("X-OC-Mtime: %d", then.Unix())).header.Get("ETag"); second == first {
@@ -82,7 +82,7 @@ func TestAttributesAsProperties(t *testing.T) {
 	f.expectProppatch(200, "/windows", `<D:set><D:prop><Z:Win32CreationTime>Sun, 06 Nov 1994 08:49:37 GMT</Z:Win32CreationTime>`+
 		`<Z:Win32LastModifiedTime>Mon, 03 Feb 2020 04:05:06 GMT</Z:Win32LastModifiedTime><Z:Win32FileAttributes>00000020</Z:Win32FileAttributes></D:prop></D:set>`)
 	if !modified("windows").Equal(then) {
-		t.Errorf("the file is of %s", modified("windows"))
+		t.Errorf("modification time = %s", modified("windows"))
 	}
 	f.expectProperties("/windows", "<Z:Win32LastModifiedTime/><Z:Win32FileAttributes/><D:creationdate/>", "Mon, 03 Feb 2020 04:05:06 GMT", "00000020", "1994-11-06T08:49:37Z")
 	f.expectProperties("/windows", "<A:executable/>", ">F<")

@@ -61,7 +61,7 @@ func (e *Exporter) serve(out *requestStream, r *http.Request) error {
 	r = r.WithContext(ctx)
 	r.Body = &requestBody{ReadCloser: r.Body, stream: out}
 	current := x.settings.Load()
-	q := &request{Request: r, out: out, x: x, settings: current, client: current.identify(r), base: base, memory: memoryClaim{export: x}}
+	q := &request{Request: r, out: out, x: x, settings: current, client: current.identifyClient(r), base: base, memory: memoryClaim{export: x}}
 	defer func() { q.memory.release(q.memory.bytes) }()
 	return q.serve()
 }

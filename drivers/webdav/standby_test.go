@@ -69,7 +69,7 @@ func TestStandbySwitchesSyncPointWithoutGap(t *testing.T) {
 		}
 	}
 	if n != int64(len(big)) || download.Header.Get(Point) != "sync-1" {
-		t.Errorf("what had begun ended after %d of %d bytes, from point %q", n, len(big), download.Header.Get(Point))
+		t.Errorf("the running download ended after %d of %d bytes, from sync point %q", n, len(big), download.Header.Get(Point))
 	}
 	f.must(f.e.Unexport(f.ctx, first.ID))
 	f.expectInUse(first.ID, false)

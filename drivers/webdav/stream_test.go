@@ -13,7 +13,7 @@ import (
 func (f *fixture) sleepFor(d time.Duration) {
 	f.Helper()
 	start := time.Now()
-	f.waitFor("time goes by", func() bool { return time.Since(start) > d })
+	f.waitFor("the delay to elapse", func() bool { return time.Since(start) > d })
 }
 
 func TestStalledUploadTimesOut(t *testing.T) {
@@ -30,7 +30,7 @@ func TestStalledUploadTimesOut(t *testing.T) {
 			t.Errorf("a stalled upload ended with %d %q", res.status, res.body)
 		}
 	case <-f.ctx.Done():
-		t.Fatal("a stalled upload goes on for ever")
+		t.Fatal("a stalled upload did not time out")
 	}
 	f.expectFileContent("file", "old")
 }

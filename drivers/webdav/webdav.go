@@ -157,7 +157,7 @@ func (e *Exporter) addRoute(x *export) {
 	served := append(slices.DeleteFunc(e.paths[x.path], func(o *export) bool { return o == x }), x)
 	slices.SortFunc(served, func(a, b *export) int {
 		s, t := a.settings.Load(), b.settings.Load()
-		return cmp.Or(cmp.Compare(s.rank(), t.rank()), cmp.Compare(t.spec.Epoch, s.spec.Epoch),
+		return cmp.Or(cmp.Compare(s.routingPriority(), t.routingPriority()), cmp.Compare(t.spec.Epoch, s.spec.Epoch),
 			cmp.Compare(s.spec.ID.Replica, t.spec.ID.Replica), cmp.Compare(t.spec.ID.Snapshot, s.spec.ID.Snapshot))
 	})
 	e.paths[x.path] = served
