@@ -24,16 +24,16 @@ type SetAccess struct {
 	Rules    []cairn.AccessRule
 }
 
-func (*AllowAccess) op() Op { return OpAllowAccess }
-func (c *AllowAccess) target() string {
+func (*AllowAccess) opCode() Op { return OpAllowAccess }
+func (c *AllowAccess) targetKey() string {
 	return accessTarget(c.Rule.Share, c.Rule.Snapshot) + "/" + string(c.Rule.Kind) + "/" + c.Rule.Who
 }
 
-func (*DenyAccess) op() Op           { return OpDenyAccess }
-func (c *DenyAccess) target() string { return "access/" + string(c.Rule) }
+func (*DenyAccess) opCode() Op          { return OpDenyAccess }
+func (c *DenyAccess) targetKey() string { return "access/" + string(c.Rule) }
 
-func (*SetAccess) op() Op           { return OpSetAccess }
-func (c *SetAccess) target() string { return accessTarget(c.Share, c.Snapshot) }
+func (*SetAccess) opCode() Op          { return OpSetAccess }
+func (c *SetAccess) targetKey() string { return accessTarget(c.Share, c.Snapshot) }
 
 func accessTarget(share cairn.ShareID, snapshot cairn.SnapshotID) string {
 	if snapshot != "" {
@@ -160,7 +160,7 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if changed {
-		tx.updateAllDesired(to.share.ID, nil)
+		tx.updateAllDesiredStates(to.share.ID, nil)
 	}
 	return string(id), tx.checkRuleCount(to.share, count)
 }
@@ -261,7 +261,7 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 		return "", tx.busyError(to.share, tx.Task(to.share.ID))
 	}
 	tx.denyRule(to, rule)
-	tx.updateAllDesired(to.share.ID, nil)
+	tx.updateAllDesiredStates(to.share.ID, nil)
 	return string(c.Rule), nil
 }
 
@@ -307,7 +307,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 		}
 	}
 	if anyChanged {
-		tx.updateAllDesired(c.Share, nil)
+		tx.updateAllDesiredStates(c.Share, nil)
 	}
 	return string(c.Share), tx.checkRuleCount(to.share, count)
 }
@@ -326,7 +326,7 @@ func (tx *Tx) setRule(to ruleTarget, rule *cairn.AccessRule) (cairn.RuleID, bool
 	row.Level = rule.Level
 	switch row.State {
 	case cairn.RuleQueuedToApply, cairn.RuleApplying:
-		putRow(tx, tx.rules, &row) // The rule was never enforced, so it keeps its state.
+		putRow(tx, tx.rules, &row) // The rule was never enforced, so changing its level does not change its state.
 	default:
 		tx.queueRuleChange(to, &row, cairn.RuleQueuedToUpdate)
 	}

@@ -21,18 +21,18 @@ type SetServiceAddress struct {
 	Address string
 }
 
-func (*CreateFencedShare) op() Op           { return OpCreateFencedShare }
-func (c *CreateFencedShare) target() string { return c.Create.target() }
+func (*CreateFencedShare) opCode() Op          { return OpCreateFencedShare }
+func (c *CreateFencedShare) targetKey() string { return c.Create.targetKey() }
 
-func (*SetServiceAddress) op() Op           { return OpSetServiceAddress }
-func (c *SetServiceAddress) target() string { return "share/" + string(c.Share) }
+func (*SetServiceAddress) opCode() Op          { return OpSetServiceAddress }
+func (c *SetServiceAddress) targetKey() string { return "share/" + string(c.Share) }
 
-func (c *CreateFencedShare) apply(tx *Tx) (string, error) { return c.create(tx, "") }
+func (c *CreateFencedShare) apply(tx *Tx) (string, error) { return c.createFencedShare(tx, "") }
 
-func (c *CreateFencedShare) create(tx *Tx, from cairn.ReplicaID) (string, error) {
+func (c *CreateFencedShare) createFencedShare(tx *Tx, from cairn.ReplicaID) (string, error) {
 	s := &c.Create.Share
 	old := tx.ShareByName(s.Project, s.Format, s.Name)
-	id, err := c.Create.create(tx, createOptions{fenced: true, from: from})
+	id, err := c.Create.createShare(tx, createOptions{fenced: true, from: from})
 	switch {
 	case err != nil || c.Address == "":
 		return id, err
@@ -74,7 +74,7 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 		}
 		tx.emitEvent("share.address", share.Project, share.Ref(), share.Name, c.Address)
 	}
-	tx.updateDesired(tx.Replica(share.Active), nil)
+	tx.updateDesiredState(tx.Replica(share.Active), nil)
 	return string(share.ID), nil
 }
 

@@ -22,11 +22,11 @@ type CreateAPIToken struct {
 // DeleteAPIToken revokes a token and the tokens that were created with it.
 type DeleteAPIToken struct{ ID cairn.TokenID }
 
-func (*CreateAPIToken) op() Op           { return OpCreateAPIToken }
-func (c *CreateAPIToken) target() string { return "apitoken/" + c.Token.User + "/" + c.Token.Name }
+func (*CreateAPIToken) opCode() Op          { return OpCreateAPIToken }
+func (c *CreateAPIToken) targetKey() string { return "apitoken/" + c.Token.User + "/" + c.Token.Name }
 
-func (*DeleteAPIToken) op() Op           { return OpDeleteAPIToken }
-func (c *DeleteAPIToken) target() string { return "apitoken/" + string(c.ID) }
+func (*DeleteAPIToken) opCode() Op          { return OpDeleteAPIToken }
+func (c *DeleteAPIToken) targetKey() string { return "apitoken/" + string(c.ID) }
 
 func (c *CreateAPIToken) apply(tx *Tx) (string, error) {
 	row, user := c.Token, tx.User(c.Token.User)

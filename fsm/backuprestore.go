@@ -9,13 +9,13 @@ import (
 // The steps of a restore. The share's stored status is "creating" until it is exported, and its
 // replica is exported only when the data is complete.
 const (
-	RestoreCreating  = "creating"  // the replica's actor creates an empty object
-	RestoreReady     = "starting"  // the object is empty
-	RestoreCopying   = "copying"   // the object may have partial data
-	RestoreCleaning  = "cleaning"  // the replica's actor deletes partial data; then RestoreCreating follows
-	RestoreShrinking = "shrinking" // the data is complete; the extra space is removed
+	RestoreCreating  = "creating"  // the replica's node creates empty storage for it
+	RestoreReady     = "starting"  // the storage is empty and ready for the copy
+	RestoreCopying   = "copying"   // the storage may contain partial data
+	RestoreCleaning  = "cleaning"  // the replica's node deletes partial data; then RestoreCreating follows
+	RestoreShrinking = "shrinking" // the data is complete, and the share shrinks to its final size
 	RestoreExporting = "exporting"
-	restoreDeleting  = "deleting" // replaces the remaining steps after a failure
+	restoreDeleting  = "deleting" // the restore has failed, and its share is being deleted
 )
 
 // StartRestore creates a share with one replica, and the task that restores a backup into it.
@@ -31,8 +31,8 @@ type StartRestore struct {
 	Fallback int64
 }
 
-func (*StartRestore) op() Op           { return OpStartRestore }
-func (c *StartRestore) target() string { return c.Create.target() }
+func (*StartRestore) opCode() Op          { return OpStartRestore }
+func (c *StartRestore) targetKey() string { return c.Create.targetKey() }
 
 func (c *StartRestore) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
@@ -103,7 +103,7 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		return tx.failRestore(task, fault)
 	}
 	tx.updateTask(&row)
-	tx.updateDesired(tx.Replica(share.Active), change)
+	tx.updateDesiredState(tx.Replica(share.Active), change)
 	return nil
 }
 

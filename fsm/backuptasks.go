@@ -39,14 +39,16 @@ type EndAttempt struct {
 	Saved    cairn.BackupResult // backup only: the backup that was created
 }
 
-func (*StartBackup) op() Op           { return OpStartBackup }
-func (c *StartBackup) target() string { return "share/" + string(c.Share) + "/backup/" + c.Repository }
+func (*StartBackup) opCode() Op { return OpStartBackup }
+func (c *StartBackup) targetKey() string {
+	return "share/" + string(c.Share) + "/backup/" + c.Repository
+}
 
-func (*StartAttempt) op() Op           { return OpStartAttempt }
-func (c *StartAttempt) target() string { return "task/" + string(c.Task) }
+func (*StartAttempt) opCode() Op          { return OpStartAttempt }
+func (c *StartAttempt) targetKey() string { return "task/" + string(c.Task) }
 
-func (*EndAttempt) op() Op           { return OpEndAttempt }
-func (c *EndAttempt) target() string { return "task/" + string(c.Task) }
+func (*EndAttempt) opCode() Op          { return OpEndAttempt }
+func (c *EndAttempt) targetKey() string { return "task/" + string(c.Task) }
 
 func (tx *Tx) checkNewBackupOrRestore(task cairn.TaskID, repository string) error {
 	if err := checkID(cairn.KindTask, task); err != nil {

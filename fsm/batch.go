@@ -16,11 +16,11 @@ const MaxBatch = 250
 // fencing are optional.
 type CreateShares struct{ Shares []CreateFromSnapshot }
 
-func (*CreateShares) op() Op { return OpCreateShares }
+func (*CreateShares) opCode() Op { return OpCreateShares }
 
-// target hashes the projects and names of the shares. It omits their formats, because a retried
+// targetKey hashes the projects and names of the shares. It omits their formats, because a retried
 // request can determine those only while the share types still exist.
-func (c *CreateShares) target() string {
+func (c *CreateShares) targetKey() string {
 	names := xxhash.New()
 	for i := range c.Shares {
 		share := &c.Shares[i].Create.Create.Share

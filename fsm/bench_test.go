@@ -63,7 +63,7 @@ func BenchmarkViewAfterApply(b *testing.B) {
 	}
 }
 
-func BenchmarkReport(b *testing.B) {
+func BenchmarkApplyReplicaReport(b *testing.B) {
 	m := newLargeMachine(b)
 	entries := make([][]byte, 2)
 	for i, code := range []cairn.FaultCode{"", cairn.FaultExport} {

@@ -23,7 +23,7 @@ func (s *story) applyBundle(d *datadriven.TestData) string {
 	lines := strings.Split(d.Input, "\n")
 	for _, line := range lines {
 		meta, c := s.parseCommand(line)
-		s.coveredOps[c.op()] = true
+		s.coveredOps[c.opCode()] = true
 		data := Encode(meta, c)
 		commands = append(commands, data)
 	}
@@ -60,12 +60,12 @@ func TestBundleFormat(t *testing.T) {
 		}
 		var out strings.Builder
 		for _, c := range commands {
-			fmt.Fprintf(&out, "%T %s\n", c.Command, c.target())
+			fmt.Fprintf(&out, "%T %s\n", c.Command, c.targetKey())
 		}
 		return out.String()
 	})
 	if _, taken := ops[bundleMarker]; taken {
-		t.Error("a command has the number that marks bundles")
+		t.Error("an op number equals bundleMarker")
 	}
 }
 
@@ -93,18 +93,18 @@ func FuzzEntry(f *testing.F) {
 				parts, rest = append(parts, rest[4:4+size]), rest[4+size:]
 			}
 			if !bytes.Equal(Bundle(parts), entry) {
-				t.Fatal("another form of the same bundle")
+				t.Fatal("re-encoding the bundle yields different bytes")
 			}
 		}
 		m := newSmallMachine(t)
 		before := m.View()
 		result := m.Apply(before.Index()+1, entry)
 		if len(commands) > 1 && len(result.Bundle) != len(commands) {
-			t.Fatalf("%d answers for %d commands", len(result.Bundle), len(commands))
+			t.Fatalf("got %d results for %d commands", len(result.Bundle), len(commands))
 		}
 		refused := func(r Result) bool { return r.Err != nil }
 		if len(commands) > 1 && !slices.ContainsFunc(result.Bundle, func(r Result) bool { return !refused(r) }) && m.View().Digest() != before.Digest() {
-			t.Fatal("all were refused, but the state has changed")
+			t.Fatal("all commands were rejected, but the state changed")
 		}
 		checkState(t, m)
 	})
@@ -145,7 +145,7 @@ func TestBundleEqualsSeparateEntries(t *testing.T) {
 // of a bundle share.
 func compareResults(got, want []Result) error {
 	if len(got) != len(want) {
-		return fmt.Errorf("%d answers, want %d", len(got), len(want))
+		return fmt.Errorf("got %d results, want %d", len(got), len(want))
 	}
 	for i := range want {
 		a, b := got[i], want[i]
@@ -224,7 +224,7 @@ func TestBundleIsAtomic(t *testing.T) {
 	m.Subscribe(func([]Change) {
 		notifications++
 		if now := m.View().Usage("web").Shares - before; now != int64(2*notifications) {
-			t.Errorf("after bundle %d there are %d shares more", notifications, now)
+			t.Errorf("after bundle %d, %d shares were added, want two per bundle", notifications, now)
 		}
 	})
 	done := make(chan struct{})
@@ -267,14 +267,14 @@ func TestCheckpointInABundle(t *testing.T) {
 	m.Apply(index, Bundle([][]byte{encodeCommand(t, newCreateShare("s2", 1)), check, encodeCommand(t, newCreateShare("s3", 1)), check}))
 	at, digest := m.LastCheckpoint()
 	if at != index || digest != m.View().Digest() {
-		t.Errorf("remembers %016x at %d, want %016x at %d", digest, at, m.View().Digest(), index)
+		t.Errorf("LastCheckpoint() = digest %016x at %d, want %016x at %d", digest, at, m.View().Digest(), index)
 	}
 	mustApply(t, m, &Checkpoint{PrevIndex: at, PrevDigest: digest})
 	if at, diverged := m.Divergence(); diverged {
-		t.Errorf("a false alarm at entry %d", at)
+		t.Errorf("false divergence reported at entry %d", at)
 	}
 	m.Apply(m.live.index+1, Bundle([][]byte{encodeCommand(t, newCreateShare("s4", 1)), encodeCommand(t, &Checkpoint{PrevIndex: index, PrevDigest: digest + 1})}))
 	if at, diverged := m.Divergence(); !diverged || at != index {
-		t.Errorf("diverged %v at %d, want an alarm at %d", diverged, at, index)
+		t.Errorf("Divergence() = %v at %d, want a divergence at %d", diverged, at, index)
 	}
 }

@@ -28,14 +28,14 @@ type RefreshUser struct {
 	Authority string // fingerprint of the signing CA
 }
 
-func (*ReplaceAuthority) op() Op         { return OpReplaceAuthority }
-func (*ReplaceAuthority) target() string { return "cluster" }
+func (*ReplaceAuthority) opCode() Op        { return OpReplaceAuthority }
+func (*ReplaceAuthority) targetKey() string { return "cluster" }
 
-func (*FinishAuthority) op() Op         { return OpFinishAuthority }
-func (*FinishAuthority) target() string { return "cluster" }
+func (*FinishAuthority) opCode() Op        { return OpFinishAuthority }
+func (*FinishAuthority) targetKey() string { return "cluster" }
 
-func (*RefreshUser) op() Op           { return OpRefreshUser }
-func (c *RefreshUser) target() string { return "user/" + c.Name }
+func (*RefreshUser) opCode() Op          { return OpRefreshUser }
+func (c *RefreshUser) targetKey() string { return "user/" + c.Name }
 
 func (c *ReplaceAuthority) apply(tx *Tx) (string, error) {
 	cluster := tx.Cluster()

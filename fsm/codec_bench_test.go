@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// BenchmarkLibraries compares this package's codec with msgpack/v5 on the same values. DESIGN.md
-// has the results.
-func BenchmarkLibraries(b *testing.B) {
+// BenchmarkCodecLibraries compares this package's codec with msgpack/v5 on the same values.
+// DESIGN.md has the results.
+func BenchmarkCodecLibraries(b *testing.B) {
 	b.Run("share", compareLibraries[cairn.Share](true))
 	b.Run("replica", compareLibraries[cairn.Replica](true))
 	b.Run("command", compareLibraries[CreateShare](false))
@@ -25,7 +25,7 @@ func compareLibraries[T any](isRow bool) func(*testing.B) {
 		var value T
 		v, l := reflect.ValueOf(&value).Elem(), layoutOf(reflect.TypeFor[T]())
 		fillDistinct(v, new(int))
-		data := l.append(nil, v)
+		data := l.appendEncoded(nil, v)
 
 		var out bytes.Buffer
 		encoder := msgpack.NewEncoder(&out)
@@ -46,7 +46,7 @@ func compareLibraries[T any](isRow bool) func(*testing.B) {
 				}
 			})
 		}
-		measure("encode/msgp", func() error { data = l.append(data[:0], v); return nil })
+		measure("encode/msgp", func() error { data = l.appendEncoded(data[:0], v); return nil })
 		measure("encode/v5", func() error { out.Reset(); return encoder.Encode(&value) })
 		measure("decode/msgp", func() error {
 			d := decoder{rest: data, zeroCopy: isRow}

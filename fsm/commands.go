@@ -245,10 +245,10 @@ var ops = map[Op]func() Command{
 
 // Command is one change to the replicated state. Only this package implements it.
 type Command interface {
-	op() Op
-	// target identifies the object of the command by a string that stays the same when the request
-	// is retried. It prevents reuse of an idempotency token for another object.
-	target() string
+	opCode() Op
+	// targetKey identifies the object of the command by a string that stays the same when the
+	// request is retried. It prevents reuse of an idempotency token for another object.
+	targetKey() string
 	// apply validates the command and changes the state, or returns an error that wraps a sentinel
 	// of package cairn.
 	apply(tx *Tx) (id string, err error)
@@ -290,9 +290,9 @@ func (m Meta) KnownTo(version uint32) Meta {
 // Encode serializes a command for the log: the op number, then the msgpack array [Meta, Command].
 func Encode(meta Meta, c Command) []byte {
 	const initialCap = 512 // large enough for most commands
-	data := msgp.AppendArrayHeader(append(make([]byte, 0, initialCap), byte(c.op())), 2)
-	data = layoutOf(reflect.TypeFor[Meta]()).append(data, reflect.ValueOf(meta))
-	return layoutOf(reflect.TypeOf(c)).append(data, reflect.ValueOf(c))
+	data := msgp.AppendArrayHeader(append(make([]byte, 0, initialCap), byte(c.opCode())), 2)
+	data = layoutOf(reflect.TypeFor[Meta]()).appendEncoded(data, reflect.ValueOf(meta))
+	return layoutOf(reflect.TypeOf(c)).appendEncoded(data, reflect.ValueOf(c))
 }
 
 // Decode parses the output of Encode. It returns cairn.ErrCorrupt for malformed bytes, and

@@ -16,8 +16,8 @@ type MarkCorrupt struct {
 	Finding string
 }
 
-func (*MarkCorrupt) op() Op           { return OpMarkCorrupt }
-func (c *MarkCorrupt) target() string { return "replica/" + string(c.Replica) }
+func (*MarkCorrupt) opCode() Op          { return OpMarkCorrupt }
+func (c *MarkCorrupt) targetKey() string { return "replica/" + string(c.Replica) }
 
 func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 	old := tx.Replica(c.Replica)
@@ -52,7 +52,7 @@ func (tx *Tx) discardCorrupt(r *cairn.Replica) error {
 	if clone := tx.cloneInProgressFrom(r); clone != nil {
 		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", r.Ref(), clone.Ref())
 	}
-	tx.updateDesired(r, func(w *cairn.ReplicaWant) { w.Discard = true })
+	tx.updateDesiredState(r, func(w *cairn.ReplicaWant) { w.Discard = true })
 	tx.emitEvent("replica.discarding", share.Project, r.Ref(), share.Name, tx.poolLabelByID(r.Pool))
 	return nil
 }

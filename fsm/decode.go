@@ -9,8 +9,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// decoder reads the output of layout.append and stops at the first error. It allocates only for
-// values that it has already read, so a corrupt length cannot exhaust memory.
+// decoder reads the output of layout.appendEncoded and stops at the first error. It allocates only
+// for values that it has already read, so a corrupt length cannot exhaust memory.
 type decoder struct {
 	rest     []byte
 	err      error

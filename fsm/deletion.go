@@ -28,18 +28,19 @@ type RestoreShare struct {
 	Name string
 }
 
-func (*DeleteShare) op() Op           { return OpDeleteShare }
-func (c *DeleteShare) target() string { return "share/" + string(c.ID) }
+func (*DeleteShare) opCode() Op          { return OpDeleteShare }
+func (c *DeleteShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (*RestoreShare) op() Op           { return OpRestoreShare }
-func (c *RestoreShare) target() string { return "share/" + string(c.ID) }
+func (*RestoreShare) opCode() Op          { return OpRestoreShare }
+func (c *RestoreShare) targetKey() string { return "share/" + string(c.ID) }
 
 func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	old, err := tx.admitTask(c.ID, cairn.TaskDelete)
 	if err != nil {
 		return "", err
 	}
-	if task := tx.Task(c.ID); task.Running() { // Only a restore or import can be running here.
+	// A share that is being deleted here can have only a restore or import running.
+	if task := tx.Task(c.ID); task.Running() {
 		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 		old = tx.Share(c.ID)
 	}
@@ -113,7 +114,7 @@ func (tx *Tx) startDeletion(old *cairn.Share) error {
 	if tx.Move(row.ID).Running() {
 		tx.endMove(&row, cairn.TaskCancelled, cairn.Fault{})
 	}
-	tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
+	tx.updateAllDesiredStates(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
 	return nil
 }
 
@@ -208,7 +209,7 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.meta.At + int64(retainFor)}
 	putRow(tx, tx.shares, &row)
 	removeRow(tx, tx.addresses, string(row.ID)) // Another share may reuse the address.
-	tx.updateAllDesired(row.ID, nil)
+	tx.updateAllDesiredStates(row.ID, nil)
 }
 
 // updateBinState records that all nodes have unexported a recycled share, or that a restored share
@@ -337,7 +338,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.shares, &row)
 	tx.dispatchQueuedRules(&row)
-	tx.updateAllDesired(row.ID, nil)
+	tx.updateAllDesiredStates(row.ID, nil)
 	return string(c.ID), nil
 }
 

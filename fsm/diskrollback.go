@@ -6,9 +6,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A pool goes back in time when its machine or disk is restored from an older image. Standbys may
-// then have newer data than the active replica, within the same epoch. Two commands protect that
-// data: GiveWay before the active replica is served, and PutAside afterwards.
+// A pool's data is rolled back when its machine or disk is restored from an older image. Standbys
+// may then have newer data than the active replica, within the same epoch. Two commands protect
+// that data: GiveWay before the active replica is served, and PutAside afterwards.
 
 // GiveWay hands the active role to a standby that has newer data than the active replica. The
 // active replica's node proposes it before serving the share. No operator is needed, because no
@@ -33,11 +33,11 @@ type PutAside struct {
 	Keep cairn.Divergence
 }
 
-func (*GiveWay) op() Op           { return OpGiveWay }
-func (c *GiveWay) target() string { return "share/" + string(c.To.Share) }
+func (*GiveWay) opCode() Op          { return OpGiveWay }
+func (c *GiveWay) targetKey() string { return "share/" + string(c.To.Share) }
 
-func (*PutAside) op() Op           { return OpPutAside }
-func (c *PutAside) target() string { return "replica/" + string(c.Replica) }
+func (*PutAside) opCode() Op          { return OpPutAside }
+func (c *PutAside) targetKey() string { return "replica/" + string(c.Replica) }
 
 func (c *GiveWay) apply(tx *Tx) (string, error) {
 	f := c.To
@@ -86,7 +86,7 @@ func (c *PutAside) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindSnapshot, c.Keep.Snapshot); err != nil {
 		return "", err
 	}
-	tx.updateDesired(row, func(w *cairn.ReplicaWant) { w.Keep = c.Keep })
+	tx.updateDesiredState(row, func(w *cairn.ReplicaWant) { w.Keep = c.Keep })
 	tx.setStandbyState(share, tx.Replica(row.ID), cairn.ReplicaOutOfSync)
 	tx.emitEvent("share.restored/kept", share.Project, share.Ref(), share.Name, tx.Node(tx.Replica(share.Active).Node).Name, tx.Node(row.Node).Name)
 	return string(c.Replica), nil
@@ -103,7 +103,7 @@ func (c *PutAside) rollForwardActive(tx *Tx, row *cairn.Replica) error {
 	if row.Want.Revert != "" {
 		return wrapf(cairn.ErrStale, "%s: is already being reverted to snapshot %s", row.Ref(), row.Want.Revert)
 	}
-	tx.updateDesired(row, func(w *cairn.ReplicaWant) { w.Keep, w.Revert = c.Keep, c.Keep.Base })
+	tx.updateDesiredState(row, func(w *cairn.ReplicaWant) { w.Keep, w.Revert = c.Keep, c.Keep.Base })
 	share := tx.Share(row.Share)
 	tx.emitEvent("share.restored/standby", share.Project, share.Ref(), share.Name, tx.Node(row.Node).Name)
 	return nil

@@ -8,10 +8,10 @@ import (
 	"github.com/tinylib/msgp/msgp"
 )
 
-// append appends the msgpack encoding of v to out. Structs are encoded as arrays, without field
-// names. Map keys are sorted and integers use their shortest form, so equal values have equal
+// appendEncoded appends the msgpack encoding of v to out. Structs are encoded as arrays, without
+// field names. Map keys are sorted and integers use their shortest form, so equal values have equal
 // bytes.
-func (l *layout) append(out []byte, v reflect.Value) []byte {
+func (l *layout) appendEncoded(out []byte, v reflect.Value) []byte {
 	switch l.kind {
 	case kindString:
 		return msgp.AppendString(out, v.String())
@@ -28,7 +28,7 @@ func (l *layout) append(out []byte, v reflect.Value) []byte {
 		fields := l.fields[:l.numEncodedFields(v)]
 		out = msgp.AppendArrayHeader(out, uint32(len(fields)))
 		for _, f := range fields {
-			out = f.layout.append(out, v.FieldByIndex(f.index))
+			out = f.layout.appendEncoded(out, v.FieldByIndex(f.index))
 		}
 		return out
 	}
@@ -37,7 +37,7 @@ func (l *layout) append(out []byte, v reflect.Value) []byte {
 	}
 	switch l.kind {
 	case kindPointer:
-		return l.element.append(out, v.Elem())
+		return l.element.appendEncoded(out, v.Elem())
 	case kindBytes:
 		return msgp.AppendBytes(out, v.Bytes())
 	case kindMap:
@@ -45,7 +45,7 @@ func (l *layout) append(out []byte, v reflect.Value) []byte {
 	}
 	out = msgp.AppendArrayHeader(out, uint32(v.Len()))
 	for i := range v.Len() {
-		out = l.element.append(out, v.Index(i))
+		out = l.element.appendEncoded(out, v.Index(i))
 	}
 	return out
 }

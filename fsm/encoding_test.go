@@ -30,8 +30,8 @@ func TestGoldenBytes(t *testing.T) {
 			continue
 		}
 		c := construct()
-		if c.op() != op {
-			t.Errorf("op %d makes a %T, which says that it is op %d", op, c, c.op())
+		if c.opCode() != op {
+			t.Errorf("op %d constructs a %T, whose opCode() is %d", op, c, c.opCode())
 		}
 		meta, n := Meta{}, 0
 		fillDistinct(reflect.ValueOf(&meta).Elem(), &n)
@@ -85,13 +85,13 @@ func TestGoldenRows(t *testing.T) {
 		name := string(table.tableName())
 		row, n := reflect.New(rowType(table)).Elem(), 0
 		fillDistinct(row, &n)
-		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).append(nil, row)); line != golden[name] {
+		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).appendEncoded(nil, row)); line != golden[name] {
 			t.Errorf("rows of %s are encoded differently from what older snapshots hold:\n got %s\nwant %s", name, line, golden[name])
 		}
 		delete(golden, name)
 	}
 	for name := range golden {
-		t.Errorf("table %s has golden bytes, but is gone: older snapshots have such rows", name)
+		t.Errorf("table %s has golden bytes but no longer exists: older snapshots contain its rows", name)
 	}
 }
 
@@ -131,7 +131,7 @@ func fillDistinct(v reflect.Value, n *int) {
 	case reflect.Int64:
 		v.SetInt(int64(*n) << (*n % 40)) // The shift covers all encoded widths.
 	default:
-		panic("a kind of field that fill does not know: " + v.Type().String())
+		panic("fillDistinct: unsupported field type: " + v.Type().String())
 	}
 }
 
@@ -178,7 +178,7 @@ func TestDecodeRejectsMalformedInput(t *testing.T) {
 		{"a missing byte", good[:len(good)-1], cairn.ErrCorrupt},
 		{"only the op", good[:1], cairn.ErrCorrupt},
 		{"a byte too many", append(bytes.Clone(good), 0), cairn.ErrCorrupt},
-		{"three in the array", []byte{byte(OpDeleteShare), 0x93, 0xc0, 0xc0, 0xc0}, cairn.ErrCorrupt},
+		{"array of three elements", []byte{byte(OpDeleteShare), 0x93, 0xc0, 0xc0, 0xc0}, cairn.ErrCorrupt},
 		{"a string of 4 GiB", []byte{byte(OpDeleteShare), 0x92, 0xdb, 0xff, 0xff, 0xff, 0xff}, cairn.ErrCorrupt},
 		{"an array of 4 G values", []byte{byte(OpDeleteShare), 0xdd, 0xff, 0xff, 0xff, 0xff}, cairn.ErrCorrupt},
 		{"a float", []byte{byte(OpDeleteShare), 0x92, 0xcb, 0, 0, 0, 0, 0, 0, 0, 0, 0xc0}, cairn.ErrCorrupt},
@@ -208,13 +208,13 @@ func FuzzDecode(f *testing.F) {
 		reencoded := Encode(meta, c)
 		meta2, c2, err := Decode(reencoded)
 		if err != nil || meta2 != meta || !reflect.DeepEqual(c2, c) {
-			t.Fatalf("second round: %+v %+v, %v", meta2, c2, err)
+			t.Fatalf("second round trip: %+v %+v, %v", meta2, c2, err)
 		}
 		m := newSmallMachine(t)
 		before := m.View()
 		result := m.Apply(before.Index()+1, data)
 		if result.Err != nil && m.View().Digest() != before.Digest() {
-			t.Fatalf("%v, but the state has changed", result.Err)
+			t.Fatalf("command was rejected (%v), but the state changed", result.Err)
 		}
 		checkState(t, m)
 	})

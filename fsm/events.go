@@ -8,8 +8,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Each project retains its newest eventsKept events, and so does the cluster. maxEvents limits the
-// total. Before tenancyVersion, the total is limited to eventsKept.
+// The event log retains the newest eventsKept events of each project and of the cluster itself.
+// maxEvents limits the total. Before tenancyVersion, the total is limited to eventsKept.
 const (
 	eventsKept = 16384
 	maxEvents  = 8 * eventsKept

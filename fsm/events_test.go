@@ -24,7 +24,7 @@ func TestEventTextIsSameInBothFormats(t *testing.T) {
 		t.Errorf("under an older command version: %+v", before)
 	}
 	if want := []string{"web", "7", "3221225472", "-1", "-1"}; after.Text != "" || !slices.Equal(after.Args, want) || after.Message() != text {
-		t.Errorf("%+v, which says %q", after, after.Message())
+		t.Errorf("event %+v has the message %q", after, after.Message())
 	}
 }
 
@@ -45,7 +45,7 @@ func TestEventsRecordRequestingUser(t *testing.T) {
 		mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: step.version}})
 		known := step.meta.KnownTo(m.View().CommandVersion())
 		if step.version < 3 && known != (Meta{At: 1, Actor: "user/ann"}) {
-			t.Errorf("older nodes would have to read %+v", known)
+			t.Errorf("KnownTo() = %+v, which older nodes cannot decode", known)
 		}
 		if result := tryApply(t, m, known, &DrainNode{Node: "n1", Draining: !m.View().Node("n1").Draining}); result.Err != nil {
 			t.Fatal(result.Err)

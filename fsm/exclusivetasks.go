@@ -56,23 +56,23 @@ type StopTask struct {
 // logs.
 type CancelTask struct{ Share cairn.ShareID }
 
-func (*SetSize) op() Op           { return OpSetSize }
-func (c *SetSize) target() string { return "share/" + string(c.ID) }
+func (*SetSize) opCode() Op          { return OpSetSize }
+func (c *SetSize) targetKey() string { return "share/" + string(c.ID) }
 
-func (*ResizeShare) op() Op           { return OpResizeShare }
-func (c *ResizeShare) target() string { return "share/" + string(c.ID) }
+func (*ResizeShare) opCode() Op          { return OpResizeShare }
+func (c *ResizeShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (*RevertShare) op() Op           { return OpRevertShare }
-func (c *RevertShare) target() string { return "share/" + string(c.ID) }
+func (*RevertShare) opCode() Op          { return OpRevertShare }
+func (c *RevertShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (*UnmanageShare) op() Op           { return OpUnmanageShare }
-func (c *UnmanageShare) target() string { return "share/" + string(c.ID) }
+func (*UnmanageShare) opCode() Op          { return OpUnmanageShare }
+func (c *UnmanageShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (*StopTask) op() Op           { return OpStopTask }
-func (c *StopTask) target() string { return "share/" + string(c.Share) }
+func (*StopTask) opCode() Op          { return OpStopTask }
+func (c *StopTask) targetKey() string { return "share/" + string(c.Share) }
 
-func (*CancelTask) op() Op           { return OpCancelTask }
-func (c *CancelTask) target() string { return "share/" + string(c.Share) }
+func (*CancelTask) opCode() Op          { return OpCancelTask }
+func (c *CancelTask) targetKey() string { return "share/" + string(c.Share) }
 
 func (c *ResizeShare) apply(tx *Tx) (string, error) {
 	next := SetSize{c.ID, cairn.TaskShrink, c.Size, c.Task}
@@ -119,7 +119,7 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 		}
 	}
 	tx.startTask(share, task)
-	tx.updateAllDesired(c.ID, func(w *cairn.ReplicaWant) { w.Size = c.Size })
+	tx.updateAllDesiredStates(c.ID, func(w *cairn.ReplicaWant) { w.Size = c.Size })
 	tx.emitEvent("share."+resizeVerb[task.Kind].running, share.Project, share.Ref(), share.Name, share.Size, c.Size)
 	return string(c.Task), nil
 }
@@ -208,7 +208,7 @@ func (tx *Tx) finishResizeIfComplete(id cairn.ShareID) {
 	tx.finishResize(&row, task)
 	putRow(tx, tx.shares, &row)
 	if tx.dispatchQueuedRules(&row) {
-		tx.updateAllDesired(id, nil)
+		tx.updateAllDesiredStates(id, nil)
 	}
 }
 
@@ -275,7 +275,7 @@ func (c *RevertShare) apply(tx *Tx) (string, error) {
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskRevert, Snapshot: snap.ID})
 	// Only the active replica reverts. Standbys receive the revert like any other write.
-	tx.updateDesired(tx.Replica(share.Active), func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = snap.ID, tx.hasVersion(checkedRevertVersion) })
+	tx.updateDesiredState(tx.Replica(share.Active), func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = snap.ID, tx.hasVersion(checkedRevertVersion) })
 	tx.emitEvent("share.reverting", share.Project, share.Ref(), share.Name, snap.Name)
 	return string(c.Task), nil
 }
@@ -323,7 +323,7 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 // releaseObjects requests that a share's objects stay in their pools under the given name, without
 // the ownership tag.
 func (tx *Tx) releaseObjects(share cairn.ShareID, name string) {
-	tx.updateAllDesired(share, func(w *cairn.ReplicaWant) { w.Presence, w.Release = cairn.Released, name })
+	tx.updateAllDesiredStates(share, func(w *cairn.ReplicaWant) { w.Presence, w.Release = cairn.Released, name })
 }
 
 func (c *CancelTask) apply(tx *Tx) (string, error) {
@@ -397,5 +397,5 @@ func (tx *Tx) undoResize(s *cairn.Share, task *cairn.Task) {
 		tx.releaseGrowth(s, growth)
 	}
 	tx.dispatchQueuedRules(s)
-	tx.updateAllDesired(s.ID, func(w *cairn.ReplicaWant) { w.Size = s.Size })
+	tx.updateAllDesiredStates(s.ID, func(w *cairn.ReplicaWant) { w.Size = s.Size })
 }

@@ -17,9 +17,9 @@ type ExpireShare struct {
 }
 
 // ExpireTask fails a promotion, or a revert in its check phase, that has run for Overdue
-// nanoseconds. Node is the node of the share's or the group's actor, or "" for the leader. Replica
-// must match the task's target replica. A rollback changes that target, so a repeated ExpireTask
-// cannot cancel the rollback.
+// nanoseconds. Node is the node that reconciles the share or its group, or "" for the leader.
+// Replica must match the task's target replica. A rollback changes that target, so a repeated
+// ExpireTask cannot cancel the rollback.
 type ExpireTask struct {
 	Node    cairn.NodeID
 	Share   cairn.ShareID
@@ -28,14 +28,14 @@ type ExpireTask struct {
 	Overdue int64
 }
 
-func (*ExpireShare) op() Op           { return OpExpireShare }
-func (c *ExpireShare) target() string { return "share/" + string(c.ID) }
+func (*ExpireShare) opCode() Op          { return OpExpireShare }
+func (c *ExpireShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (*ExpireTask) op() Op           { return OpExpireTask }
-func (c *ExpireTask) target() string { return "share/" + string(c.Share) }
+func (*ExpireTask) opCode() Op          { return OpExpireTask }
+func (c *ExpireTask) targetKey() string { return "share/" + string(c.Share) }
 
 func (c *ExpireShare) apply(tx *Tx) (string, error) {
-	share, err := tx.shareActiveOn(c.ID, c.Node)
+	share, err := tx.findShareActiveOn(c.ID, c.Node)
 	if err != nil {
 		return "", err
 	}
@@ -51,7 +51,7 @@ func (c *ExpireTask) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "task %s: has ended or is being rolled back", c.Task)
 	}
 	if c.Node != "" && (task.Group == "" || tx.GroupCoordinator(task.Group) != c.Node) {
-		if _, err := tx.shareActiveOn(c.Share, c.Node); err != nil {
+		if _, err := tx.findShareActiveOn(c.Share, c.Node); err != nil {
 			return "", err
 		}
 	}

@@ -36,8 +36,8 @@ type Failover struct {
 	Back cairn.Divergence `since:"3"`
 }
 
-func (*FailoverShares) op() Op { return OpFailoverShares }
-func (c *FailoverShares) target() string {
+func (*FailoverShares) opCode() Op { return OpFailoverShares }
+func (c *FailoverShares) targetKey() string {
 	if len(c.Failovers) == 1 {
 		return "share/" + string(c.Failovers[0].Share)
 	}
@@ -48,7 +48,7 @@ func (c *FailoverShares) apply(tx *Tx) (string, error) {
 	for i := range c.Failovers {
 		tx.each = append(tx.each, tx.withSavepoint(func() error { return c.Failovers[i].apply(tx) }))
 	}
-	return c.target(), nil
+	return c.targetKey(), nil
 }
 
 func (f *Failover) apply(tx *Tx) error {
@@ -97,10 +97,11 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 	}
 	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	tx.switchActive(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
-	tx.endAttachments(tx.Share(f.Share))
-	// A running task is a user's revert to another snapshot, which takes precedence.
+	tx.detachAllHosts(tx.Share(f.Share))
+	// A task that still runs here is a user's revert to another snapshot, which takes precedence
+	// over the failover's revert.
 	if task := tx.Task(share.ID); f.Back != (cairn.Divergence{}) && !task.Running() {
-		tx.updateDesired(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
+		tx.updateDesiredState(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
 }

@@ -97,9 +97,10 @@ func (tx *Tx) hasMember(project cairn.ProjectID) bool {
 	return tx.meta.Project == project
 }
 
-// limitedProjects returns the projects whose limits apply to the command. They apply to all
-// commands of a member, and to the snapshots of schedules, which a member can set.
-func (tx *Tx) limitedProjects(c Command) []cairn.ProjectID {
+// projectsWithFootprintLimits returns the projects whose footprint limits apply to the command. The
+// limits apply to all commands of a project member, and to scheduled snapshots, because a member
+// can set schedules.
+func (tx *Tx) projectsWithFootprintLimits(c Command) []cairn.ProjectID {
 	if !tx.hasVersion(tenancyVersion) {
 		return nil
 	}
@@ -120,7 +121,7 @@ func (tx *Tx) limitedProjects(c Command) []cairn.ProjectID {
 // than before and over a footprint limit. Comparing states covers every command, including future
 // ones.
 func (tx *Tx) applyWithFootprintLimits(c Command) (id string, err error) {
-	projects := tx.limitedProjects(c)
+	projects := tx.projectsWithFootprintLimits(c)
 	before := make([]Footprint, len(projects))
 	for i, project := range projects {
 		before[i] = tx.Footprint(project)

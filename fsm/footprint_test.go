@@ -29,7 +29,7 @@ func createAvailableShare(t *testing.T, m *Machine, c *CreateShare) {
 	mustApply(t, m, &ReportReplica{Node: "n1", Replica: c.Replicas[0].ID, Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: c.Share.Size}})
 }
 
-func newOwnLimit(n int64) *cairn.OwnLimit {
+func newQuotaLimit(n int64) *cairn.OwnLimit {
 	limit := cairn.MakeOwnLimit(n)
 	return &limit
 }
@@ -71,11 +71,11 @@ func TestRecordLimits(t *testing.T) {
 			mustApply(t, m, &SetSchedule{Group: "g1", Schedule: hourly})
 			has := m.View().Footprint("web")
 
-			mustApply(t, m, &ChangeQuota{Project: "web", Records: newOwnLimit(has.Records)})
+			mustApply(t, m, &ChangeQuota{Project: "web", Records: newQuotaLimit(has.Records)})
 			if err := m.DryRun(test.by, test.command).Err; errors.Is(err, cairn.ErrQuota) != test.isRecord {
 				t.Errorf("at the limit of records: %v", err)
 			}
-			mustApply(t, m, &ChangeQuota{Project: "web", Records: new(cairn.OwnLimit), MetadataBytes: newOwnLimit(has.MetadataBytes)})
+			mustApply(t, m, &ChangeQuota{Project: "web", Records: new(cairn.OwnLimit), MetadataBytes: newQuotaLimit(has.MetadataBytes)})
 			err := tryApply(t, m, test.by, test.command).Err
 			if _, args := cairn.CauseOf(err); !errors.Is(err, cairn.ErrQuota) || args["limit"] != "metadata" {
 				t.Errorf("at the limit of metadata: %v", err)
@@ -83,7 +83,7 @@ func TestRecordLimits(t *testing.T) {
 			if err := m.DryRun(admin, test.command).Err; err != nil && test.by == member {
 				t.Errorf("an administrator: %v", err)
 			}
-			mustApply(t, m, &ChangeQuota{Project: "web", MetadataBytes: newOwnLimit(cairn.Unlimited)})
+			mustApply(t, m, &ChangeQuota{Project: "web", MetadataBytes: newQuotaLimit(cairn.Unlimited)})
 			if err := tryApply(t, m, test.by, test.command).Err; err != nil {
 				t.Errorf("without the limit: %v", err)
 			}
@@ -116,7 +116,7 @@ func TestRecycleBinCountsAsRecords(t *testing.T) {
 	m, member := newMachineWithMember(t), Meta{At: 2, Actor: "user/mia"}
 	createAvailableShare(t, m, newCreateShare("s2", 1<<30))
 	before := m.View().Footprint("web")
-	mustApply(t, m, &ChangeQuota{Project: "web", Records: newOwnLimit(0), MetadataBytes: newOwnLimit(0)})
+	mustApply(t, m, &ChangeQuota{Project: "web", Records: newQuotaLimit(0), MetadataBytes: newQuotaLimit(0)})
 	if err := tryApply(t, m, member, &DeleteShare{ID: "s2", Recycle: true}).Err; err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func TestRecycleBinCountsAsRecords(t *testing.T) {
 func TestSchedulesOfProjectsWithoutMembersAreNotLimited(t *testing.T) {
 	m := newMachineWithMember(t)
 	mustApply(t, m, &DeleteUser{Name: "mia"})
-	mustApply(t, m, &ChangeQuota{Project: "web", Records: newOwnLimit(0)})
+	mustApply(t, m, &ChangeQuota{Project: "web", Records: newQuotaLimit(0)})
 	mustApply(t, m, &SetSchedule{Share: "s1", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
 	mustApply(t, m, &CutScheduled{Node: "n1", Snapshot: cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}})
 }

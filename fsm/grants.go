@@ -20,11 +20,11 @@ type RevokeRole struct {
 	Project cairn.ProjectID
 }
 
-func (*GrantRole) op() Op           { return OpGrantRole }
-func (c *GrantRole) target() string { return "role/" + c.Grant.User + "/" + string(c.Grant.Project) }
+func (*GrantRole) opCode() Op          { return OpGrantRole }
+func (c *GrantRole) targetKey() string { return "role/" + c.Grant.User + "/" + string(c.Grant.Project) }
 
-func (*RevokeRole) op() Op           { return OpRevokeRole }
-func (c *RevokeRole) target() string { return "role/" + c.User + "/" + string(c.Project) }
+func (*RevokeRole) opCode() Op          { return OpRevokeRole }
+func (c *RevokeRole) targetKey() string { return "role/" + c.User + "/" + string(c.Project) }
 
 func (c *GrantRole) apply(tx *Tx) (string, error) {
 	row, user := c.Grant, tx.User(c.Grant.User)

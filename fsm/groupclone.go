@@ -15,8 +15,8 @@ type CreateGroupFrom struct {
 	Members  []CreateFromSnapshot
 }
 
-func (*CreateGroupFrom) op() Op { return OpCreateGroupFrom }
-func (c *CreateGroupFrom) target() string {
+func (*CreateGroupFrom) opCode() Op { return OpCreateGroupFrom }
+func (c *CreateGroupFrom) targetKey() string {
 	return "group/" + string(c.Group.Project) + "/" + c.Group.Name
 }
 

@@ -21,8 +21,8 @@ type MemberPromotion struct {
 	Task    cairn.TaskID
 }
 
-func (*PromoteGroup) op() Op           { return OpPromoteGroup }
-func (c *PromoteGroup) target() string { return "group/" + string(c.Group) }
+func (*PromoteGroup) opCode() Op          { return OpPromoteGroup }
+func (c *PromoteGroup) targetKey() string { return "group/" + string(c.Group) }
 
 // apply starts an ordinary promotion for each member. The roles change only when all members have
 // caught up. Until then no member accepts writes, and all promotions can be cancelled.

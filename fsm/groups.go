@@ -37,16 +37,16 @@ type DeleteGroup struct {
 	Recycle bool `since:"3"`
 }
 
-func (*CreateGroup) op() Op { return OpCreateGroup }
-func (c *CreateGroup) target() string {
+func (*CreateGroup) opCode() Op { return OpCreateGroup }
+func (c *CreateGroup) targetKey() string {
 	return "group/" + string(c.Group.Project) + "/" + c.Group.Name
 }
 
-func (*UpdateGroup) op() Op           { return OpUpdateGroup }
-func (c *UpdateGroup) target() string { return "group/" + string(c.ID) }
+func (*UpdateGroup) opCode() Op          { return OpUpdateGroup }
+func (c *UpdateGroup) targetKey() string { return "group/" + string(c.ID) }
 
-func (*DeleteGroup) op() Op           { return OpDeleteGroup }
-func (c *DeleteGroup) target() string { return "group/" + string(c.ID) }
+func (*DeleteGroup) opCode() Op          { return OpDeleteGroup }
+func (c *DeleteGroup) targetKey() string { return "group/" + string(c.ID) }
 
 func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	row := c.Group

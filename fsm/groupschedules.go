@@ -4,9 +4,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// CutScheduledGroup starts the group snapshot that the group's schedule makes due. The group's
-// coordinator node proposes it. After must equal Group.Scheduled, so duplicate proposals from any
-// node create only one snapshot.
+// CutScheduledGroup starts a group snapshot that is due according to the group's schedule. The
+// group's coordinator node proposes it. After must equal Group.Scheduled, so duplicate proposals
+// from any node create only one snapshot.
 type CutScheduledGroup struct {
 	Node     cairn.NodeID
 	Snapshot cairn.GroupSnapshot
@@ -20,11 +20,11 @@ type ExpireGroupSnapshot struct {
 	ID   cairn.GroupSnapshotID
 }
 
-func (*CutScheduledGroup) op() Op           { return OpCutScheduledGroup }
-func (c *CutScheduledGroup) target() string { return "group/" + string(c.Snapshot.Group) }
+func (*CutScheduledGroup) opCode() Op          { return OpCutScheduledGroup }
+func (c *CutScheduledGroup) targetKey() string { return "group/" + string(c.Snapshot.Group) }
 
-func (*ExpireGroupSnapshot) op() Op           { return OpExpireGroupSnapshot }
-func (c *ExpireGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
+func (*ExpireGroupSnapshot) opCode() Op          { return OpExpireGroupSnapshot }
+func (c *ExpireGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
 
 func (c *SetSchedule) applyToGroup(tx *Tx) (string, error) {
 	old := tx.Group(c.Group)

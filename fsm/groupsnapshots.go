@@ -68,22 +68,22 @@ type FailGroupSnapshot struct {
 // DeleteGroupSnapshot deletes a group snapshot and the snapshots of all its members.
 type DeleteGroupSnapshot struct{ ID cairn.GroupSnapshotID }
 
-func (*CreateGroupSnapshot) op() Op { return OpCreateGroupSnapshot }
-func (c *CreateGroupSnapshot) target() string {
+func (*CreateGroupSnapshot) opCode() Op { return OpCreateGroupSnapshot }
+func (c *CreateGroupSnapshot) targetKey() string {
 	return "group/" + string(c.Snapshot.Group) + "/snapshot/" + c.Snapshot.Name
 }
 
-func (*CutGroupSnapshot) op() Op           { return OpCutGroupSnapshot }
-func (c *CutGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
+func (*CutGroupSnapshot) opCode() Op          { return OpCutGroupSnapshot }
+func (c *CutGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*CommitGroupSnapshot) op() Op           { return OpCommitGroupSnapshot }
-func (c *CommitGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
+func (*CommitGroupSnapshot) opCode() Op          { return OpCommitGroupSnapshot }
+func (c *CommitGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*FailGroupSnapshot) op() Op           { return OpFailGroupSnapshot }
-func (c *FailGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
+func (*FailGroupSnapshot) opCode() Op          { return OpFailGroupSnapshot }
+func (c *FailGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*DeleteGroupSnapshot) op() Op           { return OpDeleteGroupSnapshot }
-func (c *DeleteGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
+func (*DeleteGroupSnapshot) opCode() Op          { return OpDeleteGroupSnapshot }
+func (c *DeleteGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
 
 func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
@@ -250,7 +250,7 @@ func (tx *Tx) deleteMemberSnapshots(groupSnap *cairn.GroupSnapshot) {
 			continue
 		}
 		tx.startSnapshotRemoval(snap, cairn.Absent)
-		tx.updateAllDesired(snap.Share, nil)
+		tx.updateAllDesiredStates(snap.Share, nil)
 	}
 }
 

@@ -6,15 +6,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// groupVerbs maps the story verbs for groups to their command builders.
+// groupVerbs maps the test script verbs for groups to their command builders.
 var groupVerbs = map[string]func(*story, *args) Command{
 	"create-group": func(_ *story, a *args) Command {
 		return &CreateGroup{cairn.Group{
-			ID: cairn.GroupID(a.takeValue("id", "g-"+a.positional(0))), Project: cairn.ProjectID(a.takeValue("project", "web")), Name: a.positional(0), Metadata: a.takePrefixed("meta"),
+			ID: cairn.GroupID(a.takeValue("id", "g-"+a.positionalArg(0))), Project: cairn.ProjectID(a.takeValue("project", "web")), Name: a.positionalArg(0), Metadata: a.takePrefixed("meta"),
 		}, toShareIDs(a.pos[1:])}
 	},
 	"update-group": func(_ *story, a *args) Command {
-		c := &UpdateGroup{ID: cairn.GroupID(a.positional(0)), SetMetadata: a.takePrefixed("set"), Add: toShareIDs(strings.Fields(a.takeValue("add", ""))), Remove: toShareIDs(strings.Fields(a.takeValue("remove", "")))}
+		c := &UpdateGroup{ID: cairn.GroupID(a.positionalArg(0)), SetMetadata: a.takePrefixed("set"), Add: toShareIDs(strings.Fields(a.takeValue("add", ""))), Remove: toShareIDs(strings.Fields(a.takeValue("remove", "")))}
 		if name, ok := a.named["name"]; ok {
 			c.Name = &name
 			delete(a.named, "name")
@@ -26,16 +26,16 @@ var groupVerbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"delete-group": func(_ *story, a *args) Command {
-		return &DeleteGroup{cairn.GroupID(a.positional(0)), a.hasFlag("members"), a.hasFlag("snapshots"), a.hasFlag("recycle")}
+		return &DeleteGroup{cairn.GroupID(a.positionalArg(0)), a.hasFlag("members"), a.hasFlag("snapshots"), a.hasFlag("recycle")}
 	},
 	"create-group-snapshot": func(s *story, a *args) Command { return s.buildGroupSnapshot(a) },
 	"cut-group-snapshot": func(_ *story, a *args) Command {
-		return &CutGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positional(0))}
+		return &CutGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positionalArg(0))}
 	},
 	"commit-group-snapshot": func(s *story, a *args) Command {
-		c := &CommitGroupSnapshot{Node: cairn.NodeID(a.takeValue("node", "n1")), ID: cairn.GroupSnapshotID(a.positional(0)), At: 1000 * second, Held: a.takeInt("held")}
+		c := &CommitGroupSnapshot{Node: cairn.NodeID(a.takeValue("node", "n1")), ID: cairn.GroupSnapshotID(a.positionalArg(0)), At: 1000 * second, Held: a.takeInt("held")}
 		if groupSnap := s.m.View().GroupSnapshot(c.ID); groupSnap != nil {
-			c.Cuts = currentCuts(s.m.View(), groupSnap)
+			c.Cuts = currentMemberSnapshots(s.m.View(), groupSnap)
 		}
 		c.Cuts = c.Cuts[:len(c.Cuts)-int(a.takeInt("without"))]
 		for i := range c.Cuts {
@@ -44,14 +44,14 @@ var groupVerbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"fail-group-snapshot": func(_ *story, a *args) Command {
-		return &FailGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positional(0)), parseFault(a.takeValue("fault", ""))}
+		return &FailGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positionalArg(0)), parseFault(a.takeValue("fault", ""))}
 	},
 	"create-group-from": func(s *story, a *args) Command {
-		c := &CreateGroupFrom{Group: cairn.Group{ID: cairn.GroupID(a.takeValue("id", "g-"+a.positional(1))), Project: "web", Name: a.positional(1)}, Snapshot: cairn.GroupSnapshotID(a.positional(0))}
+		c := &CreateGroupFrom{Group: cairn.Group{ID: cairn.GroupID(a.takeValue("id", "g-"+a.positionalArg(1))), Project: "web", Name: a.positionalArg(1)}, Snapshot: cairn.GroupSnapshotID(a.positionalArg(0))}
 		if groupSnap := s.m.View().GroupSnapshot(c.Snapshot); groupSnap != nil {
 			for _, id := range groupSnap.Snapshots[:len(groupSnap.Snapshots)-int(a.takeInt("without"))] {
 				origin := s.m.View().Share(s.m.View().Snapshot(id).Share)
-				share := *newCreateShare(a.positional(1)+"-"+origin.Name, origin.Size)
+				share := *newCreateShare(a.positionalArg(1)+"-"+origin.Name, origin.Size)
 				share.Share.Format, share.Share.Protocol, share.Share.Type, share.Share.Source = origin.Format, origin.Protocol, origin.Type, id
 				share.Replicas[0].Pool = s.m.View().Replica(origin.Active).Pool
 				c.Members = append(c.Members, CreateFromSnapshot{Create: CreateFencedShare{Create: share}})
@@ -60,7 +60,7 @@ var groupVerbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"revert-group": func(s *story, a *args) Command {
-		c := &RevertGroup{Snapshot: cairn.GroupSnapshotID(a.positional(0))}
+		c := &RevertGroup{Snapshot: cairn.GroupSnapshotID(a.positionalArg(0))}
 		if groupSnap := s.m.View().GroupSnapshot(c.Snapshot); groupSnap != nil {
 			for range len(groupSnap.Snapshots) - int(a.takeInt("without")) {
 				c.Tasks = append(c.Tasks, s.nextTaskID(a))
@@ -68,19 +68,21 @@ var groupVerbs = map[string]func(*story, *args) Command{
 		}
 		return c
 	},
-	"delete-group-snapshot": func(_ *story, a *args) Command { return &DeleteGroupSnapshot{cairn.GroupSnapshotID(a.positional(0))} },
+	"delete-group-snapshot": func(_ *story, a *args) Command {
+		return &DeleteGroupSnapshot{cairn.GroupSnapshotID(a.positionalArg(0))}
+	},
 	"schedule-group": func(_ *story, a *args) Command {
-		return &SetSchedule{Group: cairn.GroupID(a.positional(0)), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")}}
+		return &SetSchedule{Group: cairn.GroupID(a.positionalArg(0)), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")}}
 	},
 	"cut-scheduled-group": func(s *story, a *args) Command {
 		cut := s.buildGroupSnapshot(a)
 		return &CutScheduledGroup{cairn.NodeID(a.takeValue("node", "n1")), cut.Snapshot, cut.Members, a.takeInt("after") * second}
 	},
 	"expire-group-snapshot": func(_ *story, a *args) Command {
-		return &ExpireGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positional(0))}
+		return &ExpireGroupSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.GroupSnapshotID(a.positionalArg(0))}
 	},
 	"promote-group": func(s *story, a *args) Command {
-		c := &PromoteGroup{Group: cairn.GroupID(a.positional(0))}
+		c := &PromoteGroup{Group: cairn.GroupID(a.positionalArg(0))}
 		for _, text := range a.pos[1:] {
 			share, replica, _ := strings.Cut(text, ":")
 			c.Members = append(c.Members, MemberPromotion{cairn.ShareID(share), cairn.ReplicaID(replica), s.nextTaskID(a)})
@@ -89,9 +91,9 @@ var groupVerbs = map[string]func(*story, *args) Command{
 	},
 }
 
-// currentCuts returns the cuts that a barrier reports if the active replicas and epochs match the
-// view.
-func currentCuts(v *View, groupSnap *cairn.GroupSnapshot) (cuts []Cut) {
+// currentMemberSnapshots returns the member snapshots that a group snapshot's coordinator reports
+// if the active replicas and epochs match the view.
+func currentMemberSnapshots(v *View, groupSnap *cairn.GroupSnapshot) (cuts []Cut) {
 	for _, id := range groupSnap.Snapshots {
 		active := v.Replica(v.Share(v.Snapshot(id).Share).Active)
 		cuts = append(cuts, Cut{id, active.ID, active.Epoch})
@@ -100,9 +102,9 @@ func currentCuts(v *View, groupSnap *cairn.GroupSnapshot) (cuts []Cut) {
 }
 
 func (s *story) buildGroupSnapshot(a *args) *CreateGroupSnapshot {
-	c := &CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(a.takeValue("id", "c-"+a.positional(1))), Group: cairn.GroupID(a.positional(0)), Name: a.positional(1)}}
+	c := &CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(a.takeValue("id", "c-"+a.positionalArg(1))), Group: cairn.GroupID(a.positionalArg(0)), Name: a.positionalArg(1)}}
 	for m := range s.m.View().Members(c.Snapshot.Group) {
-		c.Members = append(c.Members, MemberSnapshot{m.ID, cairn.SnapshotID("p-" + a.positional(1) + "-" + m.Name)})
+		c.Members = append(c.Members, MemberSnapshot{m.ID, cairn.SnapshotID("p-" + a.positionalArg(1) + "-" + m.Name)})
 	}
 	c.Members = c.Members[:len(c.Members)-int(a.takeInt("without"))]
 	return c

@@ -17,7 +17,7 @@ const poolCritical = 95
 
 // ShareConditions returns the health problems of a share or volume, worst first.
 func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
-	if s.Bin.Closed && s.Status != cairn.StatusDeleting { // A share in the recycle bin has no health.
+	if s.Bin.Closed && s.Status != cairn.StatusDeleting { // A share in the recycle bin reports no health conditions.
 		return nil
 	}
 	var all []cairn.Condition
@@ -196,7 +196,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 		ids = append(ids, f.Owner)
 	}
 	for p := range v.Pools() {
-		if !p.Fault.Healthy() { // Standbys in a faulty pool count as in sync until their actors report.
+		if !p.Fault.Healthy() { // Standbys in a faulty pool count as in sync until their node reports otherwise.
 			for r := range v.ReplicasIn(p.ID) {
 				ids = append(ids, string(r.Share))
 			}
@@ -206,7 +206,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 	return slices.Compact(ids)
 }
 
-// poolRef returns a reference to a pool under the name that commands accept.
+// poolRef returns a reference to a pool, named "node/pool" as users specify it.
 func (v *View) poolRef(p *cairn.Pool) cairn.Ref {
 	return cairn.Ref{Kind: cairn.KindPool, ID: string(p.ID), Name: v.poolLabel(p)}
 }

@@ -2,8 +2,8 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// Each actor retains its newest requestsKept idempotency tokens. maxRequests limits the total.
-// Before tenancyVersion, the total is limited to requestsKept.
+// The state retains the newest requestsKept idempotency tokens of each requester. maxRequests
+// limits the total. Before tenancyVersion, the total is limited to requestsKept.
 const (
 	requestsKept = 65536
 	maxRequests  = 2 * requestsKept
@@ -26,12 +26,12 @@ type request struct {
 // checkIsRetry returns an error unless the command is a retry of the recorded request.
 func (r *request) checkIsRetry(meta Meta, c Command) error {
 	switch {
-	case r.Op != c.op():
+	case r.Op != c.opCode():
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for another operation", r.Token)
 	case r.Actor != meta.Actor:
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used by %s", r.Token, r.Actor)
-	case r.Target != c.target():
-		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for %s, not for %s", r.Token, r.Target, c.target())
+	case r.Target != c.targetKey():
+		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for %s, not for %s", r.Token, r.Target, c.targetKey())
 	case r.Fingerprint != meta.Fingerprint && r.Fingerprint != 0 && meta.Fingerprint != 0:
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for a request with other values; use a new token for each change", r.Token)
 	}
@@ -45,7 +45,7 @@ func (tx *Tx) recordRequest(c Command, id string) {
 	ages := tx.requests.indexes[requestsByAge]
 	newest, _ := ages.last()
 	row := &request{
-		Token: tx.meta.Token, Seq: parseNumberKey(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id,
+		Token: tx.meta.Token, Seq: parseNumberKey(newest) + 1, Op: c.opCode(), Actor: tx.meta.Actor, Target: c.targetKey(), ID: id,
 		Task: tx.task, Fingerprint: tx.meta.Fingerprint,
 	}
 	putRow(tx, tx.requests, row)

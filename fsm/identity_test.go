@@ -100,7 +100,7 @@ func TestLimitsApplyToGrantedAndScopedMembers(t *testing.T) {
 		{Meta{Actor: "user/alice", Project: "lab"}, "lab", cairn.ErrQuota},
 		{Meta{Actor: "user/alice"}, "lab", nil},
 	} {
-		mustApply(t, m, &ChangeQuota{Project: test.project, Records: newOwnLimit(0)})
+		mustApply(t, m, &ChangeQuota{Project: test.project, Records: newQuotaLimit(0)})
 		if err := tryApply(t, m, test.meta, &CreateGroup{Group: cairn.Group{ID: "g", Project: test.project, Name: "g"}}).Err; !errors.Is(err, test.want) {
 			t.Errorf("%+v: got %v, want %v", test.meta, err, test.want)
 		}

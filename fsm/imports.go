@@ -21,11 +21,11 @@ type AdvanceImport struct {
 	Fault    cairn.Fault
 }
 
-func (*StartImport) op() Op           { return OpStartImport }
-func (c *StartImport) target() string { return c.Create.target() }
+func (*StartImport) opCode() Op          { return OpStartImport }
+func (c *StartImport) targetKey() string { return c.Create.targetKey() }
 
-func (*AdvanceImport) op() Op           { return OpAdvanceImport }
-func (c *AdvanceImport) target() string { return "task/" + string(c.Task) }
+func (*AdvanceImport) opCode() Op          { return OpAdvanceImport }
+func (c *AdvanceImport) targetKey() string { return "task/" + string(c.Task) }
 
 // RunningImport returns the running import task of a volume, or nil.
 func (v *View) RunningImport(id cairn.ShareID) *cairn.Task {

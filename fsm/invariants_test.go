@@ -21,7 +21,7 @@ func checkState(t rapid.TB, m *Machine) {
 	checkUsage(t, v)
 	checkReferences(t, v)
 	checkReplication(t, v)
-	checkGroups(t, v)
+	checkGroupInvariants(t, v)
 	clone := cloneViaSnapshot(t, m)
 	if clone.View().Digest() != v.Digest() || clone.View().Index() != v.Index() {
 		t.Errorf("restored: digest %016x at %d, want %016x at %d", clone.View().Digest(), clone.View().Index(), v.Digest(), v.Index())
@@ -114,7 +114,7 @@ func checkUsage(t rapid.TB, v *View) {
 	}
 	for pool, want := range provisioned {
 		if got := v.provisioned.get(string(pool)); got == nil || *got != want {
-			t.Errorf("promised %+v, want %+v", got, want)
+			t.Errorf("provisioned %+v, want %+v", got, want)
 		}
 	}
 }
@@ -152,7 +152,7 @@ func checkReferences(t rapid.TB, v *View) {
 	}
 	for o := range v.origins.scan("") {
 		if v.Snapshot(o.Snapshot) == nil {
-			t.Errorf("origin of snapshot %s, which is gone", o.Snapshot)
+			t.Errorf("origin row refers to missing snapshot %s", o.Snapshot)
 		}
 	}
 	for r := range v.rules.scan("") {
@@ -172,7 +172,7 @@ func checkReferences(t rapid.TB, v *View) {
 		}
 		// fmt marks mismatched arguments with "%!".
 		if text := e.Message(); text == "" || strings.Contains(text, "%!") {
-			t.Errorf("event %s/%s with %q says %q", e.Kind, e.Variant, e.Args, text)
+			t.Errorf("event %s/%s with arguments %q has the malformed message %q", e.Kind, e.Variant, e.Args, text)
 		}
 		next++
 	}
@@ -208,7 +208,7 @@ func checkReplication(t rapid.TB, v *View) {
 				t.Errorf("replica %s: is %s, wants %+v, corrupt: %+v", r.ID, r.State, r.Want, r.Corrupt)
 			}
 			if !isActive && r.Want.Revert != "" {
-				t.Errorf("standby %s is to be reverted", r.ID)
+				t.Errorf("standby %s has a pending revert", r.ID)
 			}
 			if s.Status == cairn.StatusDeleting && (r.Want.Presence == cairn.Present || r.Want.Keep != cairn.Divergence{}) {
 				t.Errorf("replica %s of a share that is being deleted: wants %+v", r.ID, r.Want)
@@ -218,11 +218,11 @@ func checkReplication(t rapid.TB, v *View) {
 			}
 		}
 		if m := v.Move(s.ID); m.Running() && (v.Replica(m.From) == nil || v.Replica(m.To) == nil) {
-			t.Errorf("share %s moves from or to a replica that is gone: %+v", s.ID, m)
+			t.Errorf("share %s has a running move from or to a missing replica: %+v", s.ID, m)
 		}
 		if task.Running() && task.Kind == cairn.TaskPromote {
 			if to := v.Replica(task.Replica); to == nil || to.Share != s.ID || to.Want.Presence != cairn.Present {
-				t.Errorf("share %s is to be promoted to %s: %+v", s.ID, task.Replica, to)
+				t.Errorf("share %s has a running promotion to the invalid replica %s: %+v", s.ID, task.Replica, to)
 			}
 		}
 		checkAcknowledgedSnapshots(t, v, s)
@@ -263,13 +263,13 @@ func checkAcknowledgedSnapshots(t rapid.TB, v *View, s *cairn.Share) {
 	}
 }
 
-// checkGroups verifies that a group snapshot has all its member snapshots until it is available,
-// that they are of one point in time, and that none is available earlier.
-func checkGroups(t rapid.TB, v *View) {
+// checkGroupInvariants verifies that a group snapshot has all its member snapshots until it is
+// available, that they are of one point in time, and that none is available earlier.
+func checkGroupInvariants(t rapid.TB, v *View) {
 	t.Helper()
 	for groupSnap := range v.groupSnapshots.scan("") {
 		if v.Group(groupSnap.Group) == nil || (groupSnap.State == cairn.GroupSnapshotError) != (len(groupSnap.Snapshots) == 0 && !groupSnap.Fault.Healthy()) {
-			t.Errorf("group snapshot %+v", groupSnap)
+			t.Errorf("inconsistent group snapshot: %+v", groupSnap)
 		}
 		for _, id := range groupSnap.Snapshots {
 			switch snap := v.Snapshot(id); {
@@ -280,7 +280,7 @@ func checkGroups(t rapid.TB, v *View) {
 			case (groupSnap.State == cairn.GroupSnapshotAvailable) != (snap.Status == cairn.StatusAvailable):
 				t.Errorf("group snapshot %s is %s with a snapshot that is %s", groupSnap.ID, groupSnap.State, snap.Status)
 			case !groupSnap.State.Pending() && snap.CreatedAt != groupSnap.CreatedAt:
-				t.Errorf("group snapshot %s is of %d, and snapshot %s of %d", groupSnap.ID, groupSnap.CreatedAt, id, snap.CreatedAt)
+				t.Errorf("group snapshot %s was created at %d, but its member snapshot %s at %d", groupSnap.ID, groupSnap.CreatedAt, id, snap.CreatedAt)
 			}
 		}
 	}
@@ -301,7 +301,7 @@ func checkGroups(t rapid.TB, v *View) {
 	}
 	for s := range v.Snapshots("") {
 		if groupSnap := v.GroupSnapshot(s.GroupSnapshot); s.GroupSnapshot != "" && (groupSnap == nil || !slices.Contains(groupSnap.Snapshots, s.ID) || s.Status == cairn.StatusDeleting) {
-			t.Errorf("snapshot %+v is not of group snapshot %+v", s, groupSnap)
+			t.Errorf("snapshot %+v is not a valid member of group snapshot %+v", s, groupSnap)
 		}
 	}
 }

@@ -24,14 +24,14 @@ type ConsumeJoinToken struct {
 // DeleteJoinToken revokes a join token.
 type DeleteJoinToken struct{ ID cairn.TokenID }
 
-func (*CreateJoinToken) op() Op           { return OpCreateJoinToken }
-func (c *CreateJoinToken) target() string { return "token/" + c.Token.Name }
+func (*CreateJoinToken) opCode() Op          { return OpCreateJoinToken }
+func (c *CreateJoinToken) targetKey() string { return "token/" + c.Token.Name }
 
-func (*ConsumeJoinToken) op() Op           { return OpConsumeJoinToken }
-func (c *ConsumeJoinToken) target() string { return "token/" + string(c.ID) }
+func (*ConsumeJoinToken) opCode() Op          { return OpConsumeJoinToken }
+func (c *ConsumeJoinToken) targetKey() string { return "token/" + string(c.ID) }
 
-func (*DeleteJoinToken) op() Op           { return OpDeleteJoinToken }
-func (c *DeleteJoinToken) target() string { return "token/" + string(c.ID) }
+func (*DeleteJoinToken) opCode() Op          { return OpDeleteJoinToken }
+func (c *DeleteJoinToken) targetKey() string { return "token/" + string(c.ID) }
 
 func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	row := c.Token

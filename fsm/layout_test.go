@@ -40,7 +40,7 @@ type (
 )
 
 func encodeValue[T any](value T) []byte {
-	return layoutOf(reflect.TypeFor[T]()).append(nil, reflect.ValueOf(value))
+	return layoutOf(reflect.TypeFor[T]()).appendEncoded(nil, reflect.ValueOf(value))
 }
 
 func decodeValue[T any](data []byte) (value T, err error) {
@@ -106,10 +106,10 @@ func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 		version uint32
 	}{
 		{"no new field is used", rowV5{rowV4: rowV4{Name: "a", Flag: true, Parts: []partNew{{"x", 0}, {"y", 0}}}}, true, "", 0},
-		{"the first new one", rowV5{rowV4: rowV4{Name: "a", Zone: "z"}}, false, "94" + "a161" + "c2" + "c0" + "a17a", 3},
-		{"one behind a new one that is zero", rowV5{rowV4: rowV4{Name: "a", Words: []string{"w"}}}, false, "95" + "a161" + "c2" + "c0" + "a0" + "91a177", 4},
-		{"one further down", rowV5{rowV4: rowV4{Name: "a", Parts: []partNew{{"x", 0}, {"y", 7}}}}, false, "93" + "a161" + "c2" + "92" + "91a178" + "92a17907", 3},
-		{"one behind an embedded struct", rowV5{rowV4{Name: "a"}, 9}, false, "96" + "a161" + "c2" + "c0" + "a0" + "c0" + "09", 5},
+		{"first new field", rowV5{rowV4: rowV4{Name: "a", Zone: "z"}}, false, "94" + "a161" + "c2" + "c0" + "a17a", 3},
+		{"new field after a zero new field", rowV5{rowV4: rowV4{Name: "a", Words: []string{"w"}}}, false, "95" + "a161" + "c2" + "c0" + "a0" + "91a177", 4},
+		{"new field in a nested struct", rowV5{rowV4: rowV4{Name: "a", Parts: []partNew{{"x", 0}, {"y", 7}}}}, false, "93" + "a161" + "c2" + "92" + "91a178" + "92a17907", 3},
+		{"new field after an embedded struct", rowV5{rowV4{Name: "a"}, 9}, false, "96" + "a161" + "c2" + "c0" + "a0" + "c0" + "09", 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			data := encodeValue(c.value)
@@ -123,10 +123,10 @@ func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 				t.Errorf("decoded %+v, %v", again, err)
 			}
 			if got := layoutOf(reflect.TypeFor[rowV5]()).requiredVersion(reflect.ValueOf(c.value)); got != c.version {
-				t.Errorf("needs version %d, want %d", got, c.version)
+				t.Errorf("requiredVersion() = %d, want %d", got, c.version)
 			}
 			if _, err := decodeValue[rowV1](data); c.old != (err == nil) || err != nil && !errors.Is(err, cairn.ErrUpgrade) {
-				t.Errorf("the first version reads it with %v", err)
+				t.Errorf("decoding as the first version returned %v", err)
 			}
 		})
 	}
@@ -140,7 +140,7 @@ func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 func TestLayoutRejectsInsertedField(t *testing.T) {
 	defer func() {
 		if recover() == nil {
-			t.Error("a released field may stand behind a newer one")
+			t.Error("no panic for a released field that follows a newer one")
 		}
 	}()
 	layoutOf(reflect.TypeFor[struct {
@@ -162,7 +162,7 @@ func TestFieldVersionsAreSupported(t *testing.T) {
 	for _, typ := range types {
 		for _, f := range layoutOf(typ).fields {
 			if f.since > CurrentVersion {
-				t.Errorf("%s.%s is of version %d", typ, typ.FieldByIndex(f.index).Name, f.since)
+				t.Errorf("%s.%s has the unsupported version %d", typ, typ.FieldByIndex(f.index).Name, f.since)
 			}
 		}
 	}

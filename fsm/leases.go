@@ -45,23 +45,25 @@ type ExpireLease struct {
 	Task cairn.TaskID
 }
 
-func (*StartExport) op() Op           { return OpStartExport }
-func (c *StartExport) target() string { return "share/" + string(c.Share) }
+func (*StartExport) opCode() Op          { return OpStartExport }
+func (c *StartExport) targetKey() string { return "share/" + string(c.Share) }
 
-func (*RenewLease) op() Op           { return OpRenewLease }
-func (c *RenewLease) target() string { return "task/" + string(c.Task) }
+func (*RenewLease) opCode() Op          { return OpRenewLease }
+func (c *RenewLease) targetKey() string { return "task/" + string(c.Task) }
 
-func (*ExpireLease) op() Op           { return OpExpireLease }
-func (c *ExpireLease) target() string { return "task/" + string(c.Task) }
+func (*ExpireLease) opCode() Op          { return OpExpireLease }
+func (c *ExpireLease) targetKey() string { return "task/" + string(c.Task) }
 
-func isLeased(t *cairn.Task) bool { return t.Kind == cairn.TaskImport || t.Kind == cairn.TaskExport }
+func isImportOrExport(t *cairn.Task) bool {
+	return t.Kind == cairn.TaskImport || t.Kind == cairn.TaskExport
+}
 
 // LeasesOf returns the running imports and exports of a share.
 func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
 	if !s.IsVolume() {
 		return nil
 	}
-	return slices.DeleteFunc(v.RunningTasksOf(s.ID), func(t *cairn.Task) bool { return !isLeased(t) })
+	return slices.DeleteFunc(v.RunningTasksOf(s.ID), func(t *cairn.Task) bool { return !isImportOrExport(t) })
 }
 
 // startTask records the import or export task and creates its attachment.
@@ -100,7 +102,7 @@ func (tx *Tx) runningLeasedTask(id cairn.TaskID) (*cairn.Task, error) {
 	switch task := tx.TaskByID(id); {
 	case task == nil:
 		return nil, notFoundError(cairn.KindTask, id)
-	case !isLeased(task):
+	case !isImportOrExport(task):
 		return nil, wrapf(cairn.ErrInvalid, "task %s (%s): has no lease", id, task.Kind)
 	case !task.Running():
 		return nil, wrapf(cairn.ErrPrecondition, "task %s (%s): has already ended as %s", id, task.Kind, task.State)
@@ -170,8 +172,8 @@ func (c *ExpireLease) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// failLeases fails the imports and exports of a volume whose node is down, because no actor can
-// expire them.
+// failLeases fails the imports and exports of a volume whose node is down, because that node cannot
+// expire their leases.
 func (tx *Tx) failLeases(id cairn.ShareID, fault cairn.Fault) {
 	fault.At = tx.meta.At
 	for _, task := range tx.LeasesOf(tx.Share(id)) {
@@ -191,14 +193,14 @@ func (tx *Tx) applyRuleNow(rule *cairn.AccessRule, state cairn.RuleState) {
 	row := *rule
 	row.State = state
 	putRow(tx, tx.rules, &row)
-	tx.updateAllDesired(row.Share, nil)
+	tx.updateAllDesiredStates(row.Share, nil)
 }
 
 // cleanUpLease removes the attachment of an unsuccessful import or export, and the volume of an
 // unsuccessful import.
 func (tx *Tx) cleanUpLease(task *cairn.Task, fault cairn.Fault) {
 	share := tx.Share(task.Share)
-	if share == nil || !isLeased(task) {
+	if share == nil || !isImportOrExport(task) {
 		return
 	}
 	if !fault.Healthy() {

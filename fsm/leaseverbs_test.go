@@ -11,22 +11,22 @@ func newTestLease(task cairn.TaskID, duration int64) Lease {
 	return Lease{Task: task, Rule: cairn.RuleID("a-" + task), Secret: cairn.HashSecret([]byte{1}, "s"), Initiator: "iqn.2020-01.org.example:" + string(task), Duration: duration}
 }
 
-// leaseVerbs maps the story verbs for imports and exports to their command builders.
+// leaseVerbs maps the test script verbs for imports and exports to their command builders.
 var leaseVerbs = map[string]func(*story, *args) Command{
 	"import": func(s *story, a *args) Command {
 		lease := newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)
 		return &StartImport{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, lease}
 	},
 	"export": func(s *story, a *args) Command {
-		return &StartExport{cairn.ShareID(a.positional(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
+		return &StartExport{cairn.ShareID(a.positionalArg(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
 	},
 	"renew-lease": func(_ *story, a *args) Command {
-		return &RenewLease{cairn.TaskID(a.positional(0)), a.takeInt("lease") * second, a.hasFlag("complete"), a.takeValue("failure", "")}
+		return &RenewLease{cairn.TaskID(a.positionalArg(0)), a.takeInt("lease") * second, a.hasFlag("complete"), a.takeValue("failure", "")}
 	},
-	"expire-lease": func(_ *story, a *args) Command { return &ExpireLease{"n1", cairn.TaskID(a.positional(0))} },
+	"expire-lease": func(_ *story, a *args) Command { return &ExpireLease{"n1", cairn.TaskID(a.positionalArg(0))} },
 	"advance-import": func(_ *story, a *args) Command {
 		return &AdvanceImport{
-			cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positional(0)), cairn.ReplicaID(a.positional(1)), a.positional(2), a.hasFlag("bootable"), parseFault(a.takeValue("fault", "")),
+			cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positionalArg(0)), cairn.ReplicaID(a.positionalArg(1)), a.positionalArg(2), a.hasFlag("bootable"), parseFault(a.takeValue("fault", "")),
 		}
 	},
 }
@@ -83,7 +83,7 @@ func checkLeases(t rapid.TB, v *View) {
 // disappeared.
 func expireLeases(t rapid.TB, m *Machine) {
 	for task := range m.View().RunningTasks("") {
-		if isLeased(task) {
+		if isImportOrExport(task) {
 			if err := tryApply(t, m, Meta{At: task.Deadline}, &ExpireLease{Task: task.ID}).Err; err != nil {
 				t.Fatal(err)
 			}

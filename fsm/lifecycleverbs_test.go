@@ -6,77 +6,77 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// lifecycleVerbs maps the story verbs for deletion, retype, transfer, rebalance, CA rotation and
-// restore to their command builders.
+// lifecycleVerbs maps the test script verbs for deletion, retype, transfer, rebalance, CA rotation
+// and restore to their command builders.
 var lifecycleVerbs = map[string]func(*story, *args) Command{
 	"delete-share": func(_ *story, a *args) Command {
-		return &DeleteShare{cairn.ShareID(a.positional(0)), a.hasFlag("snapshots"), a.hasFlag("recycle"), a.takeInt("binned") * second}
+		return &DeleteShare{cairn.ShareID(a.positionalArg(0)), a.hasFlag("snapshots"), a.hasFlag("recycle"), a.takeInt("binned") * second}
 	},
 	"expire-share": func(_ *story, a *args) Command {
-		return &ExpireShare{cairn.NodeID(a.takeValue("node", "n1")), cairn.ShareID(a.positional(0)), a.takeInt("binned") * second}
+		return &ExpireShare{cairn.NodeID(a.takeValue("node", "n1")), cairn.ShareID(a.positionalArg(0)), a.takeInt("binned") * second}
 	},
 	"expire-task": func(s *story, a *args) Command {
-		return &ExpireTask{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positional(0)), cairn.TaskID(a.positional(1)), cairn.ReplicaID(a.takeValue("to", "")), 60 * second}
+		return &ExpireTask{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), cairn.TaskID(a.positionalArg(1)), cairn.ReplicaID(a.takeValue("to", "")), 60 * second}
 	},
 	"rebalance": func(s *story, a *args) Command {
-		return &StartRebalance{cairn.TaskID(a.positional(0)), a.hasFlag("roles"), a.takeInt("total")}
+		return &StartRebalance{cairn.TaskID(a.positionalArg(0)), a.hasFlag("roles"), a.takeInt("total")}
 	},
 	"shift": func(s *story, a *args) Command {
 		to := Placement{"r-next", cairn.PoolID(a.takeValue("to", ""))}
-		return &AdvanceRebalance{cairn.TaskID(a.positional(0)), a.takeInt("handled"), cairn.ShareID(a.positional(1)), cairn.ReplicaID(a.positional(2)), to, s.nextTaskID(a), a.takeValue("skip", "")}
+		return &AdvanceRebalance{cairn.TaskID(a.positionalArg(0)), a.takeInt("handled"), cairn.ShareID(a.positionalArg(1)), cairn.ReplicaID(a.positionalArg(2)), to, s.nextTaskID(a), a.takeValue("skip", "")}
 	},
-	"finish-rebalance": func(_ *story, a *args) Command { return &FinishRebalance{cairn.TaskID(a.positional(0))} },
+	"finish-rebalance": func(_ *story, a *args) Command { return &FinishRebalance{cairn.TaskID(a.positionalArg(0))} },
 	"retype": func(s *story, a *args) Command {
-		c := &RetypeShare{Share: cairn.ShareID(a.positional(0)), Type: a.positional(1), Held: a.hasFlag("held")}
+		c := &RetypeShare{Share: cairn.ShareID(a.positionalArg(0)), Type: a.positionalArg(1), Held: a.hasFlag("held")}
 		if pool := a.takeValue("to", ""); pool != "" {
 			c.Task, c.To = s.nextTaskID(a), Placement{cairn.ReplicaID(a.takeValue("replica", "r-next")), cairn.PoolID(pool)}
 		}
 		return c
 	},
 	"offer": func(s *story, a *args) Command {
-		c := &OfferShare{ID: cairn.ShareID(a.positional(0))}
+		c := &OfferShare{ID: cairn.ShareID(a.positionalArg(0))}
 		if until := a.takeInt("until"); until != 0 {
 			c.Offer = cairn.Offer{Secret: cairn.HashSecret([]byte{1}, a.takeValue("key", "sesame")), Until: until * second}
 		}
 		return c
 	},
 	"accept": func(s *story, a *args) Command {
-		c := &AcceptShare{cairn.ShareID(a.positional(0)), cairn.HashSecret([]byte{1}, a.takeValue("key", "sesame")).Hash, cairn.ProjectID(a.positional(1)), a.takeValue("name", ""), a.hasFlag("closed"), nil}
+		c := &AcceptShare{cairn.ShareID(a.positionalArg(0)), cairn.HashSecret([]byte{1}, a.takeValue("key", "sesame")).Hash, cairn.ProjectID(a.positionalArg(1)), a.takeValue("name", ""), a.hasFlag("closed"), nil}
 		for user := range strings.FieldsFuncSeq(a.takeValue("secrets", ""), func(r rune) bool { return r == ',' }) {
 			c.Secrets = append(c.Secrets, UserSecret{user, cairn.HashSecret([]byte{1}, user)})
 		}
 		return c
 	},
 	"elsewhere": func(s *story, a *args) Command {
-		return &PlaceElsewhere{cairn.ShareID(a.positional(0)), s.nextTaskID(a), cairn.ReplicaID(a.positional(1)), Placement{cairn.ReplicaID(a.positional(2)), cairn.PoolID(a.positional(3))}}
+		return &PlaceElsewhere{cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), cairn.ReplicaID(a.positionalArg(1)), Placement{cairn.ReplicaID(a.positionalArg(2)), cairn.PoolID(a.positionalArg(3))}}
 	},
 	"delete-orphan": func(s *story, a *args) Command {
 		c := s.buildCreateShare(a).(*CreateShare)
 		return &DeleteOrphan{Share: c.Share, Replica: c.Replicas[0], Epoch: c.Found.Epoch}
 	},
 	"loop-fails": func(s *story, a *args) Command {
-		node := cairn.NodeID(a.positional(0))
+		node := cairn.NodeID(a.positionalArg(0))
 		return &ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
-			Node: cairn.NodeID(a.takeValue("node", string(node))), ID: cairn.LoopID{Loop: cairn.Loop(a.positional(1))}, Owner: a.positional(2), Message: a.takeValue("error", "broken"), Since: s.at,
+			Node: cairn.NodeID(a.takeValue("node", string(node))), ID: cairn.LoopID{Loop: cairn.Loop(a.positionalArg(1))}, Owner: a.positionalArg(2), Message: a.takeValue("error", "broken"), Since: s.at,
 		}}}
 	},
 	"loop-recovers": func(_ *story, a *args) Command {
-		return &ReportLoops{Node: cairn.NodeID(a.positional(0)), Recovered: []cairn.LoopID{{Loop: cairn.Loop(a.positional(1))}}}
+		return &ReportLoops{Node: cairn.NodeID(a.positionalArg(0)), Recovered: []cairn.LoopID{{Loop: cairn.Loop(a.positionalArg(1))}}}
 	},
 	"replace-ca": func(_ *story, a *args) Command {
-		return &ReplaceAuthority{a.positional(0), parseNodeIDs(a.takeValue("nodes", ""))}
+		return &ReplaceAuthority{a.positionalArg(0), parseNodeIDs(a.takeValue("nodes", ""))}
 	},
 	"finish-ca": func(_ *story, a *args) Command {
 		return &FinishAuthority{parseNodeIDs(a.takeValue("nodes", "")), a.hasFlag("force")}
 	},
 	"refresh-user": func(_ *story, a *args) Command {
-		return &RefreshUser{a.positional(0), a.takeValue("serial", "02"), a.takeValue("ca", "")}
+		return &RefreshUser{a.positionalArg(0), a.takeValue("serial", "02"), a.takeValue("ca", "")}
 	},
 	"restore-state": func(_ *story, a *args) Command {
-		return &RestoreState{cairn.NodeID(a.positional(0)), a.takeInt("taken") * second}
+		return &RestoreState{cairn.NodeID(a.positionalArg(0)), a.takeInt("taken") * second}
 	},
 	"restore": func(_ *story, a *args) Command {
-		return &RestoreShare{cairn.ShareID(a.positional(0)), a.takeValue("name", "")}
+		return &RestoreShare{cairn.ShareID(a.positionalArg(0)), a.takeValue("name", "")}
 	},
 }
 

@@ -49,7 +49,7 @@ var lockTable = func() []lock {
 		{recovery, (*View).checkNotRecovering, slices.Concat(rules, remove)},
 		{cairn.TaskDelete, (*View).checkNotDeleted, remove},
 		{cairn.TaskGroupSnapshot, (*View).checkNoPendingGroupSnapshot, slices.Concat(rules, remove, read)},
-		{cairn.TaskFailover, (*View).checkTakeover, slices.Concat(rules, remove)},
+		{cairn.TaskFailover, (*View).checkNoPendingTakeover, slices.Concat(rules, remove)},
 		{cairn.TaskMove, (*View).checkNotMoving, slices.Concat(rules, remove, read, inPlace)},
 		{cairn.TaskBackup, (*View).checkNoReadingTask, slices.Concat(rules, remove, read, inPlace, relocate)},
 		{cairn.TaskExport, (*View).checkNoReadingTask, slices.Concat(rules, remove, read, inPlace, relocate)},
@@ -81,7 +81,7 @@ func (v *View) CheckLocks(id cairn.ShareID, kind cairn.TaskKind) error {
 }
 
 // isRestoringOrImporting reports whether a restore or import of the share is running. Commands that
-// start no task, and so do not consult lockTable, use it as their lock.
+// start no task do not consult lockTable, and check this instead.
 func (v *View) isRestoringOrImporting(id cairn.ShareID) bool {
 	return v.isRestoring(id) || v.RunningImport(id) != nil
 }
@@ -135,9 +135,9 @@ func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share, _ cairn.TaskKind) err
 	return nil
 }
 
-// checkTakeover returns an error while a new active replica is still taking over. It also fails
-// during a revert or promotion, but their locks precede it in lockTable.
-func (v *View) checkTakeover(s *cairn.Share, _ cairn.TaskKind) error {
+// checkNoPendingTakeover returns an error while a new active replica is still taking over. It also
+// fails during a revert or promotion, but their locks precede it in lockTable.
+func (v *View) checkNoPendingTakeover(s *cairn.Share, _ cairn.TaskKind) error {
 	if v.Replica(s.Active).Want.Revert != "" {
 		return wrapf(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)
 	}

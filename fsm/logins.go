@@ -22,8 +22,8 @@ type ResetPassword struct {
 	Secret cairn.Secret
 }
 
-func (*ResetPassword) op() Op           { return OpResetPassword }
-func (c *ResetPassword) target() string { return "access/" + string(c.Rule) }
+func (*ResetPassword) opCode() Op          { return OpResetPassword }
+func (c *ResetPassword) targetKey() string { return "access/" + string(c.Rule) }
 
 func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	rule := tx.Rule(c.Rule)
@@ -123,7 +123,7 @@ func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 		}
 	}
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasForeignLogin(own) {
-		tx.denyTransferredRules(project, row.Who) // The login gets a new password.
+		tx.denyTransferredRules(project, row.Who) // Revoke the old rules, because the login gets a new password.
 	}
 }
 
@@ -164,7 +164,7 @@ func (tx *Tx) denyTransferredRules(project cairn.ProjectID, user string) {
 	for _, rule := range slices.Collect(tx.rules.scanIndex(rulesByLogin, cairn.Login(project, user)+"\x00")) {
 		if !rule.State.Denied() && tx.hasForeignLogin(rule) {
 			tx.denyRule(tx.ruleTargetOf(rule), rule)
-			tx.updateAllDesired(rule.Share, nil)
+			tx.updateAllDesiredStates(rule.Share, nil)
 		}
 	}
 }
@@ -173,7 +173,8 @@ func (tx *Tx) ruleTargetOf(rule *cairn.AccessRule) ruleTarget {
 	return ruleTarget{tx.Share(rule.Share), tx.Snapshot(rule.Snapshot)}
 }
 
-// reapplyRule writes a rule whose credentials have changed, and requests its nodes to enforce them.
+// reapplyRule writes a rule whose credentials have changed, and asks the share's nodes to enforce
+// the new credentials.
 func (tx *Tx) reapplyRule(row *cairn.AccessRule) ruleTarget {
 	to := tx.ruleTargetOf(row)
 	if row.State == cairn.RuleActive {
@@ -181,7 +182,7 @@ func (tx *Tx) reapplyRule(row *cairn.AccessRule) ruleTarget {
 	} else {
 		putRow(tx, tx.rules, row)
 	}
-	tx.updateAllDesired(row.Share, nil)
+	tx.updateAllDesiredStates(row.Share, nil)
 	return to
 }
 

@@ -16,8 +16,8 @@ type ReportLoops struct {
 	Recovered []cairn.LoopID
 }
 
-func (*ReportLoops) op() Op           { return OpReportLoops }
-func (c *ReportLoops) target() string { return "node/" + string(c.Node) }
+func (*ReportLoops) opCode() Op          { return OpReportLoops }
+func (c *ReportLoops) targetKey() string { return "node/" + string(c.Node) }
 
 func (c *ReportLoops) apply(tx *Tx) (string, error) {
 	node := tx.Node(c.Node)
@@ -31,7 +31,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		}
 		removeRow(tx, tx.failures, failureKey(c.Node, id))
 		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
-			continue // The schedule was removed, so this is not a recovery.
+			continue // The loop stopped because its schedule was removed, so emit no recovery event.
 		}
 		if ref, project, ok := tx.LoopOwner(old.Owner); ok {
 			tx.emitEvent("loop.recovered", project, ref, ref, id.Loop, node.Name)
@@ -42,7 +42,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
 		}
 		ref, project, ok := tx.LoopOwner(row.Owner)
-		if !ok { // The owner was deleted after the node observed the failure.
+		if !ok { // The loop's resource was deleted after the node observed the failure.
 			continue
 		}
 		row.Message = truncateMessage(row.Message)

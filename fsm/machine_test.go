@@ -65,16 +65,16 @@ func TestViewsAreFrozenAndCached(t *testing.T) {
 	m := newSmallMachine(t)
 	v := m.View()
 	if m.View() != v {
-		t.Error("two views without a change between them")
+		t.Error("View() returned a new view although nothing changed")
 	}
 	digest, share := v.Digest(), v.Share("s1")
 	name := "renamed"
 	mustApply(t, m, &UpdateShare{ID: "s1", Name: &name, SetMetadata: map[string]string{"k": "v"}})
 	if v.Digest() != digest || !reflect.DeepEqual(v.Share("s1"), share) || share.Name != "s1" || share.Metadata["k"] != "" {
-		t.Error("a view has changed with the machine")
+		t.Error("a later command changed an existing view")
 	}
 	if !reflect.DeepEqual(v.ShareByName("web", cairn.FormatFiles, "s1"), share) || v.ShareByName("web", cairn.FormatFiles, name) != nil {
-		t.Error("the names of a view have changed with the machine")
+		t.Error("a later command changed the name index of an existing view")
 	}
 	if now := m.View(); now.ShareByName("web", cairn.FormatFiles, name) == nil || now.ShareByName("web", cairn.FormatFiles, "s1") != nil {
 		t.Error("the new view has the old name")
@@ -98,7 +98,7 @@ func TestReadersNeverRace(t *testing.T) {
 				v := m.View()
 				shares := int64(len(slices.Collect(v.Shares("web"))))
 				if used := v.Usage("web").Shares; used != shares {
-					t.Errorf("entry %d: %d shares, but usage says %d", v.Index(), shares, used)
+					t.Errorf("entry %d: %d shares, but the usage counter is %d", v.Index(), shares, used)
 				}
 				m.DryRun(Meta{}, newCreateShare(fmt.Sprintf("dry%d", n), 1))
 				if n%10 == 0 {
@@ -148,7 +148,7 @@ func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
 		}
 	}
 	if n := m.View().requests.len(); n != requestsKept {
-		t.Errorf("%d requests are remembered, want %d", n, requestsKept)
+		t.Errorf("%d requests are retained, want %d", n, requestsKept)
 	}
 	for i, replayed := range map[int]bool{2: true, 1: false, requestsKept + 1: true} {
 		if r := m.DryRun(token(i), quota); r.Replayed != replayed {
@@ -197,12 +197,12 @@ func TestProjectsListsQuotasAndUsage(t *testing.T) {
 func TestCommandVersion(t *testing.T) {
 	m := New()
 	if v := m.View().CommandVersion(); v != CurrentVersion {
-		t.Errorf("without nodes: %d", v)
+		t.Errorf("CommandVersion() without nodes = %d, want CurrentVersion", v)
 	}
 	mustApply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c"}, Admin: cairn.User{Name: "a", Role: cairn.UserAdmin}})
 	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion + 1}})
 	if v := m.View().CommandVersion(); v != CurrentVersion {
-		t.Errorf("with a newer node: %d; a node cannot propose what it does not know itself", v)
+		t.Errorf("CommandVersion() with a newer node = %d, want CurrentVersion", v)
 	}
 	for op := range ops {
 		if v := Version(ops[op]()); v == 0 || v > CurrentVersion {
@@ -226,15 +226,15 @@ func TestSavepointUndoesOnlyItsOwnWrites(t *testing.T) {
 		return cairn.ErrStale
 	})
 	if !errors.Is(err, cairn.ErrStale) {
-		t.Errorf("attempt: %v", err)
+		t.Errorf("withSavepoint() = %v, want ErrStale", err)
 	}
 	if tx.Quota("web").Limits.Shares != 1 || tx.quotas.get("db") != nil || tx.digest != kept || len(tx.changes) != changes {
-		t.Errorf("after a refused part: %+v, digest %x, %d changes; want what was written before it, %x, %d",
+		t.Errorf("after a rollback: %+v, digest %x, %d changes; want the earlier write, digest %x, %d changes",
 			tx.Quota("web"), tx.digest, len(tx.changes), kept, changes)
 	}
 	err = tx.withSavepoint(func() error { return tx.withSavepoint(func() error { write(3); return cairn.ErrStale }) })
 	if tx.withSavepoint(func() error { write(4); return nil }) != nil || err == nil || tx.Quota("web").Limits.Shares != 4 {
-		t.Errorf("a part after a refused one: %+v, %v", tx.Quota("web"), err)
+		t.Errorf("savepoint after a rollback: %+v, %v", tx.Quota("web"), err)
 	}
 	if before.Quota("web").Limits.Shares == 4 {
 		t.Error("a frozen view changed")

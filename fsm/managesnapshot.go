@@ -18,13 +18,13 @@ type ManageSnapshot struct {
 // tag. The snapshot gets the name that it had before adoption, or else its Cairn name.
 type UnmanageSnapshot struct{ ID cairn.SnapshotID }
 
-func (*ManageSnapshot) op() Op { return OpManageSnapshot }
-func (c *ManageSnapshot) target() string {
+func (*ManageSnapshot) opCode() Op { return OpManageSnapshot }
+func (c *ManageSnapshot) targetKey() string {
 	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name + " from " + c.Object
 }
 
-func (*UnmanageSnapshot) op() Op           { return OpUnmanageSnapshot }
-func (c *UnmanageSnapshot) target() string { return "snapshot/" + string(c.ID) }
+func (*UnmanageSnapshot) opCode() Op          { return OpUnmanageSnapshot }
+func (c *UnmanageSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
 
 func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
@@ -80,7 +80,7 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	tx.startSnapshotRemoval(old, cairn.Released)
-	tx.updateAllDesired(old.Share, nil)
+	tx.updateAllDesiredStates(old.Share, nil)
 	tx.emitEvent("snapshot.unmanaging", old.Project, old.Ref(), old.Name, share.Name, tx.ObjectOf(old))
 	return string(c.ID), nil
 }

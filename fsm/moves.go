@@ -36,14 +36,14 @@ type AdvanceMove struct {
 	Promotion cairn.TaskID
 }
 
-func (*MoveShare) op() Op           { return OpMoveShare }
-func (c *MoveShare) target() string { return "share/" + string(c.Share) + "/move" }
+func (*MoveShare) opCode() Op          { return OpMoveShare }
+func (c *MoveShare) targetKey() string { return "share/" + string(c.Share) + "/move" }
 
-func (*CutOver) op() Op           { return OpCutOver }
-func (c *CutOver) target() string { return "share/" + string(c.Share) + "/move" }
+func (*CutOver) opCode() Op          { return OpCutOver }
+func (c *CutOver) targetKey() string { return "share/" + string(c.Share) + "/move" }
 
-func (*AdvanceMove) op() Op           { return OpAdvanceMove }
-func (c *AdvanceMove) target() string { return "share/" + string(c.Share) + "/move" }
+func (*AdvanceMove) opCode() Op          { return OpAdvanceMove }
+func (c *AdvanceMove) targetKey() string { return "share/" + string(c.Share) + "/move" }
 
 // The rows determine each step of a move, so the node of the active replica can resume it after any
 // crash. The number of complete replicas never drops: the old replica is removed only once the new
@@ -250,7 +250,7 @@ func (c *CutOver) apply(tx *Tx) (string, error) {
 }
 
 func (c *AdvanceMove) apply(tx *Tx) (string, error) {
-	share, err := tx.shareActiveOn(c.Share, c.Node)
+	share, err := tx.findShareActiveOn(c.Share, c.Node)
 	if err != nil {
 		return "", err
 	}
@@ -325,7 +325,7 @@ func (tx *Tx) endMoveAfterRemoval(share *cairn.Share, removed *cairn.Replica) {
 	case !move.Running():
 	case removed.ID == move.From:
 		tx.endMove(share, cairn.TaskSucceeded, cairn.Fault{})
-		if move.Why != "" { // PlaceElsewhere started this move, so no data was moved.
+		if move.Why != "" { // This move only retried a failed creation in another pool, so no data was moved.
 			return
 		}
 		tx.emitEvent("share.moved", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Source), tx.poolLabelByID(move.Target))

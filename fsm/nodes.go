@@ -40,17 +40,17 @@ type RemoveNode struct {
 	Force bool
 }
 
-func (*RegisterNode) op() Op           { return OpRegisterNode }
-func (c *RegisterNode) target() string { return "node/" + string(c.Node.ID) }
+func (*RegisterNode) opCode() Op          { return OpRegisterNode }
+func (c *RegisterNode) targetKey() string { return "node/" + string(c.Node.ID) }
 
-func (*SetNodeState) op() Op           { return OpSetNodeState }
-func (c *SetNodeState) target() string { return "node/" + string(c.Node) }
+func (*SetNodeState) opCode() Op          { return OpSetNodeState }
+func (c *SetNodeState) targetKey() string { return "node/" + string(c.Node) }
 
-func (*DrainNode) op() Op           { return OpDrainNode }
-func (c *DrainNode) target() string { return "node/" + string(c.Node) }
+func (*DrainNode) opCode() Op          { return OpDrainNode }
+func (c *DrainNode) targetKey() string { return "node/" + string(c.Node) }
 
-func (*RemoveNode) op() Op           { return OpRemoveNode }
-func (c *RemoveNode) target() string { return "node/" + string(c.Node) }
+func (*RemoveNode) opCode() Op          { return OpRemoveNode }
+func (c *RemoveNode) targetKey() string { return "node/" + string(c.Node) }
 
 func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	row := c.Node
@@ -176,7 +176,7 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 		case node.State == cairn.NodeDown:
 			tx.handleStandbyDown(r)
 		case r.Have.InSync: // The in-sync report predates the outage, so request a new one.
-			tx.updateDesired(r, nil)
+			tx.updateDesiredState(r, nil)
 		}
 	}
 }

@@ -43,8 +43,8 @@ type DeleteOrphan struct {
 	Epoch   uint64 // highest epoch that the object has seen
 }
 
-func (*DeleteOrphan) op() Op           { return OpDeleteOrphan }
-func (c *DeleteOrphan) target() string { return "replica/" + string(c.Replica.ID) }
+func (*DeleteOrphan) opCode() Op          { return OpDeleteOrphan }
+func (c *DeleteOrphan) targetKey() string { return "replica/" + string(c.Replica.ID) }
 
 // adoptsOrphan reports whether the command creates the share from an orphan.
 func (c *CreateShare) adoptsOrphan() bool { return c.Found.Epoch > 0 }

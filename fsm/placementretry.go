@@ -16,8 +16,8 @@ type PlaceElsewhere struct {
 	To    Placement
 }
 
-func (*PlaceElsewhere) op() Op           { return OpPlaceElsewhere }
-func (c *PlaceElsewhere) target() string { return "share/" + string(c.Share) + "/move" }
+func (*PlaceElsewhere) opCode() Op          { return OpPlaceElsewhere }
+func (c *PlaceElsewhere) targetKey() string { return "share/" + string(c.Share) + "/move" }
 
 func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	share, from := tx.Share(c.Share), tx.Replica(c.From)

@@ -29,14 +29,14 @@ type ReportFill struct {
 	Percent int64
 }
 
-func (*RegisterPools) op() Op           { return OpRegisterPools }
-func (c *RegisterPools) target() string { return "node/" + string(c.Node) }
+func (*RegisterPools) opCode() Op          { return OpRegisterPools }
+func (c *RegisterPools) targetKey() string { return "node/" + string(c.Node) }
 
-func (*FreezePool) op() Op           { return OpFreezePool }
-func (c *FreezePool) target() string { return "pool/" + string(c.Pool) }
+func (*FreezePool) opCode() Op          { return OpFreezePool }
+func (c *FreezePool) targetKey() string { return "pool/" + string(c.Pool) }
 
-func (*ReportFill) op() Op           { return OpReportFill }
-func (c *ReportFill) target() string { return "pool/" + string(c.Pool) }
+func (*ReportFill) opCode() Op          { return OpReportFill }
+func (c *ReportFill) targetKey() string { return "pool/" + string(c.Pool) }
 
 // maxNotes is the maximum number of notes for operators that a driver may attach to a pool.
 const maxNotes = 16
@@ -177,7 +177,8 @@ func (v *View) poolLabelByID(id cairn.PoolID) string {
 }
 
 // reserveCapacity provisions size bytes on a pool, or returns an error if that would exceed the
-// pool's limit.
+// pool's limit. endRestoreAttempt stores the error's text in a replicated row, so changing the text
+// needs a command version.
 func (tx *Tx) reserveCapacity(pool *cairn.Pool, size int64) error {
 	now := tx.Provisioned(pool.ID)
 	if size > pool.Available(now) {

@@ -16,8 +16,8 @@ type PromoteShare struct {
 	Task    cairn.TaskID
 }
 
-func (*PromoteShare) op() Op           { return OpPromoteShare }
-func (c *PromoteShare) target() string { return "share/" + string(c.Share) }
+func (*PromoteShare) opCode() Op          { return OpPromoteShare }
+func (c *PromoteShare) targetKey() string { return "share/" + string(c.Share) }
 
 func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
@@ -53,7 +53,7 @@ func (c *PromoteShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskPromote, Replica: to.ID})
-	tx.updateDesired(from, func(w *cairn.ReplicaWant) { w.Sealed = true })
+	tx.updateDesiredState(from, func(w *cairn.ReplicaWant) { w.Sealed = true })
 	tx.emitEvent("share.promoting", share.Project, share.Ref(), share.Name, tx.Node(from.Node).Name, node.Name)
 	return string(c.Task), nil
 }
@@ -85,7 +85,7 @@ func (tx *Tx) advancePromotion(id cairn.ShareID) {
 		}
 	case !from.Want.Sealed || !from.Settled() || last == "":
 	case to.Want.SyncTo != last:
-		tx.updateDesired(to, func(w *cairn.ReplicaWant) { w.SyncTo = last })
+		tx.updateDesiredState(to, func(w *cairn.ReplicaWant) { w.SyncTo = last })
 	default:
 		tx.changeRoles(tx.linkedPromotions(task))
 	}
@@ -134,7 +134,7 @@ func (tx *Tx) finishPromotion(share *cairn.Share, task *cairn.Task, to *cairn.Re
 	}
 	tx.endTask(task, state, task.Rollback)
 	if tx.dispatchQueuedRules(share) {
-		tx.updateAllDesired(share.ID, nil)
+		tx.updateAllDesiredStates(share.ID, nil)
 	}
 	tx.emitEvent(event, share.Project, share.Ref(), share.Name, detail)
 }
@@ -174,7 +174,7 @@ func (tx *Tx) endPromotionAndUnseal(task *cairn.Task, state cairn.TaskState, fau
 	share := tx.Share(task.Share)
 	tx.endTask(task, state, fault)
 	tx.dispatchQueuedRules(share)
-	tx.updateAllDesired(task.Share, func(w *cairn.ReplicaWant) { w.Sealed, w.SyncTo = false, "" })
+	tx.updateAllDesiredStates(task.Share, func(w *cairn.ReplicaWant) { w.Sealed, w.SyncTo = false, "" })
 	if state == cairn.TaskFailed {
 		tx.emitEvent("share.promotion_failed", share.Project, share.Ref(), share.Name, fault.Message)
 	}

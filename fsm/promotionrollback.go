@@ -108,7 +108,7 @@ func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
 	if tx.wasNeverServed(task) {
 		tx.switchActive(share, previous, cairn.Divergence{Base: task.Base})
 	} else {
-		tx.updateDesired(tx.Replica(task.Replica), func(w *cairn.ReplicaWant) { w.Sealed = true })
+		tx.updateDesiredState(tx.Replica(task.Replica), func(w *cairn.ReplicaWant) { w.Sealed = true })
 	}
 	return true
 }

@@ -14,18 +14,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestAnyHistory applies random commands to two machines, one of which is occasionally restored
-// from its own snapshot. The machines must agree on every result and digest, rejected commands must
-// leave no trace, and growth must never exceed a limit. At the end, all incrementally maintained
-// data must match the rows.
-func TestAnyHistory(t *testing.T) {
+// TestRandomCommandsKeepInvariants applies random commands to two machines, one of which is
+// occasionally restored from its own snapshot. The machines must agree on every result and digest,
+// rejected commands must leave no trace, and growth must never exceed a limit. At the end, all
+// incrementally maintained data must match the rows.
+func TestRandomCommandsKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &history{T: t, a: newThreeNodeMachine(t), b: newThreeNodeMachine(t)}
 		restores := restoreHistory{}
 		for range rapid.IntRange(60, 240).Draw(t, "length") {
 			h.applyRandomCommand()
 			checkReplication(t, h.a.View())
-			checkGroups(t, h.a.View())
+			checkGroupInvariants(t, h.a.View())
 			restores.checkAvailability(t, h.a.View())
 			checkAttachments(t, h.a.View())
 			checkIdentities(t, h.a.View())
@@ -34,7 +34,7 @@ func TestAnyHistory(t *testing.T) {
 		}
 		checkState(t, h.a)
 		if recomputeDigest(h.b.View()) != h.a.View().Digest() {
-			t.Error("the second machine has other rows")
+			t.Error("the second machine's rows differ")
 		}
 		checkConverges(t, h.a)
 	})
@@ -96,9 +96,9 @@ func checkAttachments(t rapid.TB, v *View) {
 	}
 }
 
-// checkConverges brings every node back and lets it report as its actors would: when its state
-// differs from the rows, or the generation has changed. After any history, that must finish all
-// operations.
+// checkConverges marks every node as up and sends the reports that real nodes would: when a
+// replica's state differs from the rows, or its generation has changed. After any command sequence,
+// that must finish all operations.
 func checkConverges(t rapid.TB, m *Machine) {
 	for n := range m.View().Nodes() {
 		for m.View().Node(n.ID).Lost {
@@ -111,7 +111,7 @@ func checkConverges(t rapid.TB, m *Machine) {
 		home := m.View().GroupSnapshotCoordinator(groupSnap)
 		if groupSnap.State == cairn.GroupSnapshotCreating {
 			mustApply(t, m, &CutGroupSnapshot{home, groupSnap.ID})
-			mustApply(t, m, &CommitGroupSnapshot{Node: home, ID: groupSnap.ID, At: 1, Cuts: currentCuts(m.View(), groupSnap)})
+			mustApply(t, m, &CommitGroupSnapshot{Node: home, ID: groupSnap.ID, At: 1, Cuts: currentMemberSnapshots(m.View(), groupSnap)})
 		} else if groupSnap.State == cairn.GroupSnapshotCutting {
 			mustApply(t, m, &FailGroupSnapshot{home, groupSnap.ID, cairn.Fault{Code: cairn.FaultUnknown}})
 		}
@@ -149,8 +149,8 @@ func checkConverges(t rapid.TB, m *Machine) {
 	checkNothingPending(t, m.View())
 }
 
-// hasNewInformation reports whether an actor would send the report. Actors do not send a report
-// that changes nothing.
+// hasNewInformation reports whether a node would send the report. Nodes do not send a report that
+// changes nothing.
 func hasNewInformation(v *View, r *cairn.Replica, c *ReportReplica) bool {
 	found := c.Have
 	found.Generation, found.Fault, found.Diverged = r.Generation, cairn.Fault{}, r.Have.Diverged
@@ -224,7 +224,7 @@ func checkNothingPending(t rapid.TB, v *View) {
 	}
 	for i := range v.instances.scan("") {
 		if v.Snapshot(i.Snapshot) == nil {
-			t.Errorf("snapshot %s is left of a copy: %+v", i.Snapshot, i)
+			t.Errorf("temporary snapshot %s of a share copy was not deleted: %+v", i.Snapshot, i)
 		}
 	}
 	for r := range v.rules.scan("") {
@@ -262,7 +262,7 @@ func convergedReport(v *View, r *cairn.Replica) *ReportReplica {
 			continue // A standby takes no snapshots.
 		}
 		if groupSnap := (&Tx{View: v}).pendingGroupSnapshotOf(r.Share); groupSnap != nil && slices.Contains(groupSnap.Snapshots, i.Snapshot) {
-			continue // Only a barrier takes a group snapshot.
+			continue // Only the group's coordinator takes the members of a group snapshot.
 		}
 		if i.Have != i.Want || i.Want == cairn.Absent || !i.Fault.Healthy() {
 			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: convergedPresence(i.Want)})
@@ -309,7 +309,7 @@ func (h *history) applyRandomCommand() ([]byte, Result) {
 		h.Fatalf("%T: digests differ", c)
 	}
 	if got.Err != nil && before.Digest() != after.Digest() {
-		h.Fatalf("%T: refused (%v), but has changed rows", c, got.Err)
+		h.Fatalf("%T: was rejected (%v), but changed rows", c, got.Err)
 	}
 	if got.Err != nil && !slices.ContainsFunc(cairn.Sentinels(), func(s error) bool { return strings.HasSuffix(got.Err.Error(), s.Error()) }) {
 		h.Fatalf("%T: %v does not end with a sentinel", c, got.Err)
@@ -318,21 +318,21 @@ func (h *history) applyRandomCommand() ([]byte, Result) {
 	checkTransitions(h, before, after, c)
 	checkGroupSnapshotCommits(h, before, after, c)
 	checkLimits(h, before, after)
-	checkPreserveRequests(h, before, after)
+	checkDivergedDataIsPreserved(h, before, after)
 	return data, got
 }
 
-// checkPreserveRequests verifies that a request to preserve diverged data stays until the replica
-// reports it done or is being removed.
-func checkPreserveRequests(t rapid.TB, before, after *View) {
+// checkDivergedDataIsPreserved verifies that a request to preserve diverged data stays until the
+// replica reports it done or is being removed.
+func checkDivergedDataIsPreserved(t rapid.TB, before, after *View) {
 	for old := range before.Replicas() {
 		keep, now := old.Want.Keep, after.Replica(old.ID)
 		switch {
 		case keep == (cairn.Divergence{}) || now == nil || now.Want.Presence != cairn.Present || now.Want.Keep == keep:
 		case now.Want.Keep != cairn.Divergence{} || now.Have.Kept != keep.Snapshot:
-			t.Fatalf("replica %s was to keep %+v, but has %+v and is to keep %+v", old.ID, keep, now.Have, now.Want.Keep)
+			t.Fatalf("replica %s dropped the request to preserve %+v: observed %+v, current request %+v", old.ID, keep, now.Have, now.Want.Keep)
 		case now.Have.Diverged && after.Snapshot(keep.Snapshot) == nil:
-			t.Fatalf("replica %s has kept %s, which is no snapshot", old.ID, keep.Snapshot)
+			t.Fatalf("replica %s preserved diverged data as %s, which has no snapshot row", old.ID, keep.Snapshot)
 		}
 	}
 }
@@ -345,7 +345,7 @@ func checkTransitions(t rapid.TB, before, after *View, c Command) {
 		switch {
 		case now == nil:
 			if old.Status != cairn.StatusDeleting && first(after.ReplicasOf(old.ID)) != nil {
-				t.Fatalf("share %s went from %s to nothing", old.ID, old.Status)
+				t.Fatalf("share %s was removed in status %s", old.ID, old.Status)
 			}
 		case now.Status != old.Status && !old.Status.CanBecome(now.Status):
 			t.Fatalf("share %s went from %s to %s", old.ID, old.Status, now.Status)
@@ -354,7 +354,7 @@ func checkTransitions(t rapid.TB, before, after *View, c Command) {
 	for r := range after.Replicas() {
 		if old := before.Replica(r.ID); old != nil && old.CreatedAt == r.CreatedAt {
 			if r.Generation < old.Generation || r.Generation == old.Generation && r.Want != old.Want {
-				t.Fatalf("replica %s: what is wanted has changed within generation %d", r.ID, r.Generation)
+				t.Fatalf("replica %s: the desired state changed within generation %d", r.ID, r.Generation)
 			}
 			if r.Epoch < old.Epoch || r.Role != old.Role && r.Epoch == old.Epoch {
 				t.Fatalf("replica %s went from %s to %s, from epoch %d to %d", r.ID, old.Role, r.Role, old.Epoch, r.Epoch)
@@ -364,7 +364,7 @@ func checkTransitions(t rapid.TB, before, after *View, c Command) {
 	for old := range before.Snapshots("") {
 		now := after.Snapshot(old.ID)
 		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !isLostInRecovery(before, after, c, old) {
-			t.Fatalf("snapshot %s was available, and is gone", old.ID)
+			t.Fatalf("snapshot %s was removed while available", old.ID)
 		}
 	}
 }
@@ -422,23 +422,23 @@ func checkLimits(t rapid.TB, before, after *View) {
 		}
 		for _, r := range resources {
 			for _, volumes := range []bool{false, true} {
-				old, now := r.boundOf(before.Usage(p), after.Quota(p), volumes), r.boundOf(after.Usage(p), after.Quota(p), volumes)
+				old, now := r.limitAndUsage(before.Usage(p), after.Quota(p), volumes), r.limitAndUsage(after.Usage(p), after.Quota(p), volumes)
 				if now.used > old.used && now.limit != cairn.Unlimited && now.used > now.limit {
-					t.Fatalf("project %s has %d %s of %d", p, now.used, now.name, now.limit)
+					t.Fatalf("project %s uses %d %s, over the limit of %d", p, now.used, now.name, now.limit)
 				}
 			}
 		}
 	}
 	for p := range after.Pools() {
 		if now := after.Provisioned(p.ID); now > before.Provisioned(p.ID) && now > p.Provisionable() {
-			t.Fatalf("pool %s has promised %d of %d", p.ID, now, p.Provisionable())
+			t.Fatalf("pool %s has %d bytes provisioned, over the limit of %d", p.ID, now, p.Provisionable())
 		}
 	}
 }
 
-// TestNoOvershoot lets clients race for quota and capacity. In any log order, each request must be
-// accepted exactly if it fits at that moment.
-func TestNoOvershoot(t *testing.T) {
+// TestRacingRequestsNeverExceedLimits lets clients race for quota and capacity. In any log order,
+// each request must be accepted exactly if it fits at that moment.
+func TestRacingRequestsNeverExceedLimits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		capacity, limit := rapid.Int64Range(1, 40).Draw(t, "capacity"), rapid.Int64Range(0, 40).Draw(t, "limit")
 		m := newSmallMachine(t)
@@ -480,7 +480,7 @@ func TestNoOvershoot(t *testing.T) {
 			})
 		}
 		if m.View().Provisioned("n1/race") != promised || m.View().Usage("race").Bytes != promised {
-			t.Fatalf("%d promised, but the rows say otherwise", promised)
+			t.Fatalf("provisioned bytes or quota usage differ from the expected %d", promised)
 		}
 	})
 }

@@ -28,11 +28,11 @@ type ChangeQuota struct {
 	MetadataBytes *cairn.OwnLimit `since:"8"`
 }
 
-func (*SetQuota) op() Op           { return OpSetQuota }
-func (c *SetQuota) target() string { return "quota/" + string(c.Quota.Project) }
+func (*SetQuota) opCode() Op          { return OpSetQuota }
+func (c *SetQuota) targetKey() string { return "quota/" + string(c.Quota.Project) }
 
-func (*ChangeQuota) op() Op           { return OpChangeQuota }
-func (c *ChangeQuota) target() string { return "quota/" + string(c.Project) }
+func (*ChangeQuota) opCode() Op          { return OpChangeQuota }
+func (c *ChangeQuota) targetKey() string { return "quota/" + string(c.Project) }
 
 func (c *ChangeQuota) apply(tx *Tx) (string, error) {
 	return (&SetQuota{c.Change(tx.Quota(c.Project))}).apply(tx)
@@ -132,15 +132,16 @@ type quotaBound struct {
 	name, flag  string
 }
 
-// boundOf returns the limit and usage of the resource, either for volumes or for all other shares.
-func (r *resource) boundOf(usage cairn.Usage, quota cairn.Quota, volumes bool) quotaBound {
+// limitAndUsage returns the limit and usage of the resource, either for volumes or for all other
+// shares.
+func (r *resource) limitAndUsage(usage cairn.Usage, quota cairn.Quota, volumes bool) quotaBound {
 	all := usageAsLimits(usage)
 	own, isSeparate := r.volumeLimit(&quota.Volumes).Get()
 	switch {
 	case !isSeparate:
 		return quotaBound{*r.field(&all), *r.field(&quota.Limits), r.name, r.flag}
 	case volumes:
-		return quotaBound{*r.field(&usage.Volumes), own, r.volumeName, volumeFlag(r.flag)}
+		return quotaBound{*r.field(&usage.Volumes), own, r.volumeName, volumeLimitName(r.flag)}
 	}
 	return quotaBound{*r.field(&all) - *r.field(&usage.Volumes), *r.field(&quota.Limits), r.name, r.flag}
 }
@@ -149,17 +150,18 @@ func (r *resource) boundOf(usage cairn.Usage, quota cairn.Quota, volumes bool) q
 // volumes wherever they have a separate limit.
 func ShareQuotaUsage(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
 	for _, r := range resources {
-		*r.field(&l) = r.boundOf(usage, quota, false).used
+		*r.field(&l) = r.limitAndUsage(usage, quota, false).used
 	}
 	return l
 }
 
 // chargeQuota adds amounts to the usage of the share's project, or returns an error if that would
-// exceed a limit.
+// exceed a limit. endRestoreAttempt stores the error's text in a replicated row, so changing the
+// text needs a command version.
 func (tx *Tx) chargeQuota(s *cairn.Share, amounts cairn.Limits) error {
 	usage, quota := tx.Usage(s.Project), tx.Quota(s.Project)
 	for _, r := range resources {
-		b, requested := r.boundOf(usage, quota, s.IsVolume()), *r.field(&amounts)
+		b, requested := r.limitAndUsage(usage, quota, s.IsVolume()), *r.field(&amounts)
 		limit := b.limit
 		if limit == cairn.Unlimited {
 			limit = math.MaxInt64
@@ -176,15 +178,15 @@ func (tx *Tx) chargeQuota(s *cairn.Share, amounts cairn.Limits) error {
 	return nil
 }
 
-// volumeFlag returns the name of the volume limit that corresponds to a share limit.
-func volumeFlag(flag string) string {
+// volumeLimitName returns the name of the volume limit that corresponds to a share limit.
+func volumeLimitName(flag string) string {
 	if flag == "shares" {
 		return "volumes"
 	}
 	return "volume-" + flag
 }
 
-// formatMinLimit formats the lowest limit that admits sum, without rounding.
+// formatMinLimit formats the lowest quota limit that would allow a usage of sum, without rounding.
 func formatMinLimit(format func(int64) string, sum int64) string {
 	if sum < 0 || sum > cairn.MaxSize {
 		return "unlimited"

@@ -204,7 +204,7 @@ func (h *history) randomGroupSnapshotCommand(group cairn.GroupID) Command {
 	case groupSnap.State == cairn.GroupSnapshotCreating || n < 20:
 		return &CutGroupSnapshot{home, id}
 	case groupSnap.State == cairn.GroupSnapshotCutting:
-		return &CommitGroupSnapshot{Node: home, ID: id, At: int64(h.n), Held: 1, Cuts: currentCuts(v, groupSnap)}
+		return &CommitGroupSnapshot{Node: home, ID: id, At: int64(h.n), Held: 1, Cuts: currentMemberSnapshots(v, groupSnap)}
 	}
 	if h.withProbability(50) {
 		c := &RevertGroup{Snapshot: id}
@@ -279,9 +279,9 @@ func (h *history) randomReplicationCommand() Command {
 		}
 		return c
 	case 10:
-		return h.randomGiveWayCommand(share)
+		return h.randomHandoverCommand(share)
 	case 11:
-		return h.randomPutAsideCommand(share)
+		return h.randomPreserveDataCommand(share)
 	case 0, 1:
 		id := cairn.ReplicaID(fmt.Sprintf("r-%s-%d", share, 2+h.rng.IntN(4)))
 		return &AddReplica{Share: share, Replica: Placement{id, h.randomPool()}}
@@ -326,7 +326,7 @@ func newAdvanceMove(v *View, m *cairn.Move, task cairn.TaskID) Command {
 	return &AdvanceMove{Node: v.Replica(v.Share(m.Share).Active).Node, Share: m.Share, Move: m.ID, Promotion: task}
 }
 
-func (h *history) randomGiveWayCommand(share cairn.ShareID) Command {
+func (h *history) randomHandoverCommand(share cairn.ShareID) Command {
 	c := &GiveWay{To: Failover{Share: share, Replica: h.randomReplica(share), Snapshot: "y"}}
 	if h.withProbability(70) {
 		c.To.Keep = cairn.SnapshotID(h.uniqueID("kept"))
@@ -338,7 +338,7 @@ func (h *history) randomGiveWayCommand(share cairn.ShareID) Command {
 	return c
 }
 
-func (h *history) randomPutAsideCommand(share cairn.ShareID) Command {
+func (h *history) randomPreserveDataCommand(share cairn.ShareID) Command {
 	c := &PutAside{Replica: h.randomReplica(share)}
 	if r := h.a.View().Replica(c.Replica); r != nil {
 		c.Node, c.Epoch = r.Node, r.Epoch

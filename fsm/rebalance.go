@@ -10,11 +10,11 @@ import (
 )
 
 // A rebalance is a task that starts moves or promotions, called shifts, as its subtasks. The task
-// records how many shifts it may start and which ones are running, but not the plan. A plan for
-// roles can have 25,000 entries, and every leader can recompute the remainder from the rows.
+// records how many shifts it may start and which ones are running, but not the plan. A plan of
+// promotions can have 25,000 entries, and every leader can recompute the remainder from the rows.
 
-// maxRebalanceWarnings is the maximum number of skipped shifts that a rebalance lists in its
-// warnings.
+// maxRebalanceWarnings is the maximum number of skipped moves or promotions that a rebalance lists
+// in its warnings.
 const maxRebalanceWarnings = 10
 
 // StartRebalance starts a rebalance of at most Total moves or promotions, or joins a running
@@ -25,8 +25,8 @@ type StartRebalance struct {
 	Total int64
 }
 
-// AdvanceRebalance starts the next shift as the subtask Part: it promotes Replica, or moves it to
-// To. With Skip it instead records why the shift was rejected. Handled must equal
+// AdvanceRebalance starts the next step of a rebalance as the subtask Part: it promotes Replica, or
+// moves it to To. With Skip it instead records why the step was rejected. Handled must equal
 // Rebalance.Handled, so a duplicate command is rejected.
 type AdvanceRebalance struct {
 	Task    cairn.TaskID
@@ -43,14 +43,14 @@ type FinishRebalance struct {
 	Task cairn.TaskID
 }
 
-func (*StartRebalance) op() Op         { return OpStartRebalance }
-func (*StartRebalance) target() string { return "rebalance" }
+func (*StartRebalance) opCode() Op        { return OpStartRebalance }
+func (*StartRebalance) targetKey() string { return "rebalance" }
 
-func (*AdvanceRebalance) op() Op         { return OpAdvanceRebalance }
-func (*AdvanceRebalance) target() string { return "rebalance" }
+func (*AdvanceRebalance) opCode() Op        { return OpAdvanceRebalance }
+func (*AdvanceRebalance) targetKey() string { return "rebalance" }
 
-func (*FinishRebalance) op() Op         { return OpFinishRebalance }
-func (*FinishRebalance) target() string { return "rebalance" }
+func (*FinishRebalance) opCode() Op        { return OpFinishRebalance }
+func (*FinishRebalance) targetKey() string { return "rebalance" }
 
 // Rebalance is the state of a running rebalance. It is stored as JSON in its task's Params.
 type Rebalance struct {
@@ -66,7 +66,7 @@ type Rebalance struct {
 
 // Rebalance returns the running rebalance, or nil.
 func (v *View) Rebalance() *Rebalance {
-	task := first(v.running.scanIndex(runningByOwner, runningKey(&cairn.Task{Kind: cairn.TaskRebalance})))
+	task := first(v.running.scanIndex(runningByOwner, runningTaskKey(&cairn.Task{Kind: cairn.TaskRebalance})))
 	if task == nil {
 		return nil
 	}

@@ -16,9 +16,9 @@ import (
 // version (see View.hasVersion). Nodes of two versions would then diverge, and an old log would
 // produce another state.
 //
-// That release wrote the file while running its own tests: stories, random histories, failovers and
-// the API. Each history starts with its number of entries. Each entry has its index, length and
-// bytes, and the first two bytes of the digest.
+// That release wrote the file while running its own tests: data-driven scripts, random commands,
+// failovers and the API. Each history starts with its number of entries. Each entry has its index,
+// length and bytes, and the first two bytes of the digest.
 func TestReleasedHistories(t *testing.T) {
 	file, err := os.Open(filepath.Join("testdata", "histories.gz"))
 	if err != nil {
@@ -71,7 +71,7 @@ func replayHistory(t *testing.T, history int, in *bufio.Reader, entries uint64) 
 		if got := uint16(m.View().Digest() >> 48); got != want {
 			same = false
 			_, c, err := Decode(entry)
-			t.Errorf("history %d, entry %d: another state than in the release after %T %+v (%v): result %+v", history, index, c, c, err, result)
+			t.Errorf("history %d, entry %d: state differs from the release's after %T %+v (%v): result %+v", history, index, c, c, err, result)
 		}
 	}
 }

@@ -364,7 +364,7 @@ func (s *story) showTables(d *datadriven.TestData) string {
 	return out.String()
 }
 
-// runInspection handles the story directives that inspect or restore the machine.
+// runInspection handles the test script directives that inspect or restore the machine.
 func (s *story) runInspection(d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "restore": // Continue with a machine restored from a snapshot.

@@ -8,18 +8,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// updateAllDesired applies change to the desired state of every replica of a share and increments
-// their generations, which makes earlier reports stale. change may be nil if only another table,
-// such as rules or snapshots, has changed.
-func (tx *Tx) updateAllDesired(share cairn.ShareID, change func(*cairn.ReplicaWant)) {
+// updateAllDesiredStates applies change to the desired state of every replica of a share and
+// increments their generations, which makes earlier reports stale. change may be nil if only
+// another table, such as rules or snapshots, has changed.
+func (tx *Tx) updateAllDesiredStates(share cairn.ShareID, change func(*cairn.ReplicaWant)) {
 	for _, old := range slices.Collect(tx.ReplicasOf(share)) {
-		tx.updateDesired(old, change)
+		tx.updateDesiredState(old, change)
 	}
 }
 
-// updateDesired applies change, which may be nil, to the desired state of one replica and
+// updateDesiredState applies change, which may be nil, to the desired state of one replica and
 // increments its generation.
-func (tx *Tx) updateDesired(old *cairn.Replica, change func(*cairn.ReplicaWant)) {
+func (tx *Tx) updateDesiredState(old *cairn.Replica, change func(*cairn.ReplicaWant)) {
 	row := *old
 	if change != nil {
 		change(&row.Want)

@@ -37,8 +37,8 @@ type SnapshotHave struct {
 	Cut int64 `since:"3"`
 }
 
-func (*ReportReplica) op() Op           { return OpReportReplica }
-func (c *ReportReplica) target() string { return "replica/" + string(c.Replica) }
+func (*ReportReplica) opCode() Op          { return OpReportReplica }
+func (c *ReportReplica) targetKey() string { return "replica/" + string(c.Replica) }
 
 // ReportReplicas batches several reports of one node into one command. Each report is accepted or
 // rejected separately, as Result.Each shows.
@@ -47,8 +47,8 @@ type ReportReplicas struct {
 	Reports []ReportReplica
 }
 
-func (*ReportReplicas) op() Op           { return OpReportReplicas }
-func (c *ReportReplicas) target() string { return "node/" + string(c.Node) }
+func (*ReportReplicas) opCode() Op          { return OpReportReplicas }
+func (c *ReportReplicas) targetKey() string { return "node/" + string(c.Node) }
 
 func (c *ReportReplicas) apply(tx *Tx) (string, error) {
 	for i := range c.Reports {
@@ -105,7 +105,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	r.advanceRestore()
-	r.finishPreserve()
+	r.recordDivergedSnapshot()
 	r.finishDiscard()
 	r.finishRevert()
 	r.updateExclusiveTask()
@@ -203,7 +203,7 @@ func (r *report) updateExclusiveTask() {
 		return
 	}
 	switch {
-	case isActorDriven(task): // An actor ends such a task with its own commands.
+	case isActorDriven(task): // The share's node ends this kind of task with a separate command.
 		return
 	case r.share.Status != cairn.StatusAvailable:
 	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
@@ -249,10 +249,10 @@ func (r *report) finishRevert() {
 	}
 }
 
-// finishPreserve clears Want.Keep once the replica has preserved its diverged data, and records
-// that data as a snapshot. Users can list, mount, clone and delete it like any other. It counts
-// against the quota but is never rejected for exceeding it.
-func (r *report) finishPreserve() {
+// recordDivergedSnapshot clears Want.Keep once the replica has preserved its diverged data, and
+// records that data as a snapshot. Users can list, mount, clone and delete it like any other. It
+// counts against the quota but is never rejected for exceeding it.
+func (r *report) recordDivergedSnapshot() {
 	keep, have := r.replica.Want.Keep, r.replica.Have
 	// The instance already exists if the same data is preserved again, after a disk was restored
 	// from an image.
@@ -294,17 +294,17 @@ func (r *report) divergedSnapshotName() string {
 func (r *report) rejectShrink(task *cairn.Task) {
 	fault := r.replica.Have.Fault
 	r.endTask(task, cairn.TaskFailed, fault)
-	r.stageAllDesired(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
+	r.stageDesiredStateChange(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
 	r.replica.Have.Fault = cairn.Fault{}
 	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
 }
 
-// stageAllDesired is like Tx.updateAllDesired, but changes the working copy of the reporting
-// replica instead of its row.
-func (r *report) stageAllDesired(change func(*cairn.ReplicaWant)) {
+// stageDesiredStateChange is like Tx.updateAllDesiredStates, but changes the working copy of the
+// reporting replica instead of its row.
+func (r *report) stageDesiredStateChange(change func(*cairn.ReplicaWant)) {
 	for _, other := range slices.Collect(r.ReplicasOf(r.share.ID)) {
 		if other.ID != r.replica.ID {
-			r.updateDesired(other, change)
+			r.updateDesiredState(other, change)
 		}
 	}
 	if change != nil {
@@ -317,7 +317,7 @@ func (r *report) stageAllDesired(change func(*cairn.ReplicaWant)) {
 // emits an event if the share's fault has changed.
 func (r *report) writeRows() {
 	if r.dispatchQueuedRules(&r.share) {
-		r.stageAllDesired(nil)
+		r.stageDesiredStateChange(nil)
 	}
 	if r.desiredChanged {
 		r.replica.Generation++

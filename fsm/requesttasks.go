@@ -12,15 +12,14 @@ import (
 // This file creates the task record of each user request. Commands that the cluster proposes by
 // itself have no Meta.Task, so schedules and purges do not evict the tasks of users.
 
-// maxEqualTasks is the maximum number of subtasks, of different requests, that wait for the same
-// change.
+// maxEqualTasks limits how many subtasks of different requests may wait for the same change.
 const maxEqualTasks = 8
 
 // NeedsTaskID reports whether a user's request for the command has a task, so that the proposer
 // should set Meta.Task. Every other command either starts its task itself, or is complete when it
 // is committed.
 func NeedsTaskID(c Command) bool {
-	switch c.op() {
+	switch c.opCode() {
 	case OpCreateShare, OpCreateFencedShare, OpCreateFromSnapshot, OpCreateShares, OpDeleteShare, OpDeleteOrphan, OpRestoreShare, OpAcceptShare,
 		OpMoveShare, OpCutOver, OpRetypeShare, OpFailoverShares, OpAddReplica, OpRemoveReplica, OpResyncReplica,
 		OpCreateSnapshot, OpManageSnapshot, OpDeleteSnapshot, OpUnmanageSnapshot, OpAllowAccess, OpDenyAccess, OpSetAccess, OpResetPassword,
@@ -77,7 +76,7 @@ func (tx *Tx) recordTask(t taskSpec, id cairn.TaskID) (cairn.TaskID, error) {
 		}
 		return t.ID, nil
 	}
-	equal := slices.Collect(tx.running.scanIndex(runningByOwner, runningKey(&t.Task)))
+	equal := slices.Collect(tx.running.scanIndex(runningByOwner, runningTaskKey(&t.Task)))
 	switch at := slices.IndexFunc(equal, func(old *cairn.Task) bool { return old.Parent == t.Parent && old.Project == t.Project }); {
 	case at >= 0:
 		id = equal[at].ID
@@ -165,7 +164,7 @@ func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 	case *CreateShare, *CreateFencedShare, *CreateFromSnapshot:
 		return tx.creationTask(cairn.ShareID(id))
 	case *CreateShares:
-		t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.target()
+		t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.targetKey()
 		for i := range c.Shares {
 			s := &c.Shares[i].Create.Create.Share
 			t.subtasks = append(t.subtasks, tx.creationTask(tx.ShareByName(s.Project, s.Format, s.Name).ID))

@@ -16,7 +16,7 @@ func TestRowToEvict(t *testing.T) {
 	}{
 		{"within both limits", "aaabbb", 0},
 		{"owner over its limit", "baaaa", 2},
-		{"largest owner pays for the total", "cbbbdde", 2},
+		{"total exceeded evicts from the largest owner", "cbbbdde", 2},
 		{"first of equal owners", "abcdefg", 1},
 		{"newest rows stay", "bccdaaa", 2},
 	} {
@@ -32,7 +32,7 @@ func TestRowToEvict(t *testing.T) {
 				got = e.Seq
 			}
 			if got != test.want {
-				t.Errorf("evicts %d, want %d", got, test.want)
+				t.Errorf("rowToEvict() = row %d, want %d", got, test.want)
 			}
 		})
 	}
@@ -71,7 +71,7 @@ func TestUserEvictsOnlyItsOwnTokens(t *testing.T) {
 	}
 	for meta, want := range map[Meta]bool{quiet: true, noisy(0): false, noisy(1): true} {
 		if got := m.DryRun(meta, nothing).Replayed; got != want {
-			t.Errorf("token %s: remembered %v, want %v", meta.Token, got, want)
+			t.Errorf("token %s: retained = %v, want %v", meta.Token, got, want)
 		}
 	}
 }

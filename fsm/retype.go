@@ -19,8 +19,8 @@ type RetypeShare struct {
 	Held  bool
 }
 
-func (*RetypeShare) op() Op           { return OpRetypeShare }
-func (c *RetypeShare) target() string { return "share/" + string(c.Share) + "/type" }
+func (*RetypeShare) opCode() Op          { return OpRetypeShare }
+func (c *RetypeShare) targetKey() string { return "share/" + string(c.Share) + "/type" }
 
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
@@ -86,7 +86,7 @@ func (tx *Tx) setShareType(share *cairn.Share, t *cairn.ShareType) {
 	row := *tx.Share(share.ID)
 	row.Type = t.Name
 	putRow(tx, tx.shares, &row)
-	tx.updateAllDesired(row.ID, nil)
+	tx.updateAllDesiredStates(row.ID, nil)
 	tx.emitEvent("share.retyped", row.Project, row.Ref(), row.Name, t.Name, share.Type)
 	tx.dropTypeIfUnused(share.Type)
 }
@@ -143,6 +143,8 @@ func (v *View) ImmutableSpecChange(share *cairn.Share, t *cairn.ShareType) strin
 }
 
 // checkTypeCompatible returns an error if type t does not support a feature that the share uses.
+// finishRetype stores the error's text in a replicated event, so changing the text needs a command
+// version.
 func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 	snapshots, mounted, attached := 0, false, 0
 	for snap := range tx.SnapshotsOf(s.ID) {

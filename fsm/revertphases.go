@@ -59,7 +59,7 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 		return
 	}
 	for _, s := range all {
-		tx.updateDesired(tx.Replica(s.Active), func(w *cairn.ReplicaWant) { w.CheckOnly = false })
+		tx.updateDesiredState(tx.Replica(s.Active), func(w *cairn.ReplicaWant) { w.CheckOnly = false })
 	}
 }
 
@@ -79,7 +79,7 @@ func (tx *Tx) abortRevert(id cairn.ShareID, state cairn.TaskState, why cairn.Fau
 		}
 		tx.endTask(tx.Task(s.ID), state, tx.mergeFault(cairn.Fault{}, fault))
 		tx.dispatchQueuedRules(s)
-		tx.updateAllDesired(s.ID, func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = "", false })
+		tx.updateAllDesiredStates(s.ID, func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = "", false })
 	}
 	return len(all) > 0
 }

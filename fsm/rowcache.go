@@ -35,8 +35,9 @@ type cachedRow[R any] struct {
 	seenIn atomic.Uint64 // a table version that contains this entry
 }
 
-// countOf returns a row's contribution to the tally. The row may be nil.
-func (s *schema[R]) countOf(row *R) count {
+// tallyContribution returns the count and size that a row adds to the table's tally. The row may be
+// nil.
+func (s *schema[R]) tallyContribution(row *R) count {
 	c := count{key: keyOrEmpty(s.tallyKey, row), rows: 1}
 	if s.weight != nil && row != nil {
 		c.bytes = s.weight(row)

@@ -14,9 +14,9 @@ type SetSchedule struct {
 	Group    cairn.GroupID `since:"3"`
 }
 
-// CutScheduled creates the snapshot that a share's schedule makes due. The node of the active
-// replica proposes it. After must equal Share.Scheduled, so duplicate proposals from any node
-// create only one snapshot.
+// CutScheduled creates a snapshot that is due according to a share's schedule. The node of the
+// active replica proposes it. After must equal Share.Scheduled, so duplicate proposals from any
+// node create only one snapshot.
 type CutScheduled struct {
 	Node     cairn.NodeID
 	Snapshot cairn.Snapshot
@@ -29,8 +29,8 @@ type ExpireSnapshot struct {
 	ID   cairn.SnapshotID
 }
 
-func (*SetSchedule) op() Op { return OpSetSchedule }
-func (c *SetSchedule) target() string {
+func (*SetSchedule) opCode() Op { return OpSetSchedule }
+func (c *SetSchedule) targetKey() string {
 	switch {
 	case c.Type != "":
 		return "type/" + c.Type
@@ -40,11 +40,11 @@ func (c *SetSchedule) target() string {
 	return "share/" + string(c.Share)
 }
 
-func (*CutScheduled) op() Op           { return OpCutScheduled }
-func (c *CutScheduled) target() string { return "share/" + string(c.Snapshot.Share) }
+func (*CutScheduled) opCode() Op          { return OpCutScheduled }
+func (c *CutScheduled) targetKey() string { return "share/" + string(c.Snapshot.Share) }
 
-func (*ExpireSnapshot) op() Op           { return OpExpireSnapshot }
-func (c *ExpireSnapshot) target() string { return "snapshot/" + string(c.ID) }
+func (*ExpireSnapshot) opCode() Op          { return OpExpireSnapshot }
+func (c *ExpireSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
 
 func (c *SetSchedule) apply(tx *Tx) (string, error) {
 	if err := checkSchedule(c.Schedule); err != nil {
@@ -133,7 +133,7 @@ func (v *View) ScheduleOf(s *cairn.Share) cairn.Schedule {
 }
 
 func (c *CutScheduled) apply(tx *Tx) (string, error) {
-	share, err := tx.shareActiveOn(c.Snapshot.Share, c.Node)
+	share, err := tx.findShareActiveOn(c.Snapshot.Share, c.Node)
 	switch {
 	case err != nil:
 		return "", err
@@ -150,8 +150,8 @@ func (c *CutScheduled) apply(tx *Tx) (string, error) {
 	return create.apply(tx)
 }
 
-// shareActiveOn returns the share, or an error if its active replica is not on the node.
-func (tx *Tx) shareActiveOn(id cairn.ShareID, node cairn.NodeID) (*cairn.Share, error) {
+// findShareActiveOn returns the share, or an error if its active replica is not on the node.
+func (tx *Tx) findShareActiveOn(id cairn.ShareID, node cairn.NodeID) (*cairn.Share, error) {
 	share := tx.Share(id)
 	if share == nil {
 		return nil, notFoundError(cairn.KindShare, id)
@@ -167,7 +167,7 @@ func (c *ExpireSnapshot) apply(tx *Tx) (string, error) {
 	if old == nil {
 		return "", notFoundError(cairn.KindSnapshot, c.ID)
 	}
-	if _, err := tx.shareActiveOn(old.Share, c.Node); err != nil {
+	if _, err := tx.findShareActiveOn(old.Share, c.Node); err != nil {
 		return "", err
 	}
 	if !old.Scheduled {

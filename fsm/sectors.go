@@ -31,6 +31,8 @@ func (c *CreateShare) setSectorSize(tx *Tx, row *cairn.Share) error {
 }
 
 // checkSectorSize rejects a type that specifies a sector size different from the volume's.
+// finishRetype stores the error's text in a replicated event, so changing the text needs a command
+// version.
 func (tx *Tx) checkSectorSize(s *cairn.Share, t *cairn.ShareType) error {
 	if size := t.SectorSize(); tx.hasVersion(SectorSizeVersion) && size != 0 && size != s.SectorSize {
 		return wrapf(cairn.ErrPrecondition, "%s: its data was not created with %s=%d, which type %s specifies; a sector size cannot change, so use a type without that spec",

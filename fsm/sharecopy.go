@@ -15,8 +15,8 @@ type CreateFromSnapshot struct {
 	From   cairn.ReplicaID
 }
 
-func (*CreateFromSnapshot) op() Op           { return OpCreateFromSnapshot }
-func (c *CreateFromSnapshot) target() string { return c.Create.target() }
+func (*CreateFromSnapshot) opCode() Op          { return OpCreateFromSnapshot }
+func (c *CreateFromSnapshot) targetKey() string { return c.Create.targetKey() }
 
 func (c *CreateFromSnapshot) apply(tx *Tx) (string, error) {
 	if c.Create.Create.Share.Source == "" {
@@ -30,7 +30,7 @@ func (c *CreateFromSnapshot) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 	}
-	return c.Create.create(tx, c.From)
+	return c.Create.createFencedShare(tx, c.From)
 }
 
 // checkCanSendSnapshot returns an error unless the replica can send the source snapshot of s to the
@@ -110,7 +110,7 @@ func (tx *Tx) requestCopySnapshot(s *cairn.Share, to cairn.PoolID) (cairn.Replic
 		}
 	}
 	putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: s.Source, Replica: active.ID, Want: cairn.Present, Have: cairn.Absent})
-	tx.updateDesired(active, nil)
+	tx.updateDesiredState(active, nil)
 	return active.ID, nil
 }
 
@@ -138,7 +138,7 @@ func (tx *Tx) releaseCopySnapshot(s *cairn.Share) {
 			row := *i
 			row.Want = cairn.Absent
 			putRow(tx, tx.instances, &row)
-			tx.updateDesired(tx.Replica(i.Replica), nil)
+			tx.updateDesiredState(tx.Replica(i.Replica), nil)
 		}
 	}
 }
@@ -158,7 +158,7 @@ func (tx *Tx) abandonCopies(origin *cairn.Share, active *cairn.Replica) {
 			row := *clone
 			row.Status, row.Group = cairn.StatusDeleting, ""
 			putRow(tx, tx.shares, &row)
-			tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
+			tx.updateAllDesiredStates(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
 			tx.emitEvent("share.copy_failed", row.Project, row.Ref(), row.Name, origin.Name, tx.Node(active.Node).Name)
 		}
 	}

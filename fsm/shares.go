@@ -43,15 +43,15 @@ type UpdateShare struct {
 	Protected      *bool `since:"3"`
 }
 
-func (*CreateShare) op() Op { return OpCreateShare }
-func (c *CreateShare) target() string {
+func (*CreateShare) opCode() Op { return OpCreateShare }
+func (c *CreateShare) targetKey() string {
 	return string(c.Share.Format) + "/" + string(c.Share.Project) + "/" + c.Share.Name
 }
 
-func (*UpdateShare) op() Op           { return OpUpdateShare }
-func (c *UpdateShare) target() string { return "share/" + string(c.ID) }
+func (*UpdateShare) opCode() Op          { return OpUpdateShare }
+func (c *UpdateShare) targetKey() string { return "share/" + string(c.ID) }
 
-func (c *CreateShare) apply(tx *Tx) (string, error) { return c.create(tx, createOptions{}) }
+func (c *CreateShare) apply(tx *Tx) (string, error) { return c.createShare(tx, createOptions{}) }
 
 // createOptions holds the options of a command that wraps a CreateShare.
 type createOptions struct {
@@ -63,9 +63,9 @@ type createOptions struct {
 	from cairn.ReplicaID
 }
 
-// create validates the command, writes the rows of the share and its replicas, and returns the
+// createShare validates the command, writes the rows of the share and its replicas, and returns the
 // share's ID.
-func (c *CreateShare) create(tx *Tx, opts createOptions) (string, error) {
+func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	if err := c.validate(tx); err != nil {
 		return "", err
 	}

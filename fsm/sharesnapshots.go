@@ -15,13 +15,13 @@ type CreateSnapshot struct{ Snapshot cairn.Snapshot }
 // DeleteSnapshot deletes a snapshot. It succeeds for a snapshot that is already being deleted.
 type DeleteSnapshot struct{ ID cairn.SnapshotID }
 
-func (*CreateSnapshot) op() Op { return OpCreateSnapshot }
-func (c *CreateSnapshot) target() string {
+func (*CreateSnapshot) opCode() Op { return OpCreateSnapshot }
+func (c *CreateSnapshot) targetKey() string {
 	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name
 }
 
-func (*DeleteSnapshot) op() Op           { return OpDeleteSnapshot }
-func (c *DeleteSnapshot) target() string { return "snapshot/" + string(c.ID) }
+func (*DeleteSnapshot) opCode() Op          { return OpDeleteSnapshot }
+func (c *DeleteSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
 
 func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
@@ -59,7 +59,7 @@ func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
 		}
 		putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.ID, Want: cairn.Present, Have: cairn.Absent})
 	}
-	tx.updateAllDesired(share.ID, nil)
+	tx.updateAllDesiredStates(share.ID, nil)
 	return nil
 }
 
@@ -132,7 +132,7 @@ func (c *DeleteSnapshot) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	tx.startSnapshotRemoval(old, cairn.Absent)
-	tx.updateAllDesired(old.Share, nil)
+	tx.updateAllDesiredStates(old.Share, nil)
 	tx.emitEvent("snapshot.deleting", old.Project, old.Ref(), old.Name)
 	return string(c.ID), nil
 }

@@ -35,6 +35,6 @@ func (r *report) failUnsupportedSnapshot(snap *cairn.Snapshot, i *cairn.Snapshot
 	r.emitEvent("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, r.share.Name, i.Fault.Message)
 	r.failSnapshotTask(snap, cairn.FaultUnsupport, "cannot be created: "+i.Fault.Message)
 	r.startSnapshotRemoval(snap, cairn.Absent)
-	r.stageAllDesired(nil)
+	r.stageDesiredStateChange(nil)
 	return true
 }

@@ -28,14 +28,14 @@ type RemoveReplica struct {
 // standby is copied again in full.
 type ResyncReplica struct{ Replica cairn.ReplicaID }
 
-func (*AddReplica) op() Op           { return OpAddReplica }
-func (c *AddReplica) target() string { return "share/" + string(c.Share) + "/replica" }
+func (*AddReplica) opCode() Op          { return OpAddReplica }
+func (c *AddReplica) targetKey() string { return "share/" + string(c.Share) + "/replica" }
 
-func (*RemoveReplica) op() Op           { return OpRemoveReplica }
-func (c *RemoveReplica) target() string { return "replica/" + string(c.Replica) }
+func (*RemoveReplica) opCode() Op          { return OpRemoveReplica }
+func (c *RemoveReplica) targetKey() string { return "replica/" + string(c.Replica) }
 
-func (*ResyncReplica) op() Op           { return OpResyncReplica }
-func (c *ResyncReplica) target() string { return "replica/" + string(c.Replica) }
+func (*ResyncReplica) opCode() Op          { return OpResyncReplica }
+func (c *ResyncReplica) targetKey() string { return "replica/" + string(c.Replica) }
 
 func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.Replica.ID); err != nil {
@@ -255,6 +255,6 @@ func (c *ResyncReplica) apply(tx *Tx) (string, error) {
 	if !row.Corrupt.Healthy() {
 		return string(c.Replica), tx.discardCorrupt(row)
 	}
-	tx.updateDesired(row, nil)
+	tx.updateDesiredState(row, nil)
 	return string(c.Replica), nil
 }

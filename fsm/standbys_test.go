@@ -56,15 +56,15 @@ func TestResizeWaitsForAllReplicas(t *testing.T) {
 	reportReplica(t, m, "r-second", cairn.Present)
 	mustApply(t, m, &ResizeShare{ID: "s1", Size: 2 << 30, Task: "t"})
 	if used := m.View().Provisioned("n2/fast"); used != 2<<30 {
-		t.Errorf("the second pool has promised %d", used)
+		t.Errorf("the second pool has %d bytes provisioned", used)
 	}
 	reportReplica(t, m, "r-s1", cairn.Present)
 	if v := m.View(); v.Share("s1").Size != 1<<30 || !v.Task("s1").Running() {
-		t.Error("the share has its new size before the second replica has")
+		t.Error("the share was resized before its second replica")
 	}
 	reportReplica(t, m, "r-second", cairn.Present)
 	if v := m.View(); v.Share("s1").Size != 2<<30 || v.Task("s1").State != cairn.TaskSucceeded {
-		t.Error("the share has not its new size")
+		t.Error("the share was not resized")
 	}
 }
 
@@ -72,10 +72,10 @@ func TestResizeWaitsForAllReplicas(t *testing.T) {
 // when the standby is down or removed, because no further report would arrive.
 func TestResizeFinishesWhenStandbyLeaves(t *testing.T) {
 	for name, leave := range map[string]func(m *Machine){
-		"its node goes down":   func(m *Machine) { mustApply(t, m, &SetNodeState{Node: "n2", State: cairn.NodeDown}) },
-		"it is to be removed":  func(m *Machine) { mustApply(t, m, &RemoveReplica{Replica: "r-second"}) },
-		"its node is removed":  func(m *Machine) { mustApply(t, m, &RemoveNode{Node: "n2", Force: true}) },
-		"it says that it left": func(m *Machine) { reportReplica(t, m, "r-second", cairn.Absent) },
+		"node goes down":             func(m *Machine) { mustApply(t, m, &SetNodeState{Node: "n2", State: cairn.NodeDown}) },
+		"replica is removed":         func(m *Machine) { mustApply(t, m, &RemoveReplica{Replica: "r-second"}) },
+		"node is removed":            func(m *Machine) { mustApply(t, m, &RemoveNode{Node: "n2", Force: true}) },
+		"replica is reported absent": func(m *Machine) { reportReplica(t, m, "r-second", cairn.Absent) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMachineWithStandby(t)
@@ -90,7 +90,7 @@ func TestResizeFinishesWhenStandbyLeaves(t *testing.T) {
 				t.Errorf("the resize still waits: %+v", v.Task("s1"))
 			}
 			if active := v.Replica("r-s1"); v.Rule("late").State != cairn.RuleApplying || active.Settled() {
-				t.Errorf("the rule is %s, and the active replica need not answer for it: %v", v.Rule("late").State, active.Settled())
+				t.Errorf("rule state = %s, active replica settled = %v; want applying, false", v.Rule("late").State, active.Settled())
 			}
 		})
 	}
@@ -111,14 +111,14 @@ func TestOnlyActiveReplicaConfirmsRules(t *testing.T) {
 		Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 2 << 30},
 	}
 	if r := tryApply(t, m, Meta{}, late); !errors.Is(r.Err, cairn.ErrStale) {
-		t.Errorf("a report from before the rule was handed over: %v, want %v", r.Err, cairn.ErrStale)
+		t.Errorf("report that predates the rule's dispatch: %v, want %v", r.Err, cairn.ErrStale)
 	}
 	reportReplica(t, m, "r-s1", cairn.Present)
 	if state := m.View().Rule("late").State; state != cairn.RuleActive {
-		t.Errorf("the rule is %s", state)
+		t.Errorf("rule state = %s, want active", state)
 	}
 	if state := m.View().Replica("r-second").State; state != cairn.ReplicaInSync {
-		t.Errorf("the standby is %s, though nothing but rules has changed", state)
+		t.Errorf("standby state = %s after a rule change, want in_sync", state)
 	}
 }
 
@@ -136,25 +136,25 @@ func TestOnlyActiveReplicaReverts(t *testing.T) {
 	reportReplica(t, m, "r-second", cairn.Present, have)
 	mustApply(t, m, &RevertShare{ID: "s1", Snapshot: "p2", Task: "t"})
 	if v := m.View(); v.Replica("r-s1").Want.Revert != "p2" || v.Replica("r-second").Want.Revert != "" {
-		t.Error("the revert is not wanted of the active replica alone")
+		t.Error("the revert must be requested on the active replica only")
 	}
 	reportReplica(t, m, "r-s1", cairn.Present, have)
 	reportReplica(t, m, "r-second", cairn.Present, have)
 	if !m.View().Task("s1").Running() {
-		t.Error("the revert is over before the active replica is served again")
+		t.Error("the revert finished before the active replica was served again")
 	}
 	reportReplica(t, m, "r-s1", cairn.Present, have)
 	if m.View().Task("s1").Running() {
-		t.Error("the revert is not over")
+		t.Error("the revert did not finish")
 	}
 	mustApply(t, m, &DeleteSnapshot{ID: "p2"})
 	reportReplica(t, m, "r-s1", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
 	if m.View().Snapshot("p2") == nil {
-		t.Error("the snapshot is gone while an instance is left")
+		t.Error("the snapshot was removed while an instance remained")
 	}
 	reportReplica(t, m, "r-second", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
 	if m.View().Snapshot("p2") != nil {
-		t.Error("the snapshot is still there")
+		t.Error("the snapshot was not removed")
 	}
 }
 
@@ -167,11 +167,11 @@ func TestShareIsRemovedWithLastReplica(t *testing.T) {
 		mustApply(t, m, &DeleteShare{ID: "s1"})
 		reportReplica(t, m, order[0], cairn.Absent)
 		if v := m.View(); v.Share("s1") == nil || v.Replica("r-s1") == nil || v.Usage("web").Shares != 1 {
-			t.Errorf("%v: the share is gone after the first", order)
+			t.Errorf("%v: the share was removed with its first replica", order)
 		}
 		reportReplica(t, m, order[1], cairn.Absent)
 		if v := m.View(); v.Share("s1") != nil || v.Usage("web") != (cairn.Usage{Project: "web"}) {
-			t.Errorf("%v: the share is not gone", order)
+			t.Errorf("%v: the share was not removed with its last replica", order)
 		}
 	}
 }
@@ -200,11 +200,11 @@ func TestDeletingShareDoesNotBlockNodeRemoval(t *testing.T) {
 		remove cairn.NodeID
 		after  []cairn.ReplicaID
 	}{
-		{"the active's, first of all", nil, "n1", []cairn.ReplicaID{"r-second"}},
-		{"the active's, after the standby has gone", []cairn.ReplicaID{"r-second"}, "n1", nil},
-		{"the active's, after it has gone", []cairn.ReplicaID{"r-s1"}, "n1", []cairn.ReplicaID{"r-second"}},
-		{"the standby's, first of all", nil, "n2", []cairn.ReplicaID{"r-s1"}},
-		{"the standby's, after the active has gone", []cairn.ReplicaID{"r-s1"}, "n2", nil},
+		{"active node, before any replica is deleted", nil, "n1", []cairn.ReplicaID{"r-second"}},
+		{"active node, after the standby is deleted", []cairn.ReplicaID{"r-second"}, "n1", nil},
+		{"active node, after the active replica is deleted", []cairn.ReplicaID{"r-s1"}, "n1", []cairn.ReplicaID{"r-second"}},
+		{"standby node, before any replica is deleted", nil, "n2", []cairn.ReplicaID{"r-s1"}},
+		{"standby node, after the active replica is deleted", []cairn.ReplicaID{"r-s1"}, "n2", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := newMachineWithStandby(t)
@@ -218,18 +218,18 @@ func TestDeletingShareDoesNotBlockNodeRemoval(t *testing.T) {
 			checkState(t, m)
 			for _, id := range c.after {
 				if m.View().Share("s1") == nil {
-					t.Fatal("the share is gone before its last replica")
+					t.Fatal("the share was removed before its last replica")
 				}
 				reportReplica(t, m, id, cairn.Absent)
 			}
 			if m.View().Share("s1") != nil {
-				t.Error("the share is still there")
+				t.Error("the share was not removed")
 			}
 		})
 	}
 }
 
-func TestReplicasAreBounded(t *testing.T) {
+func TestReplicaCountIsLimited(t *testing.T) {
 	m := newMachineWithStandby(t)
 	for n := 3; n <= MaxReplicas+1; n++ {
 		node := cairn.NodeID(fmt.Sprintf("n%d", n))

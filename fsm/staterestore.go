@@ -17,8 +17,8 @@ type RestoreState struct {
 	Taken int64        // time at which the backup was taken
 }
 
-func (*RestoreState) op() Op           { return OpRestoreState }
-func (c *RestoreState) target() string { return "cluster" }
+func (*RestoreState) opCode() Op          { return OpRestoreState }
+func (c *RestoreState) targetKey() string { return "cluster" }
 
 // restoreEpochJump is added to every epoch by RestoreState. It exceeds the number of role changes
 // that a share can have had since the backup.
@@ -181,7 +181,7 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 		}
 	}
 	tx.adoptObservedSize(id, newest.Have.Size)
-	tx.updateAllDesired(id, nil)
+	tx.updateAllDesiredStates(id, nil)
 	row = *tx.Share(id)
 	row.Fault = tx.deriveShareFault(&row, tx.Replica(row.Active))
 	putRow(tx, tx.shares, &row)
@@ -212,7 +212,7 @@ func (tx *Tx) findLastActive(active *cairn.Replica) (best *cairn.Replica, certai
 // snapshot. An active replica then reverts to that sync point.
 func (tx *Tx) preserveUnsyncedData(r *cairn.Replica) {
 	point := r.Have.Synced
-	tx.updateDesired(r, func(w *cairn.ReplicaWant) {
+	tx.updateDesiredState(r, func(w *cairn.ReplicaWant) {
 		if w.Keep == (cairn.Divergence{}) {
 			w.Keep = cairn.Divergence{Snapshot: cairn.SnapshotID(fmt.Sprintf("%s-%d", r.ID, r.Epoch)), Base: point}
 		}
@@ -262,5 +262,5 @@ func (tx *Tx) adoptObservedSize(id cairn.ShareID, size int64) {
 	}
 	row.Size = size
 	putRow(tx, tx.shares, &row)
-	tx.updateAllDesired(id, func(w *cairn.ReplicaWant) { w.Size = size })
+	tx.updateAllDesiredStates(id, func(w *cairn.ReplicaWant) { w.Size = size })
 }

@@ -232,7 +232,7 @@ func (in *checksumReader) peekTableName() (Table, error) {
 func (in *checksumReader) readBatch(name Table) (rows [][]byte, _ error) {
 	var buf []byte
 	for size := 0; size < batchSize; in.rows++ {
-		// The trailer is longer than this, so a valid stream has enough bytes.
+		// The trailer is longer than the peeked row header, so a valid stream has enough bytes.
 		head, err := in.r.Peek(1 + len(name) + 8)
 		if err != nil {
 			return nil, fmt.Errorf("row %d: %w", in.rows, eofAsCorrupt(err))

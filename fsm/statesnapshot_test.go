@@ -70,7 +70,7 @@ func TestRestoreRejectsDamagedStream(t *testing.T) {
 		}
 	}
 	for n := range good {
-		expectRejected(fmt.Sprintf("cut off after %d bytes", n), bytes.NewReader(good[:n]), cairn.ErrCorrupt)
+		expectRejected(fmt.Sprintf("truncated after %d bytes", n), bytes.NewReader(good[:n]), cairn.ErrCorrupt)
 		bad := bytes.Clone(good)
 		bad[n] ^= 1
 		if err := m.Restore(bytes.NewReader(bad)); err == nil {
@@ -80,9 +80,9 @@ func TestRestoreRejectsDamagedStream(t *testing.T) {
 			t.Fatalf("bit changed in byte %d: the state has changed", n)
 		}
 	}
-	expectRejected("a byte behind the end", bytes.NewReader(append(bytes.Clone(good), 0)), cairn.ErrCorrupt)
-	expectRejected("a stream that breaks", io.MultiReader(bytes.NewReader(good[:100]), iotest.ErrReader(os.ErrDeadlineExceeded)), os.ErrDeadlineExceeded)
-	expectRejected("a stream that breaks at its end", io.MultiReader(bytes.NewReader(good), iotest.ErrReader(os.ErrDeadlineExceeded)), os.ErrDeadlineExceeded)
+	expectRejected("trailing byte", bytes.NewReader(append(bytes.Clone(good), 0)), cairn.ErrCorrupt)
+	expectRejected("read error in the middle", io.MultiReader(bytes.NewReader(good[:100]), iotest.ErrReader(os.ErrDeadlineExceeded)), os.ErrDeadlineExceeded)
+	expectRejected("read error at the end", io.MultiReader(bytes.NewReader(good), iotest.ErrReader(os.ErrDeadlineExceeded)), os.ErrDeadlineExceeded)
 	other := bytes.Clone(good)
 	other[len(streamMagic)] = 2
 	expectRejected("another version", bytes.NewReader(other), cairn.ErrUpgrade)
@@ -116,14 +116,14 @@ func TestRestoreValidatesContent(t *testing.T) {
 		data []byte
 		want error
 	}{
-		{"another count", fixChecksum(count), cairn.ErrCorrupt},
-		{"another digest", fixChecksum(digest), cairn.ErrCorrupt},
+		{"wrong row count", fixChecksum(count), cairn.ErrCorrupt},
+		{"wrong digest", fixChecksum(digest), cairn.ErrCorrupt},
 		{"a table of a later version", insert(row("wormholes", 0xc0)), cairn.ErrUpgrade},
-		{"a row that is no row", insert(row("requests", 0xa1, 'x')), cairn.ErrCorrupt},
-		{"a row that is no value", insert(row("requests", 0xc1)), cairn.ErrCorrupt},
+		{"row of the wrong type", insert(row("requests", 0xa1, 'x')), cairn.ErrCorrupt},
+		{"row with invalid msgpack", insert(row("requests", 0xc1)), cairn.ErrCorrupt},
 		{"a row of a later version", insert(row("requests", 0x99, 0xa1, 'z', 1, 1, 0xa0, 0xa0, 0xa0, 0xa0, 1, 1)), cairn.ErrUpgrade},
-		{"a table that comes twice", insert(row("provisioned", 0x92, 0xa1, 'a', 0x01)), cairn.ErrCorrupt},
-		{"a length beyond all rows", insert(huge), cairn.ErrCorrupt},
+		{"duplicate table", insert(row("provisioned", 0x92, 0xa1, 'a', 0x01)), cairn.ErrCorrupt},
+		{"oversized row length", insert(huge), cairn.ErrCorrupt},
 	} {
 		if err := New().Restore(bytes.NewReader(c.data)); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
@@ -144,7 +144,7 @@ func TestSnapshotIsImmutable(t *testing.T) {
 	}
 	var got bytes.Buffer
 	if _, err := frozen.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want) || frozen.Index() != index {
-		t.Errorf("the snapshot has changed with the machine: %v", err)
+		t.Errorf("later entries changed the snapshot: %v", err)
 	}
 }
 
@@ -169,7 +169,7 @@ func FuzzRestore(f *testing.F) {
 		before := m.View()
 		if err := m.Restore(bytes.NewReader(data)); err != nil {
 			if m.View() != before {
-				t.Fatal("a refused stream has changed the state")
+				t.Fatal("a rejected stream changed the state")
 			}
 			return
 		}

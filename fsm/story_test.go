@@ -97,7 +97,7 @@ func (s *story) runLines(d *datadriven.TestData, do func(line string) string) st
 // applyLine applies the command on one script line, and renders its result and changes.
 func (s *story) applyLine(line string) string {
 	meta, c := s.parseCommand(line)
-	s.coveredOps[c.op()] = true
+	s.coveredOps[c.opCode()] = true
 	data := Encode(meta, c)
 	before := s.m.View()
 	var changes []Change
@@ -106,7 +106,7 @@ func (s *story) applyLine(line string) string {
 	cancel()
 	after := s.m.View()
 	if result.Err != nil && (before.Digest() != after.Digest() || len(changes) > 0) {
-		s.t.Fatalf("%s: was refused, but left a trace: %v", line, changes)
+		s.t.Fatalf("%s: was rejected, but changed rows: %v", line, changes)
 	}
 	return "  " + renderResult(result) + "\n" + renderChanges(before, after, changes)
 }
@@ -203,7 +203,7 @@ func splitWords(line string) []string {
 	})
 }
 
-func (a *args) positional(i int) string {
+func (a *args) positionalArg(i int) string {
 	if i >= len(a.pos) {
 		a.t.Fatalf("%s: argument %d is missing", a.verb, i+1)
 	}

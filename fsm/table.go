@@ -29,24 +29,24 @@ func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *ta
 	return t
 }
 
-// countedBy makes a new table count its rows by the given key.
-func (t *table[R]) countedBy(key func(*R) string) *table[R] {
+// withCountKey makes a new table count its rows by the given key.
+func (t *table[R]) withCountKey(key func(*R) string) *table[R] {
 	t.tallyKey, t.tally = key, newTally()
 	return t
 }
 
-// ownedBy sets the function that returns a row's owner. Changing a row then re-evaluates that
-// owner's running tasks.
-func (t *table[R]) ownedBy(owner func(*R) string) *table[R] {
+// withTaskOwner sets the function that returns a row's owner, which is a share or group snapshot.
+// Changing a row then re-evaluates that owner's running tasks.
+func (t *table[R]) withTaskOwner(owner func(*R) string) *table[R] {
 	t.owner = owner
 	return t
 }
 
-// countedAsRecords makes the rows of a new table, and the size of their metadata, count in their
+// withFootprint makes the rows of a new table, and the size of their metadata, count in their
 // project's Footprint.
-func (t *table[R]) countedAsRecords(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
+func (t *table[R]) withFootprint(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
 	t.weight = bytes
-	return t.countedBy(func(row *R) string { return string(project(row)) })
+	return t.withCountKey(func(row *R) string { return string(project(row)) })
 }
 
 // cloneMode specifies whether a clone is for reading or writing. Readers share one clone of a table
@@ -131,7 +131,7 @@ func (t *table[R]) scanIndexFrom(n int, prefix, from string) iter.Seq[*R] {
 	}
 }
 
-// first returns the first row of a sequence, or nil.
+// firstRow returns the first row of a sequence, or nil.
 func first[R any](seq iter.Seq[*R]) *R {
 	for r := range seq {
 		return r
@@ -150,7 +150,7 @@ func (t *table[R]) replaceEntry(key string, next packed.Entry, to *R) (old packe
 		for i, keyIn := range t.indexKeys {
 			t.indexes[i].updateKey(key, keyOrEmpty(keyIn, from), keyOrEmpty(keyIn, to))
 		}
-		t.tally.replaceCount(t.countOf(from), t.countOf(to))
+		t.tally.replaceCount(t.tallyContribution(from), t.tallyContribution(to))
 	}
 	t.frozen, t.version = nil, t.versions.Add(1)
 	return old

@@ -26,7 +26,7 @@ func TestClonesReadTheirOwnRows(t *testing.T) {
 		reading.Go(func() {
 			for range 1000 {
 				if got := v.Share("s1").Description; got != want {
-					t.Errorf("the state with %q reads %q", want, got)
+					t.Errorf("the clone with %q returned %q", want, got)
 					return
 				}
 			}
@@ -58,18 +58,18 @@ func TestLoadRejectsUnsortedKeys(t *testing.T) {
 		batches string
 		want    error
 	}{
-		"in order":           {"ab cd", nil},
-		"within a batch":     {"ba", cairn.ErrCorrupt},
-		"between batches":    {"ac bd", cairn.ErrCorrupt},
-		"twice, in a batch":  {"aa", cairn.ErrCorrupt},
-		"twice, across them": {"ab bc", cairn.ErrCorrupt},
+		"in order":                 {"ab cd", nil},
+		"within a batch":           {"ba", cairn.ErrCorrupt},
+		"between batches":          {"ac bd", cairn.ErrCorrupt},
+		"duplicate within a batch": {"aa", cairn.ErrCorrupt},
+		"duplicate across batches": {"ab bc", cairn.ErrCorrupt},
 	} {
 		table := newView().provisioned
 		into, addErr := table.newLoader(), error(nil)
 		for batch := range strings.FieldsSeq(c.batches) {
 			var rows [][]byte
 			for _, key := range batch {
-				rows = append(rows, table.layout.append(nil, reflect.ValueOf(provision{Pool: cairn.PoolID(string(key))})))
+				rows = append(rows, table.layout.appendEncoded(nil, reflect.ValueOf(provision{Pool: cairn.PoolID(string(key))})))
 			}
 			addErr = errors.Join(addErr, into.addRows(rows))
 		}

@@ -162,15 +162,15 @@ func newView() *View {
 func newHistoryTables() historyTables {
 	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
 	return historyTables{
-		events: newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }, project).countedBy(project),
+		events: newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }, project).withCountKey(project),
 		requests: newTable(TableRequests, func(r *request) string { return r.Token },
 			func(r *request) string { return numberKey(r.Seq) },
 			func(r *request) string { return ownerKey(r.Actor) + numberKey(r.Seq) }).
-			countedBy(func(r *request) string { return ownerKey(r.Actor) }),
+			withCountKey(func(r *request) string { return ownerKey(r.Actor) }),
 		ended: newTable(TableEndedTasks, taskID,
 			func(t *cairn.Task) string { return ownerKey(t.Project) + numberKey(uint64(t.EndedAt)) },
 			func(t *cairn.Task) string { return numberKey(uint64(t.EndedAt)) }).
-			countedBy(func(t *cairn.Task) string { return ownerKey(t.Project) }),
+			withCountKey(func(t *cairn.Task) string { return ownerKey(t.Project) }),
 		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return numberKey(h.Seq) }),
 	}
 }
@@ -209,21 +209,21 @@ func newShareTables() shareTables {
 				return string(s.ID)
 			},
 			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }).
-			ownedBy(func(r *cairn.Share) string { return string(r.ID) }).
-			countedAsRecords(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
+			withFootprint(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
-			ownedBy(func(r *cairn.Replica) string { return string(r.Share) }).
-			countedBy(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
+			withTaskOwner(func(r *cairn.Replica) string { return string(r.Share) }).
+			withCountKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
 			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }).
-			ownedBy(func(r *cairn.Snapshot) string { return string(r.Share) }).
-			countedAsRecords(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
+			withFootprint(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
@@ -232,21 +232,21 @@ func newShareTables() shareTables {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
 			loginIndex(loginOwner), loginIndex(foldedLogin), loginIndex(uidKey)).
-			ownedBy(func(r *cairn.AccessRule) string { return string(r.Share) }).
-			countedAsRecords(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
+			withTaskOwner(func(r *cairn.AccessRule) string { return string(r.Share) }).
+			withFootprint(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
 			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentKey),
-		running: newTable(TableRunningTasks, taskID, runningKey, parentKey),
+		running: newTable(TableRunningTasks, taskID, runningTaskKey, parentKey),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
-			countedAsRecords(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withFootprint(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
-			ownedBy(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
-			countedAsRecords(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
+			withFootprint(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
 			func(m *cairn.Move) string { return ownerKey(m.ID) }),

@@ -77,7 +77,7 @@ func (s *schema[R]) decodeBatch(rows [][]byte) batch {
 			}
 		}
 		if s.tallyKey != nil {
-			c := s.countOf(&row)
+			c := s.tallyContribution(&row)
 			b.counts[c.key] = b.counts[c.key].plus(c)
 		}
 	}

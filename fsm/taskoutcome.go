@@ -52,7 +52,7 @@ func (tx *Tx) endTaskIfFinished(task *cairn.Task) {
 // failSnapshotTask fails the task of a new snapshot that is about to be deleted. The reason cannot
 // be derived from the rows later.
 func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, message string) {
-	key := runningKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
+	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
 	if task := first(tx.running.scanIndex(runningByOwner, key)); task != nil {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})
 	}
@@ -122,7 +122,7 @@ func (v *View) observeTask(t *cairn.Task) observation {
 		if o := observeRules(s, rule); o.state != cairn.TaskSucceeded || !s.IsVolume() {
 			return o
 		}
-		// An existing attachment has no address while the volume changes roles.
+		// An existing attachment has no address while the volume's active replica changes.
 		return status.succeedIf(active.Settled() && active.Want.Revert == "" && !active.Want.Sealed)
 	case cairn.TaskSetAccess:
 		return observeRules(s, slices.Collect(v.RulesOf(s.ID, cairn.SnapshotID(t.Subject)))...)

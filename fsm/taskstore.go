@@ -19,7 +19,8 @@ import (
 // TaskRetention is how long an ended task is retained, unless newer ones evict it.
 const TaskRetention = 24 * time.Hour
 
-// Each project retains its newest tasksKept ended tasks. maxEndedTasks limits the total.
+// The state retains the newest tasksKept ended tasks of each project. maxEndedTasks limits the
+// total.
 const (
 	tasksKept     = 16384
 	maxEndedTasks = 8 * tasksKept
@@ -41,7 +42,8 @@ func isExclusive(t *cairn.Task) bool {
 	return false
 }
 
-// isActorDriven reports whether an actor advances and ends the task with its own commands.
+// isActorDriven reports whether a node's reconciler (actor) advances and ends the task with its own
+// commands.
 func isActorDriven(t *cairn.Task) bool {
 	switch t.Kind {
 	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance:
@@ -52,12 +54,13 @@ func isActorDriven(t *cairn.Task) bool {
 
 func taskID(t *cairn.Task) string { return string(t.ID) }
 
-// taskOwner returns the key under which a changed row finds the task: see table.ownedBy.
+// taskOwner returns the ID of the share or group snapshot whose row changes can end the task. See
+// table.withTaskOwner.
 func taskOwner(t *cairn.Task) string { return cmp.Or(string(t.Share), t.Subject) }
 
-// runningKey returns the index key of a running task. Tasks that wait for the same change have
+// runningTaskKey returns the index key of a running task. Tasks that wait for the same change have
 // equal keys.
-func runningKey(t *cairn.Task) string {
+func runningTaskKey(t *cairn.Task) string {
 	return ownerKey(taskOwner(t)) + ownerKey(t.Kind) + ownerKey(t.Subject)
 }
 
@@ -182,7 +185,7 @@ func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fau
 	tx.discardRestore(task)
 	tx.cleanUpLease(task, fault)
 	if isExclusive(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
-		tx.updateAllDesired(task.Share, nil)
+		tx.updateAllDesiredStates(task.Share, nil)
 	}
 }
 

@@ -36,11 +36,11 @@ type UserSecret struct {
 	Secret cairn.Secret
 }
 
-func (*OfferShare) op() Op           { return OpOfferShare }
-func (c *OfferShare) target() string { return "share/" + string(c.ID) + "/offer" }
+func (*OfferShare) opCode() Op          { return OpOfferShare }
+func (c *OfferShare) targetKey() string { return "share/" + string(c.ID) + "/offer" }
 
-func (*AcceptShare) op() Op           { return OpAcceptShare }
-func (c *AcceptShare) target() string { return "share/" + string(c.ID) + "/accept" }
+func (*AcceptShare) opCode() Op          { return OpAcceptShare }
+func (c *AcceptShare) targetKey() string { return "share/" + string(c.ID) + "/accept" }
 
 func (c *OfferShare) apply(tx *Tx) (string, error) {
 	old := tx.Share(c.ID)
@@ -109,7 +109,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 				tx.denyRule(ruleTarget{&row, tx.Snapshot(rule.Snapshot)}, rule)
 			}
 		}
-		tx.updateAllDesired(row.ID, nil)
+		tx.updateAllDesiredStates(row.ID, nil)
 	}
 	if tx.hasVersion(tenancyVersion) {
 		tx.transferRules(&row, c.Secrets)
@@ -140,7 +140,7 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 			continue
 		}
 		next := row
-		if tx.hasForeignLogin(&row) { // Otherwise the share is returning to the login's project.
+		if tx.hasForeignLogin(&row) { // The login needs no change if the share is returning to the login's project.
 			next.Secret = fresh[row.Who]
 			tx.applyUserLogin(s.Project, &next)
 		}
@@ -149,7 +149,7 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 			continue
 		}
 		tx.denyRule(tx.ruleTargetOf(&row), &row)
-		tx.updateAllDesired(s.ID, nil)
+		tx.updateAllDesiredStates(s.ID, nil)
 	}
 }
 
@@ -162,7 +162,7 @@ func (tx *Tx) checkCanTransfer(s *cairn.Share, to cairn.ProjectID) error {
 	if err := tx.checkNotInGroup(s); err != nil {
 		return err
 	}
-	// Whatever blocks deleting the snapshots also blocks a transfer.
+	// Any condition that blocks deleting the snapshots also blocks a transfer.
 	if err := tx.checkCanDeleteSnapshots(s); err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ type Change struct {
 // putRow writes the current value of row to the table. Writing an identical row is a no-op.
 func putRow[R any](tx *Tx, t *table[R], row *R) {
 	key := t.key(row)
-	*tx.scratch = t.layout.append((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
+	*tx.scratch = t.layout.appendEncoded((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
 	writeEntry(tx, t, key, packed.Pack(key, *tx.scratch), row)
 }
 
@@ -114,7 +114,8 @@ func (tx *Tx) runCommand(c Command) Result {
 	if result.Err != nil {
 		return Result{Index: tx.index, Err: result.Err}
 	}
-	if !hadTenancy && tx.hasVersion(tenancyVersion) { // The last older node was upgraded, removed or lost.
+	// The last node with an older command version was just upgraded, removed or lost.
+	if !hadTenancy && tx.hasVersion(tenancyVersion) {
 		tx.deduplicateLogins()
 	}
 	tx.endFinishedTasks()
@@ -142,7 +143,8 @@ func wrapf(sentinel error, format string, args ...any) error {
 	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), sentinel)
 }
 
-// notFoundError returns the error for an object that does not exist.
+// notFoundError returns the error for an object that does not exist. finishRetype stores the
+// error's text in a replicated event, so changing the text needs a command version.
 func notFoundError[ID ~string](kind cairn.Kind, id ID) error {
 	return cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %q: %w", kind, string(id), cairn.ErrNotFound), kind, id)
 }

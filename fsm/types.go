@@ -13,11 +13,11 @@ type CreateType struct{ Type cairn.ShareType }
 // DeleteType deletes a share type that no share uses.
 type DeleteType struct{ Name string }
 
-func (*CreateType) op() Op           { return OpCreateType }
-func (c *CreateType) target() string { return "type/" + c.Type.Name }
+func (*CreateType) opCode() Op          { return OpCreateType }
+func (c *CreateType) targetKey() string { return "type/" + c.Type.Name }
 
-func (*DeleteType) op() Op           { return OpDeleteType }
-func (c *DeleteType) target() string { return "type/" + c.Name }
+func (*DeleteType) opCode() Op          { return OpDeleteType }
+func (c *DeleteType) targetKey() string { return "type/" + c.Name }
 
 func (c *CreateType) apply(tx *Tx) (string, error) {
 	row := c.Type

@@ -9,12 +9,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// verbs maps the verbs of story scripts to their command builders. Identifiers derive from names:
-// the share "backups" is s-backups, with the replica r-backups.
+// verbs maps the verbs of data-driven test scripts to their command builders. Identifiers derive
+// from names: the share "backups" is s-backups, with the replica r-backups.
 var verbs = map[string]func(*story, *args) Command{
 	"init": func(s *story, a *args) Command {
 		return &InitCluster{
-			Cluster: cairn.Cluster{ID: cairn.ClusterID(a.takeValue("id", "c1")), Name: a.positional(0), CAFingerprint: "ab"},
+			Cluster: cairn.Cluster{ID: cairn.ClusterID(a.takeValue("id", "c1")), Name: a.positionalArg(0), CAFingerprint: "ab"},
 			Admin:   cairn.User{Name: a.takeValue("admin", "alice"), Role: cairn.UserRole(a.takeValue("role", "admin")), Serial: "01"},
 		}
 	},
@@ -27,63 +27,67 @@ var verbs = map[string]func(*story, *args) Command{
 	},
 	"token": func(s *story, a *args) Command {
 		return &CreateJoinToken{cairn.JoinToken{
-			ID: cairn.TokenID(a.positional(0)), Node: cairn.NodeID(a.positional(1)), Name: a.takeValue("name", a.positional(1)),
+			ID: cairn.TokenID(a.positionalArg(0)), Node: cairn.NodeID(a.positionalArg(1)), Name: a.takeValue("name", a.positionalArg(1)),
 			SecretHash: hashOf(a.takeValue("secret", "sesame")), ExpiresAt: a.takeInt("expires") * second, Rejoin: a.hasFlag("rejoin"),
 		}}
 	},
 	"use-token": func(s *story, a *args) Command {
-		return &ConsumeJoinToken{cairn.TokenID(a.positional(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key"))}
+		return &ConsumeJoinToken{cairn.TokenID(a.positionalArg(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key"))}
 	},
-	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.positional(0))} },
+	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.positionalArg(0))} },
 	"node": func(s *story, a *args) Command {
 		return &RegisterNode{Node: cairn.Node{
-			ID: cairn.NodeID(a.positional(0)), Name: a.takeValue("name", a.positional(0)), Address: a.takeValue("address", a.positional(0)+":7451"),
-			HTTPAddress: a.positional(0) + ":7452", Zone: a.takeValue("zone", ""), CommandVersion: uint32(a.parseSize(a.takeValue("version", "1"))),
+			ID: cairn.NodeID(a.positionalArg(0)), Name: a.takeValue("name", a.positionalArg(0)), Address: a.takeValue("address", a.positionalArg(0)+":7451"),
+			HTTPAddress: a.positionalArg(0) + ":7452", Zone: a.takeValue("zone", ""), CommandVersion: uint32(a.parseSize(a.takeValue("version", "1"))),
 			Incarnation: a.takeInt("incarnation") * second,
 		}, Forgot: uint64(a.takeInt("forgot"))}
 	},
 	"node-state": func(s *story, a *args) Command {
-		return &SetNodeState{cairn.NodeID(a.positional(0)), cairn.NodeState(a.positional(1)), a.hasFlag("lost")}
+		return &SetNodeState{cairn.NodeID(a.positionalArg(0)), cairn.NodeState(a.positionalArg(1)), a.hasFlag("lost")}
 	},
-	"drain":       func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positional(0)), true} },
-	"undrain":     func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positional(0)), false} },
-	"remove-node": func(s *story, a *args) Command { return &RemoveNode{cairn.NodeID(a.positional(0)), a.hasFlag("force")} },
-	"pools":       (*story).buildRegisterPools,
-	"freeze":      func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positional(0)), true} },
-	"thaw":        func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positional(0)), false} },
+	"drain":   func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), true} },
+	"undrain": func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), false} },
+	"remove-node": func(s *story, a *args) Command {
+		return &RemoveNode{cairn.NodeID(a.positionalArg(0)), a.hasFlag("force")}
+	},
+	"pools":  (*story).buildRegisterPools,
+	"freeze": func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), true} },
+	"thaw":   func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), false} },
 	"fill": func(s *story, a *args) Command {
-		return &ReportFill{cairn.PoolID(a.positional(0)), a.takeInt("percent")}
+		return &ReportFill{cairn.PoolID(a.positionalArg(0)), a.takeInt("percent")}
 	},
 	"create-user": func(s *story, a *args) Command {
 		return &CreateUser{cairn.User{
-			Name: a.positional(0), Role: cairn.UserRole(a.positional(1)), Project: cairn.ProjectID(a.takeValue("project", "")), Serial: a.takeValue("serial", "02"),
+			Name: a.positionalArg(0), Role: cairn.UserRole(a.positionalArg(1)), Project: cairn.ProjectID(a.takeValue("project", "")), Serial: a.takeValue("serial", "02"),
 			ExpiresAt: a.takeInt("expires") * second,
 		}}
 	},
 	"grant": func(_ *story, a *args) Command {
-		return &GrantRole{cairn.Grant{User: a.positional(0), Project: cairn.ProjectID(a.positional(1)), Role: cairn.UserRole(a.positional(2))}}
+		return &GrantRole{cairn.Grant{User: a.positionalArg(0), Project: cairn.ProjectID(a.positionalArg(1)), Role: cairn.UserRole(a.positionalArg(2))}}
 	},
-	"revoke": func(_ *story, a *args) Command { return &RevokeRole{a.positional(0), cairn.ProjectID(a.positional(1))} },
+	"revoke": func(_ *story, a *args) Command {
+		return &RevokeRole{a.positionalArg(0), cairn.ProjectID(a.positionalArg(1))}
+	},
 	"create-api-token": func(s *story, a *args) Command {
-		c := newAPIToken(s.m.View(), a.positional(0), a.positional(1))
-		c.Token.ID, c.Token.Parent = cairn.TokenID(a.takeValue("id", a.positional(1))), cairn.TokenID(a.takeValue("parent", ""))
+		c := newAPIToken(s.m.View(), a.positionalArg(0), a.positionalArg(1))
+		c.Token.ID, c.Token.Parent = cairn.TokenID(a.takeValue("id", a.positionalArg(1))), cairn.TokenID(a.takeValue("parent", ""))
 		c.Token.Project, c.Token.ExpiresAt = cairn.ProjectID(a.takeValue("project", "")), a.takeInt("expires")*second
 		return c
 	},
-	"delete-api-token": func(_ *story, a *args) Command { return &DeleteAPIToken{cairn.TokenID(a.positional(0))} },
-	"delete-user":      func(s *story, a *args) Command { return &DeleteUser{a.positional(0)} },
+	"delete-api-token": func(_ *story, a *args) Command { return &DeleteAPIToken{cairn.TokenID(a.positionalArg(0))} },
+	"delete-user":      func(s *story, a *args) Command { return &DeleteUser{a.positionalArg(0)} },
 	"create-type": func(s *story, a *args) Command {
 		return &CreateType{cairn.ShareType{
-			Name: a.positional(0), Format: cairn.Format(a.takeValue("format", "files")), Driver: a.takeValue("driver", ""),
+			Name: a.positionalArg(0), Format: cairn.Format(a.takeValue("format", "files")), Driver: a.takeValue("driver", ""),
 			Replication: cairn.ReplicationType(a.takeValue("replication", "")), Failover: cairn.FailoverPolicy(a.takeValue("failover", "")),
 			MaxRPO: a.takeInt("max-rpo") * second, RebuildAfter: a.takeInt("rebuild-after") * second,
 			Snapshots: a.hasFlag("snapshots"), Clone: a.hasFlag("clone"), Revert: a.hasFlag("revert"), MountSnapshots: a.hasFlag("mount"),
 			Specs: a.takePrefixed("spec"),
 		}}
 	},
-	"delete-type": func(s *story, a *args) Command { return &DeleteType{a.positional(0)} },
+	"delete-type": func(s *story, a *args) Command { return &DeleteType{a.positionalArg(0)} },
 	"set-quota": func(s *story, a *args) Command {
-		return &SetQuota{cairn.Quota{Project: cairn.ProjectID(a.positional(0)), Limits: cairn.Limits{
+		return &SetQuota{cairn.Quota{Project: cairn.ProjectID(a.positionalArg(0)), Limits: cairn.Limits{
 			Shares: a.parseSize(a.takeValue("shares", "-1")), Bytes: a.parseSize(a.takeValue("bytes", "-1")),
 			Snapshots: a.parseSize(a.takeValue("snapshots", "-1")), SnapshotBytes: a.parseSize(a.takeValue("snapshot-bytes", "-1")),
 		}}}
@@ -109,7 +113,7 @@ var verbs = map[string]func(*story, *args) Command{
 			return &l
 		}
 		return &ChangeQuota{
-			cairn.ProjectID(a.positional(0)), limit("shares"), limit("bytes"), limit("snapshots"), limit("snapshot-bytes"),
+			cairn.ProjectID(a.positionalArg(0)), limit("shares"), limit("bytes"), limit("snapshots"), limit("snapshot-bytes"),
 			own("volumes"), own("volume-bytes"), own("volume-snapshots"), own("volume-snapshot-bytes"), own("records"), own("metadata"),
 		}
 	},
@@ -130,22 +134,22 @@ var verbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"set-address": func(s *story, a *args) Command {
-		return &SetServiceAddress{cairn.ShareID(a.positional(0)), a.takeValue("to", "")}
+		return &SetServiceAddress{cairn.ShareID(a.positionalArg(0)), a.takeValue("to", "")}
 	},
 	"resize": func(s *story, a *args) Command {
-		return &ResizeShare{cairn.ShareID(a.positional(0)), a.parseSize(a.positional(1)), s.nextTaskID(a)}
+		return &ResizeShare{cairn.ShareID(a.positionalArg(0)), a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"extend": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positional(0)), cairn.TaskExtend, a.parseSize(a.positional(1)), s.nextTaskID(a)}
+		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskExtend, a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"shrink": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positional(0)), cairn.TaskShrink, a.parseSize(a.positional(1)), s.nextTaskID(a)}
+		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"revert": func(s *story, a *args) Command {
-		return &RevertShare{cairn.ShareID(a.positional(0)), cairn.SnapshotID(a.positional(1)), s.nextTaskID(a)}
+		return &RevertShare{cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"update": func(s *story, a *args) Command {
-		c := &UpdateShare{ID: cairn.ShareID(a.positional(0)), SetMetadata: a.takePrefixed("set")}
+		c := &UpdateShare{ID: cairn.ShareID(a.positionalArg(0)), SetMetadata: a.takePrefixed("set")}
 		if name, ok := a.named["name"]; ok {
 			c.Name = &name
 			delete(a.named, "name")
@@ -168,70 +172,70 @@ var verbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"unmanage": func(s *story, a *args) Command {
-		return &UnmanageShare{cairn.ShareID(a.positional(0)), s.nextTaskID(a), a.takeValue("release", "left-behind")}
+		return &UnmanageShare{cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), a.takeValue("release", "left-behind")}
 	},
-	"cancel": func(s *story, a *args) Command { return &CancelTask{cairn.ShareID(a.positional(0))} },
+	"cancel": func(s *story, a *args) Command { return &CancelTask{cairn.ShareID(a.positionalArg(0))} },
 	"stop": func(s *story, a *args) Command {
-		return &StopTask{cairn.ShareID(a.positional(0)), cairn.TaskID(a.positional(1)), int64(a.takeInt("overdue")) * second}
+		return &StopTask{cairn.ShareID(a.positionalArg(0)), cairn.TaskID(a.positionalArg(1)), int64(a.takeInt("overdue")) * second}
 	},
 	"create-snapshot": func(s *story, a *args) Command {
 		return &CreateSnapshot{cairn.Snapshot{
-			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positional(1))), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1), Metadata: a.takePrefixed("meta"),
+			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positionalArg(1))), Share: cairn.ShareID(a.positionalArg(0)), Name: a.positionalArg(1), Metadata: a.takePrefixed("meta"),
 		}}
 	},
 	"manage-snapshot": func(s *story, a *args) Command {
 		return &ManageSnapshot{cairn.Snapshot{
-			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positional(1))), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1),
+			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positionalArg(1))), Share: cairn.ShareID(a.positionalArg(0)), Name: a.positionalArg(1),
 		}, a.takeValue("object", "theirs")}
 	},
-	"unmanage-snapshot": func(s *story, a *args) Command { return &UnmanageSnapshot{cairn.SnapshotID(a.positional(0))} },
-	"delete-snapshot":   func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positional(0))} },
+	"unmanage-snapshot": func(s *story, a *args) Command { return &UnmanageSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
+	"delete-snapshot":   func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
 	"set-schedule": func(s *story, a *args) Command {
 		return &SetSchedule{
 			Share: cairn.ShareID(a.takeValue("share", "")), Type: a.takeValue("type", ""), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")},
 		}
 	},
 	"start-backup": func(s *story, a *args) Command {
-		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positional(0)), s.nextTaskID(a), a.takeValue("to", "offsite")}
+		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), a.takeValue("to", "offsite")}
 	},
 	"start-restore": func(s *story, a *args) Command {
 		final, fallback := a.parseSize(a.takeValue("final", "10GiB")), a.parseSize(a.takeValue("fallback", "0"))
 		return &StartRestore{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, s.nextTaskID(a), "offsite", "b1", final, fallback}
 	},
 	"start-attempt": func(_ *story, a *args) Command {
-		return &StartAttempt{cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positional(0)), a.parseSize(a.positional(1))}
+		return &StartAttempt{cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positionalArg(0)), a.parseSize(a.positionalArg(1))}
 	},
 	"end-attempt": func(_ *story, a *args) Command {
 		return &EndAttempt{
-			Node: cairn.NodeID(a.takeValue("node", "n1")), Task: cairn.TaskID(a.positional(0)), Attempt: a.parseSize(a.positional(1)),
+			Node: cairn.NodeID(a.takeValue("node", "n1")), Task: cairn.TaskID(a.positionalArg(0)), Attempt: a.parseSize(a.positionalArg(1)),
 			Fault: parseFault(a.takeValue("fault", "")), Retry: a.hasFlag("retry"), Saved: cairn.BackupResult{ID: a.takeValue("saved", "")},
 		}
 	},
 	"plan-backups": func(s *story, a *args) Command {
-		return &PlanBackups{cairn.ShareID(a.positional(0)), cairn.BackupPlan{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Repository: a.takeValue("to", "")}}
+		return &PlanBackups{cairn.ShareID(a.positionalArg(0)), cairn.BackupPlan{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Repository: a.takeValue("to", "")}}
 	},
 	"cut-scheduled": func(s *story, a *args) Command {
 		return &CutScheduled{
-			cairn.NodeID(a.takeValue("node", "n1")), cairn.Snapshot{ID: cairn.SnapshotID("p-" + a.positional(1)), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1)},
+			cairn.NodeID(a.takeValue("node", "n1")), cairn.Snapshot{ID: cairn.SnapshotID("p-" + a.positionalArg(1)), Share: cairn.ShareID(a.positionalArg(0)), Name: a.positionalArg(1)},
 			int64(a.parseSize(a.takeValue("after", "0"))) * second,
 		}
 	},
 	"expire-snapshot": func(s *story, a *args) Command {
-		return &ExpireSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.SnapshotID(a.positional(0))}
+		return &ExpireSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.SnapshotID(a.positionalArg(0))}
 	},
 	"allow": func(s *story, a *args) Command {
-		return &AllowAccess{s.buildRule(a, cairn.ShareID(a.positional(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:])}
+		return &AllowAccess{s.buildRule(a, cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:])}
 	},
-	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.positional(0))} },
+	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.positionalArg(0))} },
 	"reset-password": func(s *story, a *args) Command {
-		c := &ResetPassword{Rule: cairn.RuleID(a.positional(0))}
+		c := &ResetPassword{Rule: cairn.RuleID(a.positionalArg(0))}
 		if !a.hasFlag("secretless") {
-			c.Secret = cairn.HashSecret([]byte{1}, "new for "+a.positional(0))
+			c.Secret = cairn.HashSecret([]byte{1}, "new for "+a.positionalArg(0))
 		}
 		return c
 	},
 	"set-access": func(s *story, a *args) Command {
-		c := &SetAccess{Share: cairn.ShareID(a.positional(0)), Snapshot: cairn.SnapshotID(a.takeValue("snapshot", ""))}
+		c := &SetAccess{Share: cairn.ShareID(a.positionalArg(0)), Snapshot: cairn.SnapshotID(a.takeValue("snapshot", ""))}
 		for _, rule := range a.pos[1:] {
 			c.Rules = append(c.Rules, s.buildRule(a, c.Share, c.Snapshot, strings.Split(rule, ",")))
 		}
@@ -240,42 +244,42 @@ var verbs = map[string]func(*story, *args) Command{
 	"report":  (*story).buildReport,
 	"reports": (*story).buildReportBatch,
 	"add-replica": func(s *story, a *args) Command {
-		return &AddReplica{cairn.ShareID(a.positional(0)), Placement{cairn.ReplicaID(a.positional(1)), cairn.PoolID(a.positional(2))}}
+		return &AddReplica{cairn.ShareID(a.positionalArg(0)), Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}}
 	},
 	"remove-replica": func(s *story, a *args) Command {
-		return &RemoveReplica{cairn.ReplicaID(a.positional(0)), a.hasFlag("force")}
+		return &RemoveReplica{cairn.ReplicaID(a.positionalArg(0)), a.hasFlag("force")}
 	},
-	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.positional(0))} },
+	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.positionalArg(0))} },
 	"mark-corrupt": func(s *story, a *args) Command {
-		c := &MarkCorrupt{Replica: cairn.ReplicaID(a.positional(0)), Finding: "it differs"}
+		c := &MarkCorrupt{Replica: cairn.ReplicaID(a.positionalArg(0)), Finding: "it differs"}
 		if r := s.m.View().Replica(c.Replica); r != nil {
 			c.Node, c.Epoch = r.Node, r.Epoch-uint64(a.takeInt("epochs-behind"))
 		}
 		return c
 	},
 	"promote": func(s *story, a *args) Command {
-		return &PromoteShare{cairn.ShareID(a.positional(0)), cairn.ReplicaID(a.positional(1)), s.nextTaskID(a)}
+		return &PromoteShare{cairn.ShareID(a.positionalArg(0)), cairn.ReplicaID(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"move": func(s *story, a *args) Command {
 		return &MoveShare{
-			Share: cairn.ShareID(a.positional(0)), Task: s.nextTaskID(a), From: cairn.ReplicaID(a.positional(1)), To: Placement{cairn.ReplicaID(a.positional(2)), cairn.PoolID(a.positional(3))}, Held: a.hasFlag("held"), Lost: a.hasFlag("lost"),
+			Share: cairn.ShareID(a.positionalArg(0)), Task: s.nextTaskID(a), From: cairn.ReplicaID(a.positionalArg(1)), To: Placement{cairn.ReplicaID(a.positionalArg(2)), cairn.PoolID(a.positionalArg(3))}, Held: a.hasFlag("held"), Lost: a.hasFlag("lost"),
 		}
 	},
 	"cut-over": func(s *story, a *args) Command {
-		return &CutOver{Share: cairn.ShareID(a.positional(0)), Move: cairn.TaskID(a.positional(1))}
+		return &CutOver{Share: cairn.ShareID(a.positionalArg(0)), Move: cairn.TaskID(a.positionalArg(1))}
 	},
 	"advance-move": func(s *story, a *args) Command {
-		return &AdvanceMove{Node: cairn.NodeID(a.positional(0)), Share: cairn.ShareID(a.positional(1)), Move: cairn.TaskID(a.positional(2)), Promotion: s.nextTaskID(a)}
+		return &AdvanceMove{Node: cairn.NodeID(a.positionalArg(0)), Share: cairn.ShareID(a.positionalArg(1)), Move: cairn.TaskID(a.positionalArg(2)), Promotion: s.nextTaskID(a)}
 	},
 	"failover": (*story).buildFailover,
 	"give-way": func(s *story, a *args) Command {
 		to := *a
 		to.pos = a.pos[1:]
-		return &GiveWay{Node: cairn.NodeID(a.positional(0)), To: s.buildFailover(&to).(*FailoverShares).Failovers[0]}
+		return &GiveWay{Node: cairn.NodeID(a.positionalArg(0)), To: s.buildFailover(&to).(*FailoverShares).Failovers[0]}
 	},
 	"put-aside": func(s *story, a *args) Command {
 		c := &PutAside{
-			Node: cairn.NodeID(a.positional(0)), Replica: cairn.ReplicaID(a.positional(1)), Epoch: uint64(a.parseSize(a.takeValue("epoch", "1"))),
+			Node: cairn.NodeID(a.positionalArg(0)), Replica: cairn.ReplicaID(a.positionalArg(1)), Epoch: uint64(a.parseSize(a.takeValue("epoch", "1"))),
 			Keep: cairn.Divergence{Snapshot: cairn.SnapshotID(a.takeValue("keep", "")), Base: cairn.SnapshotID(a.takeValue("base", ""))},
 		}
 		return c
@@ -345,7 +349,7 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 }
 
 func (s *story) buildCreateShare(a *args) Command {
-	name := a.positional(0)
+	name := a.positionalArg(0)
 	c := &CreateShare{
 		Share: cairn.Share{
 			ID: cairn.ShareID(a.takeValue("id", "s-"+name)), Project: cairn.ProjectID(a.takeValue("project", "web")), Name: name,
@@ -380,7 +384,7 @@ func (s *story) buildCreateShare(a *args) Command {
 // buildRegisterPools parses "fast:100GiB", with options such as
 // ":reserved~10:over~200:without~clone:proto~nfs:driver~zfs:fault~broken".
 func (s *story) buildRegisterPools(a *args) Command {
-	node := cairn.NodeID(a.positional(0))
+	node := cairn.NodeID(a.positionalArg(0))
 	c := &RegisterPools{Node: node}
 	for _, text := range a.pos[1:] {
 		parts := strings.Split(text, ":")
@@ -425,7 +429,7 @@ func (s *story) buildRegisterPools(a *args) Command {
 // buildReport returns a report for the current generation and desired size, unless arguments
 // override them.
 func (s *story) buildReport(a *args) Command {
-	c := &ReportReplica{Replica: cairn.ReplicaID(a.positional(0)), Have: cairn.ReplicaHave{Presence: cairn.Presence(a.positional(1))}}
+	c := &ReportReplica{Replica: cairn.ReplicaID(a.positionalArg(0)), Have: cairn.ReplicaHave{Presence: cairn.Presence(a.positionalArg(1))}}
 	if r := s.m.View().Replica(c.Replica); r != nil {
 		c.Node, c.Generation, c.Epoch, c.Have.Size = r.Node, r.Generation, r.Epoch, r.Want.Size
 	}
@@ -463,7 +467,7 @@ func (s *story) buildReport(a *args) Command {
 // buildReportBatch parses several reports of one node: "node
 // replica:presence[:generations-behind]…".
 func (s *story) buildReportBatch(a *args) Command {
-	c := &ReportReplicas{Node: cairn.NodeID(a.positional(0))}
+	c := &ReportReplicas{Node: cairn.NodeID(a.positionalArg(0))}
 	for _, word := range a.pos[1:] {
 		parts := strings.SplitN(word, ":", 3)
 		one := ReportReplica{Node: c.Node, Replica: cairn.ReplicaID(parts[0]), Have: cairn.ReplicaHave{Presence: cairn.Presence(parts[1])}}

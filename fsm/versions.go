@@ -15,14 +15,15 @@ const (
 	LeadVersion          uint32 = 3 // the report of an active replica includes its epoch
 	OverdueVersion       uint32 = 3 // StopTask.Overdue may be set
 	RefusedRulesVersion  uint32 = 3 // reports name the rejected rules
-	MissingPoolVersion          = 3 // a share may leave a missing pool of a node that is up
+	MissingPoolVersion          = 3 // a share may fail over from a missing pool although the pool's node is up
 	eventArgsVersion            = 3 // events have arguments instead of a text
-	preserveFirstVersion        = 3 // a report of preserved data does not also complete the revert
+	preserveFirstVersion        = 3 // a report of preserved diverged data does not also complete a pending revert
 	levelVersion                = 3 // AllowAccess changes the level of a rule instead of failing
 	replicasVersion             = 3 // the default share type offers replicas
-	unservedVersion             = 3 // a replica preserves data only if it was served while active
+	unservedVersion             = 3 // a replica preserves diverged data only if it served clients while active
 	volumesVersion              = 3 // volumes are devices, not directories
-	writersVersion              = 3 // the state machine checks Fit.liveSnapshotMismatch
+	// pools must support live snapshots if replication needs them (Fit.liveSnapshotMismatch)
+	writersVersion = 3
 
 	FilesPathVersion = 4 // nodes serve the HTTP path /files/
 
@@ -37,7 +38,7 @@ const (
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
-	PrincipalVersion               = 8 // the leader accepts a forwarded principal
+	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
 	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
@@ -47,7 +48,7 @@ const (
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case
 	healthVersion                  = 8 // rows record when a condition began
 	rollbackVersion                = 8 // promotions are checked and rolled back
-	stuckDetachVersion             = 8 // a faulty volume can be deleted while it detaches
+	stuckDetachVersion             = 8 // a faulty volume can be deleted while it is being detached
 	tenancyVersion                 = 8 // projects have separate logins, records and events
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 )
@@ -57,7 +58,7 @@ const (
 // that.
 func Version(c Command) uint32 {
 	introduced := uint32(1)
-	switch c.op() {
+	switch c.opCode() {
 	case OpSetSize, OpStopTask, OpManageSnapshot, OpUnmanageSnapshot, OpCreateFencedShare, OpSetServiceAddress, OpChangeQuota, OpCreateFromSnapshot:
 		introduced = 2
 	case OpGiveWay, OpPutAside, OpSetSchedule, OpCutScheduled, OpExpireSnapshot, OpCreateGroup, OpUpdateGroup, OpDeleteGroup,

@@ -192,7 +192,8 @@ func (v *View) ServiceAddress(id cairn.ShareID) netip.Prefix {
 	return prefix
 }
 
-// Task returns the newest exclusive task of the share: see isExclusive.
+// Task returns the share's newest exclusive task, which is a task of a kind that runs only one at a
+// time, or nil.
 func (v *View) Task(id cairn.ShareID) *cairn.Task { return v.tasks.get(string(id)) }
 
 // Tasks yields the newest exclusive task of each share of a project, or of all projects if it is

@@ -48,8 +48,9 @@ func (tx *Tx) findAttachment(s *cairn.Share, except string) *cairn.AccessRule {
 	return nil
 }
 
-// checkDetached returns an error if a host has the volume attached, because the host would not
-// survive the operation. File shares always pass, because their clients do.
+// checkDetached returns an error if a host has the volume attached, because the operation would
+// break the host's use of the disk. File shares always pass, because their clients tolerate the
+// operation.
 func (tx *Tx) checkDetached(s *cairn.Share) error {
 	if !s.IsVolume() {
 		return nil
@@ -95,8 +96,8 @@ func (tx *Tx) isSameInitiator(a, b string) bool {
 }
 
 // checkAttachment rejects a second host unless the type allows multi-attach. It also rejects a host
-// whose previous attachment is still being removed: each attachment gets its own secret, so that
-// the remains of an old one cannot reconnect.
+// whose previous attachment is still being removed: each attachment gets its own secret, so that a
+// stale connection of the old one cannot reconnect.
 func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error {
 	if !to.share.IsVolume() {
 		return nil
@@ -110,10 +111,10 @@ func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error 
 	return tx.checkInitiator(to, rule)
 }
 
-// endAttachments detaches all hosts from a volume after a failover. The volume is back at its last
-// sync point, and a mounted file system does not survive its disk going back in time. Reattaching
-// is then a deliberate act.
-func (tx *Tx) endAttachments(s *cairn.Share) {
+// detachAllHosts detaches all hosts from a volume after a failover. The volume is back at its last
+// sync point, and a mounted file system does not survive a rollback of its disk. A user must
+// therefore reattach the volume explicitly.
+func (tx *Tx) detachAllHosts(s *cairn.Share) {
 	if !s.IsVolume() || tx.Type(s.Type).Specs[reattach] == "auto" {
 		return
 	}

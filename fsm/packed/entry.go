@@ -13,7 +13,7 @@ type Entry string
 
 const (
 	literal  = iota // the argument is the number of literal bytes that follow
-	newID           // the 16 bytes of a UUID follow
+	newID           // the token is followed by the 16 bytes of a UUID
 	sameID          // the argument is the offset of a UUID's bytes earlier in the entry
 	endOfKey        // the key ends here, and the value follows
 

@@ -52,7 +52,7 @@ func TestUUIDParserMatchesLibrary(t *testing.T) {
 func checkRoundTrip(t rapid.TB, key string, value []byte) {
 	e := Pack(key, value)
 	if k, v := e.Unpack([]byte("before")); string(k) != key || !bytes.Equal(v, value) || string(e.AppendKey(nil)) != key {
-		t.Fatalf("%q and %q come back as %q and %q", key, value, k, v)
+		t.Fatalf("%q and %q round-trip as %q and %q", key, value, k, v)
 	}
 }
 
@@ -118,11 +118,11 @@ func (m modelMap) checkMatchesModel(t *rapid.T, key string) {
 	}
 	switch {
 	case m.Get(key) != m.want[key]:
-		t.Fatalf("key %q has another entry", key)
+		t.Fatalf("Get(%q) differs from the model", key)
 	case !slices.Equal(slices.Collect(m.From(key)), m.expectedFrom(key)):
-		t.Fatalf("other entries follow key %q", key)
+		t.Fatalf("From(%q) differs from the model", key)
 	case m.Len() != len(m.want) || m.First() != all[0] || m.Last() != all[len(all)-1]:
-		t.Fatalf("%d entries, want %d, or another one is the first or last", m.Len(), len(m.want))
+		t.Fatalf("Len() = %d, want %d, or First or Last differs from the model", m.Len(), len(m.want))
 	}
 }
 
