@@ -68,11 +68,11 @@ func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 	exempt := []string{
 		// These files run inside a CLI command that an operator starts on the machine.
 		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
-		"backup/explain.go",        // Names a restic command.
+		"backup/explain.go",        // This file's messages name a restic command.
 		"cluster/pools/row.go",     // The fault of a missing pool gives operators the next step.
-		"rpc/server/conditions.go", // Gives operators the next steps.
-		"rpc/server/explain.go",    // Implements "cairn why".
-		"rpc/server/moves.go",      // Implements "cairn why".
+		"rpc/server/conditions.go", // This file's messages give operators the next steps.
+		"rpc/server/explain.go",    // This file implements "cairn why".
+		"rpc/server/moves.go",      // This file implements "cairn why".
 	}
 	command := regexp.MustCompile("\\bcairn [a-z%]|[ (`]--[a-z%]")
 	inspectServerCode(t, func(at token.Position, n ast.Node) bool {

@@ -3,7 +3,8 @@ package cairn
 import "errors"
 
 // Sentinel errors. Every error that reaches a user wraps exactly one sentinel. Package rpc/errs
-// converts sentinels to and from gRPC codes.
+// converts sentinels to and from gRPC codes. The state machine stores some error texts in rows, so
+// these texts must not change.
 var (
 	// ErrInvalid means that the request is malformed and can never succeed.
 	ErrInvalid = errors.New("invalid")

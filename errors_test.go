@@ -11,6 +11,6 @@ func TestSentinelsAreCompleteAndUnique(t *testing.T) {
 		texts[err.Error()] = true
 	}
 	if len(texts) != 19 {
-		t.Errorf("%d sentinels, want 19: each belongs in the list", len(texts))
+		t.Errorf("Sentinels() has %d errors, want 19", len(texts))
 	}
 }

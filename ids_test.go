@@ -4,10 +4,10 @@ import "testing"
 
 func TestPoolIDSplit(t *testing.T) {
 	if node, name := MakePoolID("n1", "fast").Split(); node != "n1" || name != "fast" {
-		t.Errorf("split into %q and %q", node, name)
+		t.Errorf("Split() = %q, %q", node, name)
 	}
 	if node, name := PoolID("n1").Split(); node != "n1" || name != "" {
-		t.Errorf("split into %q and %q", node, name)
+		t.Errorf("Split() = %q, %q", node, name)
 	}
 }
 
@@ -20,7 +20,7 @@ func TestRefString(t *testing.T) {
 		"pool/fast":       (&Pool{ID: "n1/fast", Name: "fast"}).Ref(),
 	} {
 		if ref.String() != want {
-			t.Errorf("%q, want %q", ref, want)
+			t.Errorf("String() = %q, want %q", ref, want)
 		}
 	}
 }

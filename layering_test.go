@@ -113,7 +113,7 @@ func TestImportsFollowLayers(t *testing.T) {
 			inner, ok := trimModulePath(path)
 			if !ok {
 				if from == "" && strings.Contains(strings.Split(path, "/")[0], ".") {
-					t.Errorf("%s imports %s: the root package has the standard library only", file, path)
+					t.Errorf("%s imports %s: the root package may import only the standard library", file, path)
 				}
 				continue
 			}

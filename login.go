@@ -32,7 +32,7 @@ func LoginUID(login string) uint32 {
 	return LoginGID + 1 + binary.BigEndian.Uint32(sum[:])%(ids-1)
 }
 
-// LoginUID returns the user ID of the rule's login.
+// LoginUID returns the Unix user ID of the account that the rule grants access to.
 func (r *AccessRule) LoginUID() uint32 {
 	if r.UID != 0 {
 		return r.UID

@@ -15,7 +15,7 @@ type Move struct {
 	// Held pauses the move before the cutover: To stays in sync, but is not promoted and does not
 	// replace From until an operator requests the cutover.
 	Held bool
-	// Lost is true if From's node was down when To was created to replace From.
+	// Lost is true if the move replaces a replica (From) whose node was down when the move started.
 	Lost  bool
 	Fault Fault // Reason why the move failed.
 	// StartedAt and EndedAt are Unix nanoseconds. EndedAt is 0 while the move is running.

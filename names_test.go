@@ -17,10 +17,10 @@ func TestCheckName(t *testing.T) {
 	} {
 		err := CheckName("share", name)
 		if !errors.Is(err, ErrInvalid) {
-			t.Fatalf("%q: %v, want %v", name, err, ErrInvalid)
+			t.Fatalf("CheckName(%q) = %v, want %v", name, err, ErrInvalid)
 		}
 		if text := err.Error(); len(text) > 250 || strings.ContainsAny(text, "\n\x00") || !strings.HasPrefix(text, "share name") {
-			t.Errorf("%.40q: not one clear line: %q", name, text)
+			t.Errorf("CheckName(%.40q) = %q, want a short single-line message", name, text)
 		}
 	}
 }

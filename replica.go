@@ -92,7 +92,7 @@ type ReplicaWant struct {
 	// CheckOnly turns Revert into a dry run: the node unexports the share and checks that the
 	// revert can succeed, but changes no data.
 	CheckOnly bool `since:"8"`
-	// Discard makes a corrupt standby delete its data, so that it receives a full copy.
+	// Discard tells a corrupt standby to delete its data, so that it receives a full copy.
 	Discard bool `since:"8"`
 }
 
@@ -119,8 +119,8 @@ type ReplicaHave struct {
 	Synced SnapshotID
 	// InSync is true if the standby lags the active replica by at most a few sync intervals.
 	InSync bool
-	// Kept equals Want.Keep.Snapshot once the node has handled that request. Diverged is true if
-	// the replica had diverged data to preserve.
+	// Kept acknowledges Want.Keep: the node sets it to Want.Keep.Snapshot once it has handled that
+	// request. Diverged is true if the replica had diverged data to preserve.
 	Kept     SnapshotID
 	Diverged bool
 	// Epoch is the newest epoch in which the replica was active and its storage object carried that

@@ -100,7 +100,7 @@ var manilaTaskStatuses = map[TaskKind]struct{ busy, broken string }{
 	TaskExtend: {"extending", "extending_error"},
 	TaskShrink: {"shrinking", "shrinking_error"},
 	TaskRevert: {"reverting", "reverting_error"},
-	// Manila reports this status on the replica.
+	// Manila reports replication_change on the replica, not on the share.
 	TaskPromote: {"replication_change", "error"},
 }
 

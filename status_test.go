@@ -15,7 +15,7 @@ func TestStatusTransitions(t *testing.T) {
 	for _, from := range all {
 		for _, to := range all {
 			if got := from.CanBecome(to); got != legal[[2]Status{from, to}] {
-				t.Errorf("%q to %q: %v", from, to, got)
+				t.Errorf("%q.CanBecome(%q) = %v", from, to, got)
 			}
 		}
 	}
@@ -69,7 +69,7 @@ func TestFinishedTasksDoNotAffectStatus(t *testing.T) {
 		for _, state := range []TaskState{TaskSucceeded, TaskFailed, TaskCancelled} {
 			task := &Task{Kind: kind, State: state}
 			if task.Running() {
-				t.Errorf("a task that has %s is running", state)
+				t.Errorf("Running() = true for a task in state %s", state)
 			}
 			for status, want := range map[Status]string{StatusCreating: "creating", StatusAvailable: "available", StatusDeleting: "deleting"} {
 				if got := ManilaStatus(&Share{Status: status}, task); got != want {
@@ -79,7 +79,7 @@ func TestFinishedTasksDoNotAffectStatus(t *testing.T) {
 		}
 	}
 	if (*Task)(nil).Running() {
-		t.Error("a nil task is running")
+		t.Error("Running() = true for a nil task")
 	}
 }
 
@@ -89,7 +89,7 @@ func TestRuleStateDenied(t *testing.T) {
 		RuleQueuedToDeny: true, RuleDenying: true,
 	} {
 		if state.Denied() != want {
-			t.Errorf("%s: denied is %v", state, !want)
+			t.Errorf("%s: Denied() = %v", state, !want)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestReplicaSettledNeedsCurrentHealthyReport(t *testing.T) {
 	} {
 		r := &Replica{Generation: c.wanted, Have: ReplicaHave{Generation: c.reported, Fault: Fault{Code: c.fault}}}
 		if r.Settled() != c.want {
-			t.Errorf("%+v: settled is %v", c, !c.want)
+			t.Errorf("%+v: Settled() = %v", c, !c.want)
 		}
 	}
 }

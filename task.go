@@ -136,7 +136,7 @@ const TransferLease = 20 * time.Second
 const (
 	StepCreating     = "creating"     // The pool creates the empty volume.
 	StepOpening      = "opening"      // The node opens the volume so that it sees every write error.
-	StepAttaching    = "attaching"    // The exporter applies the task's attachment.
+	StepAttaching    = "attaching"    // The protocol server grants the client access to the volume.
 	StepTransferring = "transferring" // The client copies the data.
 	StepFinishing    = "finishing"    // The node removes the attachment and flushes imported data.
 )

@@ -29,5 +29,5 @@ const (
 type Grant struct {
 	User    string
 	Project ProjectID
-	Role    UserRole // UserMember or UserReader
+	Role    UserRole // Either UserMember or UserReader.
 }

@@ -70,7 +70,7 @@ func Open(path string, logger *slog.Logger) *Log {
 		l.file = &lazyFile{path: path}
 		l.handler = slog.NewJSONHandler(l.file, &slog.HandlerOptions{ReplaceAttr: dropLevelAttr})
 	}
-	go l.run()
+	go l.writeLoop()
 	return l
 }
 
@@ -120,7 +120,7 @@ func (l *Log) Close() {
 	}
 }
 
-func (l *Log) run() {
+func (l *Log) writeLoop() {
 	defer close(l.closed)
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -137,7 +137,7 @@ func (l *Log) run() {
 			continue
 		case <-l.closing:
 			for len(l.entries) > 0 {
-				_ = l.writeEntry(<-l.entries) // writeEntry counts failed writes
+				_ = l.writeEntry(<-l.entries) // writeEntry counts a failed write as an omitted entry.
 			}
 			_ = l.reportOmitted() // there is nowhere left to report a failure
 			l.file.close()

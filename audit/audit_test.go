@@ -56,7 +56,7 @@ func TestRejectionsAreRateLimited(t *testing.T) {
 			log.Write(Entry{User: "eve", Refused: true})
 		}
 		log.Write(Entry{User: "ann", Outcome: OK})
-		time.Sleep(2 * time.Second) // virtual time
+		time.Sleep(2 * time.Second) // This sleep uses the test's virtual clock.
 		log.Write(Entry{User: "eve", Refused: true})
 		log.Close()
 		text := readFile(t, path)
@@ -66,9 +66,9 @@ func TestRejectionsAreRateLimited(t *testing.T) {
 	})
 }
 
-// TestFullDisk checks that a full disk blocks no writer and is reported once in the server's log.
-// The number of lost entries is written when space is available again.
-func TestFullDisk(t *testing.T) {
+// TestFullDiskDoesNotBlockWriters checks that a full disk blocks no writer and is reported once in
+// the server's log. The number of lost entries is written when space is available again.
+func TestFullDiskDoesNotBlockWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path, serverLog := filepath.Join(t.TempDir(), "audit.log"), new(bytes.Buffer)
 		if err := os.Symlink("/dev/full", path); err != nil {
@@ -88,7 +88,7 @@ func TestFullDisk(t *testing.T) {
 		log.Reopen()
 		synctest.Wait()
 		log.Write(Entry{User: "bob", Outcome: OK})
-		time.Sleep(2 * time.Second) // virtual time
+		time.Sleep(2 * time.Second) // This sleep uses the test's virtual clock.
 		log.Close()
 		if text := readFile(t, path); !strings.Contains(text, "bob") || !strings.Contains(text, `"omitted":3}`) {
 			t.Errorf("after: %s", text)

@@ -116,7 +116,7 @@ func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (c *Console) Close() {
 	c.cancelStreams()
 	if c.config.API != nil {
-		_ = c.config.API.Close() // fails only if it is already closed
+		_ = c.config.API.Close() // Close fails only if the connection is already closed.
 	}
 }
 
@@ -133,7 +133,7 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(body) // fails only if the browser has disconnected
+	_ = json.NewEncoder(w).Encode(body) // Encode fails only if the browser has disconnected.
 }
 
 // errorBody is the JSON form of an error, with a one-line message for the user.

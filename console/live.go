@@ -28,7 +28,7 @@ const (
 	cooldownFactor = 10
 	// sendTimeout is the deadline for writing one message to the browser.
 	sendTimeout = 10 * time.Second
-	// maxWatches limits the watches of one stream. No page needs this many.
+	// maxWatches limits how many API calls one browser page may watch. No page needs this many.
 	maxWatches = 16
 )
 
@@ -65,7 +65,7 @@ func (c *Console) handleLive(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	// The browser reconnects automatically. Clear its last event ID so that it starts from scratch,
 	// because the events after that ID may have been evicted.
-	if l.writeAndFlush("retry: 1000\n\n") == nil && l.run(ctx, follow) != nil {
+	if l.writeAndFlush("retry: 1000\n\n") == nil && l.forwardUpdates(ctx, follow) != nil {
 		// If this write is lost, the browser first tries to resume from its last event.
 		_ = l.writeAndFlush("id:\n\n")
 	}
@@ -114,8 +114,8 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 	return client.FollowEvents(ctx, &pb.FollowEventsRequest{After: l.seq.Load(), Project: project, Resource: resource})
 }
 
-// historyStart returns the sequence number that precedes the newest history events. It returns 0 if
-// the cluster retains no more events than that.
+// historyStart returns the sequence number after which the newest n events follow, where n is
+// history. It returns 0 if the cluster retains no more events than that.
 func historyStart(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -131,8 +131,9 @@ func historyStart(ctx context.Context, client pb.EventServiceClient, project str
 	return request.After, nil
 }
 
-// run forwards events to the page. It refreshes the watches after each event and each heartbeat.
-func (l *stream) run(ctx context.Context, follow pb.EventService_FollowEventsClient) error {
+// forwardUpdates forwards events to the page. It refreshes the watched API calls after each event
+// and each heartbeat.
+func (l *stream) forwardUpdates(ctx context.Context, follow pb.EventService_FollowEventsClient) error {
 	messages, recvErr := make(chan *pb.FollowEventsResponse), make(chan error, 1)
 	go func() {
 		for {

@@ -114,10 +114,10 @@ func TestLoginLinkIsSingleUseAndExpires(t *testing.T) {
 		t.Fatalf("the link is %s", url)
 	}
 	if who, err := c.redeemToken(t.Context(), token); err != nil || who != ann {
-		t.Errorf("first time: %v, %v", who, err)
+		t.Errorf("first redemption: %v, %v", who, err)
 	}
 	if who, err := c.redeemToken(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
-		t.Errorf("second time: %v, %v", who, err)
+		t.Errorf("second redemption: %v, %v", who, err)
 	}
 	secret, _, err := c.logins.add(ann, time.Now().Add(-loginTTL))
 	if err != nil {

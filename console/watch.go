@@ -58,7 +58,7 @@ type watch struct {
 	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
 	fields       []protoreflect.Name          // row fields that the page displays; empty means all
 
-	lastDigest uint64            // digest of the last update sent; for a list, only of an error
+	lastDigest uint64            // digest of the last update sent; a list uses it only for errors
 	sent       map[string]uint64 // digests of the rows sent, by row ID
 	isComplete bool              // whether the page was told that its list is complete
 }

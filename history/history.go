@@ -56,7 +56,7 @@ func (r *Recorder) Last(name string, at time.Time, value float64) {
 // Peak records a value, keeping the maximum of each step.
 func (r *Recorder) Peak(name string, at time.Time, value float64) {
 	r.record(name, at, func(old float32) float32 {
-		if old > float32(value) { // false if old is NaN
+		if old > float32(value) { // The comparison is false if old is NaN.
 			return old
 		}
 		return float32(value)

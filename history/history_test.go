@@ -39,7 +39,7 @@ func TestRecorderMatchesModel(t *testing.T) {
 			}
 			got, known := r.Read("a", timeOfStep(now).Add(2*time.Minute))
 			if !known || !got.Began.Equal(timeOfStep(now-slots+1)) || len(got.Values) != slots {
-				t.Fatalf("known %v, began %s with %d numbers", known, got.Began, len(got.Values))
+				t.Fatalf("Read() = found %v, start %s, %d values", known, got.Began, len(got.Values))
 			}
 			for i, have := range got.Values {
 				step := now - slots + 1 + int64(i)
@@ -60,7 +60,7 @@ func TestLastOverwritesAndSeriesExpires(t *testing.T) {
 	r.Last("a", timeOfStep(9), 7)
 	r.Last("a", timeOfStep(9), 3)
 	if got, _ := r.Read("a", timeOfStep(9)); got.Values[slots-1] != 3 {
-		t.Errorf("the last number is %v", got.Values[slots-1])
+		t.Errorf("last value = %v", got.Values[slots-1])
 	}
 	if _, known := r.Read("a", timeOfStep(9+slots)); known {
 		t.Error("a series that ended a day ago is still there")

@@ -36,7 +36,7 @@ func TestCheckRejectsMisleadingSchedules(t *testing.T) {
 		t.Run(c.when+" "+c.keep, func(t *testing.T) {
 			s := cairn.Schedule{When: c.when, Keep: c.keep}
 			if _, _, err := Parse(s); err != nil {
-				t.Fatalf("a stored schedule would stop: %v", err)
+				t.Fatalf("Parse rejects a schedule that may already be stored: %v", err)
 			}
 			if err := Check(s); c.want == "" && err != nil || c.want != "" && (!errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), c.want)) {
 				t.Errorf("got %v, want %q", err, c.want)

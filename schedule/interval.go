@@ -8,7 +8,7 @@ import (
 
 const (
 	day = 24 * time.Hour
-	// minute and month are the two units that users confuse.
+	// minute and month are the unit suffixes that users easily confuse: "m" and "mo".
 	minute = "m"
 	month  = "mo"
 )

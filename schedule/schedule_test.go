@@ -52,7 +52,7 @@ func TestNextAcrossDaylightSavingGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := when.Next(mustParseTime(t, "2026-03-28 12:00")); got.Sub(mustParseTime(t, "2026-03-28 12:00")) > 24*time.Hour {
-		t.Errorf("the next one is at %s", got)
+		t.Errorf("Next() = %s", got)
 	}
 }
 
@@ -66,13 +66,13 @@ func TestNextDueAfterLastSnapshot(t *testing.T) {
 		last int64
 		want string
 	}{
-		"never yet": {0, "2026-12-22 01:20"},
-		"on time":   {mustParseTime(t, "2026-12-22 01:00").UnixNano(), "2026-12-22 02:00"},
+		"no previous snapshot": {0, "2026-12-22 01:20"},
+		"on time":              {mustParseTime(t, "2026-12-22 01:00").UnixNano(), "2026-12-22 02:00"},
 		// The due time is in the past, so one snapshot is taken immediately.
-		"missed for days":             {mustParseTime(t, "2026-12-01 01:00").UnixNano(), "2026-12-01 02:00"},
-		"by a clock that is ahead":    {mustParseTime(t, "2026-12-22 01:21").UnixNano(), "2026-12-22 02:00"},
-		"by a clock that was wrong":   {mustParseTime(t, "2036-12-22 01:00").UnixNano(), "2026-12-22 01:20"},
-		"a moment before a full hour": {mustParseTime(t, "2026-12-22 01:00").UnixNano() - 1, "2026-12-22 01:00"},
+		"missed for days":                      {mustParseTime(t, "2026-12-01 01:00").UnixNano(), "2026-12-01 02:00"},
+		"last snapshot slightly in the future": {mustParseTime(t, "2026-12-22 01:21").UnixNano(), "2026-12-22 02:00"},
+		"last snapshot far in the future":      {mustParseTime(t, "2036-12-22 01:00").UnixNano(), "2026-12-22 01:20"},
+		"a moment before a full hour":          {mustParseTime(t, "2026-12-22 01:00").UnixNano() - 1, "2026-12-22 01:00"},
 	} {
 		if got := when.NextDue(c.last, now).UTC().Format(layout); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)

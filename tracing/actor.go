@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// Actor wraps an actor so that its reconcile runs are traced while they carry out a change. share
-// returns the share that a resource belongs to, or "" if there is none.
+// Actor wraps an actor (a reconciler) so that its runs are traced while they carry out a requested
+// change. share returns the share that a resource belongs to, or "" if there is none.
 func (t *Tracer) Actor(kind cairn.Kind, actor actors.Actor, share func(id string) cairn.ShareID) actors.Actor {
 	if t == nil {
 		return actor
@@ -32,7 +32,7 @@ func (a *tracedActor) Reconcile(ctx context.Context, id string) (actors.Outcome,
 	a.tracer.mu.Lock()
 	change := a.tracer.activeChanges[a.share(id)]
 	a.tracer.mu.Unlock()
-	if time.Now().After(change.expiresAt) { // also true if the share has no traced change
+	if time.Now().After(change.expiresAt) { // This is also true if the share has no traced change.
 		return a.actor.Reconcile(ctx, id)
 	}
 	ctx, span := a.tracer.tracer.Start(trace.ContextWithSpanContext(ctx, rootSpanContext(change.token)), "actor "+string(a.kind), trace.WithAttributes(attribute.String("id", id)))

@@ -96,7 +96,8 @@ func (t *Tracer) Call(ctx context.Context, token, name string, forwarded bool) (
 	return spanCtx, func(err error) { endSpan(span, err) }
 }
 
-// Follow updates, from state machine changes, which traced change each share is working on.
+// Follow records which traced request is in progress on each share, based on the state machine's
+// changes.
 func (t *Tracer) Follow(v *fsm.View, changes []fsm.Change) {
 	if t == nil {
 		return

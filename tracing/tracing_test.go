@@ -25,6 +25,6 @@ func TestExportErrorRedactsURLPath(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text := log.String(); !strings.Contains(text, "were not sent") || !strings.Contains(text, server.URL) || strings.Contains(text, "s3cret") {
-		t.Errorf("the log says: %s", text)
+		t.Errorf("unexpected log output: %s", text)
 	}
 }

@@ -54,7 +54,7 @@ type Meter struct {
 	// Pools maps each pool to a function that returns its current driver. Drivers that do not
 	// implement drivers.Measurer are skipped.
 	Pools map[cairn.PoolID]func() drivers.Pool
-	// Wanted reports whether a snapshot's size can be requested. The files of other snapshots are
+	// Wanted reports whether users can query a snapshot's size. The files of other snapshots are
 	// not scanned.
 	Wanted func(cairn.SnapshotID) bool
 	// Observe receives the result of each measurement of a pool. May be nil.

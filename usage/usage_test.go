@@ -119,7 +119,7 @@ func TestScansFilesWhenSizeIsUnknown(t *testing.T) {
 			}
 		}
 		if got, known := m.Read("n1/data", Place{"r1", "sync"}); known {
-			t.Errorf("a sync point was counted: %+v", got)
+			t.Errorf("a sync point was scanned: %+v", got)
 		}
 	})
 }

@@ -19,9 +19,9 @@ type receiverFunc func() *http.Response
 
 func (f receiverFunc) RoundTrip(*http.Request) (*http.Response, error) { return f(), nil }
 
-// TestFailedResponses checks when the sender retries, and what it reports, after the receiver fails
-// the first attempt.
-func TestFailedResponses(t *testing.T) {
+// TestRetriesAfterFailedResponse checks when the sender retries, and what it reports, after the
+// receiver fails the first attempt.
+func TestRetriesAfterFailedResponse(t *testing.T) {
 	for name, test := range map[string]struct {
 		status     int
 		retryAfter string

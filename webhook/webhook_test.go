@@ -180,9 +180,9 @@ func TestResumeAfterRestart(t *testing.T) {
 	}
 }
 
-// TestGapBetweenEvents checks that a gap between retained events is reported as missed. Gaps occur
-// because each project evicts its own events.
-func TestGapBetweenEvents(t *testing.T) {
+// TestGapIsReportedAsMissedEvents checks that a gap between retained events is reported as missed.
+// Gaps occur because each project's events are evicted separately.
+func TestGapIsReportedAsMissedEvents(t *testing.T) {
 	s := newFixture(t)
 	s.addEvents(1, 1)
 	s.runSender(1, func() { s.addEvents(2, 2) })

@@ -66,10 +66,11 @@ func allChecks(t *tree) []check {
 			c.step, c.dir, c.roots = step, dir, append(t.testRoots(dir), c.roots...)
 			checks = append(checks, c)
 		}
-		if len(p.tests) > 0 && !isBelow(dir, "systemtest") && dir != "drivers/samba" { // matches UNIT in the Makefile
+		// This condition matches UNIT in the Makefile.
+		if len(p.tests) > 0 && !isAtOrUnder(dir, "systemtest") && dir != "drivers/samba" {
 			add("race", check{sampleCost: raceCost(dir)})
 		}
-		if isBelow(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isSweepTest) {
+		if isAtOrUnder(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isSweepTest) {
 			full := sweepCost(dir)
 			add("sweep", check{sampleCost: 3 + full/8, fullCost: 3 + full})
 		}

@@ -16,13 +16,13 @@ func main() {
 	base := flag.String("base", "", "`FILE` with the snapshot of the last tree that passed; it may be missing")
 	out := flag.String("out", ".", "`DIR` for the files plan and snapshot")
 	flag.Parse()
-	if err := run(*base, *out); err != nil {
+	if err := writePlan(*base, *out); err != nil {
 		fmt.Fprintln(os.Stderr, "ci:", err)
 		os.Exit(1)
 	}
 }
 
-func run(baseFile, out string) error {
+func writePlan(baseFile, out string) error {
 	base, err := readSnapshot(baseFile)
 	if err != nil {
 		return err

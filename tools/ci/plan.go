@@ -79,7 +79,7 @@ func affectedJobs(t *tree, c change) []*job {
 	for _, check := range allChecks(t) {
 		j := &job{check: check, rank: fmt.Sprintf("%x", sha256.Sum256([]byte(check.step+check.dir+content[check.dir])))}
 		j.isChanged = c.packages[j.dir] > 0 ||
-			slices.ContainsFunc(c.files, func(file string) bool { return !isDocument(file) && isBelow(file, j.paths...) })
+			slices.ContainsFunc(c.files, func(file string) bool { return !isDocument(file) && isAtOrUnder(file, j.paths...) })
 		switch imported := t.findChangedImport(c, j.roots); {
 		case j.isChanged:
 			j.reason, changed = "changed", append(changed, j)

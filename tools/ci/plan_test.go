@@ -84,7 +84,7 @@ func TestPlanForFullChangeFitsBudget(t *testing.T) {
 	for _, j := range p.jobs {
 		switch {
 		case j.depth == omitted && j.step == "race":
-			t.Errorf("the race detector's share does not cover %s", j.dir)
+			t.Errorf("the race step's budget does not cover %s", j.dir)
 		case j.depth == omitted:
 			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.makeTarget(full)) {
 				t.Errorf("%s %s is omitted silently", j.step, j.makeTarget(full))
@@ -129,12 +129,12 @@ func TestChecksReferToExistingTestsAndPaths(t *testing.T) {
 func TestDamagedSnapshotIsAnError(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "passed")
 	if base, err := readSnapshot(file); base != nil || err != nil {
-		t.Errorf("missing record: %v, %v", base, err)
+		t.Errorf("missing snapshot file: %v, %v", base, err)
 	}
 	if err := os.WriteFile(file, []byte(`{"go.mod":`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := readSnapshot(file); err == nil {
-		t.Error("a truncated record was accepted")
+		t.Error("a truncated snapshot file was accepted")
 	}
 }

@@ -62,7 +62,7 @@ func loadTree(root string) (*tree, error) {
 	for name := range strings.SplitSeq(strings.TrimSuffix(string(names), "\x00"), "\x00") {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // deleted and not committed
+			continue // The file was deleted, but the deletion is not committed yet.
 		}
 		if err != nil {
 			return nil, err
@@ -165,7 +165,7 @@ func (t *tree) changeSince(base snapshot) change {
 	}
 	slices.Sort(c.files)
 	for _, file := range c.files {
-		c.isGlobal = c.isGlobal || isBelow(file, toolchain, "go.mod", "go.sum", "Makefile", ".ci", "tools/ci")
+		c.isGlobal = c.isGlobal || isAtOrUnder(file, toolchain, "go.mod", "go.sum", "Makefile", ".ci", "tools/ci")
 		if dir := t.owningPackage(file); dir != "" {
 			c.packages[dir]++
 			c.code[dir] = c.code[dir] || !isTestFile(file)
@@ -174,8 +174,8 @@ func (t *tree) changeSince(base snapshot) change {
 	return c
 }
 
-// isBelow reports whether the file is one of the paths or lies in one of them.
-func isBelow(file string, paths ...string) bool {
+// isAtOrUnder reports whether the file is one of the paths or lies in one of them.
+func isAtOrUnder(file string, paths ...string) bool {
 	return slices.ContainsFunc(paths, func(p string) bool { return file == p || strings.HasPrefix(file, p+"/") })
 }
 
