@@ -24,7 +24,8 @@ const (
 	growthInterval = 30 * time.Second
 )
 
-// Relay serves the kernel's requests for an NBD volume, and follows the volume to other nodes.
+// Relay serves the kernel's requests for an NBD volume, and reconnects when the volume moves to
+// another node.
 type Relay struct {
 	Volume, Attachment string // IDs of the volume and its attachment
 	// Config returns the client configuration. It is called again when the volume is unreachable,
@@ -68,7 +69,7 @@ func (r *Relay) reloadConfig() error {
 	r.config, r.ca = config, x509.NewCertPool()
 	r.ca.AppendCertsFromPEM(config.CA) // client.Dial has already validated the CA.
 	if old := r.cluster.Swap(next); old != nil {
-		_ = old.Close() // watchSize retries a query that this interrupts.
+		_ = old.Close() // Closing may interrupt a query of watchSize, which then retries.
 	}
 	return nil
 }

@@ -84,12 +84,13 @@ type ca struct {
 
 func newCA(t *testing.T) *ca {
 	c := &ca{t: t}
-	c.cert, c.key, c.pem, _ = c.issue("")
+	c.cert, c.key, c.pem, _ = c.issueCertificate("")
 	return c
 }
 
-// issue signs a certificate for uri. With an empty uri it creates the self-signed CA certificate.
-func (c *ca) issue(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []byte) {
+// issueCertificate signs a certificate for uri. With an empty uri it creates the self-signed CA
+// certificate.
+func (c *ca) issueCertificate(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []byte) {
 	c.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -128,7 +129,7 @@ func (c *ca) issue(uri string) (*x509.Certificate, *ecdsa.PrivateKey, []byte, []
 // startServer starts a gRPC server with a certificate for uri, and returns its address.
 func (c *ca) startServer(uri string, s *fakeServer) string {
 	c.t.Helper()
-	_, _, certPEM, keyPEM := c.issue(uri)
+	_, _, certPEM, keyPEM := c.issueCertificate(uri)
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
 		c.t.Fatal(err)
@@ -151,7 +152,7 @@ func (c *ca) startServer(uri string, s *fakeServer) string {
 
 func (c *ca) dial(project string, addresses ...string) *client.Client {
 	c.t.Helper()
-	_, _, certPEM, keyPEM := c.issue("cairn://user/ann")
+	_, _, certPEM, keyPEM := c.issueCertificate("cairn://user/ann")
 	api, err := client.Dial(client.Config{Addresses: addresses, Project: project, CA: c.pem, Certificate: certPEM, Key: keyPEM})
 	if err != nil {
 		c.t.Fatal(err)
@@ -175,16 +176,16 @@ func TestRetries(t *testing.T) {
 		want     error
 		attempts int // 0 means retries until the deadline
 	}{
-		"ok":                           {[]error{nil}, nil, 1},
-		"election":                     {[]error{unavailable, unavailable, nil}, nil, 3},
-		"outcome unknown":              {[]error{unknown, nil}, nil, 2},
-		"refused after unknown":        {[]error{unknown, fmt.Errorf("a: %w", cairn.ErrQuota)}, cairn.ErrQuota, 2},
-		"unknown, then never again":    {[]error{unknown, unavailable}, cairn.ErrUnknownOutcome, 0},
-		"never available":              {[]error{unavailable}, cairn.ErrUnavailable, 0},
-		"busy is not tried again":      {[]error{fmt.Errorf("a: %w", cairn.ErrBusy)}, cairn.ErrBusy, 1},
-		"stale is not tried again":     {[]error{fmt.Errorf("a: %w", cairn.ErrStale)}, cairn.ErrStale, 1},
-		"a time-out is not tried":      {[]error{fmt.Errorf("a: %w", cairn.ErrTimeout)}, cairn.ErrTimeout, 1},
-		"the unexpected is not either": {[]error{errors.New("a bug")}, nil, 1},
+		"ok":                                {[]error{nil}, nil, 1},
+		"election":                          {[]error{unavailable, unavailable, nil}, nil, 3},
+		"outcome unknown":                   {[]error{unknown, nil}, nil, 2},
+		"rejected after an unknown outcome": {[]error{unknown, fmt.Errorf("a: %w", cairn.ErrQuota)}, cairn.ErrQuota, 2},
+		"unknown outcome, then unavailable": {[]error{unknown, unavailable}, cairn.ErrUnknownOutcome, 0},
+		"never available":                   {[]error{unavailable}, cairn.ErrUnavailable, 0},
+		"busy is not retried":               {[]error{fmt.Errorf("a: %w", cairn.ErrBusy)}, cairn.ErrBusy, 1},
+		"stale is not retried":              {[]error{fmt.Errorf("a: %w", cairn.ErrStale)}, cairn.ErrStale, 1},
+		"timeout is not retried":            {[]error{fmt.Errorf("a: %w", cairn.ErrTimeout)}, cairn.ErrTimeout, 1},
+		"unexpected error is not retried":   {[]error{errors.New("a bug")}, nil, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, ca := &fakeServer{results: test.answers}, newCA(t)
@@ -195,7 +196,7 @@ func TestRetries(t *testing.T) {
 				timeout = 2 * time.Second
 			}
 			_, err := api.Shares().CreateShare(contextWithTimeout(t, timeout), req)
-			if test.want != nil && !errors.Is(err, test.want) || test.want == nil && name != "the unexpected is not either" && err != nil {
+			if test.want != nil && !errors.Is(err, test.want) || test.want == nil && name != "unexpected error is not retried" && err != nil {
 				t.Errorf("got %v, want %v", err, test.want)
 			}
 			for _, sentinel := range cairn.Sentinels() {
@@ -280,10 +281,10 @@ func TestOnlyNodesAreTrusted(t *testing.T) {
 		address string
 		ok      bool
 	}{
-		"node":                {mine.startServer("cairn://node/1", s), true},
-		"user who listens":    {mine.startServer("cairn://user/ann", s), false},
-		"something else":      {mine.startServer("https://node/1", s), false},
-		"node of another one": {other.startServer("cairn://node/1", s), false},
+		"node":                           {mine.startServer("cairn://node/1", s), true},
+		"server with a user certificate": {mine.startServer("cairn://user/ann", s), false},
+		"something else":                 {mine.startServer("https://node/1", s), false},
+		"node of another cluster":        {other.startServer("cairn://node/1", s), false},
 	} {
 		timeout := 500 * time.Millisecond // A rejected server is retried until the deadline.
 		if test.ok {
@@ -301,7 +302,7 @@ func TestOnlyNodesAreTrusted(t *testing.T) {
 
 func TestConfigParsingAndValidation(t *testing.T) {
 	ca := newCA(t)
-	_, _, certPEM, keyPEM := ca.issue("cairn://user/ann")
+	_, _, certPEM, keyPEM := ca.issueCertificate("cairn://user/ann")
 	want := client.Config{Addresses: []string{"n1:7450", "[::1]:7450"}, Project: "team-a", CA: ca.pem, Certificate: certPEM, Key: keyPEM}
 	path := filepath.Join(t.TempDir(), "config.toml")
 	if err := os.WriteFile(path, want.TOML(), 0o600); err != nil {
@@ -315,9 +316,9 @@ func TestConfigParsingAndValidation(t *testing.T) {
 		t.Errorf("no file: %v", err)
 	}
 	for name, test := range map[string]struct{ text, want string }{
-		"unknown key": {"addresses = []\ncolour = 1\n", `line 2: unknown key "colour"`},
-		"no TOML":     {"addresses = [\n\n= ", "line "},
-		"wrong type":  {"project = 7\n", "line 1"},
+		"unknown key":  {"addresses = []\ncolour = 1\n", `line 2: unknown key "colour"`},
+		"invalid TOML": {"addresses = [\n\n= ", "line "},
+		"wrong type":   {"project = 7\n", "line 1"},
 	} {
 		_, err := client.ParseConfig([]byte(test.text))
 		if !errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "\n") {
@@ -348,6 +349,6 @@ func TestCSRMatchesPrivateKey(t *testing.T) {
 	block, _ := pem.Decode(key)
 	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil || !private.(*ecdsa.PrivateKey).PublicKey.Equal(csr.PublicKey) {
-		t.Errorf("the key is not that of the request: %v", err)
+		t.Errorf("the private key does not match the CSR: %v", err)
 	}
 }

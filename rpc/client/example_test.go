@@ -12,8 +12,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// connect dials the cluster with the configuration file that `cairn user create --out` writes.
-func connect() *client.Client {
+// connectToCluster dials the cluster with the configuration file that `cairn user create --out`
+// writes.
+func connectToCluster() *client.Client {
 	config, err := client.LoadConfig("client.toml")
 	if err != nil {
 		log.Fatal(err)
@@ -27,7 +28,7 @@ func connect() *client.Client {
 
 // Create a share, and wait until it is available.
 func Example() {
-	api := connect()
+	api := connectToCluster()
 	defer func() { _ = api.Close() }()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -46,7 +47,7 @@ func Example() {
 
 // The errors of a request and of its task wrap the same sentinels.
 func ExampleClient_WaitFor() {
-	api := connect()
+	api := connectToCluster()
 	defer func() { _ = api.Close() }()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -68,7 +69,7 @@ func ExampleClient_WaitFor() {
 
 // Follow a task that another process started.
 func ExampleClient_WaitTask() {
-	api := connect()
+	api := connectToCluster()
 	defer func() { _ = api.Close() }()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()

@@ -111,7 +111,8 @@ func (c interceptor) withDefaults(req any) (filled any, isMutation bool) {
 	}
 	message := proto.Clone(original).ProtoReflect()
 	if mutation != nil {
-		// Time-ordered tokens enter the cluster's token table at one end and expire from the other.
+		// Tokens are time-ordered, so the cluster's token table appends new ones and expires the
+		// oldest.
 		setIfEmpty(message.Mutable(mutation).Message(), "token", uuid.Must(uuid.NewV7()).String())
 	}
 	c.setDefaultProject(message)
@@ -126,8 +127,8 @@ func (c interceptor) setDefaultProject(message protoreflect.Message) {
 		return
 	}
 	setIfEmpty(message, "project", c.project)
-	// The target of an access rule is a message with its own project; that of a schedule is a
-	// string.
+	// In access rule requests, the target field is a message with its own project. In schedule
+	// requests, it is a string.
 	if target := fields.ByName("target"); target != nil && target.Message() != nil && message.Has(target) {
 		setIfEmpty(message.Mutable(target).Message(), "project", c.project)
 	}

@@ -39,7 +39,7 @@ func TestDeadlineBeforeRetryReturnsServerError(t *testing.T) {
 		defer cancel()
 		err := interceptor{}.interceptUnary(ctx, pb.ShareService_CreateShare_FullMethodName, &pb.CreateShareRequest{}, &pb.CreateShareResponse{}, nil, invoke)
 		if err == nil || !strings.Contains(err.Error(), "no leader") {
-			t.Errorf("the error is: %v", err)
+			t.Errorf("got error %v, want the server's last error", err)
 		}
 	})
 }

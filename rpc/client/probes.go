@@ -12,9 +12,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Responses carry no task until every node supports command version 8. This file derives a task by
-// polling the resource, using only calls that every release has. Calls added with or after version
-// 8 need no probe.
+// Until every node supports command version 8, responses carry no task. The probes in this file
+// derive a task's state by polling the resource, using only RPCs that every release has. RPCs added
+// with or after version 8 need no probe.
 
 // probe returns the current state of a task.
 type probe func(context.Context) (*pb.Task, error)

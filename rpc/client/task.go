@@ -62,10 +62,9 @@ func (e *TaskError) Unwrap() error {
 	return cairn.ErrPrecondition
 }
 
-// WaitFor waits until the operation that a request started is done: see WaitTask. It returns nil
-// immediately for a dry run, and for a call that is complete when it returns. It also works with
-// clusters of earlier versions, whose responses have no task: the task that it returns has no ID
-// then.
+// WaitFor waits until the operation that a request started is done; see WaitTask. It returns nil
+// immediately for a dry run and for a synchronous call. It also works with clusters of earlier
+// versions, whose responses have no task. The returned task then has no ID.
 func (c *Client) WaitFor(ctx context.Context, request, response proto.Message, progress func(*pb.Task)) (*pb.Task, error) {
 	if r, ok := request.(interface{ GetMutation() *pb.Mutation }); ok && r.GetMutation().GetDryRun() {
 		return nil, nil
@@ -99,7 +98,8 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	fallback := c.probeTask(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
 	return pollTask(ctx, task, func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Tasks().WaitTask(ctx, request)
-		// Before command version 8, servers lack WaitTask and drop a task with its share.
+		// Before command version 8, servers lack WaitTask, and delete a task's record together with
+		// its share.
 		if task.GetShare() != "" && (errors.Is(err, cairn.ErrNotSupported) || errors.Is(err, cairn.ErrNotFound) && task.GetKind() == string(cairn.TaskUnmanage)) {
 			return fallback(ctx)
 		}
@@ -132,7 +132,7 @@ func pollTask(ctx context.Context, task *pb.Task, next probe, progress func(*pb.
 		case ctx.Err() == nil && (errors.Is(err, errSuperseded) || !isRetryable(err) && !errors.Is(err, cairn.ErrTimeout)):
 			return task, err
 		case !backoff.sleep(ctx):
-			return task, waitError(ctx, "the task")
+			return task, interruptedWaitError(ctx, "the task")
 		}
 	}
 }

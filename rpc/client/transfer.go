@@ -13,11 +13,13 @@ import (
 )
 
 const (
-	// renewInterval lets three renewals fail before a lease expires.
+	// renewInterval is the time between lease renewals. Three renewals can fail before the lease
+	// expires.
 	renewInterval = cairn.TransferLease / 4
 	// attachTimeout bounds the wait for the attachment of an import or export.
 	attachTimeout = 5 * time.Minute
-	// finishTimeout is longer than the time that the server allows for the last step.
+	// finishTimeout bounds the wait for the task to end after the copy. It is longer than the time
+	// that the server allows for the last step.
 	finishTimeout = 35 * time.Minute
 	// abortTimeout bounds the cancellation of a failed transfer.
 	abortTimeout = 30 * time.Second

@@ -24,21 +24,21 @@ func (c *Client) Wait(ctx context.Context, id string, after uint64, check func(c
 		case err == nil:
 			return nil
 		case ctx.Err() != nil:
-			return waitError(ctx, id)
+			return interruptedWaitError(ctx, id)
 		case errors.Is(err, cairn.ErrStale):
-			err = f.skipToNewest(ctx)
+			err = f.skipToNewestEvent(ctx)
 		}
 		if err != nil && !isRetryable(err) {
 			return err
 		}
 		if !f.delay.sleep(ctx) {
-			return waitError(ctx, id)
+			return interruptedWaitError(ctx, id)
 		}
 	}
 }
 
-// waitError returns the error for a wait whose context ended first.
-func waitError(ctx context.Context, id string) error {
+// interruptedWaitError returns the error for a wait whose context ended first.
+func interruptedWaitError(ctx context.Context, id string) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("wait for %s: %w", id, cairn.ErrTimeout)
 	}
@@ -82,9 +82,9 @@ func (f *waiter) followStream(ctx context.Context) error {
 	}
 }
 
-// skipToNewest moves the cursor to the newest event when the events in between have been pruned.
-// The next check observes their effect.
-func (f *waiter) skipToNewest(ctx context.Context) error {
+// skipToNewestEvent moves the cursor to the newest event, after the server has pruned events that
+// the client had not read. The next call of check observes their effect.
+func (f *waiter) skipToNewestEvent(ctx context.Context) error {
 	response, err := f.client.Events().ListEvents(ctx, &pb.ListEventsRequest{Id: f.id, PageSize: 1})
 	if err == nil {
 		f.after = response.GetNewest()

@@ -86,7 +86,7 @@ func ToStatus(err error) error {
 		return withErrorInfo(status.New(code, toSingleLine(err.Error())), reason, err)
 	}
 	if st.Code() == codes.Unavailable {
-		return st.Err() // The connection broke. A reason would promise that nothing changed.
+		return st.Err() // The connection broke. Add no reason, because a reason tells the client that nothing changed.
 	}
 	_, reason := codeAndReason(transportErrors[st.Code()])
 	return withErrorInfo(st, reason, err)

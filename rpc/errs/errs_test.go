@@ -22,7 +22,7 @@ func sendOverWire(t *testing.T, err error) error {
 	t.Helper()
 	st, ok := status.FromError(errs.ToStatus(err))
 	if !ok {
-		t.Fatalf("ToStatus(%v) is no status", err)
+		t.Fatalf("ToStatus(%v) is not a gRPC status", err)
 	}
 	return status.FromProto(st.Proto()).Err()
 }
@@ -38,12 +38,12 @@ func TestEverySentinelRoundTrips(t *testing.T) {
 		}
 		for _, other := range cairn.Sentinels() {
 			if is := errors.Is(got, other); is != (other == sentinel) { //nolint:errorlint // compares two sentinels
-				t.Errorf("%v came back; errors.Is(%v) is %v", sentinel, other, is)
+				t.Errorf("after a round trip of %v, errors.Is(%v) = %v", sentinel, other, is)
 			}
 		}
 		codesSeen[sentinel] = status.Code(received)
 		if c := codesSeen[sentinel]; c == codes.OK || c == codes.Internal {
-			t.Errorf("%v has code %v: it is missing in the table", sentinel, c)
+			t.Errorf("%v has code %v: statusTable has no entry for it", sentinel, c)
 		}
 		if again := sendOverWire(t, got); status.Code(again) != status.Code(received) || !errors.Is(errs.FromStatus(again), sentinel) {
 			t.Errorf("%v was relayed as %v", sentinel, again)
@@ -51,9 +51,9 @@ func TestEverySentinelRoundTrips(t *testing.T) {
 	}
 }
 
-// TestErrorInfo pins the ErrorInfo fields that released clients and clients in other languages
-// read.
-func TestErrorInfo(t *testing.T) {
+// TestErrorInfoFieldsAreStable pins the ErrorInfo fields that released clients and clients in other
+// languages read.
+func TestErrorInfoFieldsAreStable(t *testing.T) {
 	inGroup := fmt.Errorf("delete: %w", cairn.CauseInGroup.Wrap(cairn.ErrInUse, "share/docs", "shop", "w\xffb"))
 	args := map[string]string{"cause": "IN_GROUP", "resource": "share/docs", "group": "shop", "project": "w?b"}
 	for name, test := range map[string]struct {
@@ -146,10 +146,10 @@ func TestBrokenConnectionMeansUnknownOutcome(t *testing.T) {
 		t.Errorf("sent: %v", got)
 	}
 	if got := errs.FromCall(broken, false, true); !errors.Is(got, cairn.ErrUnavailable) {
-		t.Errorf("not sent: %v", got)
+		t.Errorf("mutation that reached no server: %v", got)
 	}
 	if got := errs.FromCall(broken, true, false); !errors.Is(got, cairn.ErrUnavailable) {
-		t.Errorf("a read: %v", got)
+		t.Errorf("read on a broken connection: %v", got)
 	}
 	late := status.Error(codes.DeadlineExceeded, "context deadline exceeded")
 	if got := errs.FromCall(late, false, true); !errors.Is(got, cairn.ErrUnavailable) || errors.Is(got, cairn.ErrTimeout) {
@@ -164,9 +164,9 @@ func TestBrokenConnectionMeansUnknownOutcome(t *testing.T) {
 	}
 	refused := sendOverWire(t, fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
 	if got := errs.FromCall(refused, true, true); !errors.Is(got, cairn.ErrUnavailable) || errors.Is(got, cairn.ErrUnknownOutcome) {
-		t.Errorf("the server itself said that nothing changed: %v", got)
+		t.Errorf("server reported ErrUnavailable, but FromCall() = %v", got)
 	}
 	if errs.FromCall(nil, true, true) != nil || errs.FromStatus(nil) != nil || errs.ToStatus(nil) != nil {
-		t.Error("nil is no error")
+		t.Error("FromCall(nil) returned an error")
 	}
 }

@@ -27,8 +27,8 @@ import (
 
 const (
 	maxMessageBytes = 4 << 20
-	// maxJSONTokens bounds the memory of a decoded request. It is above what the API's own limit on
-	// values allows, which can be checked only after decoding.
+	// maxJSONTokens bounds the memory of a decoded request. It exceeds the API's own limit on the
+	// number of values, which can be checked only after decoding.
 	maxJSONTokens = 4 * 16384
 	// transferTimeout limits reading one request, and writing one response.
 	transferTimeout = 10 * time.Second
@@ -43,9 +43,9 @@ type call struct {
 	principal server.Principal
 }
 
-// run authenticates and executes the call. It returns an error only if it has not started the
+// execute authenticates and runs the call. It returns an error only if it has not started the
 // response.
-func (c *call) run() (err error) {
+func (c *call) execute() (err error) {
 	if c.principal, err = c.authenticate(c.r, c.route.fullMethod); err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *call) readBody() (proto.Message, error) {
 	}
 	defer release()
 	control := http.NewResponseController(c.w)
-	// This fails only on a closed connection, which the read reports.
+	// Setting the deadline fails only on a closed connection, and the read then reports that error.
 	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxMessageBytes))
 	switch _, isTooLarge := errors.AsType[*http.MaxBytesError](err); {
@@ -211,7 +211,8 @@ func (w *responseWriter) Write(data []byte) (int, error) {
 		}
 		defer release()
 	}
-	// This fails only on a closed connection, which Write reports.
+	// Setting the deadline fails only on a closed connection, and the write then reports that
+	// error.
 	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(transferTimeout))
 	return w.ResponseWriter.Write(data)
 }

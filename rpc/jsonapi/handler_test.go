@@ -155,7 +155,7 @@ func TestRequestValidationAndStatusCodes(t *testing.T) {
 		}
 	}
 	if _, response := f.callJSON("POST GroupService/ListGroups", ""); strings.Contains(response, `"g"`) {
-		t.Errorf("a rejected request has created a group: %s", response)
+		t.Errorf("a rejected request created a group: %s", response)
 	}
 }
 

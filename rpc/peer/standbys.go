@@ -12,7 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// Standbys implements server.Replication.
+// Standbys implements server.Replication: it reports replication progress, and runs forced
+// failovers and drills.
 type Standbys struct {
 	Client   *replication.Client
 	Failover *leader.Leader

@@ -53,9 +53,9 @@ func (s *Server) derivePassword(token string, target accessTarget, who string) (
 	return password, cairn.HashSecret(derive("access-salt")[:16], password)
 }
 
-// mutationWithToken generates an idempotency token if the caller sent none. Without a token, two
-// different requests would derive the same password.
-func mutationWithToken(m *pb.Mutation) *pb.Mutation {
+// ensureIdempotencyToken returns m, with a generated idempotency token if the caller sent none.
+// Without a token, two different requests would derive the same password.
+func ensureIdempotencyToken(m *pb.Mutation) *pb.Mutation {
 	if m.GetToken() != "" {
 		return m
 	}
@@ -68,7 +68,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	if err != nil {
 		return nil, err
 	}
-	caller, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
+	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
 	var password string
 	rule.ID = cairn.RuleID(newID())
@@ -78,7 +78,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
 				return nil, err
 			}
-			password = s.bindRule(&rule, mutation, target, v.Share(target.share).Protocol)
+			password = s.attachRuleToTarget(&rule, mutation, target, v.Share(target.share).Protocol)
 			return &fsm.AllowAccess{Rule: rule}, nil
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
@@ -93,7 +93,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 		rule.CreatedAt = s.nowNanos()
 		row = &rule
 	case row == nil:
-		return nil, goneError(cairn.KindRule, out.id)
+		return nil, objectDeletedError(cairn.KindRule, out.id)
 	case out.isDryRun:
 		changed := *row
 		changed.Level = rule.Level
@@ -105,9 +105,9 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	return response, nil
 }
 
-// bindRule sets the rule's share and snapshot. For a user rule, it also sets the secret and returns
-// the password.
-func (s *Server) bindRule(rule *cairn.AccessRule, m *pb.Mutation, target accessTarget, protocol cairn.Protocol) (password string) {
+// attachRuleToTarget sets the rule's share and snapshot. For a user rule, it also sets the secret
+// and returns the password.
+func (s *Server) attachRuleToTarget(rule *cairn.AccessRule, m *pb.Mutation, target accessTarget, protocol cairn.Protocol) (password string) {
 	rule.Share, rule.Snapshot = target.share, target.snapshot
 	if rule.Kind != cairn.AccessUser {
 		return ""
@@ -171,7 +171,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	if err != nil {
 		return nil, err
 	}
-	caller, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
+	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
 	passwords := map[string]string{}
 	out, err := s.commit(ctx, change{
@@ -181,7 +181,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 				return nil, err
 			}
 			for i := range rules {
-				if password := s.bindRule(&rules[i], mutation, target, v.Share(target.share).Protocol); password != "" {
+				if password := s.attachRuleToTarget(&rules[i], mutation, target, v.Share(target.share).Protocol); password != "" {
 					passwords[rules[i].Who] = password
 				}
 			}

@@ -39,7 +39,7 @@ func (s *Server) Authenticate(ctx context.Context, secret, frontEnd, address, me
 		}
 		s.writeAuditEntry(e, err)
 	}
-	return Principal{}, clientError(err)
+	return Principal{}, toClientError(err)
 }
 
 // verifyToken checks a bearer secret. If the token's ID exists, verifyToken returns the token even
@@ -88,7 +88,7 @@ func checkToken(token *cairn.APIToken, user string, at int64) error {
 
 // CreateToken creates an API token and returns its secret.
 func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenRequest) (*pb.CreateTokenResponse, error) {
-	who, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
+	who, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	requested, err := who.parseToken(req.GetToken())
 	if err != nil {
 		return nil, err
@@ -114,7 +114,7 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 			if user == nil {
 				return nil, fmt.Errorf("user %s: %w", quoted(requested.User), cairn.ErrNotFound)
 			}
-			role, err := tokenRole(&requested, who.claim.narrow(v, rightsOf(v, user)))
+			role, err := resolveTokenRole(&requested, who.claim.narrow(v, rightsOf(v, user)))
 			if err != nil {
 				return nil, err
 			}
@@ -134,7 +134,7 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	}
 	stored := out.view.APIToken(cairn.TokenID(out.id))
 	if stored == nil {
-		return nil, goneError(cairn.KindAPIToken, out.id)
+		return nil, objectDeletedError(cairn.KindAPIToken, out.id)
 	}
 	if !stored.Secret.Matches(password) {
 		return nil, fmt.Errorf("token %s: was created with another credential, so its secret cannot be shown again: %w", stored.Name, cairn.ErrExists)
@@ -162,9 +162,9 @@ func (c *caller) parseToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	return row, cmp.Or(err, checkName("token", row.Name))
 }
 
-// tokenRole returns the role of a new API token. It rejects a role that exceeds the rights from
-// which the token derives.
-func tokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
+// resolveTokenRole returns the role of a new API token. It rejects a role that exceeds the rights
+// from which the token derives.
+func resolveTokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
 	within := from.narrow("", t.Project)
 	highest := within.highestRole()
 	switch role := cmp.Or(t.Role, highest); {

@@ -110,7 +110,7 @@ func TestTokenCannotCreateStrongerCredentials(t *testing.T) {
 		"a higher role":              {reader, &pb.ApiToken{Name: "x", Role: "member"}, 0, cairn.ErrDenied},
 		"another project":            {reader, &pb.ApiToken{Name: "x", Project: "q"}, 0, cairn.ErrDenied},
 		"another user":               {reader, &pb.ApiToken{Name: "x", User: "ann"}, 0, cairn.ErrDenied},
-		"a longer life":              {reader, &pb.ApiToken{Name: "x"}, 7200, cairn.ErrDenied},
+		"a longer lifetime":          {reader, &pb.ApiToken{Name: "x"}, 7200, cairn.ErrDenied},
 		"more than its user has":     {admin, &pb.ApiToken{Name: "x", User: "ann", Role: "admin"}, 0, cairn.ErrDenied},
 		"a member without a project": {admin, &pb.ApiToken{Name: "x", Role: "member"}, 0, cairn.ErrInvalid},
 		"an operator of a project":   {admin, &pb.ApiToken{Name: "x", Role: "operator", Project: "p"}, 0, cairn.ErrInvalid},
@@ -130,22 +130,22 @@ func TestTokenCannotCreateStrongerCredentials(t *testing.T) {
 		}
 	}
 
-	request := &pb.CreateTokenRequest{Mutation: withToken("key"), Token: &pb.ApiToken{Name: "strong"}}
+	request := &pb.CreateTokenRequest{Mutation: newMutation("key"), Token: &pb.ApiToken{Name: "strong"}}
 	first, err := admin.CreateToken(ctx, request)
 	if again, errAgain := admin.CreateToken(ctx, request); err != nil || errAgain != nil || again.GetSecret() != first.GetSecret() {
-		t.Errorf("a retry got %v, %v; the first request %v, %v", again, errAgain, first, err)
+		t.Errorf("retry = %v, %v; want the first response %v, %v", again, errAgain, first, err)
 	}
 	if other, err := reader.CreateToken(ctx, request); err == nil {
-		t.Errorf("a weaker token repeated the key and got %v", other)
+		t.Errorf("a retry with a weaker token and the same idempotency key returned %v", other)
 	}
 
 	child := c.connWithToken(c.createAPIToken(reader, &pb.ApiToken{Name: "child"}, 0))
 	list, err := reader.ListTokens(ctx, &pb.ListTokensRequest{})
 	if got := list.GetTokens(); err != nil || len(got) != 2 || got[0].GetProject() != "p" || got[0].GetRole() != "reader" || got[0].GetExpiresAt() != got[1].GetExpiresAt() {
-		t.Errorf("the reader lists %v, %v; want its child and itself, with the same limits", got, err)
+		t.Errorf("ListTokens() as reader = %v, %v; want the token and its child, with the same limits", got, err)
 	}
 	if _, err := reader.DeleteToken(ctx, &pb.DeleteTokenRequest{Name: "full"}); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("the reader deletes a stronger token: %v", err)
+		t.Errorf("deleting a stronger token as reader: %v", err)
 	}
 	if _, err := admin.DeleteToken(ctx, &pb.DeleteTokenRequest{Name: "reader"}); err != nil {
 		t.Fatal(err)

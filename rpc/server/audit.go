@@ -76,7 +76,7 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 	}
 	e := audit.Entry{
 		User: who.user.Name, Role: string(who.rights.highestRole()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method),
-		Request: mutation.GetToken(), Refused: err != nil && !mayHaveChanged(err),
+		Request: mutation.GetToken(), Refused: err != nil && !isOutcomeUncertain(err),
 	}
 	if message, ok := req.(proto.Message); ok {
 		e.Resource = audit.ResourceOf(message.ProtoReflect())
@@ -101,7 +101,7 @@ func isAuthError(err error) bool {
 	return errors.Is(err, cairn.ErrUnauthenticated) || errors.Is(err, cairn.ErrDenied)
 }
 
-func mayHaveChanged(err error) bool {
+func isOutcomeUncertain(err error) bool {
 	return errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 

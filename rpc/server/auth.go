@@ -40,12 +40,14 @@ type claim struct {
 	serial       string // serial number of the certificate, in lower-case hex
 	token        cairn.TokenID
 	isVouchedFor bool
-	// role and project are the limits that a front end has set; see Principal.
+	// role and project restrict the user's rights for this call. A front end sets them; see
+	// Principal.
 	role    cairn.UserRole
 	project cairn.ProjectID
 }
 
-// isCertificate reports whether the claim is a user's certificate without further limits.
+// isCertificate reports whether the claim is based on a user's certificate, with no role or project
+// restriction.
 func (c claim) isCertificate() bool { return c.serial != "" && c.role == "" && c.project == "" }
 
 // String returns the caller's name for log lines.
@@ -176,7 +178,7 @@ func (s *Server) verifyClaim(ctx context.Context, who claim) (*fsm.View, error) 
 // given time.
 func (c claim) verify(v *fsm.View, at int64) error {
 	if c.node != "" {
-		return checkNode(v, c.node)
+		return checkNodeMembership(v, c.node)
 	}
 	user := v.User(c.user)
 	switch {
@@ -193,9 +195,9 @@ func (c claim) verify(v *fsm.View, at int64) error {
 	return nil
 }
 
-// checkNode accepts cluster members. It also accepts a node that has consumed its join token but
-// has not yet registered.
-func checkNode(v *fsm.View, id cairn.NodeID) error {
+// checkNodeMembership returns an error unless the node is a cluster member, or has consumed its
+// join token but has not yet registered.
+func checkNodeMembership(v *fsm.View, id cairn.NodeID) error {
 	if v.Node(id) != nil {
 		return nil
 	}

@@ -72,17 +72,17 @@ func TestMethodTableIsComplete(t *testing.T) {
 			continue
 		}
 		if hasKey := methodDescriptor(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.isChange() {
-			t.Errorf("%s: has a Mutation: %v, but is a change in the table: %v", method, hasKey, rule.isChange())
+			t.Errorf("%s: has a Mutation = %v, but isChange() = %v", method, hasKey, rule.isChange())
 		}
 		// These methods change only the caller's own credentials.
 		own := method == pb.UserService_RefreshUser_FullMethodName || strings.Contains(method, "TokenService")
 		if rule.isChange() && !own && roleRank[rule.minRole] <= roleRank[cairn.UserReader] {
-			t.Errorf("%s changes something and is open to readers", method)
+			t.Errorf("%s changes state but readers may call it", method)
 		}
 	}
 	for method := range methods {
 		if !slices.Contains(all, method) {
-			t.Errorf("%s is in the table and not served", method)
+			t.Errorf("%s is in the methods table but is not registered", method)
 		}
 	}
 }
@@ -110,9 +110,9 @@ func callWithEmptyRequest(t *testing.T, conn *grpc.ClientConn, method string) co
 	return status.Code(stream.RecvMsg(response))
 }
 
-// TestAuthorisation calls every method in every role and compares the authorised roles with the
-// golden table.
-func TestAuthorisation(t *testing.T) {
+// TestRolesAuthorisedForEachMethod calls every method in every role and compares the authorised
+// roles with the golden table.
+func TestRolesAuthorisedForEachMethod(t *testing.T) {
 	c := newTestCluster(t, 1)
 	roles := []struct {
 		name string
@@ -175,7 +175,7 @@ func callListTypes(ctx context.Context, conn grpc.ClientConnInterface) error {
 	return errs.FromStatus(err)
 }
 
-func TestAuthentication(t *testing.T) {
+func TestInvalidCertificatesAreRejected(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.mustApply(&fsm.CreateUser{User: cairn.User{Name: "old", Role: cairn.UserReader, Serial: serialOf("old"), ExpiresAt: time.Now().Add(-time.Second).UnixNano()}})
 	for name, test := range map[string]struct {
@@ -211,9 +211,10 @@ func TestAuthentication(t *testing.T) {
 	})
 }
 
-// TestRevocation checks that a deleted user is rejected on an open connection and in a running
-// stream. It also checks that a node never rejects an unknown user without a linearizable read.
-func TestRevocation(t *testing.T) {
+// TestDeletedUserIsRejected checks that a deleted user is rejected on an open connection and in a
+// running stream. It also checks that a node never rejects an unknown user without a linearizable
+// read.
+func TestDeletedUserIsRejected(t *testing.T) {
 	c := newTestCluster(t, 1)
 	bob := c.newUserClient("bob", cairn.UserReader, "")
 	if _, err := bob.Types().ListTypes(t.Context(), &pb.ListTypesRequest{}); err != nil {
@@ -342,7 +343,7 @@ func TestMembersSeeTheirProjectOnly(t *testing.T) {
 	}
 	events, err := ann.Events().ListEvents(ctx, &pb.ListEventsRequest{Id: foreign.GetId()})
 	if err != nil || len(events.GetEvents()) != 0 {
-		t.Errorf("events of a foreign share: %v, %v", events, err)
+		t.Errorf("events of another project's share: %v, %v", events, err)
 	}
 	if all, err := admin.Shares().ListShares(ctx, &pb.ListSharesRequest{Project: "*"}); err != nil || len(all.GetShares()) != 2 {
 		t.Errorf("the administrator's list: %v, %v", all, err)

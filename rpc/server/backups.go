@@ -142,7 +142,7 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 	}
 	plan := cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: req.GetRepository()}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
-	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, plan.Repository)
 		}, command)
@@ -151,7 +151,7 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 	}
 	if !out.isDryRun || share == nil {
 		if share = out.view.Share(cairn.ShareID(out.id)); share == nil {
-			return nil, goneError(cairn.KindShare, out.id)
+			return nil, objectDeletedError(cairn.KindShare, out.id)
 		}
 	}
 	return &pb.PlanBackupsResponse{Plan: backupPlanPB(share, plan)}, nil
@@ -175,7 +175,7 @@ func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {
 	if plan == (cairn.BackupPlan{}) {
 		return nil
 	}
-	return &pb.BackupPlan{Share: requestName(share), Project: string(share.Project), When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
+	return &pb.BackupPlan{Share: qualifiedShareName(share), Project: string(share.Project), When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
 }
 
 // ListBackupPlans returns the backup schedules of shares.

@@ -10,7 +10,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestBackupPlans(t *testing.T) {
+func TestSetAndListBackupSchedules(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, ctx := c.adminClient("n1"), t.Context()
 	for _, name := range []string{"docs", "media"} {
@@ -59,7 +59,7 @@ func TestRestoreRejectsShareInUse(t *testing.T) {
 	c.reconcileReplicas()
 	_, err := api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{Share: "docs", Repository: "offsite", Id: "4bba301e"})
 	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), cairn.RestoreSuffix) {
-		t.Errorf("into a share that is in use: %v", err)
+		t.Errorf("restore into a share that is in use: %v", err)
 	}
 }
 
@@ -89,9 +89,9 @@ func TestBackupTaskIsIdempotent(t *testing.T) {
 	}
 }
 
-// TestRestoreSizes checks that a full share is restored with extra space, unless the quota does not
-// allow that.
-func TestRestoreSizes(t *testing.T) {
+// TestRestoreAddsSpaceWithinQuota checks that a full share is restored with extra space, unless the
+// quota does not allow that.
+func TestRestoreAddsSpaceWithinQuota(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient("n1")
 	restore := func(name, token string, dry bool) (*pb.RestoreBackupResponse, error) {
@@ -115,7 +115,7 @@ func TestRestoreSizes(t *testing.T) {
 	}
 	small := &pb.RestoreBackupRequest{Name: "small", Size: gib / 2, Repository: "offsite", Id: "b1", NoWait: true, Backup: &pb.Backup{Id: "b1", Size: gib, Bytes: gib - 1}}
 	if _, err := api.Backups().RestoreBackup(t.Context(), small); !errors.Is(err, cairn.ErrNoSpace) {
-		t.Errorf("into a share that is too small: %v", err)
+		t.Errorf("restore into a share that is too small: %v", err)
 	}
 	if why, err := api.Cluster().Why(t.Context(), &pb.WhyRequest{Resource: "share/docs"}); err != nil || !strings.Contains(why.GetSummary(), "has been restoring") {
 		t.Errorf("why: %v, %v", why, err)

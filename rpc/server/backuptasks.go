@@ -69,7 +69,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	response := &pb.CreateBackupResponse{Task: taskPB(task)}
 	if b := task.Saved; b.ID != "" {
 		response.Backup = &pb.Backup{
-			Id: b.ID, Repository: task.Repository, Share: requestName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
+			Id: b.ID, Repository: task.Repository, Share: qualifiedShareName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
 			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored,
 		}
 	}
@@ -160,12 +160,12 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	case isVolume:
 		create.Format = string(cairn.FormatBlock)
 	case req.GetSize() == 0:
-		sizes = restoreSizes(size, from.GetBytes())
+		sizes = restoreSizeCandidates(size, from.GetBytes())
 	case size < min(from.GetBytes(), from.GetSize()): // Check here, because not every pool enforces a share's size.
 		return out, cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: needs about %s, which does not fit into %s; choose a larger size: %w",
 			from.GetId(), cairn.FormatSize(from.GetBytes()), cairn.FormatSize(size), cairn.ErrNoSpace), from.GetId())
 	}
-	c, err := newCreation(callerOf(ctx), req.GetProject(), create)
+	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), create)
 	if err != nil {
 		return out, err
 	}
@@ -200,11 +200,11 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	return out, err
 }
 
-// restoreSizes returns the share sizes to try for a restore of files, in order. Writing files takes
-// more space than storing them: file systems reserve space for writes in progress, and restic 0.14
-// fills holes. The second size is the fallback if the first is too small, or exceeds quota or
-// capacity.
-func restoreSizes(size, needed int64) []int64 {
+// restoreSizeCandidates returns the share sizes to try for a restore of files, in order. Writing
+// files takes more space than storing them: file systems reserve space for writes in progress, and
+// restic 0.14 fills holes. The second size is the fallback if the first is too small, or exceeds
+// quota or capacity.
+func restoreSizeCandidates(size, needed int64) []int64 {
 	const mib = 1 << 20
 	data := min(max(size, needed), cairn.MaxSize)
 	larger := min((data+data/8+min(data, 1024*mib))/mib*mib+32*mib, cairn.MaxSize)

@@ -123,39 +123,39 @@ func badRequests(csr []byte) map[string]badRequest {
 	full := &pb.AccessTarget{Share: "full"}
 	snap := &pb.AccessTarget{Share: "full", Snapshot: "new"}
 	return map[string]badRequest{
-		"size 0":                {createShareCall(&pb.CreateShareRequest{Name: "a"}), cairn.ErrInvalid, "more than 0"},
-		"size negative":         {createShareCall(&pb.CreateShareRequest{Name: "a", Size: -1}), cairn.ErrInvalid, "more than 0"},
-		"size smallest":         {createShareCall(&pb.CreateShareRequest{Name: "a", Size: math.MinInt64}), cairn.ErrInvalid, "more than 0"},
-		"size 5 EiB":            {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 5 << 60}), cairn.ErrInvalid, "largest share"},
-		"name empty":            {createShareCall(&pb.CreateShareRequest{Size: gib}), cairn.ErrInvalid, "must not be empty"},
-		"name with slash":       {createShareCall(&pb.CreateShareRequest{Name: "a/b", Size: gib}), cairn.ErrInvalid, "not allowed"},
-		"name dots":             {createShareCall(&pb.CreateShareRequest{Name: "..", Size: gib}), cairn.ErrInvalid, "special meaning"},
-		"name with newline":     {createShareCall(&pb.CreateShareRequest{Name: "a\nb", Size: gib}), cairn.ErrInvalid, "not allowed"},
-		"name of 10 kB":         {createShareCall(&pb.CreateShareRequest{Name: long, Size: gib}), cairn.ErrInvalid, "at most 255"},
-		"name like an ID":       {createShareCall(&pb.CreateShareRequest{Name: testID(1), Size: gib}), cairn.ErrInvalid, "looks like an ID"},
-		"description of 10 kB":  {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Description: long}), cairn.ErrInvalid, "at most 1024"},
-		"metadata value 10 kB":  {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{"k": long}}), cairn.ErrInvalid, "at most 1023"},
-		"metadata key 10 kB":    {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{long: "v"}}), cairn.ErrInvalid, "at most 255"},
-		"metadata key empty":    {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{"": "v"}}), cairn.ErrInvalid, "empty"},
-		"squash over webdav":    {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "webdav", Metadata: map[string]string{"nfs:squash": "all"}}), cairn.ErrNotSupported, "is for shares over nfs"},
-		"metadata 129 keys":     {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: metadataWithKeys(129)}), cairn.ErrInvalid, "at most 128"},
-		"project with slash":    {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Project: "a/b"}), cairn.ErrInvalid, "not allowed"},
-		"project star":          {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Project: "*"}), cairn.ErrInvalid, "not allowed"},
-		"protocol unknown":      {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "afp"}), cairn.ErrInvalid, "webdav or nfs"},
-		"protocol of no pool":   {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "nfs"}), cairn.ErrNotSupported, "webdav"},
-		"type unknown":          {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Type: "gold"}), cairn.ErrNotFound, "gold"},
-		"zone unknown":          {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Zone: "mars"}), cairn.ErrNotSupported, "mars"},
-		"capacity":              {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 95 * gib}), cairn.ErrCapacity, "n1/data"},
-		"quota":                 {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 2 * gib, Project: "small"}), cairn.ErrQuota, "small"},
-		"duplicate, other size": {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 11 * gib}), cairn.ErrExists, "another size"},
-		"duplicate, other type": {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 10 * gib, Type: "plain"}), cairn.ErrExists, "another type"},
+		"size 0":                       {createShareCall(&pb.CreateShareRequest{Name: "a"}), cairn.ErrInvalid, "more than 0"},
+		"size negative":                {createShareCall(&pb.CreateShareRequest{Name: "a", Size: -1}), cairn.ErrInvalid, "more than 0"},
+		"size smallest":                {createShareCall(&pb.CreateShareRequest{Name: "a", Size: math.MinInt64}), cairn.ErrInvalid, "more than 0"},
+		"size 5 EiB":                   {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 5 << 60}), cairn.ErrInvalid, "largest share"},
+		"name empty":                   {createShareCall(&pb.CreateShareRequest{Size: gib}), cairn.ErrInvalid, "must not be empty"},
+		"name with slash":              {createShareCall(&pb.CreateShareRequest{Name: "a/b", Size: gib}), cairn.ErrInvalid, "not allowed"},
+		"name dots":                    {createShareCall(&pb.CreateShareRequest{Name: "..", Size: gib}), cairn.ErrInvalid, "special meaning"},
+		"name with newline":            {createShareCall(&pb.CreateShareRequest{Name: "a\nb", Size: gib}), cairn.ErrInvalid, "not allowed"},
+		"name of 10 kB":                {createShareCall(&pb.CreateShareRequest{Name: long, Size: gib}), cairn.ErrInvalid, "at most 255"},
+		"name like an ID":              {createShareCall(&pb.CreateShareRequest{Name: testID(1), Size: gib}), cairn.ErrInvalid, "looks like an ID"},
+		"description of 10 kB":         {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Description: long}), cairn.ErrInvalid, "at most 1024"},
+		"metadata value 10 kB":         {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{"k": long}}), cairn.ErrInvalid, "at most 1023"},
+		"metadata key 10 kB":           {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{long: "v"}}), cairn.ErrInvalid, "at most 255"},
+		"metadata key empty":           {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: map[string]string{"": "v"}}), cairn.ErrInvalid, "empty"},
+		"squash over webdav":           {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "webdav", Metadata: map[string]string{"nfs:squash": "all"}}), cairn.ErrNotSupported, "is for shares over nfs"},
+		"metadata 129 keys":            {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Metadata: metadataWithKeys(129)}), cairn.ErrInvalid, "at most 128"},
+		"project with slash":           {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Project: "a/b"}), cairn.ErrInvalid, "not allowed"},
+		"project star":                 {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Project: "*"}), cairn.ErrInvalid, "not allowed"},
+		"protocol unknown":             {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "afp"}), cairn.ErrInvalid, "webdav or nfs"},
+		"protocol that no pool serves": {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Protocol: "nfs"}), cairn.ErrNotSupported, "webdav"},
+		"type unknown":                 {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Type: "gold"}), cairn.ErrNotFound, "gold"},
+		"zone unknown":                 {createShareCall(&pb.CreateShareRequest{Name: "a", Size: gib, Zone: "mars"}), cairn.ErrNotSupported, "mars"},
+		"capacity":                     {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 95 * gib}), cairn.ErrCapacity, "n1/data"},
+		"quota":                        {createShareCall(&pb.CreateShareRequest{Name: "a", Size: 2 * gib, Project: "small"}), cairn.ErrQuota, "small"},
+		"duplicate, other size":        {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 11 * gib}), cairn.ErrExists, "another size"},
+		"duplicate, other type":        {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 10 * gib, Type: "plain"}), cairn.ErrExists, "another type"},
 		"duplicate, other metadata": {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 10 * gib, Metadata: map[string]string{"a": "b"}}),
 			cairn.ErrExists, "metadata"},
-		"source is a name": {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: "new"}), cairn.ErrInvalid, "ID of a snapshot"},
-		"two sources":      {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5), SourceShare: "b"}), cairn.ErrInvalid, "both a snapshot and a share"},
-		"copy of nothing":  {createShareCall(&pb.CreateShareRequest{Name: "a", SourceShare: "b"}), cairn.ErrNotFound, "b"},
-		"source unknown":   {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5)}), cairn.ErrNotFound, testID(5)},
-		"token of 129":     {createShareCall(&pb.CreateShareRequest{Mutation: &pb.Mutation{Token: strings.Repeat("t", 129)}, Name: "a", Size: gib}), cairn.ErrInvalid, "at most 128"},
+		"source is a name":        {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: "new"}), cairn.ErrInvalid, "ID of a snapshot"},
+		"two sources":             {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5), SourceShare: "b"}), cairn.ErrInvalid, "both a snapshot and a share"},
+		"copy of a missing share": {createShareCall(&pb.CreateShareRequest{Name: "a", SourceShare: "b"}), cairn.ErrNotFound, "b"},
+		"source unknown":          {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5)}), cairn.ErrNotFound, testID(5)},
+		"token of 129 characters": {createShareCall(&pb.CreateShareRequest{Mutation: &pb.Mutation{Token: strings.Repeat("t", 129)}, Name: "a", Size: gib}), cairn.ErrInvalid, "at most 128"},
 		"get without a name": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{})
 			return err
@@ -164,7 +164,7 @@ func badRequests(csr []byte) map[string]badRequest {
 			_, err := c.Shares().ListShares(ctx, &pb.ListSharesRequest{PageToken: "§"})
 			return err
 		}, cairn.ErrInvalid, "page token"},
-		"objects of no pool": {func(ctx context.Context, c *client.Client) error {
+		"objects of an unknown pool": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Pools().ListPoolObjects(ctx, &pb.ListPoolObjectsRequest{Pool: "n1/none"})
 			return err
 		}, cairn.ErrNotFound, "n1/none"},
@@ -181,50 +181,50 @@ func badRequests(csr []byte) map[string]badRequest {
 		"delete with snapshots":    {deleteShareCall("full"), cairn.ErrInUse, "2 snapshots"},
 		"delete while a task runs": {deleteShareCall("busy"), cairn.ErrBusy, "extend"},
 
-		"extend to less":           {resizeShareCall(9*gib, false), cairn.ErrInvalid, "shrink it"},
-		"extend to the same":       {resizeShareCall(10*gib, false), cairn.ErrInvalid, "larger size"},
-		"shrink to more":           {resizeShareCall(11*gib, true), cairn.ErrInvalid, "extend it"},
-		"shrink to 0":              {resizeShareCall(0, true), cairn.ErrInvalid, "more than 0"},
-		"extend to 5 EiB":          {resizeShareCall(5<<60, false), cairn.ErrInvalid, "largest share"},
-		"extend beyond pool":       {resizeShareCall(200*gib, false), cairn.ErrCapacity, "n1/data"},
-		"revert to an older":       {revertShareCall("full", "old"), cairn.ErrPrecondition, "new"},
-		"revert to nothing":        {revertShareCall("full", "none"), cairn.ErrNotFound, "none"},
-		"revert without name":      {revertShareCall("full", ""), cairn.ErrInvalid, "missing"},
-		"revert while a task runs": {revertShareCall("busy", "s"), cairn.ErrBusy, "extend"},
+		"extend to a smaller size":     {resizeShareCall(9*gib, false), cairn.ErrInvalid, "shrink it"},
+		"extend to the same size":      {resizeShareCall(10*gib, false), cairn.ErrInvalid, "larger size"},
+		"shrink to a larger size":      {resizeShareCall(11*gib, true), cairn.ErrInvalid, "extend it"},
+		"shrink to 0":                  {resizeShareCall(0, true), cairn.ErrInvalid, "more than 0"},
+		"extend to 5 EiB":              {resizeShareCall(5<<60, false), cairn.ErrInvalid, "largest share"},
+		"extend beyond pool":           {resizeShareCall(200*gib, false), cairn.ErrCapacity, "n1/data"},
+		"revert to an older snapshot":  {revertShareCall("full", "old"), cairn.ErrPrecondition, "new"},
+		"revert to a missing snapshot": {revertShareCall("full", "none"), cairn.ErrNotFound, "none"},
+		"revert without name":          {revertShareCall("full", ""), cairn.ErrInvalid, "missing"},
+		"revert while a task runs":     {revertShareCall("busy", "s"), cairn.ErrBusy, "extend"},
 
 		"rename to a name that is taken": {updateShareCall(&pb.UpdateShareRequest{Share: "full", Name: str("bare")}), cairn.ErrExists, "bare"},
 		"rename to a path":               {updateShareCall(&pb.UpdateShareRequest{Share: "full", Name: str("../etc")}), cairn.ErrInvalid, "not allowed"},
 		"too much metadata":              {updateShareCall(&pb.UpdateShareRequest{Share: "full", SetMetadata: metadataWithKeys(129)}), cairn.ErrInvalid, "at most 128"},
 
-		"snapshot name taken":        {createSnapshotCall("full", "new"), cairn.ErrExists, "new"},
-		"snapshot name is path":      {createSnapshotCall("full", "a/b"), cairn.ErrInvalid, "not allowed"},
-		"snapshot while a task runs": {createSnapshotCall("busy", "t"), cairn.ErrBusy, "extend"},
-		"snapshot of a type without": {createSnapshotCall("unsnappable", "s"), cairn.ErrNotSupported, "plain"},
+		"snapshot name taken":                         {createSnapshotCall("full", "new"), cairn.ErrExists, "new"},
+		"snapshot name is path":                       {createSnapshotCall("full", "a/b"), cairn.ErrInvalid, "not allowed"},
+		"snapshot while a task runs":                  {createSnapshotCall("busy", "t"), cairn.ErrBusy, "extend"},
+		"snapshot of a type without snapshot support": {createSnapshotCall("unsnappable", "s"), cairn.ErrNotSupported, "plain"},
 		"snapshot by name alone": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Snapshots().DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Snapshot: "new"})
 			return err
 		}, cairn.ErrInvalid, "share"},
 
-		"invalid CIDR":             {allowAccessCall(full, "ip", "10.0.0.0/33", "rw"), cairn.ErrInvalid, "CIDR"},
-		"CIDR with host bits":      {allowAccessCall(full, "ip", "10.0.0.7/8", "rw"), cairn.ErrInvalid, "10.0.0.0/8"},
-		"client of 10 kB":          {allowAccessCall(full, "ip", long, "rw"), cairn.ErrInvalid, "xxx…"},
-		"client with newline":      {allowAccessCall(full, "ip", "10.0.0.1\n", "rw"), cairn.ErrInvalid, "CIDR"},
-		"access kind":              {allowAccessCall(full, "host", "a", "rw"), cairn.ErrInvalid, "ip, user or cert"},
-		"access level":             {allowAccessCall(full, "ip", "10.0.0.1", "rwx"), cairn.ErrInvalid, "rw or ro"},
-		"access for a user's path": {allowAccessCall(full, "user", "a/b", "rw"), cairn.ErrInvalid, "not allowed"},
-		"access rw to a snapshot":  {allowAccessCall(snap, "ip", "10.0.0.1", "rw"), cairn.ErrInvalid, "only be read"},
-		"access without a target":  {allowAccessCall(nil, "ip", "10.0.0.1", "rw"), cairn.ErrInvalid, "missing"},
+		"invalid CIDR":                        {allowAccessCall(full, "ip", "10.0.0.0/33", "rw"), cairn.ErrInvalid, "CIDR"},
+		"CIDR with host bits":                 {allowAccessCall(full, "ip", "10.0.0.7/8", "rw"), cairn.ErrInvalid, "10.0.0.0/8"},
+		"client of 10 kB":                     {allowAccessCall(full, "ip", long, "rw"), cairn.ErrInvalid, "xxx…"},
+		"client with newline":                 {allowAccessCall(full, "ip", "10.0.0.1\n", "rw"), cairn.ErrInvalid, "CIDR"},
+		"access kind":                         {allowAccessCall(full, "host", "a", "rw"), cairn.ErrInvalid, "ip, user or cert"},
+		"access level":                        {allowAccessCall(full, "ip", "10.0.0.1", "rwx"), cairn.ErrInvalid, "rw or ro"},
+		"access for a user name with a slash": {allowAccessCall(full, "user", "a/b", "rw"), cairn.ErrInvalid, "not allowed"},
+		"access rw to a snapshot":             {allowAccessCall(snap, "ip", "10.0.0.1", "rw"), cairn.ErrInvalid, "only be read"},
+		"access without a target":             {allowAccessCall(nil, "ip", "10.0.0.1", "rw"), cairn.ErrInvalid, "missing"},
 		"set with a rule twice": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Access().SetAccess(ctx, &pb.SetAccessRequest{Target: full, Rules: []*pb.AccessRule{
 				{Kind: "ip", Who: "10.0.0.1", Level: "rw"}, {Kind: "ip", Who: "10.0.0.1/32", Level: "ro"},
 			}})
 			return err
 		}, cairn.ErrInvalid, "twice"},
-		"set of 1025": {func(ctx context.Context, c *client.Client) error {
+		"set 1025 rules": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Access().SetAccess(ctx, &pb.SetAccessRequest{Target: full, Rules: make([]*pb.AccessRule, 1025)})
 			return err
 		}, cairn.ErrInvalid, "at most 1024"},
-		"deny what is not there": {func(ctx context.Context, c *client.Client) error {
+		"deny a missing rule": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Access().DenyAccess(ctx, &pb.DenyAccessRequest{Target: full, Kind: "ip", Who: "10.0.0.9"})
 			return err
 		}, cairn.ErrNotFound, "10.0.0.9"},
@@ -238,7 +238,7 @@ func badRequests(csr []byte) map[string]badRequest {
 			_, err := c.Shares().UnmanageShare(ctx, &pb.UnmanageShareRequest{Share: "full"})
 			return err
 		}, cairn.ErrInUse, "2 snapshots"},
-		"cancel what does not run": {func(ctx context.Context, c *client.Client) error {
+		"cancel without a running task": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Share: "full"})
 			return err
 		}, cairn.ErrPrecondition, "no task"},
@@ -247,7 +247,7 @@ func badRequests(csr []byte) map[string]badRequest {
 		"type with an unknown spec":    {createTypeCall(&pb.ShareType{Name: "t", Specs: map[string]string{"colour": "red"}}), cairn.ErrInvalid, "snapshot_support"},
 		"type with a bad flag":         {createTypeCall(&pb.ShareType{Name: "t", Specs: map[string]string{"snapshot_support": "maybe"}}), cairn.ErrInvalid, "true or false"},
 		"type with a bad value":        {createTypeCall(&pb.ShareType{Name: "t", Specs: map[string]string{"failover": "perhaps"}}), cairn.ErrInvalid, "manual or auto"},
-		"type of no format":            {createTypeCall(&pb.ShareType{Name: "t", Format: "tape"}), cairn.ErrInvalid, "files or block"},
+		"type with an unknown format":  {createTypeCall(&pb.ShareType{Name: "t", Format: "tape"}), cairn.ErrInvalid, "files or block"},
 		"type exists with other specs": {createTypeCall(&pb.ShareType{Name: "plain", Specs: map[string]string{"driver": "zfs"}}), cairn.ErrExists, "plain"},
 		"type in use": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Types().DeleteType(ctx, &pb.DeleteTypeRequest{Name: "plain"})
@@ -257,7 +257,7 @@ func badRequests(csr []byte) map[string]badRequest {
 		"user with a bad role":              {createUserCall(&pb.User{Name: "u", Role: "root"}, 0, csr), cairn.ErrInvalid, "operator"},
 		"member without a project":          {createUserCall(&pb.User{Name: "u", Role: "member"}, 0, csr), cairn.ErrInvalid, "needs a project"},
 		"admin with a project":              {createUserCall(&pb.User{Name: "u", Role: "admin", Project: "p"}, 0, csr), cairn.ErrInvalid, "all projects"},
-		"user without a request":            {createUserCall(&pb.User{Name: "u", Role: "reader"}, 0, nil), cairn.ErrInvalid, "signing request"},
+		"user without a CSR":                {createUserCall(&pb.User{Name: "u", Role: "reader"}, 0, nil), cairn.ErrInvalid, "signing request"},
 		"user for 100 years":                {createUserCall(&pb.User{Name: "u", Role: "reader"}, 36500, csr), cairn.ErrInvalid, "at most 3650"},
 		"user with an overflowing lifetime": {createUserCall(&pb.User{Name: "u", Role: "reader"}, math.MaxInt64, csr), cairn.ErrInvalid, "at most 3650"},
 		"user for -1 days":                  {createUserCall(&pb.User{Name: "u", Role: "reader"}, -1, csr), cairn.ErrInvalid, "at least 1"},
@@ -266,12 +266,12 @@ func badRequests(csr []byte) map[string]badRequest {
 			return err
 		}, cairn.ErrPrecondition, "last administrator"},
 
-		"token for a path":      {createNodeTokenCall("a/b", 0), cairn.ErrInvalid, "not allowed"},
-		"token for a member":    {createNodeTokenCall("n1", 0), cairn.ErrExists, "n1"},
-		"token for a week":      {createNodeTokenCall("n9", 7*86400), cairn.ErrInvalid, "at most 86400"},
-		"token for -1 s":        {createNodeTokenCall("n9", -1), cairn.ErrInvalid, "at least 1"},
-		"quota of no project":   {setQuotaCall("", 1), cairn.ErrInvalid, "must not be empty"},
-		"quota below unlimited": {setQuotaCall("p", -2), cairn.ErrInvalid, "-1"},
+		"join token for a name with a slash": {createNodeTokenCall("a/b", 0), cairn.ErrInvalid, "not allowed"},
+		"join token for an existing node":    {createNodeTokenCall("n1", 0), cairn.ErrExists, "n1"},
+		"token for a week":                   {createNodeTokenCall("n9", 7*86400), cairn.ErrInvalid, "at most 86400"},
+		"token for -1 s":                     {createNodeTokenCall("n9", -1), cairn.ErrInvalid, "at least 1"},
+		"quota without a project":            {setQuotaCall("", 1), cairn.ErrInvalid, "must not be empty"},
+		"quota below unlimited":              {setQuotaCall("p", -2), cairn.ErrInvalid, "-1"},
 		"freeze a malformed pool name": {func(ctx context.Context, c *client.Client) error {
 			_, err := c.Pools().FreezePool(ctx, &pb.FreezePoolRequest{Pool: "data"})
 			return err

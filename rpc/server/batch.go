@@ -12,8 +12,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// maxBatchBytes limits a batch so that its Raft log entry is about as large as the largest other
-// entries.
+// maxBatchBytes limits the size of a CreateShares request, so that its Raft log entry is no larger
+// than those of other large commands.
 const maxBatchBytes = 64 << 10
 
 // CreateShares creates several shares atomically, in one command.
@@ -46,13 +46,14 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 	}
 	for _, c := range batch {
 		format := cmp.Or(c.Share.Format, cairn.FormatFiles)
-		// A replayed request may have skipped planning, which sets the format.
+		// A retry that is answered from its idempotency token may skip planning, which normally
+		// sets the format.
 		if shareType := v.Type(c.Share.Type); shareType != nil {
 			format = shareType.Format
 		}
 		row := v.ShareByName(c.Share.Project, format, c.Share.Name)
 		if row == nil {
-			return nil, goneError(cairn.KindShare, c.Share.Name)
+			return nil, objectDeletedError(cairn.KindShare, c.Share.Name)
 		}
 		part := out
 		part.task = fsm.SubtaskID(out.task, string(row.ID))
@@ -72,7 +73,7 @@ func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err 
 		if item.GetMutation() != nil || item.GetProject() != "" {
 			return nil, batchItemError(i, fmt.Errorf("has a mutation or project of its own; set them for the whole batch: %w", cairn.ErrInvalid))
 		}
-		c, err := newCreation(who, req.GetProject(), item)
+		c, err := parseCreateRequest(who, req.GetProject(), item)
 		if err != nil {
 			return nil, batchItemError(i, err)
 		}

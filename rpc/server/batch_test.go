@@ -29,7 +29,7 @@ func TestBatchSpreadsSharesAndIsIdempotent(t *testing.T) {
 		before := c.machine.View().Digest()
 		response, err := api.Shares().CreateShares(t.Context(), newBatchRequest(9, mutation))
 		if err != nil || changes == (c.machine.View().Digest() == before) {
-			t.Fatalf("%v: %v; want a change: %v", mutation, err, changes)
+			t.Fatalf("%v: error %v; want state changed = %v", mutation, err, changes)
 		}
 		nodes := map[string]int{}
 		for i, one := range response.GetShares() {
@@ -45,12 +45,12 @@ func TestBatchSpreadsSharesAndIsIdempotent(t *testing.T) {
 		return ids
 	}
 	create(&pb.Mutation{DryRun: true}, false)
-	first := create(withToken("t1"), true)
+	first := create(newMutation("t1"), true)
 	c.mustApply(&fsm.UpdateShare{ID: cairn.ShareID(first[1]), SetMetadata: map[string]string{"differs": "now"}})
-	if again := create(withToken("t1"), false); !slices.Equal(again, first) {
+	if again := create(newMutation("t1"), false); !slices.Equal(again, first) {
 		t.Errorf("the retry returned %v, want %v", again, first)
 	}
-	if _, err := api.Shares().CreateShares(t.Context(), newBatchRequest(1, withToken("t1"))); !errors.Is(err, cairn.ErrInvalid) {
+	if _, err := api.Shares().CreateShares(t.Context(), newBatchRequest(1, newMutation("t1"))); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("another batch with the same token: %v", err)
 	}
 }
@@ -74,7 +74,7 @@ func TestBatchIsRejectedAtomically(t *testing.T) {
 		"quota":               {4, nil, cairn.ErrQuota, "shares[3]"},
 		"bad name":            {3, func(r *request) { r.Shares[2].Name = "a/b" }, cairn.ErrInvalid, "shares[2]"},
 		"one name, two sizes": {2, func(r *request) { r.Shares[1].Name, r.Shares[1].Size = "home-0", 2*gib }, cairn.ErrExists, "shares[1]"},
-		"dry run of a part":   {2, func(r *request) { r.Shares[1].Mutation = &pb.Mutation{DryRun: true} }, cairn.ErrInvalid, "whole batch"},
+		"dry run on one item": {2, func(r *request) { r.Shares[1].Mutation = &pb.Mutation{DryRun: true} }, cairn.ErrInvalid, "whole batch"},
 		"another project":     {2, func(r *request) { r.Project = "shop" }, cairn.ErrDenied, "shop"},
 		"service address":     {2, func(r *request) { r.Shares[1].ServiceAddress = "10.0.0.9/24" }, cairn.ErrDenied, "shares[1]"},
 	} {

@@ -51,12 +51,13 @@ type change struct {
 	// build creates the command from a linearizable view. It resolves the names in the request and
 	// places new replicas.
 	build func(v *fsm.View) (fsm.Command, error)
-	// replay creates the same request's command for the object with the given ID. It is used when
-	// build fails for a retry, possibly only because the first attempt succeeded: the share is
-	// already deleted, has its new name, or took the last free space.
+	// replay rebuilds the request's command for the object with the given ID. It is used when build
+	// fails for a retried request. build can fail merely because the first attempt succeeded: the
+	// share is already deleted, has its new name, or took the last free space.
 	replay func(id string) fsm.Command
-	// buildLocal, if set, is tried before build, on the node's possibly stale local state. It must
-	// decide only what package fsm checks again, and fail otherwise.
+	// buildLocal, if set, is tried before build, on the node's possibly stale local state. It may
+	// rely only on facts that the state machine validates again, and must return an error if it
+	// needs others.
 	buildLocal func(v *fsm.View) (fsm.Command, error)
 }
 
@@ -113,10 +114,10 @@ func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
 		return nil
 	}
 	if g := v.Group(cairn.GroupID(result.ID)); g != nil && !c.canSee(g.Project) {
-		return goneError(cairn.KindGroup, result.ID)
+		return objectDeletedError(cairn.KindGroup, result.ID)
 	}
 	if groupSnap := v.GroupSnapshot(cairn.GroupSnapshotID(result.ID)); groupSnap != nil && !c.canSee(groupSnap.Project) {
-		return goneError(cairn.KindGroupSnapshot, result.ID)
+		return objectDeletedError(cairn.KindGroupSnapshot, result.ID)
 	}
 	kind, share := cairn.KindShare, cairn.ShareID(result.ID)
 	if snap := v.Snapshot(cairn.SnapshotID(result.ID)); snap != nil {
@@ -127,7 +128,7 @@ func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
 		kind, share = cairn.KindReplica, replica.Share
 	}
 	if row := v.Share(share); row != nil && !c.canSee(row.Project) {
-		return goneError(kind, result.ID)
+		return objectDeletedError(kind, result.ID)
 	}
 	return nil
 }
@@ -200,7 +201,8 @@ func newID() string { return uuid.Must(uuid.NewV7()).String() }
 // isID reports whether text has the form of an ID. Names may not have that form.
 func isID(text string) bool { return len(text) == 36 && uuid.Validate(text) == nil }
 
-// goneError reports that a change succeeded, but that its object no longer exists.
-func goneError(kind cairn.Kind, id string) error {
+// objectDeletedError returns the error for a change that succeeded, but whose object no longer
+// exists.
+func objectDeletedError(kind cairn.Kind, id string) error {
 	return fmt.Errorf("%s %s: the request was carried out, but the object no longer exists: %w", kind, id, cairn.ErrNotFound)
 }

@@ -23,7 +23,7 @@ const healthReadTimeout = 5 * time.Second
 // GetHealth returns the health of the cluster or a project, with the conditions that cause it.
 func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest) (*pb.GetHealthResponse, error) {
 	who := callerOf(ctx)
-	project := who.onlyProject()
+	project := who.soleVisibleProject()
 	if requested := req.GetProject(); requested != "" && requested != allProjects {
 		var err error
 		if project, err = who.resolveProject(requested); err != nil {
@@ -127,15 +127,15 @@ func conditionsPB(conditions []cairn.Condition) (out []*pb.Condition) {
 	for _, c := range conditions {
 		out = append(out, &pb.Condition{
 			Resource: c.Resource.String(), Id: c.Resource.ID, Project: string(c.Project), Health: string(c.Health), Reason: string(c.Reason),
-			Message: c.Message, Since: formatTimestamp(c.Since), LastSuccess: formatTimestamp(c.LastSuccess), NextStep: nextStep(c),
+			Message: c.Message, Since: formatTimestamp(c.Since), LastSuccess: formatTimestamp(c.LastSuccess), NextStep: remediationAdvice(c),
 		})
 	}
 	return out
 }
 
-// nextStep returns advice for an operator about a condition. All commands in the advice are
-// read-only.
-func nextStep(c cairn.Condition) string {
+// remediationAdvice returns advice for an operator about a condition. All commands in the advice
+// are read-only.
+func remediationAdvice(c cairn.Condition) string {
 	target := c.Resource.String()
 	if c.Project != "" {
 		target += " --project " + string(c.Project)
@@ -190,7 +190,7 @@ func (q *explainer) addConditions(f *facts, conditions []cairn.Condition) {
 		if c.LastSuccess != 0 {
 			text += "; last successful run " + q.formatAge(c.LastSuccess) + " ago"
 		}
-		f.add("health", "%s", text)
+		f.addLine("health", "%s", text)
 	}
 }
 

@@ -30,13 +30,13 @@ func TestGetHealth(t *testing.T) {
 		want    []string        // overall health, then the resource and reason of each condition
 		err     error
 	}{
-		"healthy":            {arrange: func(*whyFixture) {}, want: []string{"healthy"}},
-		"failing backup":     {arrange: backupFails, want: []string{"at_risk", "share/backups backup_failing"}},
-		"of the own project": {arrange: backupFails, bound: "default", want: []string{"at_risk", "share/backups backup_failing"}},
-		"of another project": {arrange: backupFails, bound: "web", want: []string{"healthy"}},
-		"one project":        {arrange: backupFails, project: "web", want: []string{"healthy"}},
-		"a foreign project":  {arrange: backupFails, bound: "web", project: "default", err: cairn.ErrDenied},
-		"a voter is down":    {arrange: down("n2"), want: []string{"at_risk", "node/n2 node_down", "cluster/test quorum_at_risk"}},
+		"healthy":                            {arrange: func(*whyFixture) {}, want: []string{"healthy"}},
+		"failing backup":                     {arrange: backupFails, want: []string{"at_risk", "share/backups backup_failing"}},
+		"backup fails in the user's project": {arrange: backupFails, bound: "default", want: []string{"at_risk", "share/backups backup_failing"}},
+		"backup fails in another project":    {arrange: backupFails, bound: "web", want: []string{"healthy"}},
+		"one project":                        {arrange: backupFails, project: "web", want: []string{"healthy"}},
+		"request for another project":        {arrange: backupFails, bound: "web", project: "default", err: cairn.ErrDenied},
+		"a voter is down":                    {arrange: down("n2"), want: []string{"at_risk", "node/n2 node_down", "cluster/test quorum_at_risk"}},
 		"members see no nodes": {
 			arrange: down("n2"), bound: "default", want: []string{"healthy"},
 		},

@@ -42,8 +42,8 @@ func newConnection(rule *cairn.AccessRule, secret string, active *cairn.Replica)
 	return c
 }
 
-// qosSpecs returns the rate limits that hosts must enforce themselves, in the form that Nova
-// expects: byte values have no unit.
+// qosSpecs returns the rate limits that hosts must enforce themselves, in the form that OpenStack
+// Nova expects: byte values have no unit.
 func qosSpecs(t *cairn.ShareType) map[string]string {
 	specs, rate := make(map[string]string), cairn.RateOf(t.Specs, cairn.ConsumerFrontEnd)
 	for key, limit := range map[string]int64{cairn.SpecOperations: rate.Operations, cairn.SpecBytes: rate.Bytes} {

@@ -35,7 +35,7 @@ func TestConnectionInfoUsesCinderNames(t *testing.T) {
 			"target_portals": ["10.0.0.1:3260", "[fd00::1]:3260"], "target_iqns": ["iqn.x:v1", "iqn.x:v1"], "target_luns": [1, 1],
 			"auth_method": "CHAP", "auth_username": "a1", "auth_password": "` + chap.Password + `",
 			"target_auth_username": "target-a1", "target_auth_password": "` + chap.TargetPassword + `"}}`},
-		{"iscsi, only to read", cairn.AccessRO, overISCSI, "iscsi://a1%" + chap.Password + "@10.0.0.1:3260/iqn.x:v1.ro/1", `{
+		{"iscsi, read-only", cairn.AccessRO, overISCSI, "iscsi://a1%" + chap.Password + "@10.0.0.1:3260/iqn.x:v1.ro/1", `{
 			"driver_volume_type": "iscsi", "data": {"volume_id": "v1", "access_mode": "ro", "discard": true, "target_discovered": false,
 			"target_portal": "10.0.0.1:3260", "target_iqn": "iqn.x:v1.ro", "target_lun": 1,
 			"target_portals": ["10.0.0.1:3260"], "target_iqns": ["iqn.x:v1.ro"], "target_luns": [1],

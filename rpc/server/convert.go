@@ -46,7 +46,7 @@ func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: formatTimestamp(s.CreatedAt),
 	}
 	if s.CopyOf != "" {
-		out.SourceSnapshot = "" // The temporary snapshot of a copy is hidden from users.
+		out.SourceSnapshot = "" // Copying a share uses a temporary source snapshot, which is hidden from users.
 	}
 	out.Health, out.Conditions = healthPB(v.ShareConditions(s))
 	out.OfferedUntil = formatTimestamp(s.Offer.Until)
@@ -71,8 +71,8 @@ func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	return out
 }
 
-// maxRelayNodes limits how many nodes a share's locations list besides the active replica's node.
-// It is enough to survive the loss of several.
+// maxRelayNodes limits how many proxy nodes a share's export locations list, besides the active
+// replica's node. Seven are enough to survive the loss of several nodes.
 const maxRelayNodes = 7
 
 // relayNodes are the nodes that responses advertise as alternative endpoints, because they proxy
@@ -84,7 +84,7 @@ func findRelayNodes(v *fsm.View) (d relayNodes) {
 		if node.State == cairn.NodeUp && node.HTTPAddress != "" {
 			d = append(d, node)
 		}
-		if len(d) > maxRelayNodes { // Collect one extra node, because one may be the share's own.
+		if len(d) > maxRelayNodes { // Collect one extra node, because the share's own node is skipped later.
 			break
 		}
 	}
@@ -117,7 +117,7 @@ func (d relayNodes) relayedLocations(node cairn.NodeID, protocol cairn.Protocol,
 func storedSharePB(v *fsm.View, id string) (*pb.Share, error) {
 	s := v.Share(cairn.ShareID(id))
 	if s == nil || s.Bin.Closed {
-		return nil, goneError(cairn.KindShare, id)
+		return nil, objectDeletedError(cairn.KindShare, id)
 	}
 	return sharePB(v, s, v.Task(s.ID)), nil
 }
@@ -157,7 +157,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 		out.GroupSnapshot = v.GroupSnapshotRef(groupSnap).Name
 	}
 	if share := v.Share(s.Share); share != nil {
-		out.ShareName = requestName(share)
+		out.ShareName = qualifiedShareName(share)
 		for instance := range v.InstancesOf(s.ID) {
 			if instance.Replica == share.Active || s.Diverged {
 				out.Locations = locationsPB(instance.Locations)
@@ -262,7 +262,7 @@ func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 	return &pb.Quota{
 		Project: string(q.Project), Limits: amountsPB(q.Limits), Usage: amountsPB(fsm.ShareQuotaUsage(usage, q)), VolumeUsage: amountsPB(usage.Volumes),
 		VolumeLimits: &pb.VolumeLimits{
-			Volumes: ownLimitPB(own.Volumes), Bytes: ownLimitPB(own.Bytes), Snapshots: ownLimitPB(own.Snapshots), SnapshotBytes: ownLimitPB(own.SnapshotBytes),
+			Volumes: optionalLimitPB(own.Volumes), Bytes: optionalLimitPB(own.Bytes), Snapshots: optionalLimitPB(own.Snapshots), SnapshotBytes: optionalLimitPB(own.SnapshotBytes),
 		},
 		FootprintLimits: footprintPB(fsm.MaxFootprint(q)), Footprint: footprintPB(v.Footprint(q.Project)),
 	}
@@ -272,7 +272,7 @@ func footprintPB(f fsm.Footprint) *pb.Footprint {
 	return &pb.Footprint{Records: f.Records, MetadataBytes: f.MetadataBytes}
 }
 
-func ownLimitPB(l cairn.OwnLimit) *int64 {
+func optionalLimitPB(l cairn.OwnLimit) *int64 {
 	if n, own := l.Get(); own {
 		return &n
 	}

@@ -25,10 +25,10 @@ func TestLocationsMatchCurrentRole(t *testing.T) {
 	} {
 		row := &cairn.Replica{Role: tc.role, Have: cairn.ReplicaHave{Locations: []cairn.ExportLocation{tc.have}}}
 		if got := slices.Contains(standbyLocations(row), tc.have); got != tc.reads {
-			t.Errorf("%s: to be read at %v", tc.name, standbyLocations(row))
+			t.Errorf("%s: standbyLocations() = %v", tc.name, standbyLocations(row))
 		}
 		if got := tc.role == cairn.RoleActive && slices.Contains(activeLocations(row), tc.have); got != tc.reaches {
-			t.Errorf("%s: to be reached at %v", tc.name, activeLocations(row))
+			t.Errorf("%s: activeLocations() = %v", tc.name, activeLocations(row))
 		}
 		if row.Have.Locations[0] != tc.have {
 			t.Errorf("%s: the row was changed", tc.name)

@@ -20,7 +20,7 @@ type creation struct {
 
 // CreateShare places and creates a share or volume.
 func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
-	c, err := newCreation(callerOf(ctx), req.GetProject(), req)
+	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), req)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareReque
 	return s.newCreateResponse(c, out, share), nil
 }
 
-func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
+func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
 	c := &creation{caller: who, Creation: placement.Creation{
 		Source: req.GetSourceSnapshot(), CopyOf: req.GetSourceShare(), Cut: cairn.SnapshotID(newID()),
 		Zone: req.GetZone(), Near: req.GetNear(), Far: req.GetApartFrom(), Replicas: max(1, int(req.GetReplicas())),

@@ -102,7 +102,8 @@ func (c *caller) findDeletedShare(v *fsm.View, text, project string) (*cairn.Sha
 }
 
 func findDeletedByName(v *fsm.View, project cairn.ProjectID, kind cairn.Kind, name string) *cairn.Share {
-	// The first release created shares of block format that are not volumes, so try both formats.
+	// The first release created block-format shares that are not volumes, so look up the name in
+	// both formats.
 	for _, format := range []cairn.Format{cairn.FormatFiles, cairn.FormatBlock} {
 		if s := v.DeletedByName(project, format, name); s != nil && s.Ref().Kind == kind {
 			return s

@@ -58,6 +58,6 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 	if len(blocked) > 0 {
 		return fmt.Errorf("%s: cannot move: no replica can take over: %s", share.Ref(), strings.Join(blocked, ", "))
 	}
-	_, _, err := s.placeMove(v, share, active, "")
+	_, _, err := s.chooseMoveTarget(v, share, active, "")
 	return err
 }

@@ -51,27 +51,27 @@ func TestShareEventHistory(t *testing.T) {
 	bob := c.newUserClient("bob", cairn.UserMember, "default")
 	response, err := bob.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource})
 	if err != nil || response.GetEvents()[0].GetUser() != "admin" || response.GetEvents()[0].GetAddress() != "" {
-		t.Errorf("a member of the project sees %v, %v; want who it was, without the address", response, err)
+		t.Errorf("a member of the project sees %v, %v; want the user name without the address", response, err)
 	}
 	first, err := followEvents(t, api, &pb.FollowEventsRequest{Resource: resource, After: 5}).Recv()
 	if err != nil || first.GetEvent().GetResource() != "share/docs" {
-		t.Errorf("followed: %v, %v", first, err)
+		t.Errorf("first streamed event: %v, %v", first, err)
 	}
 	if _, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs", Now: true}); err != nil {
 		t.Fatal(err)
 	}
 	c.reconcileReplicas()
 	if c.machine.View().ShareByName("default", cairn.FormatFiles, "docs") != nil {
-		t.Fatal("the share is still there")
+		t.Fatal("the share still exists")
 	}
 	got, again := history()
 	if want = append(want, "share.deleting admin 127.0.0.1 grpc", "share.deleted   "); !slices.Equal(got, want) || again != resource {
-		t.Errorf("after the share: %s\ngot  %q\nwant %q", again, got, want)
+		t.Errorf("after deleting the share: %s\ngot  %q\nwant %q", again, got, want)
 	}
 	if _, err := ann.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: "share/docs"}); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("of another project: %v", err)
+		t.Errorf("events of another project: %v", err)
 	}
 	if response, err := ann.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource}); err != nil || len(response.GetEvents()) > 0 {
-		t.Errorf("of another project, by ID: %v, %v", response, err)
+		t.Errorf("events of another project, by ID: %v, %v", response, err)
 	}
 }

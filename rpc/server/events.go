@@ -33,7 +33,7 @@ type eventFilter struct {
 // needs no project.
 func (c *caller) newEventFilter(project, id string) (eventFilter, error) {
 	if id != "" && project == "" {
-		return eventFilter{project: c.onlyProject(), visible: c.visible, id: id}, nil
+		return eventFilter{project: c.soleVisibleProject(), visible: c.visible, id: id}, nil
 	}
 	in, err := c.resolveFilteredListProject(project)
 	return eventFilter{project: in, visible: c.visible, id: id}, err
@@ -60,7 +60,7 @@ func (c *caller) newResourceFilter(v *fsm.View, resource, project string) (event
 	if kind == "" || name == "" {
 		return eventFilter{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", quoted(resource), cairn.ErrInvalid)
 	}
-	history := eventFilter{project: c.onlyProject(), visible: c.visible, includeChildren: true}
+	history := eventFilter{project: c.soleVisibleProject(), visible: c.visible, includeChildren: true}
 	if isID(name) {
 		history.id = strings.ToLower(name)
 		return history, nil
@@ -130,8 +130,8 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	}
 	want.since = since
 	response.CompleteAfter = v.EventHorizon(want.project)
-	// A list of all projects has gaps, because events expire per project. Its next page may
-	// therefore start before the oldest complete position (the horizon).
+	// Events expire per project, so a list across all projects has gaps in its sequence numbers.
+	// Its next page may therefore start in a range from which some events were already discarded.
 	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
 		if err := want.checkRetained(v, req.GetAfter()); err != nil {
 			return nil, err

@@ -18,7 +18,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// generateEvents creates n events by freezing and thawing pool n1/data.
+// generateEvents creates n events by freezing and unfreezing pool n1/data.
 func (c *testCluster) generateEvents(n int) {
 	pool := cairn.MakePoolID(c.nodeByName("n1").id, "data")
 	frozen := c.machine.View().Pool(pool).Frozen
@@ -97,11 +97,11 @@ func TestFollowEventsAppliesFilters(t *testing.T) {
 		req  *pb.FollowEventsRequest
 		want string
 	}{
-		"one share":           {api, &pb.FollowEventsRequest{Id: share.GetId()}, "share.creating share.created"},
-		"a share of a member": {ann, &pb.FollowEventsRequest{Id: mine.GetId()}, "share.creating share.created"},
-		"one of another":      {ann, &pb.FollowEventsRequest{Id: share.GetId()}, ""},
-		"member's project":    {ann, &pb.FollowEventsRequest{}, "user.created share.creating share.created"},
-		"the default project": {api, &pb.FollowEventsRequest{}, "share.creating share.created"},
+		"one share":                  {api, &pb.FollowEventsRequest{Id: share.GetId()}, "share.creating share.created"},
+		"a share of a member":        {ann, &pb.FollowEventsRequest{Id: mine.GetId()}, "share.creating share.created"},
+		"a share of another project": {ann, &pb.FollowEventsRequest{Id: share.GetId()}, ""},
+		"member's project":           {ann, &pb.FollowEventsRequest{}, "user.created share.creating share.created"},
+		"the default project":        {api, &pb.FollowEventsRequest{}, "share.creating share.created"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var kinds []string
@@ -161,7 +161,7 @@ func TestResumeAfterDiscardedEventsFails(t *testing.T) {
 		after = list.GetEvents()[len(list.GetEvents())-1].GetSeq()
 	}
 	if newest := c.machine.View().LastEvent(); seqs != newest-first+1 {
-		t.Errorf("pages hold %d events of %d", seqs, newest-first+1)
+		t.Errorf("pages contain %d events, want %d", seqs, newest-first+1)
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// explainer builds the response of Why. Explanations are a pure function of its fields: a state,
-// the time, and the nodes' reports.
+// explainer builds the response of the Why RPC. Explanations are a pure function of its fields: a
+// state, the time, and the nodes' reports.
 type explainer struct {
 	view   *fsm.View
 	now    time.Time
@@ -42,38 +42,38 @@ func (q *explainer) explain(about subject) *pb.WhyResponse {
 // facts collects the detail lines of an explanation.
 type facts []*pb.WhyLine
 
-func (f *facts) add(topic, format string, args ...any) {
+func (f *facts) addLine(topic, format string, args ...any) {
 	*f = append(*f, &pb.WhyLine{Topic: topic, Text: fmt.Sprintf(format, args...)})
 }
 
 func (f *facts) addFault(topic string, q *explainer, fault cairn.Fault) {
 	if !fault.Healthy() {
-		f.add(topic, "%s for %s: %s", fault.Code, q.formatAge(fault.At), fault.Message)
+		f.addLine(topic, "%s for %s: %s", fault.Code, q.formatAge(fault.At), fault.Message)
 	}
 }
 
 func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
-	f.add("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
+	f.addLine("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
 	q.addConditions(&f, q.view.ShareConditions(s))
 	f.addFault("fault", q, s.Fault)
 	if task != nil {
-		f.add("task", "%s", q.describeTask(task))
+		f.addLine("task", "%s", q.describeTask(task))
 	}
-	move := q.addMove(&f, s)
+	move := q.explainMove(&f, s)
 	q.addReplicas(&f, s)
-	q.addNetworkFence(&f, s)
-	q.addAttachments(&f, s)
+	q.explainNetworkFence(&f, s)
+	q.explainAttachments(&f, s)
 	pending := q.pendingChanges(s)
-	if reason := q.addFailover(&f, s); reason != "" {
+	if reason := q.explainFailover(&f, s); reason != "" {
 		return &pb.WhyResponse{Summary: fmt.Sprintf("%s %s waits for a failover: %s", s.Ref().Kind, s.Name, reason), Lines: f}
 	}
 	for _, w := range pending {
-		f.add("waiting", "%s", w)
+		f.addLine("waiting", "%s", w)
 	}
 	if s.Status == cairn.StatusAvailable && s.Format == cairn.FormatFiles && len(slices.Collect(q.view.RulesOf(s.ID, ""))) == 0 {
-		f.add("access", "no client has access, because there are no access rules; see: cairn access allow --help")
+		f.addLine("access", "no client has access, because there are no access rules; see: cairn access allow --help")
 	}
 	summary := q.shareSummary(s, task, active, pending)
 	if move != "" && !task.Running() && s.Fault.Healthy() {
@@ -200,34 +200,34 @@ func (q *explainer) addReplicas(f *facts, s *cairn.Share) {
 }
 
 func (q *explainer) addReplica(f *facts, r *cairn.Replica) {
-	f.add("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
+	f.addLine("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
 	f.addFault("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
-		f.add("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
+		f.addLine("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
 	}
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
-		f.add("node", "%s", q.describeProgress(r))
+		f.addLine("node", "%s", q.describeProgress(r))
 		return
 	}
 	if lag := q.describeLag(r); lag != "" {
-		f.add("replication", "%s", lag)
+		f.addLine("replication", "%s", lag)
 	}
 	if state := q.sync[r.ID]; state != nil && state.LeftOut != "" {
-		f.add("left out", "the standby on node %s lacks %s", nodeName(q.view, r.Node), state.LeftOut)
+		f.addLine("left out", "the standby on node %s lacks %s", nodeName(q.view, r.Node), state.LeftOut)
 	}
 	l := q.actors[r.ID]
 	switch a := l.status; {
 	case l.err != nil:
-		f.add("node", "%s does not respond: %v", nodeName(q.view, r.Node), l.err)
+		f.addLine("node", "%s does not respond: %v", nodeName(q.view, r.Node), l.err)
 	default:
 		if a.Step != "" && !a.Since.IsZero() {
-			f.add("step", "%s (for %s)", a.Step, q.formatElapsed(a.Since))
+			f.addLine("step", "%s (for %s)", a.Step, q.formatElapsed(a.Since))
 		}
 		if a.LastError != "" {
-			f.add("last error", "%s (%s in a row)", a.LastError, pluralize(a.Attempts, "failure"))
+			f.addLine("last error", "%s (%s in a row)", a.LastError, pluralize(a.Attempts, "failure"))
 		}
 		if !a.Next.IsZero() {
-			f.add("next attempt", "%s", q.formatTimeUntil(a.Next))
+			f.addLine("next attempt", "%s", q.formatTimeUntil(a.Next))
 		}
 	}
 }
@@ -270,7 +270,7 @@ func (q *explainer) describeProgress(r *cairn.Replica) string {
 func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 	var f facts
 	if s := q.view.Share(r.Share); s != nil {
-		f.add("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
+		f.addLine("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
 	}
 	q.addReplica(&f, r)
 	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeProgress(r), Lines: f}
@@ -278,11 +278,11 @@ func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 
 func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	var f facts
-	f.add("status", "%s", s.Status)
+	f.addLine("status", "%s", s.Status)
 	f.addFault("fault", q, s.Fault)
 	for i := range q.view.InstancesOf(s.ID) {
 		if r := q.view.Replica(i.Replica); r != nil {
-			f.add("instance", "in pool %s: desired state %s, observed state %s", poolName(q.view, r.Pool), i.Want, i.Have)
+			f.addLine("instance", "in pool %s: desired state %s, observed state %s", poolName(q.view, r.Pool), i.Want, i.Have)
 			f.addFault("instance fault", q, i.Fault)
 		}
 	}
@@ -291,9 +291,9 @@ func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	if share == nil {
 		return &pb.WhyResponse{Summary: summary, Lines: f}
 	}
-	f.add("share", "%s, %s", share.Name, share.Status)
+	f.addLine("share", "%s, %s", share.Name, share.Status)
 	if task := q.view.Task(share.ID); task.Running() {
-		f.add("task", "%s", q.describeTask(task))
+		f.addLine("task", "%s", q.describeTask(task))
 	}
 	q.addReplicas(&f, share)
 	progress := q.describeProgress(q.view.Replica(share.Active))
@@ -313,12 +313,12 @@ func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	var f facts
 	state := q.raft.nodeState(n)
-	f.add("state", "%s", state)
+	f.addLine("state", "%s", state)
 	conditions := q.view.NodeConditions(q.raft.withCurrentState(n))
 	q.addConditions(&f, conditions)
-	f.add("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
+	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
 	if n.Draining {
-		f.add("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
+		f.addLine("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
 	}
 	for p := range q.view.PoolsOf(n.ID) {
 		f.addFault("pool "+p.Name, q, p.Fault)
@@ -330,7 +330,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 		}
 	}
 	if len(served) > 0 {
-		f.add("serves", "%s", joinTruncated(served))
+		f.addLine("serves", "%s", joinTruncated(served))
 	}
 	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
 	switch {
@@ -349,7 +349,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	var f facts
 	remaining := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
-	f.add("capacity", "%s of %s can still be provisioned", cairn.FormatSize(remaining), cairn.FormatSize(p.Provisionable()))
+	f.addLine("capacity", "%s of %s can still be provisioned", cairn.FormatSize(remaining), cairn.FormatSize(p.Provisionable()))
 	conditions := q.view.PoolConditions(p)
 	q.addConditions(&f, conditions)
 	f.addFault("fault", q, p.Fault)

@@ -27,10 +27,10 @@ func unreachableActiveReplica(v *fsm.View, s *cairn.Share) *cairn.Replica {
 	return nil
 }
 
-// addFailover explains a share that is waiting for a failover: the policy, the candidates and their
-// lag, and how an operator can force it and at what loss. It returns the reason for the summary, or
-// "" if the share is not waiting.
-func (q *explainer) addFailover(f *facts, s *cairn.Share) string {
+// explainFailover adds the details of a share that is waiting for a failover: the policy, the
+// candidates and their lag, and how an operator can force it and at what loss. It returns the
+// reason for the summary, or "" if the share is not waiting.
+func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 	active, shareType := unreachableActiveReplica(q.view, s), q.view.Type(s.Type)
 	if active == nil || shareType == nil {
 		return ""
@@ -38,15 +38,15 @@ func (q *explainer) addFailover(f *facts, s *cairn.Share) string {
 	reason := q.failoverWait
 	switch {
 	case shareType.Failover != cairn.FailoverAuto:
-		f.add("policy", "type %s leaves failover to an operator", shareType.Name)
+		f.addLine("policy", "type %s leaves failover to an operator", shareType.Name)
 		reason = "its type requires a manual failover"
 	case shareType.MaxRPO > 0:
-		f.add("policy", "with type %s the most up-to-date in_sync replica takes over, unless more than %s of writes would be lost", shareType.Name, time.Duration(shareType.MaxRPO))
+		f.addLine("policy", "with type %s the most up-to-date in_sync replica takes over, unless more than %s of writes would be lost", shareType.Name, time.Duration(shareType.MaxRPO))
 	default:
-		f.add("policy", "with type %s the most up-to-date in_sync replica takes over", shareType.Name)
+		f.addLine("policy", "with type %s the most up-to-date in_sync replica takes over", shareType.Name)
 	}
 	if q.failoverWait != "" && shareType.Failover == cairn.FailoverAuto {
-		f.add("failover", "%s", q.failoverWait)
+		f.addLine("failover", "%s", q.failoverWait)
 	}
 	forceTarget, ready := "", false
 	for r := range q.view.ReplicasOf(s.ID) {
@@ -54,17 +54,17 @@ func (q *explainer) addFailover(f *facts, s *cairn.Share) string {
 			continue
 		}
 		text, canForce := q.describeCandidate(r, active)
-		f.add("candidate", "%s", text)
+		f.addLine("candidate", "%s", text)
 		if canForce && forceTarget == "" {
 			forceTarget = nodeName(q.view, r.Node)
 		}
 		ready = ready || canForce && r.State == cairn.ReplicaInSync
 	}
 	if forceTarget == "" {
-		f.add("operator", "no replica can take over, even with --force; bring back %s, or the node of another replica", describeOutage(q.view, active))
+		f.addLine("operator", "no replica can take over, even with --force; bring back %s, or the node of another replica", describeOutage(q.view, active))
 	} else {
-		f.add("operator", "to force a failover: `cairn share promote %s --project %s --to %s --force`; node %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
-			requestName(s), s.Project, forceTarget, nodeName(q.view, active.Node), requestName(s), s.Project)
+		f.addLine("operator", "to force a failover: `cairn share promote %s --project %s --to %s --force`; node %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
+			qualifiedShareName(s), s.Project, forceTarget, nodeName(q.view, active.Node), qualifiedShareName(s), s.Project)
 	}
 	switch {
 	case reason != "":

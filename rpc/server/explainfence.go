@@ -7,26 +7,27 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// addNetworkFence explains the packet filter fence and the service address of a share. It applies
-// only to shares with automatic failover whose file server runs outside Cairn's process.
-func (q *explainer) addNetworkFence(f *facts, s *cairn.Share) {
+// explainNetworkFence adds the packet filter fence and the service address of a share to an
+// explanation. It applies only to shares with automatic failover whose file server runs outside
+// Cairn's process.
+func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	shareType, address := q.view.Type(s.Type), q.view.ServiceAddress(s.ID)
 	active := q.view.Replica(s.Active)
 	if shareType == nil || !shareType.NeedsNetworkFence(s.Protocol) || active == nil {
 		return
 	}
-	f.add("fence", "the packet filter of node %s admits clients only while the node holds a lease; on the node: nft list table inet cairn_%s", nodeName(q.view, active.Node), s.Protocol)
+	f.addLine("fence", "the packet filter of node %s admits clients only while the node holds a lease; on the node: nft list table inet cairn_%s", nodeName(q.view, active.Node), s.Protocol)
 	for r := range q.view.ReplicasOf(s.ID) {
 		if pool := q.view.Pool(r.Pool); pool != nil && !slices.Contains(pool.Capabilities, cairn.CapFence) {
-			f.add("fence", "node %s does not support packet filter fencing, so it cannot serve the share: %s", nodeName(q.view, r.Node), strings.Join(pool.Notes, "; "))
+			f.addLine("fence", "node %s does not support packet filter fencing, so it cannot serve the share: %s", nodeName(q.view, r.Node), strings.Join(pool.Notes, "; "))
 		}
 	}
 	switch {
 	case !address.IsValid():
-		f.add("address", "none, so clients must find the new node after a failover; see: cairn share set-address --help")
+		f.addLine("address", "none, so clients must find the new node after a failover; see: cairn share set-address --help")
 	case len(activeLocations(active)) == 0:
-		f.add("address", "%s is not assigned while the share is not served; node %s adds it when it serves the share", address, nodeName(q.view, active.Node))
+		f.addLine("address", "%s is not assigned while the share is not served; node %s adds it when it serves the share", address, nodeName(q.view, active.Node))
 	default:
-		f.add("address", "%s is on node %s while it serves the share; on the node: ip address show", address, nodeName(q.view, active.Node))
+		f.addLine("address", "%s is on node %s while it serves the share; on the node: ip address show", address, nodeName(q.view, active.Node))
 	}
 }

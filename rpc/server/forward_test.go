@@ -26,10 +26,10 @@ func TestFollowerForwardsChanges(t *testing.T) {
 		t.Fatal(response, err)
 	}
 	if _, err := ann.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "b", Size: gib, Project: "default"}); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("beyond her project: %v", err)
+		t.Errorf("request outside the user's project: %v", err)
 	}
 	if _, err := admin.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "none"}); !errors.Is(err, cairn.ErrNotFound) || !strings.Contains(err.Error(), "none") {
-		t.Errorf("the leader's refusal arrives as %v", err)
+		t.Errorf("the leader's rejection arrived as %v", err)
 	}
 	_, err = ann.Shares().GetShare(ctx, &pb.GetShareRequest{Share: "none"})
 	_, forwarded := ann.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "none"})
@@ -83,7 +83,7 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 		t.Errorf("stale read: %v, %v", got, err)
 	}
 	if got, err := api.Pools().ListPools(ctx, &pb.ListPoolsRequest{Read: &pb.Read{Stale: true}}); err != nil || len(got.GetPools()) != 2 || got.GetPools()[0].GetFault().GetCode() != "node_down" || got.GetPools()[1].GetFault() != nil {
-		t.Errorf("stale pools: %v, %v; want that of n1 to be down, which does not answer", got, err)
+		t.Errorf("stale pools: %v, %v; want the pool of unresponsive node n1 to be down", got, err)
 	}
 	if got, err := api.Nodes().ListNodes(ctx, &pb.ListNodesRequest{Read: &pb.Read{Stale: true}}); err != nil || got.GetNodes()[0].GetState() != "down" || got.GetNodes()[1].GetState() != "up" {
 		t.Errorf("stale nodes: %v, %v", got, err)
@@ -112,7 +112,7 @@ func TestTransferLeadership(t *testing.T) {
 		want := cmp.Or(to, "n2")
 		response, err := api.Cluster().TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{Node: to})
 		if err != nil || response.GetLeader() != want {
-			t.Errorf("to %q: %v, %v; want %s", to, response, err, want)
+			t.Errorf("transfer to %q: %v, %v; want %s", to, response, err, want)
 		}
 	}
 }

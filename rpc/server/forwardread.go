@@ -11,8 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// forwardedRead is the metadata key of a read that a node forwards because it cannot write its Raft
-// log. A leader of an earlier release rejects such a read.
+// forwardedRead is the gRPC metadata key that marks a read which a node forwards to the leader
+// because it cannot write its own Raft log. A leader of an earlier release rejects such a read.
 const forwardedRead = "cairn-forwarded-read"
 
 func isForwardedRead(ctx context.Context) bool {

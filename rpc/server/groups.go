@@ -86,7 +86,7 @@ func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 func storedGroupPB(v *fsm.View, id string) (*pb.Group, error) {
 	g := v.Group(cairn.GroupID(id))
 	if g == nil {
-		return nil, goneError(cairn.KindGroup, id)
+		return nil, objectDeletedError(cairn.KindGroup, id)
 	}
 	return groupPB(v, g, slices.Collect(v.Members(g.ID))), nil
 }

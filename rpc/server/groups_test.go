@@ -65,7 +65,7 @@ func TestGroupLifecycle(t *testing.T) {
 		}
 	}
 	if share, err := admin.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "media"}); err != nil || share.GetShare().GetGroup() != "store" {
-		t.Errorf("the share says that it is in group %q, %v", share.GetShare().GetGroup(), err)
+		t.Errorf("the share's group = %q, %v", share.GetShare().GetGroup(), err)
 	}
 	list, err := groups.ListGroups(t.Context(), &pb.ListGroupsRequest{})
 	if err != nil || len(list.GetGroups()) != 1 || formatGroup(list.GetGroups()[0]) != "store: share/media" {
@@ -75,7 +75,7 @@ func TestGroupLifecycle(t *testing.T) {
 		t.Errorf("delete with a member: %v", err)
 	}
 	token := &pb.Mutation{Token: "once"}
-	for range 2 { // The retry finds no group, and is replayed from the token.
+	for range 2 { // The retry finds no group, so the server answers it from the idempotency token's record.
 		if response, err := groups.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Mutation: token, Group: "store", Members: true}); err != nil || response.GetId() == "" {
 			t.Errorf("delete with its members: %v, %v", response, err)
 		}
@@ -122,7 +122,7 @@ func TestGroupSnapshots(t *testing.T) {
 		t.Errorf("why: %v", err)
 	}
 	if _, err := groups.RevertGroup(t.Context(), &pb.RevertGroupRequest{Group: "shop", Snapshot: "a"}); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("revert to what is not there: %v", err)
+		t.Errorf("revert to an incomplete group snapshot: %v", err)
 	}
 	if list, err := groups.ListGroupSnapshots(t.Context(), &pb.ListGroupSnapshotsRequest{}); err != nil || len(list.GetSnapshots()) != 1 {
 		t.Errorf("list: %v, %v", list, err)
@@ -132,7 +132,7 @@ func TestGroupSnapshots(t *testing.T) {
 		t.Errorf("delete: %v, %v", response, err)
 	}
 	if _, err := groups.GetGroupSnapshot(t.Context(), &pb.GetGroupSnapshotRequest{Group: "shop", Snapshot: "a"}); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("after that: %v", err)
+		t.Errorf("after the deletion: %v", err)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestPromoteGroup(t *testing.T) {
 		return api.Groups().PromoteGroup(t.Context(), &pb.PromoteGroupRequest{Mutation: m, Group: "shop", Node: node})
 	}
 	if _, err := promote("", nil); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("without a copy in sync: %v", err)
+		t.Errorf("promote without an in-sync standby: %v", err)
 	}
 	serves := map[cairn.NodeID]int{}
 	for r := range c.machine.View().Replicas() {
@@ -165,18 +165,18 @@ func TestPromoteGroup(t *testing.T) {
 		c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
 	}
 	if _, err := promote("n3", nil); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("to a node without copies: %v", err)
+		t.Errorf("promote to a node without replicas: %v", err)
 	}
 	if _, err := member.Groups().PromoteGroup(t.Context(), &pb.PromoteGroupRequest{Group: "shop"}); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("by a member: %v", err)
+		t.Errorf("promote as a user with the member role: %v", err)
 	}
 	if response, err := promote("", &pb.Mutation{DryRun: true}); err != nil || response.GetGroup().GetName() != "shop" || len(response.GetMembers()) != 0 {
 		t.Errorf("a dry run: %v, %v", response, err)
 	}
-	for range 2 { // The retry is replayed from the token.
+	for range 2 { // The second call is a retry, which the server answers from the idempotency token's record.
 		response, err := promote("", &pb.Mutation{Token: "once"})
 		if want := 2 - serves[c.promotionTargetNode(response.GetMembers())]; err != nil || len(response.GetMembers()) != want {
-			t.Errorf("promote: %v, %v; %d members change over", response, err, want)
+			t.Errorf("promote: %v, %v; want %d promoted members", response, err, want)
 		}
 	}
 }
@@ -189,7 +189,7 @@ func (c *testCluster) promotionTargetNode(shares []string) cairn.NodeID {
 	for _, id := range shares {
 		node := c.machine.View().Replica(c.machine.View().Task(cairn.ShareID(id)).Replica).Node
 		if to != "" && node != to {
-			c.t.Errorf("members go to %s and %s", to, node)
+			c.t.Errorf("members are promoted to different nodes: %s and %s", to, node)
 		}
 		to = node
 	}

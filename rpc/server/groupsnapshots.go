@@ -117,7 +117,7 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 	}
 	groupSnap := out.view.GroupSnapshot(cairn.GroupSnapshotID(out.id))
 	if groupSnap == nil && !out.isDryRun {
-		return nil, goneError(cairn.KindGroupSnapshot, out.id)
+		return nil, objectDeletedError(cairn.KindGroupSnapshot, out.id)
 	}
 	response := &pb.CreateGroupSnapshotResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	if groupSnap != nil {

@@ -16,8 +16,8 @@ import (
 // log.
 const maxFailureLength = 500
 
-// newLease generates the task ID, attachment ID and secret for a volume import or export.
-func (s *Server) newLease(initiator string) fsm.Lease {
+// newTransferLease generates the task ID, attachment ID and secret for a volume import or export.
+func (s *Server) newTransferLease(initiator string) fsm.Lease {
 	lease := fsm.Lease{Task: cairn.TaskID(newID()), Rule: cairn.RuleID(newID()), Duration: int64(cairn.TransferLease)}
 	lease.Initiator = cmp.Or(initiator, "iqn.2026-12.io.github.cairn-storage:"+string(lease.Task))
 	_, lease.Secret = s.attachmentSecret(lease.Rule)
@@ -33,14 +33,14 @@ func checkLeasesSupported(v *fsm.View) error {
 
 // ImportVolume creates a volume and a leased attachment through which the client writes an image.
 func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRequest) (*pb.ImportVolumeResponse, error) {
-	c, err := newCreation(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
+	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
 		Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Protocol: req.GetProtocol(), Zone: req.GetZone(),
 		Description: req.GetDescription(), Metadata: req.GetMetadata(), Format: string(cairn.FormatBlock),
 	})
 	if err != nil {
 		return nil, err
 	}
-	lease := s.newLease(req.GetInitiator())
+	lease := s.newTransferLease(req.GetInitiator())
 	command := func(creation fsm.Command) fsm.Command {
 		create, _ := unwrapCreateCommand(creation)
 		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
@@ -72,7 +72,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 
 // ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
-	lease := s.newLease(req.GetInitiator())
+	lease := s.newTransferLease(req.GetInitiator())
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {

@@ -35,9 +35,9 @@ func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOp
 	}
 }
 
-// buildChains sets up the interceptors for the gRPC port and for Invoke, outermost first. Error
-// mapping wraps authentication and forwarding, because they also return errors.
-func (s *Server) buildChains() {
+// buildInterceptorChains sets up the interceptors for the gRPC port and for Invoke, outermost
+// first. Error mapping wraps authentication and forwarding, because they also return errors.
+func (s *Server) buildInterceptorChains() {
 	metrics := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(
 		grpcprom.WithHistogramBuckets([]float64{0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30})))
 	s.cfg.Registry.MustRegister(metrics)
@@ -138,15 +138,15 @@ func (l *callLog) PostCall(err error, took time.Duration) {
 	level, text := slog.LevelWarn, "call was slow"
 	if err != nil {
 		st := status.Convert(err)
-		level, text = failureLevel(st.Code()), "call failed"
+		level, text = logLevelForFailure(st.Code()), "call failed"
 		attrs = append(attrs, slog.String("code", st.Code().String()), slog.String("error", st.Message()))
 	}
 	l.server.cfg.Logger.LogAttrs(l.ctx, level, text, attrs...)
 }
 
-// failureLevel returns the log level for a failed call: info for client errors, warning for
+// logLevelForFailure returns the log level for a failed call: info for client errors, warning for
 // temporary cluster failures, and error for internal failures.
-func failureLevel(code codes.Code) slog.Level {
+func logLevelForFailure(code codes.Code) slog.Level {
 	switch code {
 	case codes.Canceled:
 		return slog.LevelDebug

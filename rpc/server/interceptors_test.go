@@ -32,7 +32,7 @@ func TestPanicFailsOnlyOneCall(t *testing.T) {
 		t.Errorf("the log has no stack: %s", line)
 	}
 	if _, err := api.Types().ListTypes(t.Context(), &pb.ListTypesRequest{}); err != nil {
-		t.Errorf("the server is gone: %v", err)
+		t.Errorf("call after the panic: %v", err)
 	}
 }
 

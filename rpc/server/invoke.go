@@ -54,7 +54,7 @@ func (e endpoints) RegisterService(desc *grpc.ServiceDesc, service any) {
 func (s *Server) Invoke(ctx context.Context, p Principal, method string, request proto.Message) (proto.Message, error) {
 	response, err := s.invoke(ctx, p, method, request)
 	if err != nil {
-		return nil, clientError(err)
+		return nil, toClientError(err)
 	}
 	return proto.Clone(response), nil // The response may share maps with the replicated state.
 }
@@ -64,7 +64,7 @@ func (s *Server) invoke(ctx context.Context, p Principal, method string, request
 	if e.unary == nil {
 		return nil, fmt.Errorf("method %s: is not a unary method of the API: %w", quoted(method), cairn.ErrNotSupported)
 	}
-	ctx, release, err := s.beginCall(ctx, p, method)
+	ctx, release, err := s.beginInProcessCall(ctx, p, method)
 	if err != nil {
 		return nil, err
 	}
@@ -79,9 +79,9 @@ func (s *Server) invoke(ctx context.Context, p Principal, method string, request
 	return response.(proto.Message), nil
 }
 
-// beginCall admits an in-process call and returns its context. It drops the caller's gRPC metadata,
-// because the front end may itself be a gRPC server.
-func (s *Server) beginCall(ctx context.Context, p Principal, method string) (_ context.Context, release func(), err error) {
+// beginInProcessCall applies the user's limits to an in-process call and returns its context. It
+// drops the caller's gRPC metadata, because the front end may itself be a gRPC server.
+func (s *Server) beginInProcessCall(ctx context.Context, p Principal, method string) (_ context.Context, release func(), err error) {
 	if err := p.validate(); err != nil {
 		return nil, nil, err
 	}
@@ -102,8 +102,8 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 	return handler(ctx, req)
 }
 
-// clientError converts err to the error that a client of the gRPC port would receive.
-func clientError(err error) error { return errs.FromStatus(errs.ToStatus(err)) }
+// toClientError converts err to the error that a client of the gRPC port would receive.
+func toClientError(err error) error { return errs.FromStatus(errs.ToStatus(err)) }
 
 // copyMessage replaces the contents of a message with a deep copy of another one.
 func copyMessage(into, from any) error {
@@ -143,7 +143,7 @@ func (c localConn) Invoke(ctx context.Context, method string, request, reply any
 	if err == nil {
 		err = copyMessage(reply, response)
 	}
-	return clientError(err)
+	return toClientError(err)
 }
 
 // NewStream implements grpc.ClientConnInterface.

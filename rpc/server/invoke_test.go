@@ -48,22 +48,22 @@ func TestInvokeEnforcesPrincipalLimits(t *testing.T) {
 		request proto.Message
 		want    error
 	}{
-		"a member":                      {newTestPrincipal("ann", "", ""), createShare, create(""), nil},
-		"a higher role does not widen":  {newTestPrincipal("ann", cairn.UserAdmin, ""), freeze, &pb.FreezePoolRequest{Pool: "n1/data"}, cairn.ErrDenied},
-		"another project is not gained": {newTestPrincipal("ann", "", "q"), createShare, create(""), cairn.ErrDenied},
-		"narrowed to a project":         {newTestPrincipal("admin", "", "p"), createShare, create("p"), nil},
-		"outside of that project":       {newTestPrincipal("admin", "", "p"), createShare, create("q"), cairn.ErrDenied},
-		"the cluster from a project":    {newTestPrincipal("admin", "", "p"), freeze, &pb.FreezePoolRequest{Pool: "n1/data"}, cairn.ErrDenied},
-		"narrowed to a role":            {newTestPrincipal("admin", cairn.UserReader, ""), createShare, create(""), cairn.ErrDenied},
-		"a member without a project":    {newTestPrincipal("admin", cairn.UserMember, ""), createShare, create(""), cairn.ErrDenied},
-		"an unknown role":               {newTestPrincipal("admin", "king", ""), createShare, create(""), cairn.ErrInvalid},
-		"an unknown user":               {newTestPrincipal("eve", "", ""), createShare, create(""), cairn.ErrUnauthenticated},
-		"a revoked certificate":         {revoked, createShare, create(""), cairn.ErrUnauthenticated},
-		"no principal":                  {Principal{}, createShare, create(""), cairn.ErrUnauthenticated},
-		"a credential":                  {newTestPrincipal("ann", "", ""), pb.UserService_CreateLogin_FullMethodName, &pb.CreateLoginRequest{}, cairn.ErrDenied},
-		"a method of nodes":             {newTestPrincipal("admin", "", ""), "/cairn.peer.v1.ConsoleService/RedeemLogin", create(""), cairn.ErrNotSupported},
-		"another method's request":      {newTestPrincipal("admin", "", ""), freeze, create(""), cairn.ErrInvalid},
-		"no request":                    {newTestPrincipal("admin", "", ""), freeze, nil, cairn.ErrInvalid},
+		"a member":                                     {newTestPrincipal("ann", "", ""), createShare, create(""), nil},
+		"a higher role grants no rights":               {newTestPrincipal("ann", cairn.UserAdmin, ""), freeze, &pb.FreezePoolRequest{Pool: "n1/data"}, cairn.ErrDenied},
+		"another project grants no rights":             {newTestPrincipal("ann", "", "q"), createShare, create(""), cairn.ErrDenied},
+		"narrowed to a project":                        {newTestPrincipal("admin", "", "p"), createShare, create("p"), nil},
+		"outside of that project":                      {newTestPrincipal("admin", "", "p"), createShare, create("q"), cairn.ErrDenied},
+		"cluster-wide call when confined to a project": {newTestPrincipal("admin", "", "p"), freeze, &pb.FreezePoolRequest{Pool: "n1/data"}, cairn.ErrDenied},
+		"narrowed to a role":                           {newTestPrincipal("admin", cairn.UserReader, ""), createShare, create(""), cairn.ErrDenied},
+		"a member without a project":                   {newTestPrincipal("admin", cairn.UserMember, ""), createShare, create(""), cairn.ErrDenied},
+		"an unknown role":                              {newTestPrincipal("admin", "king", ""), createShare, create(""), cairn.ErrInvalid},
+		"an unknown user":                              {newTestPrincipal("eve", "", ""), createShare, create(""), cairn.ErrUnauthenticated},
+		"a revoked certificate":                        {revoked, createShare, create(""), cairn.ErrUnauthenticated},
+		"no principal":                                 {Principal{}, createShare, create(""), cairn.ErrUnauthenticated},
+		"a credential":                                 {newTestPrincipal("ann", "", ""), pb.UserService_CreateLogin_FullMethodName, &pb.CreateLoginRequest{}, cairn.ErrDenied},
+		"a peer protocol method":                       {newTestPrincipal("admin", "", ""), "/cairn.peer.v1.ConsoleService/RedeemLogin", create(""), cairn.ErrNotSupported},
+		"another method's request":                     {newTestPrincipal("admin", "", ""), freeze, create(""), cairn.ErrInvalid},
+		"no request":                                   {newTestPrincipal("admin", "", ""), freeze, nil, cairn.ErrInvalid},
 	} {
 		for _, node := range []string{"n1", "n2"} {
 			if _, err := c.nodeByName(node).server.Invoke(t.Context(), test.who, test.method, test.request); !errors.Is(err, test.want) {
@@ -85,9 +85,9 @@ func TestInvokeEnforcesPrincipalLimits(t *testing.T) {
 	}
 }
 
-// TestOldLeaderCannotWidenAPrincipal checks that a narrowed principal is never forwarded under the
-// certificate metadata keys, which are the only ones that released leaders know.
-func TestOldLeaderCannotWidenAPrincipal(t *testing.T) {
+// TestOldLeaderCannotIgnoreRestrictions checks that a restricted principal is never forwarded under
+// the certificate metadata keys, which are the only ones that released leaders know.
+func TestOldLeaderCannotIgnoreRestrictions(t *testing.T) {
 	narrowed := newTestPrincipal("admin", "", "p")
 	narrowed.Serial = serialOf("admin")
 	for _, p := range []Principal{narrowed, newTestPrincipal("admin", "", ""), {User: "admin", Token: "t", FrontEnd: "test"}} {
@@ -107,7 +107,8 @@ func TestOldLeaderCannotWidenAPrincipal(t *testing.T) {
 	if _, err := c.nodeByName("n2").server.Invoke(t.Context(), narrowed, pb.ShareService_CreateShare_FullMethodName, request); !errors.Is(err, cairn.ErrUpgrade) {
 		t.Errorf("narrowed: got %v, want ErrUpgrade", err)
 	}
-	narrowed.Project = "" // This is a plain certificate, as the console uses.
+	// Without a project restriction, the principal is an ordinary certificate, as in console calls.
+	narrowed.Project = ""
 	if _, err := c.nodeByName("n2").server.Invoke(t.Context(), narrowed, pb.ShareService_CreateShare_FullMethodName, request); err != nil {
 		t.Errorf("a plain certificate: %v", err)
 	}
@@ -172,7 +173,7 @@ func TestEveryChangeIsAudited(t *testing.T) {
 		}
 		request, want := newMessage(t, d.Input()), "[]"
 		if field := d.Input().Fields().ByName("mutation"); field != nil {
-			request.ProtoReflect().Set(field, protoreflect.ValueOfMessage(withToken(method).ProtoReflect()))
+			request.ProtoReflect().Set(field, protoreflect.ValueOfMessage(newMutation(method).ProtoReflect()))
 		}
 		if methods[method].isChange() {
 			want = fmt.Sprint([]string{shortMethodName(method), method})
@@ -197,13 +198,13 @@ func TestEveryChangeIsAudited(t *testing.T) {
 	}
 }
 
-func TestIdempotencyKeyWithOtherValues(t *testing.T) {
+func TestIdempotencyKeyReuseIsRejected(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.createShare(c.adminClient("n1"), "docs", gib)
 	for _, node := range []string{"n1", "n2"} {
 		shares := pb.NewShareServiceClient(c.nodeByName(node).server.Conn(newTestPrincipal("admin", "", "")))
 		describe := func(text string) error {
-			_, err := shares.UpdateShare(t.Context(), &pb.UpdateShareRequest{Mutation: withToken(node), Share: "docs", Description: &text})
+			_, err := shares.UpdateShare(t.Context(), &pb.UpdateShareRequest{Mutation: newMutation(node), Share: "docs", Description: &text})
 			return err
 		}
 		if err := errors.Join(describe("first"), describe("first")); err != nil {

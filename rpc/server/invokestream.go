@@ -18,11 +18,11 @@ import (
 func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (grpc.ClientStream, error) {
 	e := s.endpoints[method]
 	if e.stream == nil {
-		return nil, clientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", quoted(method), cairn.ErrNotSupported))
+		return nil, toClientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", quoted(method), cairn.ErrNotSupported))
 	}
-	callCtx, release, err := s.beginCall(ctx, p, method)
+	callCtx, release, err := s.beginInProcessCall(ctx, p, method)
 	if err != nil {
-		return nil, clientError(err)
+		return nil, toClientError(err)
 	}
 	callCtx, cancel := context.WithCancel(callCtx)
 	inner := &handlerStream{
@@ -41,7 +41,7 @@ func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (
 		defer close(outer.done)
 		defer release()
 		defer cancel()
-		outer.err = clientError(handler(e.service, inner))
+		outer.err = toClientError(handler(e.service, inner))
 	}()
 	return outer, nil
 }
@@ -105,7 +105,7 @@ func (c *callerStream) CloseSend() error {
 func (c *callerStream) SendMsg(m any) error {
 	request, _ := m.(proto.Message) // If the assertion fails, the handler's RecvMsg rejects the nil message.
 	if err := c.limiter.AdmitRequest(c.ctx, c.user, request); err != nil {
-		return clientError(err)
+		return toClientError(err)
 	}
 	select {
 	case c.inner.requests <- proto.Clone(request):
@@ -128,13 +128,13 @@ func (c *callerStream) RecvMsg(m any) error {
 				return c.err
 			}
 		}
-		return clientError(copyMessage(m, response))
+		return toClientError(copyMessage(m, response))
 	case <-c.done:
 		if c.err == nil {
 			return io.EOF
 		}
 		return c.err
 	case <-c.ctx.Done():
-		return clientError(c.ctx.Err())
+		return toClientError(c.ctx.Err())
 	}
 }

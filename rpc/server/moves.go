@@ -18,14 +18,14 @@ import (
 // MoveShare starts moving one of a share's replicas to another pool.
 func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) (*pb.MoveShareResponse, error) {
 	replica, task, why := cairn.ReplicaID(newID()), cairn.TaskID(newID()), ""
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			from, err := findMoveSource(v, share, req.GetReplica())
 			if err != nil {
 				return nil, err
 			}
 			c := &fsm.MoveShare{Share: share.ID, Task: task, From: from.ID, To: fsm.Placement{ID: replica}, Held: req.GetHold()}
-			c.To.Pool, why, err = s.placeMove(v, share, from, req.GetPool())
+			c.To.Pool, why, err = s.chooseMoveTarget(v, share, from, req.GetPool())
 			return c, err
 		},
 		func(share cairn.ShareID) fsm.Command { return &fsm.MoveShare{Share: share} })
@@ -53,10 +53,10 @@ func findMoveSource(v *fsm.View, share *cairn.Share, text string) (*cairn.Replic
 	return findShareReplica(v, share, text)
 }
 
-// placeMove returns the target pool of a move. Without a requested pool, it chooses one on another
-// node and explains the choice. It passes on a requested pool that is the source, or has an
-// incompatible driver, because the state machine rejects those with better advice.
-func (s *Server) placeMove(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
+// chooseMoveTarget returns the target pool of a move. Without a requested pool, it chooses one on
+// another node and explains the choice. It does not reject a requested pool that is the source or
+// has an incompatible driver, because the state machine's errors for those cases are more helpful.
+func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
 	want := placement.MoveRequest(v, share, from)
 	candidates := s.placementCandidates(v)
 	if text != "" {
@@ -108,7 +108,7 @@ func describePoolChoice(chosen cairn.PoolID, verdicts []placement.Verdict) strin
 func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareRequest) (*pb.CutOverShareResponse, error) {
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.CutOver{Share: id} }
 	var to *cairn.Replica
-	out, _, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			c := &fsm.CutOver{Share: share.ID}
 			if move := v.Move(share.ID); move != nil {
@@ -144,9 +144,9 @@ func movePB(v *fsm.View, move *cairn.Move) *pb.Task {
 	return out
 }
 
-// addMove adds the progress of the share's running move and returns a clause for the summary. It
-// returns "" if no move is running.
-func (q *explainer) addMove(f *facts, s *cairn.Share) string {
+// explainMove adds the progress of the share's running move to an explanation, and returns a clause
+// for the summary. It returns "" if no move is running.
+func (q *explainer) explainMove(f *facts, s *cairn.Share) string {
 	move := q.view.Move(s.ID)
 	if !move.Running() {
 		return ""
@@ -166,6 +166,6 @@ func (q *explainer) addMove(f *facts, s *cairn.Share) string {
 	case waits != nil && !errors.Is(waits, cairn.ErrStale):
 		progress += " is blocked: " + waits.Error()
 	}
-	f.add("move", "to pool %s for %s: %s", targetPool, q.formatAge(move.StartedAt), progress)
+	f.addLine("move", "to pool %s for %s: %s", targetPool, q.formatAge(move.StartedAt), progress)
 	return fmt.Sprintf(" is available and moving to pool %s: %s", targetPool, progress)
 }

@@ -17,7 +17,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func withToken(token string) *pb.Mutation { return &pb.Mutation{Token: token} }
+func newMutation(token string) *pb.Mutation { return &pb.Mutation{Token: token} }
 
 // TestAllowAccessChangesLevel checks that allowing an existing rule at another level changes only
 // that rule's level, and keeps the user's password.
@@ -39,11 +39,11 @@ func TestAllowAccessChangesLevel(t *testing.T) {
 	allow("user", "ann", "ro", true)
 	for range 2 {
 		if again := allow("user", "ann", "ro", false); again.GetRule().GetId() != ann.GetRule().GetId() || again.GetPassword() != nil {
-			t.Errorf("a change of level is a new rule: %v", again)
+			t.Errorf("changing the level created a new rule: %v", again)
 		}
 	}
 	if again := allow("ip", "10.0.0.7", "rw", false); again.GetRule().GetId() != host.GetRule().GetId() {
-		t.Errorf("a change of level is a new rule: %v", again)
+		t.Errorf("changing the level created a new rule: %v", again)
 	}
 	c.reconcileReplicas()
 	rules, err := api.Access().ListAccess(t.Context(), &pb.ListAccessRequest{Target: target})
@@ -66,7 +66,7 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, ctx := c.adminClient(), t.Context()
 
-	req := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "a", Size: 80 * gib}
+	req := &pb.CreateShareRequest{Mutation: newMutation("create"), Name: "a", Size: 80 * gib}
 	first, err := api.Shares().CreateShare(ctx, req)
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +81,7 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 		t.Fatalf("another request for the same share: %v, %v", other, err)
 	}
 
-	grow := &pb.ResizeShareRequest{Mutation: withToken("grow"), Share: "a", Size: 90 * gib}
+	grow := &pb.ResizeShareRequest{Mutation: newMutation("grow"), Share: "a", Size: 90 * gib}
 	if _, err := api.Shares().ResizeShare(ctx, grow); err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	deny := &pb.DenyAccessRequest{Mutation: withToken("deny"), Target: target, Kind: "ip", Who: "10.0.0.7"}
+	deny := &pb.DenyAccessRequest{Mutation: newMutation("deny"), Target: target, Kind: "ip", Who: "10.0.0.7"}
 	for range 2 {
 		if response, err := api.Access().DenyAccess(ctx, deny); err != nil || response.GetId() != rule.GetRule().GetId() {
 			t.Fatalf("deny: %v, %v", response, err)
@@ -104,14 +104,14 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 	}
 
 	name := "b"
-	rename := &pb.UpdateShareRequest{Mutation: withToken("rename"), Share: "a", Name: &name}
+	rename := &pb.UpdateShareRequest{Mutation: newMutation("rename"), Share: "a", Name: &name}
 	for range 2 {
 		if response, err := api.Shares().UpdateShare(ctx, rename); err != nil || response.GetShare().GetName() != "b" {
 			t.Fatalf("rename: %v, %v", response, err)
 		}
 	}
 
-	drop := &pb.DeleteShareRequest{Mutation: withToken("delete"), Share: "b"}
+	drop := &pb.DeleteShareRequest{Mutation: newMutation("delete"), Share: "b"}
 	for range 2 {
 		if response, err := api.Shares().DeleteShare(ctx, drop); err != nil || response.GetId() != first.GetShare().GetId() {
 			t.Fatalf("delete: %v, %v", response, err)
@@ -119,12 +119,12 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 		c.reconcileReplicas()
 	}
 	if _, err := api.Shares().CreateShare(ctx, req); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("create again after the deletion: %v, want that it is gone", err)
+		t.Errorf("retried create after the deletion: %v, want an error that the share no longer exists", err)
 	}
 	if n := len(c.shareNames()); n != 0 {
 		t.Errorf("%d shares are left", n)
 	}
-	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Mutation: withToken("create"), Share: "b"}); !errors.Is(err, cairn.ErrNotFound) {
+	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Mutation: newMutation("create"), Share: "b"}); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("another operation under a used token: %v", err)
 	}
 }
@@ -146,17 +146,17 @@ func TestStaleLocalStateIsNotTrusted(t *testing.T) {
 	c.reconcileReplicas()
 	_, err := api.Shares().ResizeShare(ctx, &pb.ResizeShareRequest{Share: "a", Size: 2 * gib})
 	if !errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), "cannot be extended to 2GiB") {
-		t.Errorf("extend to less than the share has by now: %v", err)
+		t.Errorf("extend to less than the share's current size: %v", err)
 	}
 	if size := c.machine.View().Replica(first.Active).Want.Size; size != 3*gib {
-		t.Errorf("an extend made the share want %s", cairn.FormatSize(size))
+		t.Errorf("extend set the desired size to %s", cairn.FormatSize(size))
 	}
 
 	c.mustApply(&fsm.DeleteShare{ID: first.ID})
 	c.reconcileReplicas()
 	created, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
 	if err != nil || created.GetExisted() || created.GetShare().GetId() == string(first.ID) {
-		t.Errorf("create where a share of that name is gone: %v, %v", created, err)
+		t.Errorf("create with the name of a deleted share: %v, %v", created, err)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestAccessRulePasswords(t *testing.T) {
 	share := c.createShare(n1, "a", gib)
 	allowUser := func(api *client.Client, token, who string) *pb.AllowAccessResponse {
 		t.Helper()
-		response, err := api.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Mutation: withToken(token), Target: target, Kind: "user", Who: who, Level: "rw"})
+		response, err := api.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Mutation: newMutation(token), Target: target, Kind: "user", Who: who, Level: "rw"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -192,17 +192,17 @@ func TestAccessRulePasswords(t *testing.T) {
 		t.Errorf("the retry got %v", again)
 	}
 	if later := allowUser(n1, "t2", "ann"); later.GetPassword() != nil || later.GetRule().GetId() != first.GetRule().GetId() {
-		t.Errorf("another request saw %v", later)
+		t.Errorf("a different request received %v", later)
 	}
 	if bob := allowUser(n1, "t3", "bob"); bob.GetPassword().GetPassword() == password {
-		t.Error("two users have one password")
+		t.Error("two users have the same password")
 	}
 	row := c.machine.View().Rule(cairn.RuleID(first.GetRule().GetId()))
 	if !row.Secret.Matches(password) || row.Secret.Matches(strings.ToLower(password)) {
-		t.Error("the stored secret is not that of the password")
+		t.Error("the stored hash does not match the password")
 	}
 
-	set := &pb.SetAccessRequest{Mutation: withToken("t4"), Target: target, Rules: []*pb.AccessRule{
+	set := &pb.SetAccessRequest{Mutation: newMutation("t4"), Target: target, Rules: []*pb.AccessRule{
 		{Kind: "user", Who: "ann", Level: "ro"}, {Kind: "user", Who: "eve", Level: "ro"}, {Kind: "ip", Who: "10.0.0.1/32", Level: "rw"},
 	}}
 	var passwords []*pb.NewPassword
@@ -217,7 +217,7 @@ func TestAccessRulePasswords(t *testing.T) {
 		passwords = append(passwords, response.GetPasswords()...)
 	}
 	if passwords[0].GetPassword() != passwords[1].GetPassword() {
-		t.Error("the retry showed another password")
+		t.Error("the retry returned a different password")
 	}
 	c.reconcileReplicas()
 	rules, err := n1.Access().ListAccess(ctx, &pb.ListAccessRequest{Target: &pb.AccessTarget{Share: share.GetId()}})
@@ -230,7 +230,7 @@ func TestAccessRulePasswords(t *testing.T) {
 		passwords = append(passwords, allowUser(n1, token, "eve").GetPassword())
 	}
 	if passwords[2].GetPassword() == passwords[3].GetPassword() || passwords[2] == nil {
-		t.Error("without a token of its own, a new grant got the old password")
+		t.Error("a new rule without an idempotency token got the old password")
 	}
 }
 
@@ -313,7 +313,7 @@ func TestDryRunChangesNothing(t *testing.T) {
 		t.Error("dry runs have changed the state")
 	}
 	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Mutation: dry, Share: "a"}); !errors.Is(err, cairn.ErrInUse) {
-		t.Errorf("a dry run is refused like the real thing: %v", err)
+		t.Errorf("a dry run must fail like the real request: %v", err)
 	}
 }
 
@@ -362,18 +362,18 @@ func TestCopyShare(t *testing.T) {
 		t.Errorf("smaller than its source: %v", err)
 	}
 	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "a"}); !errors.Is(err, cairn.ErrInUse) {
-		t.Errorf("the source goes before it is copied: %v", err)
+		t.Errorf("deleting the source before the copy is complete: %v", err)
 	}
 	snapshotID := string(c.machine.View().Share(cairn.ShareID(first.GetId())).Source)
 	list, err := api.Snapshots().ListSnapshots(ctx, &pb.ListSnapshotsRequest{Project: "*"})
 	if _, found := api.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: snapshotID}); err != nil || len(list.GetSnapshots()) > 0 || !errors.Is(found, cairn.ErrNotFound) {
-		t.Errorf("its snapshot is seen: %v, %v, %v", list, err, found)
+		t.Errorf("the temporary snapshot is visible: %v, %v, %v", list, err, found)
 	}
 	c.reconcileReplicas() // Take the temporary snapshot.
 	c.reconcileReplicas() // Create the copy.
 	c.reconcileReplicas() // Delete the temporary snapshot.
 	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "a"}); err != nil || c.machine.View().Share(cairn.ShareID(first.GetId())).Status != cairn.StatusAvailable {
-		t.Errorf("the copy keeps its source: %v", err)
+		t.Errorf("deleting the source after the copy is complete: %v", err)
 	}
 }
 
@@ -418,7 +418,7 @@ func TestCopyFromSnapshotToAnotherPool(t *testing.T) {
 		freeze(node+"/data", true)
 	}
 	if _, err := create("nowhere", ""); !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), home+": frozen") {
-		t.Errorf("no pool takes it: %v", err)
+		t.Errorf("no pool accepts the share: %v", err)
 	}
 }
 
@@ -447,11 +447,11 @@ func TestCreateUserAndJoinToken(t *testing.T) {
 	if list, err := ann.Shares().ListShares(ctx, &pb.ListSharesRequest{}); err != nil || len(list.GetShares()) != 0 {
 		t.Errorf("the new user: %v, %v", list, err)
 	}
-	first, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: withToken("t"), Name: "n2"})
+	first, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: newMutation("t"), Name: "n2"})
 	if err != nil || first.GetToken() == "" {
 		t.Fatal(first, err)
 	}
-	again, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: withToken("t"), Name: "n2"})
+	again, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: newMutation("t"), Name: "n2"})
 	if err != nil || again.GetId() != first.GetId() || again.GetExpiresAt() != first.GetExpiresAt() {
 		t.Errorf("again: %v, %v", again, err)
 	}
@@ -492,12 +492,12 @@ func TestDrainStopAndRemoveNode(t *testing.T) {
 		t.Errorf("stop n3 while n2 is down: %v", v)
 	}
 	for range 2 { // The second call is a retry.
-		removed, err := api.Nodes().RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: withToken("rm"), Node: "n2", Force: true})
+		removed, err := api.Nodes().RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: newMutation("rm"), Node: "n2", Force: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if n := c.machine.View().NodeByName("n2"); n != nil || len(c.removed) == 0 {
-			t.Errorf("n2 is still there; the answer was %v", removed)
+			t.Errorf("n2 still exists; the response was %v", removed)
 		}
 	}
 	if names := c.shareNames(); len(names) != 0 {
@@ -524,7 +524,7 @@ func TestConcurrentQuotaChangesAreIndependent(t *testing.T) {
 					return
 				}
 				if requested, limits := set(&n), response.GetQuota().GetLimits(); requested.Shares != nil && limits.GetShares() != n || requested.Bytes != nil && limits.GetBytes() != n {
-					t.Errorf("after a limit was set to %d they are %v", n, limits)
+					t.Errorf("after setting one limit to %d, the limits are %v", n, limits)
 				}
 			}
 		})
@@ -545,15 +545,15 @@ func TestVolumeQuota(t *testing.T) {
 	}
 	dry, err := set(&pb.SetQuotaRequest{Mutation: &pb.Mutation{DryRun: true}, Volumes: &three})
 	if err != nil || dry.GetVolumeLimits().GetVolumes() != 3 || dry.GetVolumeLimits().Bytes != nil || c.machine.View().Quota("p").Volumes.Volumes != 0 {
-		t.Errorf("tried: %v, %v", dry, err)
+		t.Errorf("dry run: %v, %v", dry, err)
 	}
 	if got, err := set(&pb.SetQuotaRequest{Volumes: &three, VolumeBytes: &three}); err != nil || got.GetVolumeLimits().GetVolumes() != 3 || got.GetLimits().GetShares() != -1 {
 		t.Errorf("set: %v, %v", got, err)
 	}
 	if got, err := set(&pb.SetQuotaRequest{Volumes: &shared}); err != nil || got.GetVolumeLimits().Volumes != nil || got.GetVolumeLimits().GetBytes() != 3 {
-		t.Errorf("taken away: %v, %v", got, err)
+		t.Errorf("unset: %v, %v", got, err)
 	}
 	if _, err := set(&pb.SetQuotaRequest{VolumeSnapshots: &wrong}); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("a wrong limit: %v", err)
+		t.Errorf("invalid limit: %v", err)
 	}
 }

@@ -50,7 +50,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			}
 			row.Node = node.ID
 		}
-		_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
+		_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
 		return &pb.CreateNodeTokenResponse{ExpiresAt: formatTimestamp(row.ExpiresAt)}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -74,7 +74,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			return &pb.CreateNodeTokenResponse{Token: token, Id: string(row.ID), ExpiresAt: formatTimestamp(row.ExpiresAt)}, nil
 		}
 	}
-	return nil, goneError(cairn.KindToken, req.GetName())
+	return nil, objectDeletedError(cairn.KindToken, req.GetName())
 }
 
 // ListNodeTokens returns the join tokens that are unused and have not expired.
@@ -98,7 +98,7 @@ func (s *nodeService) DeleteNodeToken(ctx context.Context, req *pb.DeleteNodeTok
 	if req.GetId() == "" {
 		return nil, fmt.Errorf("token: ID is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
+	_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
 	return &pb.DeleteNodeTokenResponse{}, err
 }
 
@@ -134,8 +134,8 @@ func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.
 	return response, nil
 }
 
-// commitOnNode finds a node by name or ID and commits the command for it.
-func (s *Server) commitOnNode(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
+// commitNodeCommand finds a node by name or ID and commits the command for it.
+func (s *Server) commitNodeCommand(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
 	var found *cairn.Node
 	out, err := s.commit(ctx, change{
 		mutation: m,
@@ -152,7 +152,7 @@ func (s *Server) commitOnNode(ctx context.Context, m *pb.Mutation, text string, 
 
 // DrainNode starts or stops draining a node.
 func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (*pb.DrainNodeResponse, error) {
-	out, found, err := s.commitOnNode(ctx, req.GetMutation(), req.GetNode(),
+	out, found, err := s.commitNodeCommand(ctx, req.GetMutation(), req.GetNode(),
 		func(id cairn.NodeID) fsm.Command { return &fsm.DrainNode{Node: id, Draining: !req.GetUndo()} })
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	n := out.view.Node(cairn.NodeID(out.id))
 	switch {
 	case n == nil:
-		return nil, goneError(cairn.KindNode, out.id)
+		return nil, objectDeletedError(cairn.KindNode, out.id)
 	case out.isDryRun && found != nil:
 		row := *n
 		row.Draining = !req.GetUndo()

@@ -33,7 +33,7 @@ func TestOnBehalfOfConsoleUser(t *testing.T) {
 	for name, test := range map[string]struct{ got, want error }{
 		"read":                       {list(as("ann", serialOf("ann")), own), nil},
 		"change, through the leader": {create(as("ann", serialOf("ann")), own, "docs"), nil},
-		"more than the role":         {create(as("bob", serialOf("bob")), own, "mine"), cairn.ErrDenied},
+		"insufficient role":          {create(as("bob", serialOf("bob")), own, "mine"), cairn.ErrDenied},
 		"a replaced certificate":     {list(as("ann", "abc"), own), cairn.ErrUnauthenticated},
 		"nobody":                     {list(as("eve", serialOf("eve")), own), cairn.ErrUnauthenticated},
 		"another node":               {list(as("ann", serialOf("ann")), other), cairn.ErrDenied},

@@ -52,7 +52,7 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 		t.Errorf("listed as %v", first)
 	}
 	manage := func(edit func(*pb.ManageShareRequest)) (*pb.Share, error) {
-		in := &pb.ManageShareRequest{Mutation: withToken("t1"), Name: "docs", Node: "n1", Pool: "data", Object: lost}
+		in := &pb.ManageShareRequest{Mutation: newMutation("t1"), Name: "docs", Node: "n1", Pool: "data", Object: lost}
 		edit(in)
 		response, err := api.Shares().ManageShare(ctx, in)
 		return response.GetShare(), err
@@ -71,7 +71,7 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 	}
 	adopted, err := manage(func(*pb.ManageShareRequest) {})
 	if err != nil || adopted.GetSize() != 2*gib || adopted.GetReplicas()[0].GetId() != lost {
-		t.Fatalf("managed: %v, %v", adopted, err)
+		t.Fatalf("ManageShare() = %v, %v", adopted, err)
 	}
 	c.reconcileReplicas()
 	if again, err := manage(func(*pb.ManageShareRequest) {}); err != nil || again.GetId() != adopted.GetId() {
@@ -90,7 +90,7 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 	}
 
 	if rest := listObjects(); len(rest) != 1 || rest[0].GetOrphan().GetCopyOf() != "default/docs" {
-		t.Errorf("left are %v, want a copy of docs", rest)
+		t.Errorf("remaining orphans = %v, want one replica of docs", rest)
 	}
 	remove := func(m *pb.Mutation, id string) (*pb.DeletePoolObjectResponse, error) {
 		return api.Pools().DeletePoolObject(ctx, &pb.DeletePoolObjectRequest{Mutation: m, Pool: "n1/data", Object: id})
@@ -99,13 +99,13 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 		t.Errorf("the object of a share was deleted as an orphan: %v", err)
 	}
 	if _, err := remove(nil, "x"); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("an object that is not Cairn's: %v", err)
+		t.Errorf("deleting an unmanaged object: %v", err)
 	}
 	if response, err := remove(&pb.Mutation{DryRun: true}, junk); err != nil || response.GetObject().GetSize() != gib || len(listObjects()) != 1 {
 		t.Errorf("dry run: %v, %v", response, err)
 	}
-	deleted, err := remove(withToken("t2"), junk)
-	if again, retry := remove(withToken("t2"), junk); err != nil || retry != nil || again.GetId() != deleted.GetId() {
+	deleted, err := remove(newMutation("t2"), junk)
+	if again, retry := remove(newMutation("t2"), junk); err != nil || retry != nil || again.GetId() != deleted.GetId() {
 		t.Errorf("deleted: %v, %v; repeated: %v, %v", deleted, err, again, retry)
 	}
 	if row := c.machine.View().Replica(cairn.ReplicaID(junk)); row == nil || row.Want.Presence != cairn.Absent || row.Epoch != 4 {

@@ -15,7 +15,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	if err != nil {
 		return nil, err
 	}
-	mutation, password := mutationWithToken(req.GetMutation()), ""
+	mutation, password := ensureIdempotencyToken(req.GetMutation()), ""
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
@@ -28,7 +28,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), quoted(user), cairn.ErrNotFound))
 			}
 			rule := *old
-			password = s.bindRule(&rule, mutation, target, share.Protocol)
+			password = s.attachRuleToTarget(&rule, mutation, target, share.Protocol)
 			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },
@@ -38,7 +38,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	}
 	rule := out.view.Rule(cairn.RuleID(out.id))
 	if rule == nil {
-		return nil, goneError(cairn.KindRule, out.id)
+		return nil, objectDeletedError(cairn.KindRule, out.id)
 	}
 	response := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent(), Task: out.taskPB()}
 	switch {

@@ -28,23 +28,23 @@ func TestPlacementAffinity(t *testing.T) {
 	}
 	far, err := create(&pb.CreateShareRequest{Name: "far", ApartFrom: []string{"docs", "near"}})
 	if err != nil || slices.ContainsFunc(near.GetReplicas(), func(r *pb.Replica) bool { return r.GetNode() == far.GetReplicas()[0].GetNode() }) {
-		t.Errorf("far from all copies of docs and near: %v, %v", far, err)
+		t.Errorf("far from all replicas of docs and near: %v, %v", far, err)
 	}
 	if _, err := create(&pb.CreateShareRequest{Name: "torn", Near: []string{"docs", "far"}}); !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "is not on the node of share/far") {
 		t.Errorf("near shares of two nodes: %v", err)
 	}
 	if _, err := create(&pb.CreateShareRequest{Name: "x", Near: []string{"nothing"}}); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("near nothing: %v", err)
+		t.Errorf("near a missing share: %v", err)
 	}
 	explained, err := api.Cluster().ExplainPlacement(ctx, &pb.ExplainPlacementRequest{Size: gib, Near: []string{"docs"}})
 	if err != nil || explained.GetChosen() != home+"/data" {
-		t.Errorf("explained: %v, %v", explained, err)
+		t.Errorf("ExplainPlacement() = %v, %v", explained, err)
 	}
 }
 
-// TestOvercommitNote checks that a share larger than the pool's free space (90 of 100 GiB) is
+// TestOvercommitWarning checks that a share larger than the pool's free space (90 of 100 GiB) is
 // created with a warning.
-func TestOvercommitNote(t *testing.T) {
+func TestOvercommitWarning(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, ctx := c.adminClient(), t.Context()
 	for size, note := range map[int64]string{5 * gib: "", 95 * gib: "pool n1/data has 90GiB free on disk now, less than 95GiB: it promises more than it has"} {
@@ -55,7 +55,7 @@ func TestOvercommitNote(t *testing.T) {
 	}
 }
 
-func TestSimulateLoss(t *testing.T) {
+func TestSimulateNodeLoss(t *testing.T) {
 	c := newTestCluster(t, 4)
 	api, ctx := c.adminClient(), t.Context()
 	if _, err := api.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "auto", Specs: map[string]string{"replication_type": "dr", "failover": "auto"}}}); err != nil {

@@ -71,6 +71,6 @@ func poolObjectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolO
 		out.Unfit = "its name cannot be used in requests; rename it first"
 	}
 	share := v.Share(row.Share)
-	out.Share, out.Project, out.Format = requestName(share), string(share.Project), string(share.Format)
+	out.Share, out.Project, out.Format = qualifiedShareName(share), string(share.Project), string(share.Format)
 	return out
 }

@@ -103,7 +103,7 @@ func (s *Server) waitForHealthyPool(ctx context.Context, id cairn.PoolID) (*pb.P
 		}
 		p := v.Pool(id)
 		if p == nil {
-			return nil, goneError(cairn.KindPool, string(id))
+			return nil, objectDeletedError(cairn.KindPool, string(id))
 		}
 		if p.Fault.Healthy() {
 			return poolPB(v, p, s.cfg.PoolFree(id), s.cfg.Membership.Status()), nil

@@ -62,7 +62,7 @@ func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest)
 	p := out.view.Pool(cairn.PoolID(out.id))
 	switch {
 	case p == nil:
-		return nil, goneError(cairn.KindPool, out.id)
+		return nil, objectDeletedError(cairn.KindPool, out.id)
 	case out.isDryRun:
 		row := *p
 		row.Frozen = !req.GetThaw()

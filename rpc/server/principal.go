@@ -23,8 +23,8 @@ type Principal struct {
 	FrontEnd string `json:"frontEnd"`
 	Address  string `json:"address,omitempty"`
 	// Serial (a certificate's serial number, in hex) or Token identifies the credential that the
-	// front end verified. Calls fail once that credential is revoked. If both are empty, the front
-	// end vouches for the user.
+	// front end verified. Calls fail once that credential is revoked. If both are empty, the server
+	// trusts the front end's authentication of the user.
 	Serial string        `json:"serial,omitempty"`
 	Token  cairn.TokenID `json:"token,omitempty"`
 }
@@ -57,11 +57,11 @@ func (p Principal) toCaller() *caller {
 const (
 	forwardedFor     = "cairn-forwarded-for"
 	forwardedSerial  = "cairn-forwarded-serial"
-	forwardedAddress = "cairn-forwarded-address" // not sent by the first release
-	forwardedVia     = "cairn-forwarded-via"     // not sent by the first release
-	// forwardedPrincipal replaces the other keys for every caller except a plain certificate. An
-	// older leader then finds no user and rejects the call, instead of ignoring the principal's
-	// limits.
+	forwardedAddress = "cairn-forwarded-address" // absent in requests that nodes of the first release forward
+	forwardedVia     = "cairn-forwarded-via"     // absent in requests that nodes of the first release forward
+	// forwardedPrincipal replaces the other keys, unless the caller has a certificate and
+	// unrestricted rights. An older leader then finds no user and rejects the call, instead of
+	// ignoring the principal's restrictions.
 	forwardedPrincipal = "cairn-forwarded-principal-bin"
 )
 

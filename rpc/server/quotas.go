@@ -55,7 +55,7 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 		{"metadata bytes", hintDefault, req.MetadataBytes, &command.MetadataBytes},
 	} {
 		var err error
-		if *own.limit, err = parseOwnLimit(own.name, own.unset, own.requested); err != nil {
+		if *own.limit, err = parseOptionalLimit(own.name, own.unset, own.requested); err != nil {
 			return nil, err
 		}
 	}
@@ -75,15 +75,15 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	return &pb.SetQuotaResponse{Quota: quotaPB(out.view, quota)}, nil
 }
 
-// unsetLimit is the request value that removes a limit. The two hints describe its effect in error
-// messages.
+// unsetLimit is the request value that removes a limit. hintWithShares and hintDefault describe the
+// effect of that value in error messages.
 const (
 	unsetLimit     = -2
 	hintWithShares = "to count them with shares"
 	hintDefault    = "for the default"
 )
 
-func parseOwnLimit(name, unset string, requested *int64) (*cairn.OwnLimit, error) {
+func parseOptionalLimit(name, unset string, requested *int64) (*cairn.OwnLimit, error) {
 	if requested == nil {
 		return nil, nil
 	}

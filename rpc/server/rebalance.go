@@ -17,7 +17,7 @@ func (s *clusterService) PlanRebalance(ctx context.Context, req *pb.PlanRebalanc
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PlanRebalanceResponse{Shifts: s.planShifts(v, req.GetRoles())}, nil
+	return &pb.PlanRebalanceResponse{Shifts: s.planRebalanceMoves(v, req.GetRoles())}, nil
 }
 
 // StartRebalance starts a rebalance task, unless the cluster is already balanced.
@@ -28,7 +28,7 @@ func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebala
 	}
 	response := &pb.StartRebalanceResponse{}
 	if _, isRetry := v.Request(req.GetMutation().GetToken()); v.Rebalance() == nil {
-		if response.Shifts = s.planShifts(v, req.GetRoles()); len(response.Shifts) == 0 && !isRetry {
+		if response.Shifts = s.planRebalanceMoves(v, req.GetRoles()); len(response.Shifts) == 0 && !isRetry {
 			return response, nil
 		}
 	}
@@ -44,7 +44,7 @@ func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebala
 	return response, nil
 }
 
-func (s *Server) planShifts(v *fsm.View, roles bool) (shifts []*pb.Shift) {
+func (s *Server) planRebalanceMoves(v *fsm.View, roles bool) (shifts []*pb.Shift) {
 	for _, c := range placement.Rebalance(v, s.cfg.PoolFree, roles) {
 		shifts = append(shifts, &pb.Shift{
 			Id: string(c.Share.ID), Project: string(c.Share.Project), Share: c.Share.Name, Format: string(c.Share.Format), Size: c.Share.Size,

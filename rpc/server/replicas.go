@@ -41,7 +41,7 @@ func findShareReplica(v *fsm.View, share *cairn.Share, text string) (*cairn.Repl
 // AddReplica adds a standby replica to a share.
 func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaRequest) (*pb.AddReplicaResponse, error) {
 	id := cairn.ReplicaID(newID())
-	out, _, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
 			return &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}}, err
@@ -59,7 +59,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 		node, _ := pool.Split()
 		row = &cairn.Replica{ID: id, Node: node, Pool: pool, State: cairn.ReplicaOutOfSync}
 	case row == nil:
-		return nil, goneError(cairn.KindReplica, out.id)
+		return nil, objectDeletedError(cairn.KindReplica, out.id)
 	}
 	return &pb.AddReplicaResponse{Replica: replicaPB(out.view, row), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
@@ -93,8 +93,8 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 	return pool.ID, nil
 }
 
-// commitOnReplica finds a replica of a share and commits the command for it.
-func (s *Server) commitOnReplica(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
+// commitReplicaCommand finds a replica of a share and commits the command for it.
+func (s *Server) commitReplicaCommand(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
 	return s.commit(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (fsm.Command, error) {
@@ -114,7 +114,7 @@ func (s *Server) commitOnReplica(ctx context.Context, m *pb.Mutation, share, pro
 
 // RemoveReplica removes a replica from a share.
 func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplicaRequest) (*pb.RemoveReplicaResponse, error) {
-	out, err := s.commitOnReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
+	out, err := s.commitReplicaCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
 		func(id cairn.ReplicaID) fsm.Command { return &fsm.RemoveReplica{Replica: id, Force: req.GetForce()} })
 	if err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplic
 
 // ResyncReplica resynchronises a standby, and rebuilds it if it is corrupt.
 func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplicaRequest) (*pb.ResyncReplicaResponse, error) {
-	out, err := s.commitOnReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
+	out, err := s.commitReplicaCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
 		func(id cairn.ReplicaID) fsm.Command { return &fsm.ResyncReplica{Replica: id} })
 	if err != nil {
 		return nil, err
@@ -224,7 +224,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.PromoteShare{Share: id, Replica: task.Replica, Task: task.ID}
 	}
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			row, err := s.choosePromotionTarget(ctx, v, share, req.GetReplica())
 			if err != nil {
@@ -298,8 +298,8 @@ func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
 	return ""
 }
 
-// forcePromotion fails a share over without the cooperation of its active replica. It does not
-// replay by idempotency token: a retry finds the failover already done.
+// forcePromotion fails a share over without the cooperation of its active replica. It needs no
+// lookup by idempotency token, because a retry finds the failover already done.
 func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
 	if req.GetMutation().GetDryRun() {
 		return nil, cairn.CauseForcedDryRun.Wrap(fmt.Errorf("promote: a forced promotion has no dry run, because the result depends on the replica's state at that moment: %w", cairn.ErrNotSupported))

@@ -22,7 +22,7 @@ func TestDefaultTypeOffersReplicas(t *testing.T) {
 	}
 	kind, err := api.Types().GetType(ctx, &pb.GetTypeRequest{Name: cairn.DefaultType})
 	if err != nil || kind.GetType().GetSpecs()["replication_type"] != "dr" {
-		t.Errorf("the type says %v, %v; want that it offers replicas", kind, err)
+		t.Errorf("GetType() = %v, %v; want a type that supports replicas", kind, err)
 	}
 	// A type created without replication still rejects replicas.
 	if _, err := api.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "single"}}); err != nil {

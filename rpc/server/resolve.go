@@ -63,9 +63,9 @@ func (c *caller) resolveFilteredListProject(requested string) (cairn.ProjectID, 
 	return c.resolveListProject(requested)
 }
 
-// onlyProject returns the caller's project if the caller sees exactly one. Otherwise it returns "",
-// and the handler must check each row with canSee.
-func (c *caller) onlyProject() cairn.ProjectID {
+// soleVisibleProject returns the caller's project if the caller sees exactly one. Otherwise it
+// returns "", and the handler must check each row with canSee.
+func (c *caller) soleVisibleProject() cairn.ProjectID {
 	if len(c.visible) > 1 {
 		return ""
 	}
@@ -106,7 +106,7 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 	switch {
 	case len(found) == 1:
 		return found[0], nil
-	case len(found) == 2: // One of them is a block-format share from the first release.
+	case len(found) == 2: // Two matches mean that one is a block-format share created by the first release.
 		return nil, fmt.Errorf("share %s: project %s has two with that name; use the ID: %w", text, in, cairn.ErrInvalid)
 	case !volume && block != nil:
 		return nil, fmt.Errorf("share %s: project %s has only a volume with that name; call it volume/%s: %w", text, in, text, cairn.ErrNotFound)
@@ -117,9 +117,9 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %s: project %s has none with that name: %w", kind, quoted(text), in, cairn.ErrNotFound), kind, text)
 }
 
-// requestName returns the name by which requests refer to a share: NAME, or volume/NAME for a
-// volume.
-func requestName(s *cairn.Share) string {
+// qualifiedShareName returns the name by which requests refer to a share: NAME, or volume/NAME for
+// a volume.
+func qualifiedShareName(s *cairn.Share) string {
 	if s.IsVolume() {
 		return s.Ref().String()
 	}

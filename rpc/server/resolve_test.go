@@ -32,7 +32,7 @@ func TestFindShareSeparatesSharesAndVolumes(t *testing.T) {
 	only := "disk"
 	s.mustApply(&fsm.UpdateShare{ID: cairn.ShareID(volume), Name: &only})
 	if _, err := admin.findShare(s.machine.View(), only, ""); !errors.Is(err, cairn.ErrNotFound) || !strings.Contains(err.Error(), "volume/"+only) {
-		t.Errorf("a volume without its kind: %v, want the name that finds it", err)
+		t.Errorf("volume name without the volume/ prefix: %v, want an error that suggests the prefix", err)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestFindDeletedShare(t *testing.T) {
 	} {
 		deleted, err := admin.findDeletedShare(s.machine.View(), name, "")
 		if found && (err != nil || deleted.ID != volume) || !found && !errors.Is(err, cairn.ErrNotFound) {
-			t.Errorf("%s: %v, %v; want it found: %t", name, deleted, err, found)
+			t.Errorf("%s: %v, %v; want found = %t", name, deleted, err, found)
 		}
 	}
 }

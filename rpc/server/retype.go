@@ -14,7 +14,7 @@ import (
 // RetypeShare changes a share's type, and moves the share if the new type requires that.
 func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareRequest) (*pb.RetypeShareResponse, error) {
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			shareType := v.OfferedType(req.GetType())
 			if shareType == nil {
@@ -29,7 +29,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if req.GetStay() {
 				return nil, fmt.Errorf("%s: would have to move to get type %s: %s: %w", share.Ref(), shareType.Name, why, cairn.ErrPrecondition)
 			}
-			if c.To.Pool, err = s.placeRetyped(v, share, shareType); err != nil {
+			if c.To.Pool, err = s.choosePoolForRetype(v, share, shareType); err != nil {
 				return nil, fmt.Errorf("%s: cannot change to type %s in its current pool (%s), nor by a move: %w", share.Ref(), shareType.Name, why, err)
 			}
 			c.Task, c.To.ID = task, replica
@@ -73,9 +73,9 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 	return "", nil
 }
 
-// placeRetyped chooses another pool that supports the new type for a share's only replica. The pool
-// may be on the same node.
-func (s *Server) placeRetyped(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType) (cairn.PoolID, error) {
+// choosePoolForRetype chooses another pool that supports the new type for a share's only replica.
+// The pool may be on the same node.
+func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType) (cairn.PoolID, error) {
 	from := v.Replica(share.Active)
 	want := placement.MoveRequest(v, share, from)
 	want.Type, want.Apart = shareType, nil

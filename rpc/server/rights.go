@@ -155,8 +155,9 @@ func (c *caller) revalidate(v *fsm.View, at int64) error {
 // reauthoriseTimeout is short, because it delays the response to every denied call.
 const reauthoriseTimeout = time.Second
 
-// reauthorise authorises a denied caller again after a linearizable read, if its rights then differ
-// from old. This node may not have applied a recent grant yet. It returns nil if the denial stands.
+// reauthorise repeats the authorisation of a denied caller after a linearizable read, because this
+// node may not have applied a recent role grant yet. It returns nil if the caller's rights still
+// equal old, or the call is still denied.
 func (s *Server) reauthorise(ctx context.Context, c *caller, old rights, method string) *caller {
 	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
 		return nil // Operators and administrators have no per-project grants.

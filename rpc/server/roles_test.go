@@ -95,7 +95,7 @@ func TestRolesInSeveralProjects(t *testing.T) {
 	c.grantRole("ann", "own", cairn.UserReader)
 	c.grantRole("ann", "read", cairn.UserMember)
 	if home, other := c.dryRunCreateShare(conn, ""), c.dryRunCreateShare(conn, "read"); !errors.Is(home, cairn.ErrDenied) || other != nil {
-		t.Errorf("at home: %v; in the other project: %v", home, other)
+		t.Errorf("in the default project: %v; in the other project: %v", home, other)
 	}
 }
 

@@ -26,7 +26,7 @@ func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRe
 		return s.setGroupSchedule(ctx, req, plan)
 	}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.SetSchedule{Share: id, Schedule: plan} }
-	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetTarget(), req.GetProject(),
+	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetTarget(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRe
 		preview.Schedule = plan
 		row = &preview
 	case row == nil:
-		return nil, goneError(cairn.KindShare, out.id)
+		return nil, objectDeletedError(cairn.KindShare, out.id)
 	}
 	return &pb.SetScheduleResponse{Schedule: s.schedulePB(out.view, row)}, nil
 }
@@ -49,7 +49,7 @@ func (s *snapshotService) setTypeSchedule(ctx context.Context, m *pb.Mutation, n
 	if caller.boundProject() != "" || roleRank[caller.user.Role] < roleRank[cairn.UserAdmin] {
 		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoted(name), cairn.ErrDenied)
 	}
-	_, err := s.commit(ctx, staticChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
+	_, err := s.commit(ctx, newStaticChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetSched
 	}
 	group := out.view.Group(cairn.GroupID(out.id))
 	if group == nil {
-		return nil, goneError(cairn.KindGroup, out.id)
+		return nil, objectDeletedError(cairn.KindGroup, out.id)
 	}
 	row := *group
 	row.Schedule = plan

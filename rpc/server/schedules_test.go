@@ -72,7 +72,7 @@ func TestSetAndListSchedules(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := set(member, "group/none", "1h", "3"); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("schedule of no group: %v", err)
+		t.Errorf("schedule of a missing group: %v", err)
 	}
 	if s, err := set(member, "group/shop", "1h", "3"); err != nil || s.GetNextAt() == "" || s.GetTarget() != "group/shop" {
 		t.Errorf("schedule of a group: %v, %v", s, err)

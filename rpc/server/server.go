@@ -110,7 +110,7 @@ type ActorStatus struct {
 	Step      string    // step of the current run, or of the last failed run
 	Attempts  int       // number of consecutive failed runs
 	LastError string
-	Next      time.Time // time of the next scheduled run; zero if the actor waits to be woken
+	Next      time.Time // time of the next scheduled run; zero if the actor runs only on request
 }
 
 // Replication reports the progress of standbys, and runs failovers and drills that an operator
@@ -171,7 +171,8 @@ type Config struct {
 	Registry prometheus.Registerer // defaults to a private registry
 }
 
-// Proof holds the keys and functions that issue credentials to users and clients.
+// Proof holds the keys and functions with which the server issues passwords, attachment secrets and
+// login links.
 type Proof struct {
 	// PasswordKey returns the key from which the passwords of access rules are derived. It is the
 	// same on all nodes. AttachmentKey is the key for attachment secrets, and never changes.
@@ -238,7 +239,7 @@ func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, endpoints: endpoints{}, timeouts: timeouts{
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 	}}
-	s.buildChains()
+	s.buildInterceptorChains()
 	s.registerServices(s.endpoints)
 	return s
 }

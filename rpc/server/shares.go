@@ -66,9 +66,9 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	return &pb.ListSharesResponse{Shares: shares, NextPageToken: next}, err
 }
 
-// commitOnShare finds an existing share and commits the command built for it. For a retry, replay
-// rebuilds the command; see change.replay.
-func (s *Server) commitOnShare(ctx context.Context, m *pb.Mutation, text, project string,
+// commitShareCommand finds an existing share and commits the command built for it. For a retry,
+// replay rebuilds the command; see change.replay.
+func (s *Server) commitShareCommand(ctx context.Context, m *pb.Mutation, text, project string,
 	command func(v *fsm.View, share *cairn.Share) (fsm.Command, error), replay func(cairn.ShareID) fsm.Command,
 ) (outcome, *cairn.Share, error) {
 	var found *cairn.Share
@@ -97,7 +97,7 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.SetSize{ID: id, Kind: task.Kind, Size: task.Size, Task: task.ID}
 	}
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func (s *shareService) RevertShare(ctx context.Context, req *pb.RevertShareReque
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.RevertShare{ID: id, Snapshot: task.Snapshot, Task: task.ID}
 	}
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			snap, err := caller.findSnapshot(v, req.GetSnapshot(), string(share.ID), "")
 			if err != nil {
@@ -237,7 +237,7 @@ func (s *shareService) SetServiceAddress(ctx context.Context, req *pb.SetService
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.SetServiceAddress{Share: id, Address: req.GetServiceAddress()}
 	}
-	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err
@@ -262,7 +262,7 @@ func (s *shareService) UnmanageShare(ctx context.Context, req *pb.UnmanageShareR
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.UnmanageShare{ID: id, Task: task, Release: req.GetObject()}
 	}
-	out, _, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			name := req.GetObject()
 			if name == "" {

@@ -33,7 +33,7 @@ func (s *snapshotService) CreateSnapshot(ctx context.Context, req *pb.CreateSnap
 		snap.Share = id
 		return &fsm.CreateSnapshot{Snapshot: snap}
 	}
-	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func (s *snapshotService) createdSnapshotPB(out outcome, share *cairn.Share, row
 		row.Share, row.Project, row.Size, row.Status, row.CreatedAt = share.ID, share.Project, share.Size, cairn.StatusCreating, s.nowNanos()
 		snap = &row
 	case snap == nil:
-		return nil, goneError(cairn.KindSnapshot, out.id)
+		return nil, objectDeletedError(cairn.KindSnapshot, out.id)
 	}
 	return snapshotPB(out.view, snap), nil
 }
@@ -150,7 +150,7 @@ func (s *snapshotService) ManageSnapshot(ctx context.Context, req *pb.ManageSnap
 		snap.Share = id
 		return &fsm.ManageSnapshot{Snapshot: snap, Object: req.GetObject()}
 	}
-	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err

@@ -93,8 +93,8 @@ func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	return task
 }
 
-// currentTask returns the task that a request selects by naming only a share. That is newestTask,
-// unless it has ended and a backup or export is running.
+// currentTask returns the task for a request that names a share but no task ID. It is the share's
+// newest task or, if that has ended, a running backup or export.
 func currentTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	newest := newestTask(v, share)
 	for _, task := range v.RunningTasksOf(share) {
@@ -276,7 +276,7 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 	}
 	task := out.view.TaskByID(cairn.TaskID(out.id))
 	if task == nil || !caller.canSee(task.Project) {
-		return nil, goneError(cairn.KindTask, out.id)
+		return nil, objectDeletedError(cairn.KindTask, out.id)
 	}
 	if out.isDryRun && !out.replayed {
 		row := *task

@@ -39,7 +39,7 @@ func TestWaitFor(t *testing.T) {
 						}
 					})
 					if err != nil || !ran || task.GetState() != "succeeded" || version == fsm.CurrentVersion && task.GetId() == "" {
-						t.Fatalf("%T: seen running: %v; then %v, %v", request, ran, task, err)
+						t.Fatalf("%T: observed running = %v; result %v, %v", request, ran, task, err)
 					}
 				}
 			}
@@ -80,7 +80,7 @@ func TestWaitFor(t *testing.T) {
 func TestWaitTask(t *testing.T) {
 	c, ctx := newTestCluster(t, 2), t.Context()
 	mia, eve := c.newUserClient("mia", cairn.UserMember, "a", "n2"), c.newUserClient("eve", cairn.UserMember, "b")
-	create := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "docs", Size: gib}
+	create := &pb.CreateShareRequest{Mutation: newMutation("create"), Name: "docs", Size: gib}
 	created, err := mia.Shares().CreateShare(ctx, create)
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +140,7 @@ func TestListAndCancelTasks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cancel := &pb.CancelTaskRequest{Mutation: withToken("cancel"), Id: extend.GetTask().GetId()}
+	cancel := &pb.CancelTaskRequest{Mutation: newMutation("cancel"), Id: extend.GetTask().GetId()}
 	if _, err := eve.Tasks().CancelTask(ctx, cancel); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("cancel in another project: %v", err)
 	}
@@ -174,9 +174,9 @@ func TestListAndCancelTasks(t *testing.T) {
 	}
 }
 
-// TestListRebalance checks that a rebalance task, which belongs to no project, is listed for
-// operators but not for members.
-func TestListRebalance(t *testing.T) {
+// TestRebalanceTaskIsHiddenFromMembers checks that a rebalance task, which belongs to no project,
+// is listed for operators but not for members.
+func TestRebalanceTaskIsHiddenFromMembers(t *testing.T) {
 	c := newTestCluster(t, 1)
 	admin, mia, id := c.adminClient("n1"), c.newUserClient("mia", cairn.UserMember, "a"), cairn.TaskID(testID(1))
 	list := func(api *client.Client, all bool) []*pb.Task {
@@ -188,11 +188,11 @@ func TestListRebalance(t *testing.T) {
 	}
 	c.mustApply(&fsm.StartRebalance{Task: id, Total: 3})
 	if got, hidden := list(admin, false), list(mia, true); len(got) != 1 || len(hidden) != 0 {
-		t.Errorf("while it runs, the operator sees %v, and the member %v", got, hidden)
+		t.Errorf("during the rebalance, the operator sees %v and the member sees %v", got, hidden)
 	}
 	c.mustApply(&fsm.FinishRebalance{Task: id})
 	if got := list(admin, true); len(got) != 1 || !strings.Contains(strings.Join(got[0].GetWarnings(), ""), "skipped 3 of 3") {
-		t.Errorf("after it has ended without its planned moves: %v", got)
+		t.Errorf("after the rebalance ended without its planned moves: %v", got)
 	}
 }
 

@@ -31,14 +31,14 @@ func TestResetPassword(t *testing.T) {
 		t.Errorf("dry run: %v, %v", dry, err)
 	}
 	for range 2 { // A retry must return the same password.
-		if got, err := reset(withToken("t1"), "ann"); err != nil || !isValid(got.GetPassword()) || isValid(allowed.GetPassword()) || got.GetTargets()[0].GetShare() != share.GetId() {
+		if got, err := reset(newMutation("t1"), "ann"); err != nil || !isValid(got.GetPassword()) || isValid(allowed.GetPassword()) || got.GetTargets()[0].GetShare() != share.GetId() {
 			t.Errorf("reset: %v, %v", got, err)
 		}
 	}
 	if _, err := reset(nil, "ann"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := reset(withToken("t1"), "ann"); !errors.Is(err, cairn.ErrStale) {
+	if _, err := reset(newMutation("t1"), "ann"); !errors.Is(err, cairn.ErrStale) {
 		t.Errorf("retry after another reset: %v", err)
 	}
 	if _, err := reset(nil, "bob"); !errors.Is(err, cairn.ErrNotFound) {
@@ -53,7 +53,7 @@ func TestResetPassword(t *testing.T) {
 func TestReplayDoesNotRevealTransferredShare(t *testing.T) {
 	c, ctx := newTestCluster(t, 1), t.Context()
 	mia, eve := c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "b")
-	create := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "docs", Size: gib}
+	create := &pb.CreateShareRequest{Mutation: newMutation("create"), Name: "docs", Size: gib}
 	if _, err := mia.Shares().CreateShare(ctx, create); err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestReplayDoesNotRevealTransferredShare(t *testing.T) {
 	}
 }
 
-func TestRecordLimitsInQuota(t *testing.T) {
+func TestQuotaLimitsRecordCount(t *testing.T) {
 	c, ctx := newTestCluster(t, 1), t.Context()
 	mia := c.newUserClient("mia", cairn.UserMember, "a")
 	c.createShare(mia, "docs", gib)
@@ -103,12 +103,12 @@ func TestNoisyProjectDoesNotEvictOtherEvents(t *testing.T) {
 		t.Errorf("the quiet project has %v, %v", own, err)
 	}
 	if next, err := followEvents(t, mia, &pb.FollowEventsRequest{After: quiet}).Recv(); err != nil || next.GetEvent().GetResource() != "share/more" {
-		t.Errorf("its follower resumes with %v, %v", next, err)
+		t.Errorf("the quiet project's stream resumed with %v, %v", next, err)
 	}
 	for _, project := range []string{"noisy", allProjects} {
 		_, err := followEvents(t, admin, &pb.FollowEventsRequest{After: quiet, Project: project}).Recv()
 		if want := fmt.Sprintf("continue after %d", quiet+5); !errors.Is(err, cairn.ErrStale) || !strings.Contains(err.Error(), want) {
-			t.Errorf("follower of %s: %v; want %q", project, err, want)
+			t.Errorf("event stream of %s: %v; want %q", project, err, want)
 		}
 	}
 	page, err := admin.Events().ListEvents(ctx, &pb.ListEventsRequest{After: quiet, Project: allProjects, PageSize: 1})

@@ -24,9 +24,9 @@ func (s *shareService) OfferShare(ctx context.Context, req *pb.OfferShareRequest
 	if err != nil {
 		return nil, err
 	}
-	mutation, password, offer := mutationWithToken(req.GetMutation()), "", cairn.Offer{}
+	mutation, password, offer := ensureIdempotencyToken(req.GetMutation()), "", cairn.Offer{}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.OfferShare{ID: id, Offer: offer} }
-	out, _, err := s.commitOnShare(ctx, mutation, req.GetShare(), req.GetProject(),
+	out, _, err := s.commitShareCommand(ctx, mutation, req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			if !req.GetWithdraw() {
 				password, offer.Secret = s.derivePassword(mutation.GetToken(), accessTarget{share: share.ID}, "offer")
@@ -42,7 +42,7 @@ func (s *shareService) OfferShare(ctx context.Context, req *pb.OfferShareRequest
 	}
 	share := out.view.Share(cairn.ShareID(out.id))
 	if share == nil || !share.Offer.Secret.Matches(password) {
-		return nil, goneError(cairn.KindShare, out.id)
+		return nil, objectDeletedError(cairn.KindShare, out.id)
 	}
 	return &pb.OfferShareResponse{Key: string(share.ID) + "." + password, ExpiresAt: formatTimestamp(share.Offer.Until)}, nil
 }
@@ -62,14 +62,14 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 			return nil, err
 		}
 	}
-	mutation, passwords := mutationWithToken(req.GetMutation()), map[string]string{}
+	mutation, passwords := ensureIdempotencyToken(req.GetMutation()), map[string]string{}
 	command := func(v *fsm.View) fsm.Command {
 		c := &fsm.AcceptShare{ID: cairn.ShareID(strings.ToLower(id)), Project: project, Name: req.GetName(), Closed: req.GetCloseAccess()}
 		if share := v.Share(c.ID); share != nil && len(share.Offer.Secret.Salt) > 0 {
 			c.Hash = cairn.HashSecret(share.Offer.Secret.Salt, password).Hash
 		}
 		c.Secrets = s.deriveTransferSecrets(v, mutation, c.ID, passwords)
-		return c // The state machine rejects a share that is not offered just like a wrong key.
+		return c // The state machine returns the same error for a share that is not offered as for a wrong key.
 	}
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
@@ -101,7 +101,7 @@ func (s *Server) deriveTransferSecrets(v *fsm.View, m *pb.Mutation, id cairn.Sha
 	}
 	for old := range v.AllRulesOf(id) {
 		if rule := *old; rule.Kind == cairn.AccessUser && passwords[rule.Who] == "" {
-			passwords[rule.Who] = s.bindRule(&rule, m, accessTarget{share: id}, share.Protocol)
+			passwords[rule.Who] = s.attachRuleToTarget(&rule, m, accessTarget{share: id}, share.Protocol)
 			secrets = append(secrets, fsm.UserSecret{User: rule.Who, Secret: rule.Secret})
 		}
 	}

@@ -67,7 +67,7 @@ func parseType(t *pb.ShareType) (cairn.ShareType, error) {
 		return row, fmt.Errorf("extra specs: %w", err)
 	}
 	for _, key := range slices.Sorted(maps.Keys(t.GetSpecs())) {
-		if err := parseSpec(&row, key, t.GetSpecs()[key]); err != nil {
+		if err := parseExtraSpec(&row, key, t.GetSpecs()[key]); err != nil {
 			return row, err
 		}
 	}
@@ -79,13 +79,13 @@ func durationSpecs(t *cairn.ShareType) map[string]*int64 {
 	return map[string]*int64{specMaxRPO: &t.MaxRPO, specRebuildAfter: &t.RebuildAfter}
 }
 
-func parseSpec(row *cairn.ShareType, key, value string) error {
+func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 	if text, ok := stringSpecs[key]; ok {
 		*text(row) = value
 		return checkStringSpec(key, value)
 	}
 	if flag, ok := boolSpecs[key]; ok {
-		// Manila writes "<is> True".
+		// OpenStack Manila writes booleans as "<is> True".
 		on, err := strconv.ParseBool(strings.ToLower(strings.TrimPrefix(value, "<is> ")))
 		if err != nil {
 			return fmt.Errorf("extra spec %s: %s: want true or false: %w", key, quoted(value), cairn.ErrInvalid)
@@ -203,7 +203,7 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	if err != nil {
 		return nil, err
 	}
-	create := staticChange(req.GetMutation(), &fsm.CreateType{Type: row})
+	create := newStaticChange(req.GetMutation(), &fsm.CreateType{Type: row})
 	create.build = func(v *fsm.View) (fsm.Command, error) {
 		if row.SectorSize() != 0 && v.CommandVersion() < fsm.SectorSizeVersion {
 			return nil, fmt.Errorf("extra spec %s: can be used when every node is upgraded: %w", cairn.SpecSectorSize, cairn.ErrNotSupported)
@@ -221,13 +221,13 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 		row.CreatedAt = s.nowNanos()
 		created = &row
 	case created == nil:
-		return nil, goneError(cairn.KindType, out.id)
+		return nil, objectDeletedError(cairn.KindType, out.id)
 	}
 	return &pb.CreateTypeResponse{Type: typePB(out.view, created)}, nil
 }
 
-// staticChange returns a change whose command does not depend on the state.
-func staticChange(m *pb.Mutation, cmd fsm.Command) change {
+// newStaticChange returns a change whose command does not depend on the state.
+func newStaticChange(m *pb.Mutation, cmd fsm.Command) change {
 	build := func(*fsm.View) (fsm.Command, error) { return cmd, nil }
 	return change{mutation: m, buildLocal: build, build: build, replay: func(string) fsm.Command { return cmd }}
 }
@@ -263,6 +263,6 @@ func (s *typeService) DeleteType(ctx context.Context, req *pb.DeleteTypeRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("type: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
+	_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
 	return &pb.DeleteTypeResponse{}, err
 }

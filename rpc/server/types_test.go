@@ -9,9 +9,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestVolumeSpecs checks that the extra specs of volume types are validated when the type is
-// created.
-func TestVolumeSpecs(t *testing.T) {
+// TestVolumeExtraSpecsAreValidated checks that the extra specs of volume types are validated when
+// the type is created.
+func TestVolumeExtraSpecsAreValidated(t *testing.T) {
 	for _, c := range []struct {
 		format, key, value string
 		stored, refusal    string

@@ -24,10 +24,10 @@ type usageQueries map[cairn.NodeID]*nodeUsageQuery
 
 type nodeUsageQuery struct {
 	places []*peerv1.StoragePlace
-	fields []**pb.Usage // response fields to set, one for each element of places
+	fields []**pb.Usage // response fields to set, one for each queried replica or snapshot
 }
 
-func (u usageQueries) add(r *cairn.Replica, snap cairn.SnapshotID, field **pb.Usage) {
+func (u usageQueries) addQuery(r *cairn.Replica, snap cairn.SnapshotID, field **pb.Usage) {
 	if u[r.Node] == nil {
 		u[r.Node] = &nodeUsageQuery{}
 	}
@@ -84,7 +84,7 @@ func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, 
 		for _, replica := range share.GetReplicas() {
 			r := v.Replica(cairn.ReplicaID(replica.GetId()))
 			if r.Role == cairn.RoleActive {
-				wanted.add(r, "", &share.Usage)
+				wanted.addQuery(r, "", &share.Usage)
 			} else {
 				standbys, lags[r.ID] = append(standbys, r), replica
 			}
@@ -112,7 +112,7 @@ func (s *Server) addSnapshotUsage(ctx context.Context, v *fsm.View, read *pb.Rea
 		share := v.Share(cairn.ShareID(snap.GetShare()))
 		for instance := range v.InstancesOf(cairn.SnapshotID(snap.GetId())) {
 			if r := v.Replica(instance.Replica); r != nil && share != nil && (r.ID == share.Active || snap.GetDiverged()) {
-				wanted.add(r, instance.Snapshot, &snap.Usage)
+				wanted.addQuery(r, instance.Snapshot, &snap.Usage)
 			}
 		}
 	}

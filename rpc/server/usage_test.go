@@ -36,15 +36,15 @@ func TestUsageIsQueriedOncePerNode(t *testing.T) {
 		c.createShare(api, name, gib)
 	}
 	if _, err := api.Shares().ListShares(ctx, &pb.ListSharesRequest{}); err != nil || len(queries) > 0 {
-		t.Errorf("a list that does not want it: %v, asked %v", err, queries)
+		t.Errorf("list without usage: %v; queried nodes %v, want none", err, queries)
 	}
 	response, err := api.Shares().ListShares(ctx, &pb.ListSharesRequest{Read: &pb.Read{Usage: true}})
 	if err != nil || len(queries) != 3 {
-		t.Fatalf("%v; asked %v, want each of 3 nodes", err, queries)
+		t.Fatalf("%v; queried nodes %v, want all 3", err, queries)
 	}
 	for node, times := range queries {
 		if times != 1 {
-			t.Errorf("node %s was asked %d times", node, times)
+			t.Errorf("node %s was queried %d times", node, times)
 		}
 	}
 	for _, share := range response.GetShares() {

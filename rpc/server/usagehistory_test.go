@@ -63,9 +63,9 @@ func TestGetHistory(t *testing.T) {
 	}
 	c.createSnapshot(api, "a", "s")
 	if _, err := api.Cluster().GetHistory(ctx, &pb.GetHistoryRequest{Resource: "snapshot/a/s"}); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("of a snapshot: %v", err)
+		t.Errorf("history of a snapshot: %v", err)
 	}
 	if _, err := c.newUserClient("ann", cairn.UserMember, "p").Cluster().GetHistory(ctx, &pb.GetHistoryRequest{Resource: "pool/n1/data"}); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("of a pool, for a member: %v", err)
+		t.Errorf("history of a pool, requested by a member: %v", err)
 	}
 }

@@ -52,7 +52,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 				return nil, err
 			}
 			rule.Share = volume.ID
-			// Other protocols do not store an initiator name.
+			// Store the initiator name only if the volume's protocol uses one.
 			if rule.Initiator = ""; volume.Protocol.Traits().Initiators {
 				rule.Initiator = req.GetInitiator()
 			}
@@ -69,7 +69,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 		rule.CreatedAt = s.nowNanos()
 		row = &rule
 	case row == nil:
-		return nil, goneError(cairn.KindRule, out.id)
+		return nil, objectDeletedError(cairn.KindRule, out.id)
 	}
 	return &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
@@ -155,31 +155,31 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 	return response
 }
 
-// addAttachments explains which hosts a volume is attached to, and why other hosts cannot attach
-// it.
-func (q *explainer) addAttachments(f *facts, s *cairn.Share) {
+// explainAttachments adds to an explanation which hosts a volume is attached to, and why other
+// hosts cannot attach it.
+func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	if !s.IsVolume() {
 		return
 	}
 	rules := slices.Collect(q.view.RulesOf(s.ID, ""))
 	for _, rule := range rules {
-		f.add("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
+		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
 	}
 	kind := q.view.Type(s.Type)
 	switch {
 	case s.Status != cairn.StatusAvailable:
 	case len(rules) == 0 && len(q.hostsDetachedByFailover(s)) > 0:
 		for _, host := range q.hostsDetachedByFailover(s) {
-			f.add("attachment", "a failover detached host %s, and the new active replica may lack the last writes; check the file systems after: cairn volume attach %s --host %s --project %s",
+			f.addLine("attachment", "a failover detached host %s, and the new active replica may lack the last writes; check the file systems after: cairn volume attach %s --host %s --project %s",
 				host, s.Name, host, s.Project)
 		}
 	case len(rules) == 0:
-		f.add("attachment", "none; to attach it: cairn volume attach %s --project %s", s.Name, s.Project)
+		f.addLine("attachment", "none; to attach it: cairn volume attach %s --project %s", s.Name, s.Project)
 	case kind != nil && !kind.MultiAttach() && !rules[0].State.Denied():
-		f.add("other hosts", "are rejected, because type %s allows one host at a time; to detach this one: cairn volume detach %s --host %s --project %s", kind.Name, s.Name, rules[0].Who, s.Project)
+		f.addLine("other hosts", "are rejected, because type %s allows one host at a time; to detach this one: cairn volume detach %s --host %s --project %s", kind.Name, s.Name, rules[0].Who, s.Project)
 	}
 	if active := q.view.Replica(s.Active); active != nil && s.Status == cairn.StatusAvailable && len(activeLocations(active)) == 0 {
-		f.add("not served", "node %s has not reported an address for hosts", nodeName(q.view, active.Node))
+		f.addLine("not served", "node %s has not reported an address for hosts", nodeName(q.view, active.Node))
 	}
 }
 

@@ -18,7 +18,7 @@ func TestAttachAndDetachVolume(t *testing.T) {
 	api := c.adminClient("n1")
 	_, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block"})
 	if !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "[nbd]") {
-		t.Errorf("a volume where no node serves any: %v", err)
+		t.Errorf("creating a volume when no node serves a block protocol: %v", err)
 	}
 	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
 	pool.Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}
@@ -37,10 +37,10 @@ func TestAttachAndDetachVolume(t *testing.T) {
 	}
 	first, err := attach("db", "web1")
 	if err != nil || first.GetLevel() != "rw" {
-		t.Fatalf("attached: %v, %v", first, err)
+		t.Fatalf("AttachVolume() = %v, %v", first, err)
 	}
 	if again, err := attach("volume/db", "web1"); err != nil || again.GetId() != first.GetId() {
-		t.Errorf("attached again: %v, %v; want %s", again, err, first.GetId())
+		t.Errorf("repeated AttachVolume() = %v, %v; want %s", again, err, first.GetId())
 	}
 	for what, want := range map[[2]string]error{{"db", "web2"}: cairn.ErrInUse, {"share/db", "web1"}: cairn.ErrInvalid, {"none", "web1"}: cairn.ErrNotFound, {"db", "a/b"}: cairn.ErrInvalid} {
 		if _, err := attach(what[0], what[1]); !errors.Is(err, want) {
@@ -49,7 +49,7 @@ func TestAttachAndDetachVolume(t *testing.T) {
 	}
 	secret, stored := c.nodeByName("n2").server.attachmentSecret(cairn.RuleID(first.GetId()))
 	if row := c.machine.View().Rule(cairn.RuleID(first.GetId())); !row.Secret.Matches(secret) || !stored.Matches(secret) {
-		t.Error("another node knows another secret")
+		t.Error("another node derived a different secret")
 	}
 	for _, role := range []cairn.UserRole{cairn.UserReader, cairn.UserMember} {
 		list, err := c.newUserClient(string(role), role, "default", "n2").Volumes().ListAttachments(t.Context(), &pb.ListAttachmentsRequest{Volume: "db"})
@@ -65,7 +65,7 @@ func TestAttachAndDetachVolume(t *testing.T) {
 		t.Errorf("detach from a host that is not attached: %v", err)
 	}
 	if detached, err := volumes.DetachVolume(t.Context(), &pb.DetachVolumeRequest{Volume: "db"}); err != nil || detached.GetHost() != "web1" {
-		t.Errorf("detached: %v, %v", detached, err)
+		t.Errorf("DetachVolume() = %v, %v", detached, err)
 	}
 	c.reconcileReplicas()
 	second, err := attach("db", "web1")
@@ -90,14 +90,14 @@ func TestVolumesOverISCSI(t *testing.T) {
 	serve(cairn.ProtocolISCSI)
 	first, err := create("db", "")
 	if err != nil || first.GetShare().GetProtocol() != "iscsi" {
-		t.Fatalf("a volume where nodes serve iSCSI only: %v, %v", first, err)
+		t.Fatalf("creating a volume when nodes serve only iSCSI: %v, %v", first, err)
 	}
 	serve(cairn.ProtocolISCSI, cairn.ProtocolNBD)
 	if again, err := create("db", ""); err != nil || !again.GetExisted() {
-		t.Errorf("the same when they serve NBD, too: %v, %v", again, err)
+		t.Errorf("repeating the request when nodes also serve NBD: %v, %v", again, err)
 	}
 	if second, err := create("other", ""); err != nil || second.GetShare().GetProtocol() != "nbd" {
-		t.Errorf("another one then: %v, %v", second, err)
+		t.Errorf("creating another volume when nodes also serve NBD: %v, %v", second, err)
 	}
 
 	serve(cairn.ProtocolISCSI)

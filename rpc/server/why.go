@@ -96,7 +96,7 @@ func (c *caller) findReplica(v *fsm.View, id string) (*cairn.Replica, error) {
 
 // findTaskShare finds a task's share, given the task's ID or the share's name or ID.
 func (c *caller) findTaskShare(v *fsm.View, text, project string) (*cairn.Share, error) {
-	for task := range v.Tasks(c.onlyProject()) {
+	for task := range v.Tasks(c.soleVisibleProject()) {
 		if string(task.ID) == text && c.canSee(task.Project) {
 			return v.Share(task.Share), nil
 		}
@@ -143,7 +143,7 @@ func (about subject) relevantReplicas(v *fsm.View) (all []*cairn.Replica) {
 }
 
 // isQuorumError reports whether err means that the cluster cannot respond now, rather than that the
-// request is at fault.
+// request is invalid.
 func isQuorumError(err error) bool {
 	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome)
 }

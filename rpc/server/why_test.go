@@ -16,7 +16,7 @@ import (
 )
 
 // whyFixture is a two-node cluster in which share "backups" was requested on n1, 40 seconds before
-// now.
+// the fixture's current time.
 type whyFixture struct {
 	*testCluster
 	now          time.Time
@@ -351,8 +351,8 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 	},
 }
 
-// TestWhy compares the explanation of each scenario with its golden text.
-func TestWhy(t *testing.T) {
+// TestWhyExplainsEachScenario compares the explanation of each scenario with its golden text.
+func TestWhyExplainsEachScenario(t *testing.T) {
 	covered := map[string]bool{}
 	datadriven.RunTest(t, "testdata/why", func(t *testing.T, d *datadriven.TestData) string {
 		name := strings.TrimSpace(d.Input)
