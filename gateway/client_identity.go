@@ -48,7 +48,7 @@ func (g *Gateway) ClientAddress(r *http.Request) string {
 	if forwarded := r.Header.Get(headerClient); forwarded != "" && g.isFromNode(r) {
 		address = forwarded
 	}
-	client, _ := netip.ParseAddrPort(address) // All invalid addresses count as one client.
+	client, _ := netip.ParseAddrPort(address) // Ignore parse errors: all invalid addresses map to the zero address.
 	return client.Addr().Unmap().String()
 }
 

@@ -25,7 +25,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// testTimeout is generous enough for a heavily loaded machine.
+// testTimeout bounds every wait in these tests. It is long enough for a heavily loaded machine.
 const testTimeout = 30 * time.Second
 
 // testCluster has three nodes n1, n2 and n3 with real certificates, HTTPS servers and exporters,
@@ -64,8 +64,8 @@ func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 func newTestCluster(t *testing.T, wait time.Duration) *testCluster {
 	t.Helper()
 	r := &testCluster{T: t, machine: fsm.New(), founder: identitytest.Bootstrap(t), nodes: make(map[cairn.NodeID]*testNode)}
-	r.apply(&fsm.InitCluster{Cluster: r.founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
-	r.apply(&fsm.CreateType{Type: cairn.ShareType{
+	r.applyCommand(&fsm.InitCluster{Cluster: r.founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
+	r.applyCommand(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,
 	}})
 	for _, node := range []cairn.NodeID{"n1", "n2", "n3"} {
@@ -107,10 +107,10 @@ func (r *testCluster) startNode(node cairn.NodeID, wait time.Duration) *testNode
 	})
 	r.Cleanup(func() { cancel(); d.server.Close(); running.Wait() })
 	token := cairn.TokenID(node)
-	r.apply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: token, Node: node, Name: string(node), SecretHash: make([]byte, 32), ExpiresAt: 2}})
-	r.apply(&fsm.ConsumeJoinToken{ID: token, SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
-	r.apply(&fsm.RegisterNode{Node: cairn.Node{ID: node, Name: string(node), Address: "h:1", HTTPAddress: d.address, CommandVersion: fsm.CurrentVersion}})
-	r.apply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{{
+	r.applyCommand(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: token, Node: node, Name: string(node), SecretHash: make([]byte, 32), ExpiresAt: 2}})
+	r.applyCommand(&fsm.ConsumeJoinToken{ID: token, SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
+	r.applyCommand(&fsm.RegisterNode{Node: cairn.Node{ID: node, Name: string(node), Address: "h:1", HTTPAddress: d.address, CommandVersion: fsm.CurrentVersion}})
+	r.applyCommand(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{{
 		ID: cairn.MakePoolID(node, "p"), Node: node, Name: "p", Driver: "dir", Total: 1 << 50, OverSubscriptionPercent: 100,
 		Capabilities: []cairn.Capability{cairn.CapReplicate}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 	}}})
@@ -149,7 +149,7 @@ func (r *testCluster) must(err error) {
 	}
 }
 
-func (r *testCluster) apply(command fsm.Command) {
+func (r *testCluster) applyCommand(command fsm.Command) {
 	r.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	r.mu.Lock()
@@ -173,7 +173,7 @@ func (r *testCluster) createShare(id cairn.ShareID, nodes ...cairn.NodeID) {
 	for _, node := range nodes {
 		command.Replicas = append(command.Replicas, fsm.Placement{ID: replicaID(id, node), Pool: cairn.MakePoolID(node, "p")})
 	}
-	r.apply(command)
+	r.applyCommand(command)
 	r.exportReplica(id, nodes[0], newAccessRule(cairn.AccessIP, "127.0.0.1"))
 	for _, node := range nodes[1:] {
 		r.reportReplica(id, node, func(h *cairn.ReplicaHave) { h.InSync = true })
@@ -204,12 +204,12 @@ func (r *testCluster) reportReplica(id cairn.ShareID, node cairn.NodeID, edit fu
 	row := r.machine.View().Replica(replicaID(id, node))
 	have := cairn.ReplicaHave{Presence: cairn.Present, Size: row.Want.Size}
 	edit(&have)
-	r.apply(&fsm.ReportReplica{Node: node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch, Have: have})
+	r.applyCommand(&fsm.ReportReplica{Node: node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch, Have: have})
 }
 
 // markDown marks a node as down in the state.
 func (r *testCluster) markDown(node cairn.NodeID) {
-	r.apply(&fsm.SetNodeState{Node: node, State: cairn.NodeDown})
+	r.applyCommand(&fsm.SetNodeState{Node: node, State: cairn.NodeDown})
 }
 
 // failOver makes the replica of s1 on n2 active. The share stays unavailable until exportReplica is
@@ -217,7 +217,7 @@ func (r *testCluster) markDown(node cairn.NodeID) {
 func (r *testCluster) failOver() {
 	r.Helper()
 	row := r.machine.View().Replica(replicaID("s1", "n1"))
-	r.apply(&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: "s1", Replica: replicaID("s1", "n2"), Epoch: row.Epoch, Snapshot: "point", Keep: "kept"}}})
+	r.applyCommand(&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: "s1", Replica: replicaID("s1", "n2"), Epoch: row.Epoch, Snapshot: "point", Keep: "kept"}}})
 }
 
 // newClient returns an HTTPS client that connects from the given loopback address, with optional

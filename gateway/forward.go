@@ -107,8 +107,8 @@ func (a *attempt) rewriteRequest(p *httputil.ProxyRequest) {
 	}
 }
 
-// checkResponse returns errUnchanged for a 503 with the Unchanged header, and nil for any other
-// response.
+// checkResponse returns errUnchanged for a 503 response whose Config.Unchanged header says that the
+// request had no effect, and nil for any other response.
 func (g *Gateway) checkResponse(answer *http.Response) error {
 	if answer.StatusCode == http.StatusServiceUnavailable && answer.Header.Get(g.config.Unchanged) != "" {
 		return errUnchanged

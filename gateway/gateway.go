@@ -212,7 +212,7 @@ const (
 	outcomeUnknown                  // the request may have taken effect
 )
 
-// needsBody reports whether the request has no effect before its body has arrived.
+// needsBody reports whether the request cannot take effect until its body has arrived.
 func needsBody(r *http.Request) bool { return r.Method == http.MethodPut && r.ContentLength != 0 }
 
 // waitForChange waits until changed is closed or d has passed. It returns false if ctx has ended.

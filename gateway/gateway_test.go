@@ -31,10 +31,10 @@ func TestEveryNodeServesEveryShare(t *testing.T) {
 			r.expectReply("PROPFIND", other.sendRequest(client, "PROPFIND", name+".d", "", "Depth", "1"), http.StatusMultiStatus, "/shares/s1/"+name+".d/x%20y")
 		}
 		part := d.sendRequest(client, "GET", name+".d/x%20y", "", "Range", "bytes=5-6")
-		r.expectReply("GET of a part", part, http.StatusPartialContent, "of")
-		r.expectReply("GET of nothing", d.sendRequest(client, "GET", "absent", ""), http.StatusNotFound, "no such file")
-		r.expectReply("another share", d.sendRequest(client, "GET", "/shares/s9/x", ""), http.StatusServiceUnavailable, "does not serve")
-		r.expectReply("no share", d.sendRequest(client, "GET", "/shares/", ""), http.StatusNotFound, "want a path")
+		r.expectReply("GET of a range", part, http.StatusPartialContent, "of")
+		r.expectReply("GET of a missing file", d.sendRequest(client, "GET", "absent", ""), http.StatusNotFound, "no such file")
+		r.expectReply("unknown share", d.sendRequest(client, "GET", "/shares/s9/x", ""), http.StatusServiceUnavailable, "does not serve")
+		r.expectReply("path without a share", d.sendRequest(client, "GET", "/shares/", ""), http.StatusNotFound, "want a path")
 	}
 	if got := r.nodes["n3"].gateway.Counters(); got.Forwarded == 0 || got.Lost != 0 || got.Waited != 0 {
 		t.Errorf("counters of n3: %+v", got)
@@ -91,12 +91,12 @@ func TestBodiesAreStreamed(t *testing.T) {
 		if q.Method == "PUT" {
 			first := make([]byte, 5)
 			if _, err := io.ReadFull(q.Body, first); err != nil || string(first) != "first" {
-				t.Errorf("the first bytes are %q (%v)", first, err)
+				t.Errorf("first read = %q (%v)", first, err)
 			}
 			begun <- struct{}{}
 			n, err := io.Copy(io.Discard, q.Body)
 			if err != nil || n != 1<<20 {
-				t.Errorf("then %d bytes came (%v)", n, err)
+				t.Errorf("second read returned %d bytes (%v)", n, err)
 			}
 			return
 		}
@@ -154,15 +154,15 @@ func TestAccessRulesSeeOriginalClient(t *testing.T) {
 		header []string
 		want   int
 	}{
-		"address":                     {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.9", nil, nil, http.StatusMultiStatus},
-		"another address":             {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, nil, http.StatusForbidden},
-		"address of the nodes":        {newAccessRule(cairn.AccessIP, "127.0.0.1"), "127.0.0.8", nil, nil, http.StatusForbidden},
-		"forged address":              {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
-		"usual header":                {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, []string{"X-Forwarded-For", "127.0.0.9"}, http.StatusForbidden},
-		"address forged by a user":    {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", []tls.Certificate{alice}, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
-		"address forged by no member": {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", []tls.Certificate{stranger}, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
-		"certificate":                 {newAccessRule(cairn.AccessCert, "user/alice"), "127.0.0.8", []tls.Certificate{alice}, nil, http.StatusMultiStatus},
-		"another certificate":         {newAccessRule(cairn.AccessCert, "user/alice"), "127.0.0.8", []tls.Certificate{mallory}, nil, http.StatusForbidden},
+		"address":                        {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.9", nil, nil, http.StatusMultiStatus},
+		"another address":                {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, nil, http.StatusForbidden},
+		"address of the nodes":           {newAccessRule(cairn.AccessIP, "127.0.0.1"), "127.0.0.8", nil, nil, http.StatusForbidden},
+		"forged address":                 {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
+		"usual header":                   {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", nil, []string{"X-Forwarded-For", "127.0.0.9"}, http.StatusForbidden},
+		"address forged by a user":       {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", []tls.Certificate{alice}, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
+		"address forged by a non-member": {newAccessRule(cairn.AccessIP, "127.0.0.9"), "127.0.0.8", []tls.Certificate{stranger}, []string{headerClient, "127.0.0.9:1"}, http.StatusForbidden},
+		"certificate":                    {newAccessRule(cairn.AccessCert, "user/alice"), "127.0.0.8", []tls.Certificate{alice}, nil, http.StatusMultiStatus},
+		"another certificate":            {newAccessRule(cairn.AccessCert, "user/alice"), "127.0.0.8", []tls.Certificate{mallory}, nil, http.StatusForbidden},
 		"forged certificate": {
 			newAccessRule(cairn.AccessCert, "user/alice"), "127.0.0.8", []tls.Certificate{mallory},
 			[]string{headerClient, "127.0.0.9:1", headerCertificate, certificate}, http.StatusForbidden,
@@ -189,7 +189,7 @@ func TestRequestIsForwardedAtMostOnce(t *testing.T) {
 	got := r.nodes["n2"].sendRequest(client, "GET", "x", "", headerClient, "127.0.0.1:1")
 	r.expectReply("a request forwarded to the wrong node", got, http.StatusServiceUnavailable, "does not serve")
 	if got.header.Get("Cairn-Unchanged") == "" {
-		t.Error("the node does not say that nothing was changed")
+		t.Error("the response lacks the header that reports that nothing changed")
 	}
 	r.expectReply("an invalid client address", r.nodes["n1"].sendRequest(client, "GET", "x", "", headerClient, "nobody"), http.StatusBadRequest, headerClient)
 	r.expectReply("an invalid certificate", r.nodes["n1"].sendRequest(client, "GET", "x", "", headerClient, "127.0.0.1:1", headerCertificate, "eA=="), http.StatusBadRequest, headerCertificate)
@@ -214,7 +214,7 @@ func TestRequestsWaitForFailover(t *testing.T) {
 	for range 2 {
 		r.expectReply("a request that waited", <-replies, http.StatusCreated, "")
 	}
-	r.expectReply("what was written", r.nodes["n2"].sendRequest(client, "GET", "new", ""), http.StatusOK, "2")
+	r.expectReply("GET of the written file", r.nodes["n2"].sendRequest(client, "GET", "new", ""), http.StatusOK, "2")
 }
 
 // The wait must time out, and the response must give the reason.
@@ -223,14 +223,14 @@ func TestUnavailableShareTimesOutWithReason(t *testing.T) {
 	client := r.newClient("127.0.0.1")
 	r.must(r.nodes["n1"].server.Close())
 	got := r.nodes["n3"].sendRequest(client, "PUT", "x", "1")
-	r.expectReply("not declared down", got, http.StatusServiceUnavailable, "node n1 with the active replica of this share does not serve it now")
+	r.expectReply("node not yet marked down", got, http.StatusServiceUnavailable, "node n1 with the active replica of this share does not serve it now")
 	if got.header.Get("Retry-After") == "" {
 		t.Error("no Retry-After")
 	}
 	r.markDown("n1")
 	r.expectReply("no failover", r.nodes["n3"].sendRequest(client, "GET", "x", ""), http.StatusServiceUnavailable, "no other replica has taken over")
 	waited := r.nodes["n3"].gateway.Counters().Waited
-	r.expectReply("the only copy", r.nodes["n3"].sendRequest(client, "GET", "/shares/s2/x", ""), http.StatusServiceUnavailable, "node n1 with the only replica of this share is down")
+	r.expectReply("node of the only replica is down", r.nodes["n3"].sendRequest(client, "GET", "/shares/s2/x", ""), http.StatusServiceUnavailable, "node n1 with the only replica of this share is down")
 	if r.nodes["n3"].gateway.Counters().Waited != waited {
 		t.Error("a request waited although no failover is possible")
 	}
@@ -290,17 +290,17 @@ func TestRetriesOnlyRequestsWithoutEffect(t *testing.T) {
 		status       int
 		seen         int32
 	}{
-		"DELETE, nothing is answered":           {"DELETE", "", hangUp, http.StatusBadGateway, 1},
-		"MKCOL, nothing is answered":            {"MKCOL", "", hangUp, http.StatusBadGateway, 1},
-		"PUT, nothing is answered to all of it": {"PUT", "text", readAll, http.StatusBadGateway, 1},
-		"PUT of nothing, nothing is answered":   {"PUT", "", hangUp, http.StatusBadGateway, 1},
-		"PUT, nobody wanted the body":           {"PUT", "text", hangUp, http.StatusCreated, 2},
-		"PUT, refused before the body":          {"PUT", "text", refuse(503, "Cairn-Unchanged"), http.StatusCreated, 2},
-		"DELETE, refused":                       {"DELETE", "", refuse(503, "Cairn-Unchanged"), http.StatusNotFound, 2},
-		"DELETE, refused without a word":        {"DELETE", "", refuse(503, "X"), http.StatusServiceUnavailable, 1},
-		"DELETE, failed":                        {"DELETE", "", refuse(500, "Cairn-Unchanged"), http.StatusInternalServerError, 1},
-		"GET, half an answer":                   {"GET", "", truncateResponse, broken, 1},
-		"PUT, refused after it was read": {"PUT", "text", func(w http.ResponseWriter, q *http.Request) {
+		"DELETE, no response":                           {"DELETE", "", hangUp, http.StatusBadGateway, 1},
+		"MKCOL, no response":                            {"MKCOL", "", hangUp, http.StatusBadGateway, 1},
+		"PUT, no response after the body was read":      {"PUT", "text", readAll, http.StatusBadGateway, 1},
+		"empty PUT, no response":                        {"PUT", "", hangUp, http.StatusBadGateway, 1},
+		"PUT, no response and body unread":              {"PUT", "text", hangUp, http.StatusCreated, 2},
+		"PUT, rejected before the body":                 {"PUT", "text", refuse(503, "Cairn-Unchanged"), http.StatusCreated, 2},
+		"DELETE, rejected":                              {"DELETE", "", refuse(503, "Cairn-Unchanged"), http.StatusNotFound, 2},
+		"DELETE, rejected without the Unchanged header": {"DELETE", "", refuse(503, "X"), http.StatusServiceUnavailable, 1},
+		"DELETE, failed":                                {"DELETE", "", refuse(500, "Cairn-Unchanged"), http.StatusInternalServerError, 1},
+		"GET, truncated response":                       {"GET", "", truncateResponse, broken, 1},
+		"PUT, rejected after the body was read": {"PUT", "text", func(w http.ResponseWriter, q *http.Request) {
 			_, _ = io.Copy(io.Discard, q.Body)
 			refuse(503, "Cairn-Unchanged")(w, q)
 		}, http.StatusServiceUnavailable, 1},
@@ -309,7 +309,7 @@ func TestRetriesOnlyRequestsWithoutEffect(t *testing.T) {
 			r := newTestCluster(t, testTimeout)
 			client := r.newClient("127.0.0.1")
 			d := r.nodes["n3"]
-			r.expectReply("a first request, whose connection is kept", d.sendRequest(client, "PROPFIND", "", "", "Depth", "0"), http.StatusMultiStatus, "")
+			r.expectReply("initial request that opens a reusable connection", d.sendRequest(client, "PROPFIND", "", "", "Depth", "0"), http.StatusMultiStatus, "")
 			var seen atomic.Int32
 			r.nodes["n1"].setMiddleware(func(w http.ResponseWriter, q *http.Request, files http.Handler) {
 				if seen.Add(1) == 1 {
@@ -324,10 +324,10 @@ func TestRetriesOnlyRequestsWithoutEffect(t *testing.T) {
 					t.Errorf("a truncated response looks complete: %d %q", got.status, got.text)
 				}
 			} else if got.err != nil || got.status != c.status {
-				t.Errorf("answer: %d %s (%v), want %d", got.status, got.text, got.err, c.status)
+				t.Errorf("response: %d %s (%v), want %d", got.status, got.text, got.err, c.status)
 			}
 			if seen.Load() != c.seen {
-				t.Errorf("the node has seen it %d times, want %d", seen.Load(), c.seen)
+				t.Errorf("the node received the request %d times, want %d", seen.Load(), c.seen)
 			}
 		})
 	}
@@ -352,9 +352,9 @@ func TestFailoverCancelsHungRequests(t *testing.T) {
 	<-stuck
 	r.markDown("n1")
 	r.failOver()
-	r.expectReply("MKCOL, which may have been done", <-mkcol, http.StatusBadGateway, "not known")
+	r.expectReply("MKCOL with an unknown outcome", <-mkcol, http.StatusBadGateway, "not known")
 	r.exportReplica("s1", "n2", newAccessRule(cairn.AccessIP, "127.0.0.1"))
-	r.expectReply("PUT, whose body is here", <-put, http.StatusCreated, "")
+	r.expectReply("PUT whose body was not sent", <-put, http.StatusCreated, "")
 	r.expectReply("GET", d.sendRequest(client, "GET", "x", ""), http.StatusOK, "text")
 }
 
@@ -368,6 +368,6 @@ func TestHTTP10ClientGetsNoInterimResponse(t *testing.T) {
 	_, err = io.WriteString(conn, "PUT /shares/s1/old HTTP/1.0\r\nContent-Length: 3\r\n\r\nold")
 	r.must(err)
 	if response, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(response), "HTTP/1.0 201 ") {
-		t.Errorf("a client of HTTP/1.0 gets %q, %v", response, err)
+		t.Errorf("HTTP/1.0 client got %q, %v", response, err)
 	}
 }

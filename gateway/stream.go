@@ -36,9 +36,10 @@ func (u *upload) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// drain discards the rest of the body after the response. Closing a connection while data arrives
-// resets it, and the client would see a network error instead of the reason for the rejection. A
-// body that was never read is not drained, because the client was never asked to send it.
+// drain discards the rest of the request body after the response. Closing a connection while data
+// arrives resets it, and the client would see a network error instead of the reason for the
+// rejection. A body that was never read is not drained, because the client received no "100
+// Continue".
 func (u *upload) drain(control *http.ResponseController) {
 	if !u.started.Load() || u.ended.Load() || control.Flush() != nil {
 		return
@@ -117,8 +118,8 @@ func (p *deadlineWriter) Write(data []byte) (int, error) {
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (p *deadlineWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
-// unchangedFilter suppresses the local exporter's 503 response with the Unchanged header, so that
-// the request can be retried.
+// unchangedFilter suppresses a 503 response of the local exporter that reports the request had no
+// effect, so that the gateway can retry the request.
 type unchangedFilter struct {
 	http.ResponseWriter
 	unchanged   string
