@@ -17,8 +17,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// writeSize is the size of a driver's writes: a tool's output arrives in pieces of the pipe
-// buffer's size.
+// writeSize is the size of a driver's writes. The output of a command such as zfs send arrives in
+// pieces of the pipe buffer's size.
 const writeSize = 64 << 10
 
 func newZeroSource(size int64) fakeSource {
@@ -62,7 +62,8 @@ func BenchmarkStream(b *testing.B) {
 	b.ReportMetric(total/remote.Seconds(), "MiB/s")
 	b.ReportMetric(total/local.Seconds(), "pipe-MiB/s")
 	b.ReportMetric(local.Seconds()/remote.Seconds(), "ratio")
-	b.ReportMetric(cpu.Seconds()/total*1024, "cpu-s/GiB") // Covers both sides, and is independent of other processes.
+	// CPU time covers sender and receiver, and is independent of other processes.
+	b.ReportMetric(cpu.Seconds()/total*1024, "cpu-s/GiB")
 	b.ReportMetric(0, "ns/op")
 }
 
@@ -74,9 +75,9 @@ func cpuTime(b *testing.B, who int) time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// BenchmarkCallBesideStream measures the latency of a small call during a stream, on a separate
-// connection and on the stream's connection.
-func BenchmarkCallBesideStream(b *testing.B) {
+// BenchmarkCallLatencyDuringStream measures the latency of a small call during a stream, on a
+// separate connection and on the stream's connection.
+func BenchmarkCallLatencyDuringStream(b *testing.B) {
 	l := newTestCluster(b)
 	served := newZeroSource(1 << 50)
 	served.states = func([]cairn.ReplicaID) []replica.SyncState { return nil }

@@ -52,7 +52,7 @@ func enterMountNamespace(b *testing.B) bool {
 	if err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
-	b.Logf("in a mount namespace of its own:\n%s", out)
+	b.Logf("output from the private mount namespace:\n%s", out)
 	return false
 }
 

@@ -20,7 +20,7 @@ func TestChunkEncodingMatchesProtobuf(t *testing.T) {
 		got, err := newCodec().Marshal(chunk{mem.SliceBuffer(randomBytes(size))})
 		must(t, err)
 		if !bytes.Equal(got.Materialize(), want) {
-			t.Errorf("a chunk of %d bytes is %d bytes, not the %d of protobuf", size, got.Len(), len(want))
+			t.Errorf("a chunk of %d bytes encodes to %d bytes, want %d as in protobuf", size, got.Len(), len(want))
 		}
 	}
 }
@@ -39,9 +39,9 @@ func TestMessageDecodingMatchesProtobuf(t *testing.T) {
 	offer, piece := offerToPB(replica.Offer{Snapshot: "snap"}), chunkMessage(randomBytes(300))
 	for name, data := range map[string][]byte{
 		"chunk": encode(piece), "empty chunk": encode(chunkMessage(nil)), "offer": encode(offer), "nothing": {},
-		"chunk twice": encode(piece, piece), "chunk before an offer": encode(piece, offer), "chunk behind an offer": encode(offer, piece),
+		"chunk twice": encode(piece, piece), "chunk before an offer": encode(piece, offer), "chunk after an offer": encode(offer, piece),
 		"chunk and an unknown field": append(encode(piece), 0x78, 1), "an unknown field and a chunk": append([]byte{0x78, 1}, encode(piece)...),
-		"cut": encode(piece)[:200], "length that is too long": {0x12, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01}, "half a tag": {0x92},
+		"truncated": encode(piece)[:200], "length that is too long": {0x12, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01}, "half a tag": {0x92},
 	} {
 		want := new(peerv1.PullResponse)
 		wantErr := proto.Unmarshal(data, want)
@@ -52,7 +52,7 @@ func TestMessageDecodingMatchesProtobuf(t *testing.T) {
 			}
 			var got streamMessage
 			if err := newCodec().Unmarshal(buffers, &got); (err == nil) != (wantErr == nil) {
-				t.Errorf("%s, cut at %d: %v, and protobuf says %v", name, cut, err, wantErr)
+				t.Errorf("%s, split at %d: got error %v, protobuf returns %v", name, cut, err, wantErr)
 			}
 			if wantErr != nil {
 				continue
@@ -66,7 +66,7 @@ func TestMessageDecodingMatchesProtobuf(t *testing.T) {
 			want := proto.CloneOf(want)
 			want.ProtoReflect().SetUnknown(nil)
 			if !proto.Equal(found, want) {
-				t.Errorf("%s, cut at %d: %v", name, cut, found)
+				t.Errorf("%s, split at %d: %v", name, cut, found)
 			}
 		}
 	}

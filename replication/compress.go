@@ -15,10 +15,10 @@ const (
 )
 
 // maxDecompressedBytes limits the decompressed size of a chunk. Each chunk is compressed
-// independently, which saves a few percent less than a single zstd stream. In return, no data waits
-// in the compressor, each chunk can be verified alone, and neither side retains a window. Apart
-// from the chunks in flight, a stream needs at most twice this much memory, whatever the sender
-// sends.
+// independently, which compresses a few percent worse than a single zstd stream. In return, no data
+// waits in the compressor, each chunk can be verified alone, and neither side retains a window.
+// Apart from the chunks in flight, a stream needs at most twice this much memory, whatever the
+// sender sends.
 const maxDecompressedBytes = 4 << 20
 
 // newCompressor returns an encoder that concurrent streams can share.

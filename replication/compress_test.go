@@ -27,11 +27,11 @@ func TestCompression(t *testing.T) {
 		maxPercent  int // bounds on the wire bytes, as a percentage of the data
 		minPercent  int
 	}{
-		"none":            {CompressNone, same, 110, 100},
-		"by default none": {"", same, 110, 100},
-		"zstd":            {CompressZstd, same, 10, 0},
-		"noise":           {CompressZstd, randomBytes(len(same)), 110, 100},
-		"little":          {CompressZstd, []byte("x"), 1 << 30, 0},
+		"none":                      {CompressNone, same, 110, 100},
+		"no compression by default": {"", same, 110, 100},
+		"zstd":                      {CompressZstd, same, 10, 0},
+		"noise":                     {CompressZstd, randomBytes(len(same)), 110, 100},
+		"little":                    {CompressZstd, []byte("x"), 1 << 30, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -46,11 +46,11 @@ func TestCompression(t *testing.T) {
 			var got streamRecorder
 			_, err = l.newClient("n2", "n1", counted).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
 			if must(t, err); !got.complete || !bytes.Equal(got.data, c.data) {
-				t.Errorf("whole %t, %d of %d bytes", got.complete, len(got.data), len(c.data))
+				t.Errorf("complete = %t, received %d of %d bytes", got.complete, len(got.data), len(c.data))
 			}
 			used := int(1<<40 - left.Load())
 			if used > c.maxPercent*len(c.data)/100 || used < c.minPercent*len(c.data)/100 {
-				t.Errorf("%d bytes on the wire for %d", used, len(c.data))
+				t.Errorf("%d bytes on the wire for %d bytes of data", used, len(c.data))
 			}
 		})
 	}

@@ -76,7 +76,8 @@ func dialOptions(silence time.Duration) []grpc.DialOption {
 		grpc.WithInitialWindowSize(window),
 		grpc.WithInitialConnWindowSize(connectionWindow),
 		grpc.WithReadBufferSize(chunkBytes),
-		// A watch sends nothing, so only keepalives detect that the peer has lost its network.
+		// An idle Watch stream carries no data, so only keepalives detect that the peer has lost
+		// its network.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: silence, Timeout: silence / 2}),
 	}
 }

@@ -29,12 +29,12 @@ func TestDrillAndContentRoundTrip(t *testing.T) {
 	must(t, err)
 	h := l.startServerOn(listener, "n2", fakeSource{read: func(_ context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (replica.Content, error) {
 		if id != "s1-n1" || snap != "snap" {
-			t.Errorf("asked for %s of %s", snap, id)
+			t.Errorf("unexpected request for snapshot %s of replica %s", snap, id)
 		}
 		return want.Content, fail
 	}}, ServerConfig{Driller: drillerFunc(func(_ context.Context, id cairn.ReplicaID) (replica.Drill, error) {
 		if id != want.Standby {
-			t.Errorf("asked for %s", id)
+			t.Errorf("unexpected request for replica %s", id)
 		}
 		return want, fail
 	})})
@@ -60,6 +60,6 @@ func TestDrillAndContentRoundTrip(t *testing.T) {
 	}
 	stranger := l.newClient("n4", "n2", h)
 	if _, err := stranger.Drill(t.Context(), "n2", "s1-n2"); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("a node without a row: %v", err)
+		t.Errorf("call from a node that is not a member: %v", err)
 	}
 }

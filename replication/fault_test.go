@@ -57,16 +57,16 @@ func TestBrokenConnectionNeverYieldsPartialStream(t *testing.T) {
 		got, _, err := pull(at)
 		switch {
 		case got.complete != (err == nil) || got.complete && !bytes.Equal(got.data, data):
-			t.Errorf("cut at %d of %d: %v, whole %t, %d bytes", at, total, err, got.complete, len(got.data))
+			t.Errorf("connection closed at byte %d of %d: %v, complete = %t, %d bytes", at, total, err, got.complete, len(got.data))
 		case err != nil && !errors.Is(err, cairn.ErrUnavailable):
-			t.Errorf("cut at %d of %d: %v", at, total, err)
+			t.Errorf("connection closed at byte %d of %d: %v", at, total, err)
 		case err == nil && at < total-1000:
-			t.Errorf("cut at %d of %d and did not notice", at, total)
+			t.Errorf("connection closed at byte %d of %d, but the pull succeeded", at, total)
 		}
 	}
 }
 
-// The server stops during one pull, and is still down for the next.
+// A pull must fail as unavailable if the server stops during it, or is already down.
 func TestStoppedServerIsUnavailable(t *testing.T) {
 	l := newTestCluster(t)
 	h := l.startServer("n1", newZeroSource(1<<40))
@@ -80,7 +80,7 @@ func TestStoppedServerIsUnavailable(t *testing.T) {
 		return err
 	})
 	if !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("in the middle: %v", err)
+		t.Errorf("server stopped during the pull: %v", err)
 	}
 	if _, err := client.Pull(t.Context(), "n1", defaultPullRequest(), nil); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("before: %v", err)
@@ -113,7 +113,7 @@ func TestChecksumMismatchIsDetected(t *testing.T) {
 	h := &testServer{dial: func(context.Context) (net.Conn, error) { return net.Dial("tcp", listener.Addr().String()) }}
 	var got streamRecorder
 	if _, err := l.newClient("n2", "n1", h).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll); !errors.Is(err, cairn.ErrCorrupt) || got.complete {
-		t.Errorf("%v, whole %t", err, got.complete)
+		t.Errorf("%v, complete = %t", err, got.complete)
 	}
 }
 
@@ -140,17 +140,17 @@ func TestStalledReceiverTimesOut(t *testing.T) {
 	client := l.newClient("n2", "n1", h)
 	before = liveHeapBytes()
 	_, err = client.Pull(t.Context(), "n1", defaultPullRequest(), func(_ replica.Offer, r io.Reader) error {
-		if err := receiveOrFail(t, "the source is let go", ended); !errors.Is(err, cairn.ErrTimeout) {
-			t.Errorf("the source: %v", err)
+		if err := receiveOrFail(t, "the source is released", ended); !errors.Is(err, cairn.ErrTimeout) {
+			t.Errorf("source error = %v, want ErrTimeout", err)
 		}
 		_, err := io.Copy(io.Discard, r)
 		return err
 	})
 	if !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("the puller, when it goes on: %v", err)
+		t.Errorf("receiver error after it resumed reading: %v", err)
 	}
 	if held := max(during-before, sent.Load()); held > limit {
-		t.Errorf("%d bytes were sent to a puller that takes none, and %d are in use", sent.Load(), during-before)
+		t.Errorf("%d bytes were sent to a stalled receiver, and %d bytes of heap are in use", sent.Load(), during-before)
 	}
 	t.Logf("%.1f MiB sent, %.1f MiB in use on both sides", float64(sent.Load())/(1<<20), float64(during-before)/(1<<20))
 }

@@ -22,7 +22,7 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// testTimeout is generous enough for a heavily loaded machine.
+// testTimeout bounds every wait in these tests. It is long enough for a heavily loaded machine.
 const testTimeout = 20 * time.Second
 
 // testCluster has three nodes with real certificates, and one shared state machine. Share s1 is
@@ -38,8 +38,8 @@ func newTestCluster(t testing.TB) *testCluster {
 	t.Helper()
 	founder := identitytest.Bootstrap(t)
 	l := &testCluster{t: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*identity.Identity)}
-	l.apply(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
-	l.apply(&fsm.CreateType{Type: cairn.ShareType{Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Snapshots: true, Clone: true}})
+	l.applyCommand(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}})
+	l.applyCommand(&fsm.CreateType{Type: cairn.ShareType{Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Snapshots: true, Clone: true}})
 	for _, node := range []cairn.NodeID{"n1", "n2", "n3"} {
 		l.nodes[node] = identitytest.Member(t, founder, node)
 		l.registerNode(node)
@@ -53,17 +53,17 @@ func newTestCluster(t testing.TB) *testCluster {
 // registerNode adds a node and its pool to the state.
 func (l *testCluster) registerNode(node cairn.NodeID) {
 	l.t.Helper()
-	l.apply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(node), Node: node, Name: string(node), SecretHash: make([]byte, 32), ExpiresAt: 2}})
-	l.apply(&fsm.ConsumeJoinToken{ID: cairn.TokenID(node), SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
-	l.apply(&fsm.RegisterNode{Node: cairn.Node{ID: node, Name: string(node), Address: string(node) + ":1", CommandVersion: fsm.CurrentVersion}})
-	l.apply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{{
+	l.applyCommand(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(node), Node: node, Name: string(node), SecretHash: make([]byte, 32), ExpiresAt: 2}})
+	l.applyCommand(&fsm.ConsumeJoinToken{ID: cairn.TokenID(node), SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
+	l.applyCommand(&fsm.RegisterNode{Node: cairn.Node{ID: node, Name: string(node), Address: string(node) + ":1", CommandVersion: fsm.CurrentVersion}})
+	l.applyCommand(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{{
 		ID: cairn.MakePoolID(node, "p"), Node: node, Name: "p", Driver: "dir", Total: 1 << 50, OverSubscriptionPercent: 100,
 		Capabilities: []cairn.Capability{cairn.CapClone, cairn.CapReplicate, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot},
 		Protocols:    []cairn.Protocol{cairn.ProtocolWebDAV},
 	}}})
 }
 
-func (l *testCluster) apply(command fsm.Command) {
+func (l *testCluster) applyCommand(command fsm.Command) {
 	l.t.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	must(l.t, l.machine.Apply(l.machine.View().Index()+1, data).Err)
@@ -78,7 +78,7 @@ func (l *testCluster) createShare(id cairn.ShareID, nodes ...cairn.NodeID) {
 	for _, node := range nodes {
 		command.Replicas = append(command.Replicas, fsm.Placement{ID: replicaID(id, node), Pool: cairn.MakePoolID(node, "p")})
 	}
-	l.apply(command)
+	l.applyCommand(command)
 }
 
 // createSharesFromSnapshot creates share s3 with snapshot p1 on n1. It then creates each given
@@ -87,10 +87,10 @@ func (l *testCluster) createSharesFromSnapshot(ids ...cairn.ShareID) {
 	l.t.Helper()
 	l.createShare("s3", "n1")
 	l.reportPresent("s3-n1")
-	l.apply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: "s3", Name: "p1"}})
+	l.applyCommand(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: "s3", Name: "p1"}})
 	l.reportPresent("s3-n1", fsm.SnapshotHave{Snapshot: "p1", Have: cairn.Present})
 	for _, id := range ids {
-		l.apply(&fsm.CreateFromSnapshot{From: "s3-n1", Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
+		l.applyCommand(&fsm.CreateFromSnapshot{From: "s3-n1", Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 			Share: cairn.Share{
 				ID: id, Project: "p", Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "twin", Size: 1 << 30, Source: "p1",
 			},
@@ -103,7 +103,7 @@ func (l *testCluster) createSharesFromSnapshot(ids ...cairn.ShareID) {
 func (l *testCluster) reportPresent(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
 	l.t.Helper()
 	r := l.machine.View().Replica(id)
-	l.apply(&fsm.ReportReplica{
+	l.applyCommand(&fsm.ReportReplica{
 		Node: r.Node, Replica: id, Generation: r.Generation, Epoch: r.Epoch, Snapshots: snapshots,
 		Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size},
 	})
@@ -265,7 +265,7 @@ func receiveOrFail[T any](t testing.TB, what string, from <-chan T) (value T) {
 	select {
 	case value = <-from:
 	case <-time.After(testTimeout):
-		t.Fatalf("not within %s: %s", testTimeout, what)
+		t.Fatalf("timed out after %s waiting for: %s", testTimeout, what)
 	}
 	return value
 }

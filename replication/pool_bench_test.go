@@ -98,7 +98,7 @@ func (d *poolPair) benchmarkTransfer(b *testing.B, size int) {
 	b.ReportMetric(idle.Seconds()*1000/float64(b.N), "idle-ms")
 }
 
-// pollUnchanged makes the driver calls of both nodes for a pull that finds no changes.
+// pollUnchanged performs the driver calls that both nodes make for a pull that finds no changes.
 func (d *poolPair) pollUnchanged(ctx context.Context) error {
 	if _, err := d.from.Stat(ctx, "s1-n1"); err != nil {
 		return err

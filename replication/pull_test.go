@@ -25,7 +25,7 @@ func TestPullDeliversDataOfAnySize(t *testing.T) {
 			offer, err := l.newClient("n2", "n1", l.startServer("n1", newBytesSource(data))).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
 			must(t, err)
 			if offer.Snapshot != "snap" || !got.complete || !bytes.Equal(got.data, data) {
-				t.Errorf("%d bytes of %q came, whole %t", len(got.data), offer.Snapshot, got.complete)
+				t.Errorf("received %d bytes of %q, complete = %t", len(got.data), offer.Snapshot, got.complete)
 			}
 		})
 	}
@@ -69,14 +69,14 @@ func TestEmptyOfferSkipsCallback(t *testing.T) {
 	offer, err := l.newClient("n2", "n1", h).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
 	must(t, err)
 	if offer.Newest != "d" || len(offer.Keep) != 1 || got.called {
-		t.Errorf("offer %+v, taken %t", offer, got.called)
+		t.Errorf("offer %+v, callback called = %t", offer, got.called)
 	}
 }
 
 func TestPullAuthorization(t *testing.T) {
 	l := newTestCluster(t)
 	served := fakeSource{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
-		t.Error("the source was asked")
+		t.Error("the source was called for an unauthorized pull")
 		return replica.Offer{}, nil, nil
 	}}
 	hosts := map[cairn.NodeID]*testServer{"n1": l.startServer("n1", served), "n3": l.startServer("n3", served)}
@@ -91,22 +91,22 @@ func TestPullAuthorization(t *testing.T) {
 		{"older epoch", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "s1-n2", Epoch: 0}, cairn.ErrStale},
 		{"newer epoch", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "s1-n2", Epoch: 2}, cairn.ErrStale},
 		{"another node's replica", "n3", "n1", defaultPullRequest(), cairn.ErrDenied},
-		{"share of which the state knows nothing", "n2", "n1", replica.PullRequest{Share: "s9", Standby: "s1-n2", Epoch: 1}, cairn.ErrStale},
-		{"replica of which the state knows nothing", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "s9-n2", Epoch: 1}, cairn.ErrStale},
+		{"unknown share", "n2", "n1", replica.PullRequest{Share: "s9", Standby: "s1-n2", Epoch: 1}, cairn.ErrStale},
+		{"unknown replica", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "s9-n2", Epoch: 1}, cairn.ErrStale},
 		{"replica of another share", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "s2-n2", Epoch: 1}, cairn.ErrInvalid},
 		{"a node without the active replica", "n2", "n3", defaultPullRequest(), cairn.ErrStale},
 		{"a copy, from a node without the snapshot", "n2", "n3", replica.PullRequest{Share: "copy", Standby: "copy-n2", Epoch: 1}, cairn.ErrStale},
-		{"a copy of another node", "n3", "n1", replica.PullRequest{Share: "copy", Standby: "copy-n2", Epoch: 1}, cairn.ErrDenied},
+		{"a copy on another node", "n3", "n1", replica.PullRequest{Share: "copy", Standby: "copy-n2", Epoch: 1}, cairn.ErrDenied},
 		{"a copy in another epoch", "n2", "n1", replica.PullRequest{Share: "copy", Standby: "copy-n2", Epoch: 2}, cairn.ErrStale},
 		{"a copy for another share", "n2", "n1", replica.PullRequest{Share: "s1", Standby: "copy-n2", Epoch: 1}, cairn.ErrInvalid},
-		{"a copy that is there already", "n2", "n1", replica.PullRequest{Share: "done", Standby: "done-n2", Epoch: 1}, cairn.ErrStale},
+		{"a copy that is already complete", "n2", "n1", replica.PullRequest{Share: "done", Standby: "done-n2", Epoch: 1}, cairn.ErrStale},
 		{"the active replica itself", "n1", "n1", replica.PullRequest{Share: "s1", Standby: "s1-n1", Epoch: 1}, cairn.ErrStale},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			var got streamRecorder
 			_, err := NewClient(l.newDialer(test.from, hosts), 0).Pull(t.Context(), test.to, test.request, got.readAll)
 			if !errors.Is(err, test.want) || got.called {
-				t.Errorf("error %v, want %v; taken %t", err, test.want, got.called)
+				t.Errorf("error %v, want %v; callback called = %t", err, test.want, got.called)
 			}
 		})
 	}
@@ -126,7 +126,7 @@ func TestSourceErrorBeforeDataIsPreserved(t *testing.T) {
 			var got streamRecorder
 			_, err := l.newClient("n2", "n1", l.startServer("n1", source)).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
 			if !errors.Is(err, sentinel) || got.called {
-				t.Errorf("%s refuses with %v: %v, taken %t", name, sentinel, err, got.called)
+				t.Errorf("%s fails with %v: got %v, callback called = %t", name, sentinel, err, got.called)
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func TestSenderErrorMidStreamIsUnavailable(t *testing.T) {
 			var got streamRecorder
 			_, err := l.newClient("n2", "n1", h).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
 			if !errors.Is(err, cairn.ErrUnavailable) || !errors.Is(sendErr, cairn.ErrUnavailable) && errors.Is(err, sendErr) || got.complete {
-				t.Errorf("%v after %d bytes: %v, whole %t", sendErr, size, err, got.complete)
+				t.Errorf("%v after %d bytes: %v, complete = %t", sendErr, size, err, got.complete)
 			}
 		}
 	}
@@ -174,8 +174,8 @@ func TestReceiverExitCancelsSender(t *testing.T) {
 			}
 			return full
 		}, full},
-		{"take wants nothing", func(context.CancelFunc, io.Reader) error { return nil }, nil},
-		{"take has not read all", func(_ context.CancelFunc, r io.Reader) error {
+		{"callback declines the stream", func(context.CancelFunc, io.Reader) error { return nil }, nil},
+		{"callback reads only part of the stream", func(_ context.CancelFunc, r io.Reader) error {
 			_, err := io.CopyN(io.Discard, r, 1)
 			return err
 		}, cairn.ErrCorrupt},
@@ -202,8 +202,8 @@ func TestReceiverExitCancelsSender(t *testing.T) {
 	}
 }
 
-// The goroutine that feeds a tool may still be in Read when the tool exits. That Read must end with
-// the call, and must not change whether the stream counts as complete.
+// The goroutine that feeds a driver's receive command may still be in Read when the command exits.
+// That Read must end with the call, and must not change whether the stream counts as complete.
 func TestReadInProgressWhenCallbackReturns(t *testing.T) {
 	l := newTestCluster(t)
 	data := randomBytes(1000)
@@ -234,10 +234,10 @@ func TestReadInProgressWhenCallbackReturns(t *testing.T) {
 			return nil
 		})
 		if complete && err != nil || !complete && !errors.Is(err, cairn.ErrUnavailable) {
-			t.Errorf("whole %t: %v", complete, err)
+			t.Errorf("complete = %t: %v", complete, err)
 		}
 		if err := receiveOrFail(t, "the read ends", read); err == nil {
-			t.Errorf("whole %t: there was more to read", complete)
+			t.Errorf("complete = %t: the pending Read returned no error", complete)
 		}
 	}
 }
@@ -290,11 +290,11 @@ func TestServerCloseEndsStreams(t *testing.T) {
 		return err
 	})
 	if !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("in progress: %v", err)
+		t.Errorf("pull in progress during Close: %v", err)
 	}
 	h.grpc.GracefulStop()
 	if _, err := client.Pull(t.Context(), "n1", defaultPullRequest(), nil); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("pull after Close: %v", err)
 	}
 }
 
@@ -317,9 +317,9 @@ func TestSyncStates(t *testing.T) {
 	one, err := client.SyncStates(t.Context(), "n2", []cairn.ReplicaID{"s2-n2"})
 	must(t, err)
 	if len(one) != 1 || one[0] != (replica.SyncState{Replica: "s2-n2"}) {
-		t.Errorf("one: %+v; a standby that never had anything has no time", one)
+		t.Errorf("one standby: %+v; want a zero time for a standby that never synced", one)
 	}
 	if _, err := l.newClient("n4", "n2", h).SyncStates(t.Context(), "n2", nil); !errors.Is(err, cairn.ErrDenied) {
-		t.Errorf("a node that is in no row: %v", err)
+		t.Errorf("call from a node that is not a member: %v", err)
 	}
 }

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// limiter is a token bucket with one token per byte. Its capacity is the tokens that accrue in
-// burst. All streams of a node share one limiter, in arrival order. It uses the monotonic clock. A
-// nil limiter imposes no limit.
+// limiter is a token bucket with one token per byte. Its capacity is the number of tokens that
+// accrue during the burst interval. All streams of a node share one limiter, in arrival order. It
+// uses the monotonic clock. A nil limiter imposes no limit.
 type limiter struct {
 	rate int64 // limit in bytes per second
 

@@ -35,7 +35,7 @@ type streamReader struct {
 	// decompressor is nil if compression was not requested.
 	decompressor *zstd.Decoder
 
-	mu     sync.Mutex  // held by Read, which may outlive the tool that it feeds
+	mu     sync.Mutex  // held by Read, which may still run after the driver's receive command has exited
 	unread *mem.Reader // unread part of the current chunk
 	sum    hash.Hash   // checksum of the bytes read so far
 	size   int64

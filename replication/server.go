@@ -118,7 +118,7 @@ func (s *Server) Pull(request *peerv1.PullRequest, stream grpc.ServerStreamingSe
 	defer cancel(nil)
 	err := s.servePull(ctx, cancel, request, stream)
 	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx) // The source's error is only a consequence.
+		err = context.Cause(ctx) // Report why the call was cancelled, because that caused the source's error.
 	}
 	return errs.ToStatus(err)
 }

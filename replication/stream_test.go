@@ -102,18 +102,18 @@ func TestDamagedStreamIsRejected(t *testing.T) {
 		want     error
 	}
 	cases := map[string]damaged{
-		"swapped":                {slices.Concat(complete()[:1], complete()[2:3], complete()[1:2], complete()[3:]), nil, cairn.ErrCorrupt},
-		"doubled":                {slices.Concat(complete()[:2], complete()[1:]), nil, cairn.ErrCorrupt},
-		"end twice":              {slices.Concat(complete(), complete()[4:]), nil, cairn.ErrCorrupt},
-		"more behind the end":    {slices.Concat(complete(), complete()[1:2]), nil, cairn.ErrCorrupt},
-		"two offers":             {slices.Concat(complete()[:1], complete()), nil, cairn.ErrCorrupt},
-		"offer in the middle":    {slices.Concat(complete()[:2], complete()[:1], complete()[2:]), nil, cairn.ErrCorrupt},
-		"message of nothing":     {slices.Concat(complete()[:2], []*peerv1.PullResponse{{}}, complete()[2:]), nil, cairn.ErrCorrupt},
-		"empty chunk":            {slices.Concat(complete()[:2], []*peerv1.PullResponse{chunkMessage(nil)}, complete()[2:]), nil, cairn.ErrCorrupt},
-		"end without a sum":      {slices.Concat(complete()[:4], []*peerv1.PullResponse{newTrailerMessage(true, nil, 16)}), nil, cairn.ErrCorrupt},
-		"end with another sum":   {slices.Concat(complete()[:4], buildStream(false, "first", "second", "third")[4:]), nil, cairn.ErrCorrupt},
-		"call fails at the end":  {complete(), broken, cairn.ErrUnavailable},
-		"end of an empty stream": {slices.Concat(complete()[:4], xxh64Stream()[1:]), nil, cairn.ErrCorrupt},
+		"swapped":                              {slices.Concat(complete()[:1], complete()[2:3], complete()[1:2], complete()[3:]), nil, cairn.ErrCorrupt},
+		"doubled":                              {slices.Concat(complete()[:2], complete()[1:]), nil, cairn.ErrCorrupt},
+		"two trailers":                         {slices.Concat(complete(), complete()[4:]), nil, cairn.ErrCorrupt},
+		"data after the trailer":               {slices.Concat(complete(), complete()[1:2]), nil, cairn.ErrCorrupt},
+		"two offers":                           {slices.Concat(complete()[:1], complete()), nil, cairn.ErrCorrupt},
+		"offer in the middle":                  {slices.Concat(complete()[:2], complete()[:1], complete()[2:]), nil, cairn.ErrCorrupt},
+		"empty message":                        {slices.Concat(complete()[:2], []*peerv1.PullResponse{{}}, complete()[2:]), nil, cairn.ErrCorrupt},
+		"empty chunk":                          {slices.Concat(complete()[:2], []*peerv1.PullResponse{chunkMessage(nil)}, complete()[2:]), nil, cairn.ErrCorrupt},
+		"trailer without a checksum":           {slices.Concat(complete()[:4], []*peerv1.PullResponse{newTrailerMessage(true, nil, 16)}), nil, cairn.ErrCorrupt},
+		"trailer with the wrong checksum type": {slices.Concat(complete()[:4], buildStream(false, "first", "second", "third")[4:]), nil, cairn.ErrCorrupt},
+		"call fails at the end":                {complete(), broken, cairn.ErrUnavailable},
+		"trailer of an empty stream":           {slices.Concat(complete()[:4], xxh64Stream()[1:]), nil, cairn.ErrCorrupt},
 	}
 	for i := range complete() {
 		name := string(rune('0' + i))
@@ -125,7 +125,7 @@ func TestDamagedStreamIsRejected(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for reader, read := range map[string]func(io.Reader, *streamRecorder) error{
 				"to the end": func(r io.Reader, got *streamRecorder) error { return got.readAll(replica.Offer{}, r) },
-				"as much as there should be": func(r io.Reader, _ *streamRecorder) error {
+				"exactly the expected length": func(r io.Reader, _ *streamRecorder) error {
 					_, err := io.ReadFull(r, make([]byte, len("firstsecondthird")))
 					return err
 				},
@@ -134,7 +134,7 @@ func TestDamagedStreamIsRejected(t *testing.T) {
 				var got streamRecorder
 				err := consumeFakeStream(t.Context(), &fakeStream{messages: slices.Clone(test.messages), end: test.end}, func(_ replica.Offer, r io.Reader) error { return read(r, &got) })
 				if !errors.Is(err, test.want) || got.complete {
-					t.Errorf("read %s: %v, want %v; whole %t", reader, err, test.want, got.complete)
+					t.Errorf("read %s: %v, want %v; complete = %t", reader, err, test.want, got.complete)
 				}
 			}
 		})
@@ -171,7 +171,7 @@ func flipEveryBit(t *testing.T, stream func() []*peerv1.PullResponse) {
 			}
 			var got streamRecorder
 			if err := consumeFakeStream(t.Context(), &fakeStream{messages: messages, end: end}, got.readAll); err == nil || got.complete {
-				t.Fatalf("message %d, bit %d: %v, %q is whole", i+1, bit, err, got.data)
+				t.Fatalf("message %d, bit %d: %v, %q was accepted as complete", i+1, bit, err, got.data)
 			}
 		}
 	}
@@ -224,7 +224,7 @@ func FuzzStream(f *testing.F) {
 			return got.readAll(offer, shortReader{r, int(step)})
 		})
 		if got.complete != complete || got.called && complete != (err == nil) || complete && !bytes.Equal(got.data, want) {
-			t.Fatalf("whole %t, want %t; %d of %d bytes; %v", got.complete, complete, len(got.data), len(want), err)
+			t.Fatalf("complete = %t, want %t; %d of %d bytes; %v", got.complete, complete, len(got.data), len(want), err)
 		}
 	})
 }

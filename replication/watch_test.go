@@ -27,10 +27,10 @@ func TestPendingHintsAreMerged(t *testing.T) {
 		sizes, got = append(sizes, len(message)), append(got, message...)
 	}
 	if !slices.Equal(sizes, []int{hintsPerMessage, hintsPerMessage, 1}) || !slices.IsSorted(got) || slices.Contains(got, "lost") {
-		t.Errorf("messages of %d", sizes)
+		t.Errorf("batch sizes = %d", sizes)
 	}
 	for range watch.drainPending() {
-		t.Error("what was taken is there again")
+		t.Error("drained hints were returned again")
 	}
 	newer := hints.subscribe("n2")
 	<-watch.replaced
@@ -39,7 +39,7 @@ func TestPendingHintsAreMerged(t *testing.T) {
 	<-newer.signal
 	hints.unsubscribe("n2", newer)
 	if len(hints.subscriptions) != 0 {
-		t.Error("a listener stays behind")
+		t.Error("a subscription remains after unsubscribe")
 	}
 }
 
@@ -93,7 +93,7 @@ func TestWatchResumesAfterRestart(t *testing.T) {
 	listener, err := net.Listen("tcp", first.address)
 	must(t, err)
 	again := l.startServerOn(listener, "n1", fakeSource{}, ServerConfig{})
-	if id := receiveOrFail(t, "the standby looks", woken); id != "s1-n2" {
+	if id := receiveOrFail(t, "the standby is woken after the restart", woken); id != "s1-n2" {
 		t.Errorf("woken: %s", id)
 	}
 	again.hints.Publish("n2", "s1-n2")
