@@ -111,15 +111,15 @@ func TestFileBackupAndRestore(t *testing.T) {
 			t.Errorf("restored:\n%s\nwant:\n%s", got, c.want)
 		}
 		if err := r.RestoreFiles(ctx, c.id, dir); !errors.Is(err, cairn.ErrExists) {
-			t.Errorf("over what is there: %v", err)
+			t.Errorf("restore into a non-empty directory: %v", err)
 		}
 		if found, err := version.Restic().Read(ctx, tool.NewMachine()); err == nil && version.AtLeast(found, "0.15") && allocatedBytes(t, filepath.Join(dir, "hole")) > 200<<10 {
-			t.Error("holes are filled")
+			t.Error("the restore filled the holes of a sparse file")
 		}
 	}
 	must(t, r.Delete(ctx, one.ID))
 	if err := r.Delete(ctx, one.ID); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("deleted twice: %v", err)
+		t.Errorf("second deletion: %v", err)
 	}
 	must(t, os.Mkdir(first, 0o700))
 	must(t, r.RestoreFiles(ctx, two.ID, first))
@@ -165,18 +165,18 @@ func TestVolumeBackupAndRestore(t *testing.T) {
 	must(t, r.RestoreVolume(ctx, b.ID, to, of.Size))
 	got, err := os.ReadFile(to)
 	if must(t, err); !bytes.Equal(got, content) || allocatedBytes(t, to) > 2<<20 {
-		t.Errorf("restored %d bytes that are the same: %t, on %d bytes of disk", len(got), bytes.Equal(got, content), allocatedBytes(t, to))
+		t.Errorf("restored %d bytes, equal = %t, %d bytes allocated", len(got), bytes.Equal(got, content), allocatedBytes(t, to))
 	}
 	if err := r.RestoreVolume(ctx, b.ID, to, of.Size-1); !errors.Is(err, cairn.ErrDataLoss) {
-		t.Errorf("to a smaller disk: %v", err)
+		t.Errorf("restore to a smaller device: %v", err)
 	}
 	of.Size++
 	must(t, os.Truncate(from, of.Size-1))
 	if _, err := r.SaveVolume(ctx, Backup{Of: of, At: noonOnDay(22)}, from); !errors.Is(err, errRead) {
-		t.Errorf("of a disk that ends too early: %v", err)
+		t.Errorf("backup of a truncated device: %v", err)
 	}
 	if all, err := r.List(ctx); err != nil || len(all) != 1 {
-		t.Errorf("%v, %v; want the whole one", all, err)
+		t.Errorf("List() = %v, %v; want only the complete backup", all, err)
 	}
 }
 
@@ -201,10 +201,10 @@ func TestUnreadableFileAbortsBackup(t *testing.T) {
 		t.Errorf("with a file that cannot be read: %v", err)
 	}
 	if all, err := r.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("listed: %v, %v", all, err)
+		t.Errorf("List() = %v, %v; want no backups", all, err)
 	}
 	if stored := directorySize(t, r.Location); stored > 200<<20 {
-		t.Errorf("restic went on, and has stored %d bytes", stored)
+		t.Errorf("restic was not stopped early, and stored %d bytes", stored)
 	}
 }
 
@@ -268,11 +268,11 @@ func TestDeleteFailsWhileBackupRuns(t *testing.T) {
 		must(t, err)
 	}
 	if err := r.Delete(t.Context(), b.ID); !errors.Is(err, cairn.ErrBusy) {
-		t.Errorf("while a backup is made: %v", err)
+		t.Errorf("deletion during a backup: %v", err)
 	}
 	cancel()
 	if <-ended == nil {
-		t.Error("a restic that was killed has succeeded")
+		t.Error("the killed restic process reported success")
 	}
 	must(t, writer.Close())
 	must(t, r.Delete(t.Context(), b.ID))

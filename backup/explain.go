@@ -28,8 +28,8 @@ var legacyErrorPatterns = []struct {
 	text *regexp.Regexp
 	code int
 }{
-	// Restic 0.14 prints this question after any error, so also require the "not found" text of the
-	// local, SFTP or S3 backend.
+	// Restic 0.14 prints "Is there a repository at the following location?" after any error, so
+	// also require the "not found" text of the local, SFTP or S3 backend.
 	{regexp.MustCompile(`(?m)(no such file or directory|file does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
 	{regexp.MustCompile(`(?m)^unable to create lock in backend: repository is already locked`), exitLocked},
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
@@ -78,7 +78,8 @@ func (r *Repository) hasKeys() bool {
 	if !filepath.IsAbs(r.Location) {
 		return false
 	}
-	keys, _ := os.ReadDir(filepath.Join(r.Location, "keys")) // The result only selects an error message.
+	// Ignore the error, because the result only selects an error message.
+	keys, _ := os.ReadDir(filepath.Join(r.Location, "keys"))
 	return len(keys) > 0
 }
 

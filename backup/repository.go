@@ -40,7 +40,8 @@ type Backup struct {
 	// Of holds the fields needed to re-create the share: its ID, project, name, format, protocol,
 	// type and size.
 	Of cairn.Share
-	// Planned is true if a schedule created the backup. That schedule also expires it.
+	// Planned is true if a schedule created the backup. The schedule's retention policy also
+	// deletes it.
 	Planned bool
 	// Task is the task that created the backup, or "". After a crash, the task uses it to find its
 	// backup.
@@ -51,8 +52,8 @@ type Backup struct {
 	// Space estimates the bytes that the files need when the same version of restic restores them.
 	// It is 0 for volumes, and for backups that lack the "space" tag.
 	Space        int64
-	rootMetadata string // file shares only: see encodeRootMetadata
-	links        string // file shares only: see encodeLinks
+	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
+	links        string // encoded non-UTF-8 link targets of a file share; see encodeLinks
 }
 
 // cleanupTimeout limits the removal of an incomplete backup.

@@ -15,7 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// sparseRestoreVersion is the first version of restic that restores holes.
+// sparseRestoreVersion is the first version of restic that preserves the holes of sparse files on
+// restore.
 const sparseRestoreVersion = "0.15"
 
 // aclAttribute is the extended attribute in which Samba stores a file's Windows access list.
@@ -56,7 +57,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err := r.runRestore(ctx, id, dir, version.AtLeast(found, sparseRestoreVersion)); err != nil {
 		return nil, err
 	}
-	if err = walkTree(ctx, dir, fix.fixEntry); err != nil {
+	if err = walkTree(ctx, dir, fix.fixRestoredEntry); err != nil {
 		err = fmt.Errorf("backup %s: %w", id, err)
 	} else {
 		err = b.restoreRootMetadata(dir, mapACL)
@@ -64,7 +65,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return nil, shareTooSmallError(id)
 	}
-	// A backup without Space predates the recording of link targets.
+	// A backup whose Space is 0 was created before Cairn recorded link targets.
 	unrecorded := b.Space == 0 || b.links == tooManyLinks && !version.AtLeast(found, rawLinksVersion)
 	if err == nil && unrecorded && fix.suspects > 0 {
 		warnings = append(warnings, fmt.Sprintf("restic before %s corrupts link targets that are not UTF-8; check the symbolic links with U+FFFD in their target: %d, such as %s",
@@ -108,12 +109,12 @@ type fileFixer struct {
 	firstSuspect string
 }
 
-func (p *fileFixer) fixEntry(n *tree.Node) (err error) {
+func (p *fileFixer) fixRestoredEntry(n *tree.Node) (err error) {
 	switch {
 	case isLink(n):
-		err = p.fixLink(n)
+		err = p.restoreLinkTarget(n)
 	case p.mapACL != nil:
-		err = p.fixACL(n)
+		err = p.rewriteACL(n)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", tree.Short(n.Path()), err)
@@ -121,7 +122,7 @@ func (p *fileFixer) fixEntry(n *tree.Node) (err error) {
 	return nil
 }
 
-func (p *fileFixer) fixLink(n *tree.Node) error {
+func (p *fileFixer) restoreLinkTarget(n *tree.Node) error {
 	target, err := tree.Readlink(n.Dir.FD(), n.Name)
 	if err != nil || !strings.Contains(target, "\uFFFD") {
 		return err
@@ -151,7 +152,7 @@ func (p *fileFixer) fixLink(n *tree.Node) error {
 	return errors.Join(unix.Fchmod(fd, mode), tree.SetTimes(fd, parent.Atim, parent.Mtim))
 }
 
-func (p *fileFixer) fixACL(n *tree.Node) error {
+func (p *fileFixer) rewriteACL(n *tree.Node) error {
 	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name) // This path stays short at any directory depth.
 	size, err := unix.Lgetxattr(path, aclAttribute, p.buffer)
 	switch {

@@ -75,8 +75,8 @@ func TestTooManyNonUTF8LinkTargets(t *testing.T) {
 	}
 }
 
-// A hole counts only if the installed restic fills it on restore. A file with two hard links counts
-// once.
+// The space estimate must count a sparse file's holes only if the installed restic fills them on
+// restore, and must count a file with two hard links once.
 func TestRestoreSpaceEstimate(t *testing.T) {
 	r, dir := newRepository(t), t.TempDir()
 	file := filepath.Join(dir, "sparse")
@@ -115,7 +115,7 @@ func TestRestoreMapsACLs(t *testing.T) {
 	}
 }
 
-// Only a repository that is certainly absent may get the advice to create it.
+// An error may suggest "restic init" only if the repository certainly does not exist.
 func TestUnreadableConfigDoesNotSuggestInit(t *testing.T) {
 	for name, c := range map[string]struct {
 		replace func(config string) error

@@ -135,8 +135,9 @@ func (s *Service) CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Ta
 // checkRepositoryTimeout bounds the query for another node's repositories.
 const checkRepositoryTimeout = 5 * time.Second
 
-// CheckRepository implements server.BackupChecker. It requests a restore into an empty share ID.
-// Nodes of every version check the repository first, and then report the share as not found.
+// CheckRepository implements server.BackupChecker. It probes the node by requesting a restore with
+// an empty share ID. Nodes of every version check the repository first, and then report the share
+// as not found.
 func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name string) error {
 	_, local := s.Store.openRepository(name, nil)
 	if node == s.Self {
@@ -147,7 +148,8 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 	switch err := s.Load(ctx, node, "", name, ""); {
 	case errors.Is(err, cairn.ErrPrecondition):
 		return err
-	case errors.Is(err, cairn.ErrNotFound), local == nil: // A name that this node knows is not a typo.
+	case errors.Is(err, cairn.ErrNotFound), local == nil:
+		// If the local node has this repository too, assume that the name is correct.
 		return nil
 	default:
 		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",
