@@ -78,7 +78,7 @@ type Info struct {
 	// Otherwise the caller must quiesce writes first.
 	AtomicSnapshots bool
 	// Thick is set if volumes are thickly provisioned: they allocate their full size on creation.
-	// Create then writes the whole volume, which takes as long as a copy.
+	// Create then writes the whole volume, which takes as long as copying it.
 	Thick bool
 	// GrowsOnly is set if replicas cannot shrink. Resize to a smaller size then returns
 	// cairn.ErrDataLoss.
@@ -248,7 +248,8 @@ type Reverter interface {
 type RevertSizer interface {
 	// RevertSize returns how many bytes a Revert to the snapshot copies. It may walk the snapshot.
 	RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (int64, error)
-	// CheckCopy returns cairn.ErrNoSpace if a copy of that size does not fit now. It is cheap.
+	// CheckCopy returns cairn.ErrNoSpace if the pool currently lacks the space for a copy of the
+	// given size. The check is cheap.
 	CheckCopy(ctx context.Context, bytes int64) error
 }
 
@@ -405,7 +406,7 @@ func (id ExportID) String() string {
 	return fmt.Sprintf("replica %s", id.Replica)
 }
 
-// ExportSpec is everything an exporter needs to serve one replica or snapshot.
+// ExportSpec holds the settings that an exporter needs to serve one replica or snapshot.
 type ExportSpec struct {
 	ID ExportID
 	// Share determines the export's path for clients, so renaming the share does not change the
@@ -438,10 +439,11 @@ type ExportSpec struct {
 	Address netip.Prefix `json:",omitzero"`
 	// Squash specifies which users an NFS server maps to the anonymous user.
 	Squash cairn.Squash `json:",omitzero"`
-	// Rate limits the clients' I/O per second. It applies to protocols with Traits.Paced.
+	// Rate limits the clients' I/O per second. It applies only to protocols that support rate
+	// limits (Traits.Paced).
 	Rate cairn.Rate `json:",omitzero"`
 	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
-	// protocols with Traits.Gated.
+	// protocols that are fenced by a packet filter (Traits.Gated).
 	MultiAttach bool `json:",omitempty"`
 }
 
