@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Action is one idempotent operation on a pool. Like a replica's actor, it checks the current state
-// and does only what is missing, so it can be retried after any interruption.
+// Action is one idempotent operation on a pool. Like Cairn's reconciler, it checks the current
+// state and does only what is missing, so it can be retried after any interruption.
 type Action struct {
 	Name string
 	// Needs is the capability that the action requires, or "" for none.

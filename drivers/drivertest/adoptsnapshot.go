@@ -50,11 +50,11 @@ func (c *poolCase) testAdoptAndReleaseSnapshot() {
 	if s, ok := c.p.(drivers.Surveyor); ok {
 		found, more, err := s.Survey(c.ctx, "", 10)
 		if c.must(err); len(found) != 1 || found[0].Name != "theirs" || found[0].Replica != "r1" || more {
-			c.Errorf("the survey finds %+v, more: %t; want the snapshot of r1", found, more)
+			c.Errorf("Survey() = %+v, more: %t; want the snapshot of r1", found, more)
 		}
 	}
 	before := c.observePool()
-	c.expectErrorIs("AdoptSnapshot of another name", a.AdoptSnapshot(c.ctx, "r1", 1, "s1", "nothing"), cairn.ErrNotFound)
+	c.expectErrorIs("AdoptSnapshot of an unknown name", a.AdoptSnapshot(c.ctx, "r1", 1, "s1", "nothing"), cairn.ErrNotFound)
 	c.expectErrorIs("AdoptSnapshot of a managed snapshot", a.AdoptSnapshot(c.ctx, "r1", 1, "s1", "s2"), cairn.ErrExists)
 	c.expectErrorIs("AdoptSnapshot with a lower epoch", a.AdoptSnapshot(c.ctx, "r1", 0, "s1", "theirs"), cairn.ErrStale)
 	for _, bad := range []string{"", "..", "a/b", "a@b", "-r"} {
@@ -70,7 +70,7 @@ func (c *poolCase) testAdoptAndReleaseSnapshot() {
 			c.Errorf("after AdoptSnapshot:\n%s\nwant %s in r1@s1", seen, shortHash(want))
 		}
 	}
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	a = c.p.(drivers.SnapshotAdopter)
 	c.runActions(createUnmanagedSnapshotAction("r1", "taken"))
 	c.expectErrorIs("ReleaseSnapshot under a name that is taken", a.ReleaseSnapshot(c.ctx, "r1", 1, "s2", "taken"), cairn.ErrExists)

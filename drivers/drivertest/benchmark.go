@@ -15,7 +15,7 @@ import (
 
 // BenchmarkRounds measures one replication round after a 1 MiB write to a 10 GiB volume: taking a
 // snapshot, sending it, and receiving it on the same pool. The metric "x16MiB" is the time for a
-// volume with dataSize bytes of data relative to one with 16 MiB. It should be 1.
+// volume with dataSize bytes of data relative to one with 16 MiB. Ideally that ratio is 1.
 func BenchmarkRounds(b *testing.B, p drivers.Pool, dataSize int64) {
 	var baseline time.Duration
 	for i, size := range []int64{16 << 20, dataSize} {
@@ -23,7 +23,7 @@ func BenchmarkRounds(b *testing.B, p drivers.Pool, dataSize int64) {
 			r := newReplicationBench(b, p, i, size)
 			var spent time.Duration
 			for b.Loop() {
-				spent += r.runRound()
+				spent += r.timeReplicationRound()
 			}
 			each := spent / time.Duration(b.N)
 			if i == 0 {
@@ -54,7 +54,7 @@ func newReplicationBench(b *testing.B, p drivers.Pool, n int, size int64) *repli
 	r.root = object.Root
 	b.Cleanup(r.deleteVolumes)
 	r.writeRandom(0, size)
-	r.replicate("")
+	r.snapshotAndSend("")
 	return r
 }
 
@@ -73,11 +73,12 @@ func (r *replicationBench) writeRandom(at, size int64) {
 
 func nthSnapshotID(n int) cairn.SnapshotID { return cairn.SnapshotID(fmt.Sprint("s", n)) }
 
-// runRound writes 1 MiB and returns how long replicating it takes.
-func (r *replicationBench) runRound() time.Duration {
+// timeReplicationRound writes 1 MiB to the source volume and returns how long replicating the
+// change takes.
+func (r *replicationBench) timeReplicationRound() time.Duration {
 	r.writeRandom(int64(r.snapshots%16)<<20, 1<<20)
 	base, started := nthSnapshotID(r.snapshots), time.Now()
-	r.replicate(base)
+	r.snapshotAndSend(base)
 	took := time.Since(started)
 	for _, id := range []cairn.ReplicaID{r.from, r.to} {
 		failOnError(r, r.p.(drivers.Snapshotter).DeleteSnapshot(r.Context(), id, 1, base))
@@ -85,8 +86,8 @@ func (r *replicationBench) runRound() time.Duration {
 	return took
 }
 
-// replicate takes a snapshot of the source and sends it to the destination.
-func (r *replicationBench) replicate(base cairn.SnapshotID) {
+// snapshotAndSend takes a snapshot of the source volume and sends it to the destination.
+func (r *replicationBench) snapshotAndSend(base cairn.SnapshotID) {
 	r.snapshots++
 	snap := nthSnapshotID(r.snapshots)
 	_, err := r.p.(drivers.Snapshotter).CreateSnapshot(r.Context(), r.from, 1, snap)

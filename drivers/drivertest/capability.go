@@ -18,7 +18,7 @@ func (c *poolCase) testResize() {
 	sizes := []int64{2 * gib, 2 * gib, gib / 2}
 	if info.GrowsOnly {
 		sizes = sizes[:2]
-		c.expectErrorIs("Resize to less than it has", resizer.Resize(c.ctx, "r1", 1, gib/2), cairn.ErrDataLoss)
+		c.expectErrorIs("Resize to a smaller size", resizer.Resize(c.ctx, "r1", 1, gib/2), cairn.ErrDataLoss)
 	}
 	for _, size := range sizes {
 		c.must(resizer.Resize(c.ctx, "r1", 1, size))
@@ -28,12 +28,12 @@ func (c *poolCase) testResize() {
 	}
 	before := c.observePool()
 	err = resizer.Resize(c.ctx, "r1", 1, 16)
-	c.expectErrorIs("Resize below what is used", err, cairn.ErrDataLoss)
+	c.expectErrorIs("Resize below the used size", err, cairn.ErrDataLoss)
 	if reporter, ok := c.p.(drivers.UsageReporter); ok && err != nil && !info.GrowsOnly {
 		used, usageErr := reporter.Usage(c.ctx, "r1")
 		c.must(usageErr)
 		if !strings.Contains(err.Error(), cairn.FormatSize(used)) {
-			c.Errorf("Resize below what is used: %v; want the used size, %s, in it", err, cairn.FormatSize(used))
+			c.Errorf("Resize below the used size = %v, want an error that contains the used size, %s", err, cairn.FormatSize(used))
 		}
 	}
 	c.expectErrorIs("Resize to 0", resizer.Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
@@ -118,7 +118,7 @@ func (c *poolCase) testRevertKeepsNewerSnapshots() {
 		seen := c.observePool()
 		for _, snap := range []string{"r1@s1", "r1@s2", "r1@s3"} {
 			if seen.Prints[snap] != before.Prints[snap] {
-				c.Errorf("after a revert to %s, %s has changed or is gone:\n%s", at, snap, seen)
+				c.Errorf("after a revert to %s, %s has changed or is missing:\n%s", at, snap, seen)
 			}
 		}
 		if seen.Prints["r1"] != before.Prints["r1@"+string(at)] || len(seen.Debris) > 0 {
@@ -129,12 +129,12 @@ func (c *poolCase) testRevertKeepsNewerSnapshots() {
 		c.runActions(revertAction("r1", 1, at))
 		check(at)
 	}
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	check("s1")
 	c.runActions(fillAction("r1", "five"), snapshotAction("r1", 1, "s4"))
 	five := c.observePool().Prints["r1@s4"]
 	for _, snap := range []cairn.SnapshotID{"s1", "s4", "s2", "s3"} {
-		c.expectErrorIs("Delete with snapshots that a revert has left behind", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
+		c.expectErrorIs("Delete with snapshots retained by a revert", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
 		c.runActions(deleteSnapshotAction("r1", 1, snap))
 		if seen := c.observePool(); seen.Prints["r1"] != five || seen.Prints["r1@"+string(snap)] != "" || len(seen.Debris) > 0 {
 			c.Errorf("after a deletion of %s:\n%s", snap, seen)
@@ -191,7 +191,7 @@ func (c *poolCase) testAdoptKeepsData() {
 		_, err := adopter.Adopt(c.ctx, c.createSpec("r1", 3, gib), "theirs")
 		c.must(err)
 		c.expectUnchanged(before)
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		adopter = c.p.(drivers.Adopter)
 	}
 }
@@ -207,7 +207,7 @@ func (c *poolCase) testAdoptRejectsInvalidObjects() {
 	_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, 16), "theirs")
 	c.expectErrorIs("Adopt of an object that is too large", err, cairn.ErrDataLoss)
 	_, err = adopter.Adopt(c.ctx, c.createSpec("r1", 1, gib), "theirs")
-	c.expectErrorIs("Adopt as a replica that is there", err, cairn.ErrExists)
+	c.expectErrorIs("Adopt with the ID of an existing replica", err, cairn.ErrExists)
 	for _, bad := range []string{"", ".", "..", "theirs/sub", "../escape", "/etc"} {
 		_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), bad)
 		c.expectErrorIs("Adopt of "+bad, err, cairn.ErrInvalid)
@@ -242,7 +242,7 @@ func (c *poolCase) testReleaseKeepsData() {
 	}
 	c.runActions(adoptAction("r2", 1, "ours"))
 	if seen := c.observePool(); seen.Prints["r2"] != want {
-		c.Errorf("managed again:\n%s\nwant %s in r2", seen, shortHash(want))
+		c.Errorf("after adopting the released data:\n%s\nwant %s in r2", seen, shortHash(want))
 	}
 }
 
@@ -259,7 +259,7 @@ func (c *poolCase) testSurvey() {
 		found, more, err := c.p.(drivers.Surveyor).Survey(c.ctx, "", 1)
 		c.must(err)
 		if len(found) != 1 || found[0].Name != want || found[0].Format != replicaFormat(c.h.Data) || found[0].Size <= 0 || found[0].Unfit != "" || want == "a" && !more {
-			c.Fatalf("the first one is %+v, more: %t; want %s", found, more, want)
+			c.Fatalf("first page of Survey = %+v, more: %t; want %s", found, more, want)
 		}
 		next, more, err := c.p.(drivers.Surveyor).Survey(c.ctx, found[0].Key(), 10)
 		if c.must(err); len(next) != map[string]int{"a": 1, "b": 0}[want] || more {
@@ -289,7 +289,7 @@ func (c *poolCase) testUsageExcludesSnapshots() {
 	info, err := c.p.Info(c.ctx)
 	c.must(err)
 	if info.Thick && (empty != gib || used != gib) || !info.Thick && used <= empty {
-		c.Errorf("usage went from %d to %d when data came; thick: %t", empty, used, info.Thick)
+		c.Errorf("usage went from %d to %d after a write; thick: %t", empty, used, info.Thick)
 	}
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
@@ -341,7 +341,7 @@ func (c *poolCase) observePool() Observation {
 func (c *poolCase) expectUnchanged(before Observation) {
 	c.Helper()
 	if err := compareObservations(c.observePool(), before); err != nil {
-		c.Errorf("something changed: %v", err)
+		c.Errorf("pool state changed unexpectedly: %v", err)
 	}
 }
 

@@ -15,7 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// clause is one requirement of the contract in package drivers, and the test that checks it.
+// clause pairs one requirement of the pool contract (see package drivers) with the test that checks
+// it.
 type clause struct {
 	name  string
 	needs cairn.Capability // required capability, without which the clause is skipped; "" for none
@@ -109,7 +110,7 @@ func Conformance(t *testing.T, h Harness) {
 // cancelTimeout is how soon a call must return after its context is cancelled.
 const cancelTimeout = 5 * time.Second
 
-// poolCase is the fixture of one clause: a pool on fresh storage.
+// poolCase is the fixture of one conformance test: a pool on fresh storage.
 type poolCase struct {
 	*testing.T
 	h   Harness
@@ -125,7 +126,7 @@ func newPoolCase(t *testing.T, h Harness) *poolCase {
 	var remove func()
 	c.s, remove = h.New(t)
 	t.Cleanup(remove)
-	c.openPool(passThrough)
+	c.openPool(runStepWithoutFaults)
 	t.Cleanup(func() { c.must(c.s.Close(c.p)) })
 	return c
 }
@@ -163,7 +164,7 @@ func (c *poolCase) testObjectStoresIDAndEpoch() {
 		if len(list) != 2 || list[0].ID != "r0" || list[1].ID != "r1" || list[0].Epoch != 3 || list[1].Epoch != 7 {
 			c.Errorf("List: %+v; want r0 and r1 in order, with their epochs", list)
 		}
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 	}
 }
 
@@ -194,7 +195,7 @@ func (c *poolCase) testCreateIsIdempotent() {
 	before := c.observePool()
 	c.mustCreate("r1", 1, gib)
 	c.expectUnchanged(before)
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	c.mustCreate("r1", 1, gib)
 	c.expectUnchanged(before)
 }
@@ -255,7 +256,7 @@ func (c *poolCase) testBrokenPoolNeverReportsNotFound() {
 func (c *poolCase) expectErrorOtherThanNotFound(what string, err error) {
 	c.Helper()
 	if err == nil || errors.Is(err, cairn.ErrNotFound) {
-		c.Errorf("%s on a pool that does not answer: %v; want an error that is not cairn.ErrNotFound", what, err)
+		c.Errorf("%s on an unavailable pool = %v, want an error other than cairn.ErrNotFound", what, err)
 	}
 }
 
@@ -268,11 +269,11 @@ func (c *poolCase) testCreateCommitsLast() {
 		crash.at = len(crash.names) + at
 		crash.mu.Unlock()
 		_, err := c.p.Create(c.ctx, c.createSpec(id, 1, gib))
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		if err == nil {
 			return
 		}
-		object := c.observePool().findObject(id) // Observing also reads every object that is reported as ready.
+		object := c.observePool().findObject(id) // observePool also verifies that every ready object can be read.
 		if object.Ready != (object.Root != "") {
 			c.Errorf("crash before step %d of Create: ready is %t and root %q", at, object.Ready, object.Root)
 		}
@@ -289,7 +290,7 @@ func (c *poolCase) testStateSurvivesRestart() {
 		}
 	}
 	before := c.observePool()
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	c.expectUnchanged(before)
 }
 
@@ -342,7 +343,7 @@ func (c *poolCase) testHungCallReturnsOnCancel() {
 		c.expectCancellationError("Create", err)
 		close(returned)
 	case <-time.After(cancelTimeout):
-		c.Errorf("Create did not return after its context ended while %q hung", step)
+		c.Errorf("Create did not return after cancellation while step %q hung", step)
 	}
 	c.mustStat("r1") // Calls on other replicas must work while Create hangs.
 	close(resume)
@@ -365,7 +366,7 @@ func (c *poolCase) testLowerEpochIsStale() {
 		for _, call := range c.epochCalls("r1", 4) {
 			c.expectErrorIs(call.Name+" with a lower epoch", call.Do(c.ctx, c.p, c.s, c.h.Data), cairn.ErrStale)
 		}
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		c.expectUnchanged(before)
 	}
 }
@@ -377,7 +378,7 @@ func (c *poolCase) testEveryCallRaisesEpoch() {
 		epoch := uint64(i + 2)
 		call := c.epochCalls("r1", epoch)[i]
 		c.runActions(call)
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		if got := c.mustStat("r1").Epoch; got != epoch {
 			c.Errorf("epoch after %s with epoch %d and a restart: %d", call.Name, epoch, got)
 		}
@@ -428,7 +429,7 @@ func (c *poolCase) epochCalls(id cairn.ReplicaID, epoch uint64) []Action {
 func (c *poolCase) testConcurrentCalls() {
 	var workers sync.WaitGroup
 	count := 8
-	if c.h.Patience > 0 { // On slow machines, half as many goroutines still overlap.
+	if c.h.Patience > 0 { // Use half as many goroutines on slow machines; their calls still overlap.
 		count = 4
 	}
 	for n := range count {
@@ -446,7 +447,7 @@ func (c *poolCase) testConcurrentCalls() {
 					c.Errorf("%s: %v", action.Name, err)
 				}
 				if _, err := c.p.List(c.ctx); err != nil {
-					c.Errorf("List beside %s: %v", action.Name, err)
+					c.Errorf("List concurrent with %s: %v", action.Name, err)
 				}
 			}
 		})
@@ -468,7 +469,7 @@ func (c *poolCase) testRejectsInvalidInput() {
 		c.expectErrorIs(fmt.Sprintf("Create with size %d", size), err, cairn.ErrInvalid)
 	}
 	if seen := c.observePool(); seen.String() != "" {
-		c.Errorf("refused calls left:\n%s", seen)
+		c.Errorf("rejected calls left objects behind:\n%s", seen)
 	}
 }
 
@@ -482,6 +483,6 @@ func (c *poolCase) testInfoIsPlausible() {
 		c.Errorf("Info: enforcement %q", info.Enforcement)
 	}
 	if replicaFormat(c.h.Data) == cairn.FormatBlock && !info.Volumes {
-		c.Error("Info says that the pool has no volumes")
+		c.Error("Info().Volumes = false, want true")
 	}
 }

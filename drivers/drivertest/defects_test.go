@@ -155,7 +155,7 @@ func TestSweepFindsDefects(t *testing.T) {
 			seed := testseed.Get(t)
 			report := Sweep(t, newFakeHarness(tt.defect), seed)
 			if !strings.Contains(strings.Join(report.Failures, "\n"), tt.want) {
-				t.Errorf("no failure says %q: %d failures\n%s", tt.want, len(report.Failures), strings.Join(report.Failures, "\n"))
+				t.Errorf("no failure contains %q: %d failures\n%s", tt.want, len(report.Failures), strings.Join(report.Failures, "\n"))
 			}
 		})
 	}

@@ -40,23 +40,23 @@ func TestDiskFingerprintOfFileAndDevice(t *testing.T) {
 			fingerprint := mustFingerprint(t, root)
 			prints = append(prints, fingerprint)
 			if size, kept, err := (Disk{}).Size(root); err != nil || size != diskSize || kept > diskSize/8 {
-				t.Errorf("Size: %d, %d, %v; want %d, of which little is kept", size, kept, err, diskSize)
+				t.Errorf("Size() = %d, %d, %v; want size %d and few allocated bytes", size, kept, err, diskSize)
 			}
 			for _, at := range []int64{0, diskSize / 3, diskSize - 1} {
 				writeAtOffset(t, root, "X", at)
 				if changed := mustFingerprint(t, root); changed == fingerprint || changed == empty {
-					t.Errorf("a byte at %d makes no difference", at)
+					t.Errorf("changing the byte at %d does not change the fingerprint", at)
 				}
 				must(t, Disk{}.Fill(root, "one"))
 			}
 			writeAtOffset(t, root, string(make([]byte, 1<<20)), diskSize/8)
 			if zeros := mustFingerprint(t, root); zeros != fingerprint {
-				t.Errorf("zeros in the place of a hole make a difference: %s, not %s", zeros, fingerprint)
+				t.Errorf("fingerprint with zeros instead of a hole = %s, want %s", zeros, fingerprint)
 			}
 		})
 	}
 	if len(prints) == 2 && prints[0] != prints[1] {
-		t.Errorf("a file and a device with the same contents: %q", prints)
+		t.Errorf("fingerprints of a file and a device with the same contents differ: %q", prints)
 	}
 }
 

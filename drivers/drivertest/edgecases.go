@@ -18,15 +18,17 @@ import (
 // Stranger is implemented by Data that can also create edge cases, such as very deep paths,
 // non-UTF-8 names and special files.
 type Stranger interface {
-	// FillStrange replaces the contents of root with such edge cases.
+	// FillStrange replaces the contents of root with edge case files, such as those with very long
+	// paths.
 	FillStrange(root string) error
 }
 
-// Ordinary wraps data so that it does not implement Stranger. This skips the edge case tests, which
-// take 15 minutes on an emulated CPU.
+// Ordinary wraps data to hide its FillStrange method. The suite then skips the tests of edge case
+// files, which take 15 minutes on an emulated CPU.
 func Ordinary(data Data) Data { return struct{ Data }{data} }
 
-// FillStrange implements Stranger.
+// FillStrange implements Stranger. It replaces the contents of root with edge case files, such as
+// those with very long paths.
 func (t Tree) FillStrange(root string) error {
 	if err := t.removeContents(root); err != nil {
 		return err
@@ -84,8 +86,8 @@ func createSpecialFiles(top *tree.Dir) error {
 	return createAndFillDir(top, "nodes", func(dir *tree.Dir) error {
 		return errors.Join(
 			unix.Mknodat(dir.FD(), "S.agent", unix.S_IFSOCK|0o755, 0), unix.Mknodat(dir.FD(), "pipe", unix.S_IFIFO|0o622, 0),
-			// A whiteout is the only device that unprivileged users may create, because overlay
-			// file systems need it.
+			// Create an overlayfs whiteout, which is the only device node that unprivileged users
+			// may create.
 			unix.Mknodat(dir.FD(), "whiteout", unix.S_IFCHR|0o600, 0),
 			// XFS limits link targets to 1,023 bytes.
 			unix.Symlinkat(strings.Repeat("long/", 200), dir.FD(), "long link"),
@@ -212,7 +214,7 @@ func (c *poolCase) testEdgeCaseData() {
 			wanted = socketLine.ReplaceAllString(want, "")
 		}
 		if sum != wanted && name != "foreign/theirs" {
-			c.Errorf("%s is not as it was:\n%s", name, diffFingerprints(sum, wanted))
+			c.Errorf("%s has changed:\n%s", name, diffFingerprints(sum, wanted))
 		}
 	}
 	c.expectHolesPreserved()
@@ -226,7 +228,7 @@ func (c *poolCase) testEdgeCaseData() {
 		c.runSupportedActions(deleteAction(id, 1))
 	}
 	if seen := c.observePool(); len(seen.Objects) > 0 || len(seen.Debris) > 0 {
-		c.Errorf("after all was deleted:\n%s", seen)
+		c.Errorf("objects remain after deleting everything:\n%s", seen)
 	}
 }
 
@@ -255,7 +257,7 @@ func (c *poolCase) expectHolesPreserved() {
 			if err := unix.Lstat(filepath.Join(object.Root, "holes", name), &st); err != nil {
 				c.Error(err)
 			} else if st.Blocks*512 > sparseFileSize/8 {
-				c.Errorf("%s: file %q with holes takes %d bytes", object.ID, name, st.Blocks*512)
+				c.Errorf("%s: sparse file %q occupies %d bytes", object.ID, name, st.Blocks*512)
 			}
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// clauseTimeout is the default timeout of a clause. It is far longer than a healthy driver needs,
-// and ensures that a hang fails a named subtest.
+// clauseTimeout is the default timeout of one conformance test. It is far longer than a healthy
+// driver needs, and ensures that a hang fails a named subtest.
 const clauseTimeout = time.Minute
 
 // ExporterHarness adapts an exporter and its clients to ExporterConformance.
@@ -40,8 +40,8 @@ type ExporterHarness struct {
 	// GuardOnExport is set if the exporter consults the guard only in Export, not on every request.
 	// Revoking access then requires Fence.
 	GuardOnExport bool
-	// Patience is the timeout of each clause. The default is one minute; emulated machines need
-	// more.
+	// Patience is the timeout of each conformance test. The default is one minute; emulated
+	// machines need more.
 	Patience time.Duration
 	// OneLevel is set if all ip rules of an export must have the same access level.
 	OneLevel bool
@@ -196,7 +196,7 @@ func (c *exporterCase) testStandbyServesNewestSyncPoint() {
 	server, ok := c.e.(drivers.StandbyServer)
 	if !ok {
 		if _, err := c.e.Export(c.ctx, first); !errors.Is(err, cairn.ErrNotSupported) {
-			c.Errorf("export of a standby by an exporter that is not a StandbyServer: %v; want it refused as not supported", err)
+			c.Errorf("Export of a standby without StandbyServer = %v, want cairn.ErrNotSupported", err)
 		}
 		return
 	}
@@ -205,7 +205,7 @@ func (c *exporterCase) testStandbyServesNewestSyncPoint() {
 	again := c.mustExport(second)[0]
 	c.mustExport(first) // The newest sync point must be served, regardless of the export order.
 	if !at.ReadOnly || again != at || at.URL == live.URL {
-		c.Errorf("a standby is at %v, then at %v, and the share at %v", at, again, live)
+		c.Errorf("standby locations = %v, then %v; share location = %v", at, again, live)
 	}
 	c.expectRead(c.dialFrom(c.inside), at, "hello", "two")
 	c.expectRejected("a write to a standby", c.dialFrom(c.inside).Write(c.ctx, at, "hello", []byte("x")))
@@ -265,7 +265,7 @@ func (c *exporterCase) testGuardIsChecked() {
 	}
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
 		c.guard.setError(cause)
-		c.expectRejected("a write that the guard refuses", c.dialFrom(c.inside).Write(c.ctx, at, "no", []byte("x")))
+		c.expectRejected("a write that the guard rejects", c.dialFrom(c.inside).Write(c.ctx, at, "no", []byte("x")))
 		c.expectNotOnDisk("no")
 		c.guard.setError(nil)
 		c.expectRead(c.dialFrom(c.inside), at, "hello", "world")
@@ -281,7 +281,7 @@ func (c *exporterCase) testGuardIsCheckedOnExport(at cairn.ExportLocation) {
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
 		c.guard.setError(cause)
 		if _, err := c.e.Export(c.ctx, wider); !errors.Is(err, cause) {
-			c.Errorf("Export that the guard refuses: %v; want %v", err, cause)
+			c.Errorf("Export rejected by the guard = %v, want %v", err, cause)
 		}
 		c.expectRejected("a client of a rule that was not exported", c.readTestFile(c.outside, at))
 	}
@@ -295,14 +295,14 @@ func (c *exporterCase) testFenceRejectsLowerEpochs() {
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch)) // A fence below epoch 4 must not affect epoch 4.
 	c.expectWrite(c.dialFrom(c.inside), at, "before", "x")
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch+1))
-	c.expectRejected("a write below the fence", c.dialFrom(c.inside).Write(c.ctx, at, "no", []byte("x")))
+	c.expectRejected("a write with a fenced epoch", c.dialFrom(c.inside).Write(c.ctx, at, "no", []byte("x")))
 	c.expectNotOnDisk("no")
 
 	if locations, err := c.e.Export(c.ctx, c.spec); err == nil {
-		c.expectRejected("a write below the fence, exported again", c.dialFrom(c.inside).Write(c.ctx, locations[0], "no", []byte("x")))
+		c.expectRejected("a write with a fenced epoch after a new Export", c.dialFrom(c.inside).Write(c.ctx, locations[0], "no", []byte("x")))
 		c.expectNotOnDisk("no")
 	} else if !errors.Is(err, cairn.ErrStale) {
-		c.Errorf("Export below the fence: %v; want cairn.ErrStale", err)
+		c.Errorf("Export with a fenced epoch = %v, want cairn.ErrStale", err)
 	}
 	c.spec.Epoch++
 	at = c.mustExport(c.spec)[0]
@@ -336,9 +336,9 @@ func (c *exporterCase) testSizeIsEnforced() {
 	}
 	c.expectNotOnDisk("fits-not")
 	if left, err := os.ReadDir(c.spec.Staging); err != nil || len(left) != 0 {
-		c.Errorf("a refused write left %v in staging (%v)", left, err)
+		c.Errorf("a rejected write left %v in the staging directory (%v)", left, err)
 	}
-	// An overwrite must not count the old contents.
+	// When a file is overwritten, its old contents must not count against the size limit.
 	c.must(client.Write(c.ctx, at, "fits", bytes.Repeat([]byte("c"), 40<<10)))
 }
 

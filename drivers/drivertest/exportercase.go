@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// exporterCase is the fixture of one clause: an exporter, a directory to serve, and two client
-// addresses.
+// exporterCase is the fixture of one conformance test: an exporter, a directory to serve, and two
+// client addresses.
 type exporterCase struct {
 	*testing.T
 	h               ExporterHarness
@@ -75,8 +75,8 @@ func (c *exporterCase) writeInBackground(at cairn.ExportLocation, name string) <
 	return written
 }
 
-// expectWriteBlocked fails the test if a quiesced write completes. It waits for 50 reads, which are
-// not blocked, and at least 200 ms for exporters that have no network round trips.
+// expectWriteBlocked fails the test if a write completes while the export is quiesced. It watches
+// the write for the duration of 50 reads, which are not blocked, and for at least 200 ms.
 func (c *exporterCase) expectWriteBlocked(at cairn.ExportLocation, written <-chan error, name string) {
 	c.Helper()
 	started := time.Now()
@@ -164,7 +164,7 @@ func (c *exporterCase) expectRejected(what string, err error) {
 			return
 		}
 	}
-	c.Errorf("%s: %v; want a refusal", what, err)
+	c.Errorf("%s: %v; want a rejection", what, err)
 }
 
 func (c *exporterCase) writeToDisk(name, data string) {

@@ -87,25 +87,25 @@ func TestFakeExporterConformance(t *testing.T) {
 type flaw string
 
 const (
-	movesOnRepeat         flaw = "moves on repeat"
+	movesOnRepeat         flaw = "changes location on repeat"
 	keepsOldRules         flaw = "keeps old rules"
-	ignoresRules          flaw = "lets anybody in"
+	ignoresRules          flaw = "ignores rules"
 	letsReadersWrite      flaw = "lets readers write"
-	ignoresPasswords      flaw = "trusts names"
+	ignoresPasswords      flaw = "ignores passwords"
 	writesReadOnly        flaw = "writes read-only"
 	oneExportPerReplica   flaw = "one export per replica"
-	servesOldestSyncPoint flaw = "goes back"
+	servesOldestSyncPoint flaw = "serves oldest sync point"
 	listsInAnyOrder       flaw = "lists in any order"
 	failsOnAbsent         flaw = "fails on absent"
 	finishesUploads       flaw = "finishes uploads"
-	ignoresGuard          flaw = "asks no guard"
+	ignoresGuard          flaw = "ignores guard"
 	forgetsFence          flaw = "forgets fence"
 	fencesEverything      flaw = "fences everything"
 	overfills             flaw = "overfills"
 	leavesStaging         flaw = "leaves staging"
 	followsLinks          flaw = "follows links"
-	ignoresQuiesce        flaw = "holds nothing"
-	quiescesForever       flaw = "holds forever"
+	ignoresQuiesce        flaw = "ignores quiesce"
+	quiescesForever       flaw = "quiesces forever"
 )
 
 // fakeExporter is an in-process exporter with at most one flaw. The URL of a location is the ID of
@@ -236,8 +236,8 @@ func (p *fakeExporter) lookUpExport(at cairn.ExportLocation) (drivers.ExportSpec
 	return spec, nil
 }
 
-// authorize checks a request against the guard, the fence and the access rules.
-func (p *fakeExporter) authorize(at cairn.ExportLocation, as Identity, write bool) (drivers.ExportSpec, error) {
+// authorizeRequest checks a request against the guard, the fence and the access rules.
+func (p *fakeExporter) authorizeRequest(at cairn.ExportLocation, as Identity, write bool) (drivers.ExportSpec, error) {
 	spec, err := p.lookUpExport(at)
 	if err != nil {
 		return spec, err
@@ -310,7 +310,7 @@ type fakeClient struct {
 
 // Read implements Client.
 func (c fakeClient) Read(_ context.Context, at cairn.ExportLocation, name string) ([]byte, error) {
-	spec, err := c.p.authorize(at, c.as, false)
+	spec, err := c.p.authorizeRequest(at, c.as, false)
 	if err != nil {
 		return nil, err
 	}
@@ -332,7 +332,7 @@ func (c fakeClient) Write(ctx context.Context, at cairn.ExportLocation, name str
 
 // Begin implements Client.
 func (c fakeClient) Begin(_ context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
-	spec, err := c.p.authorize(at, c.as, true)
+	spec, err := c.p.authorizeRequest(at, c.as, true)
 	if err != nil {
 		return nil, err
 	}
@@ -349,7 +349,7 @@ type fakeUpload struct {
 
 // Close authorizes the write again and then commits it.
 func (u *fakeUpload) Close() error {
-	if _, err := u.c.p.authorize(u.at, u.c.as, true); err != nil && u.c.p.flaw != finishesUploads {
+	if _, err := u.c.p.authorizeRequest(u.at, u.c.as, true); err != nil && u.c.p.flaw != finishesUploads {
 		return err
 	}
 	return u.c.p.writeViaStaging(u.spec, u.name, u.Bytes())

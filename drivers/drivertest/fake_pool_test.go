@@ -25,7 +25,7 @@ const (
 	forgetsEpoch      defect = "forgets epoch"
 	neverChecksEpoch  defect = "never checks epoch"
 	remembersSize     defect = "keeps size in memory"
-	takesForeign      defect = "takes foreign"
+	takesForeign      defect = "modifies unmanaged objects"
 	adoptsAnySpec     defect = "adopts any spec"
 	forcesDelete      defect = "forces delete"
 	ignoresContext    defect = "ignores context"
@@ -145,8 +145,8 @@ func (d *memDisk) Survey(objects []drivers.Object) (map[string]string, []string,
 }
 
 // fakePool is a minimal pool that satisfies the contract, unless its disk specifies a defect. It
-// writes an ownership mark in one step. A replica is ready when its mark says so, and a snapshot
-// when it is under snapshots/.
+// writes an ownership mark in one step. A replica is ready when its mark records that state, and a
+// snapshot when it is under snapshots/.
 type fakePool struct {
 	*memDisk
 	step   Step

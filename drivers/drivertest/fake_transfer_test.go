@@ -15,18 +15,18 @@ import (
 
 // Defects in group snapshots, sealing, sending and receiving.
 const (
-	snapshotsPartOfGroup  defect = "cuts some of a group"
+	snapshotsPartOfGroup  defect = "snapshots part of a group"
 	sealsNothing          defect = "seals nothing"
 	staysSealed           defect = "cannot unseal"
 	sendsLive             defect = "sends the live data"
 	ignoresBase           defect = "sends from any base"
-	deletesSent           defect = "deletes what is sent"
+	deletesSent           defect = "deletes a snapshot during its send"
 	neverChanged          defect = "never sees a change"
-	receivesTwice         defect = "reads what it has"
+	receivesTwice         defect = "rereads an existing snapshot"
 	receivesAnything      defect = "receives from any base"
-	rollsBack             defect = "rolls back what diverged"
-	exposesPartialReceive defect = "shows half a receive"
-	restartsStream        defect = "takes the rest for the whole"
+	rollsBack             defect = "rolls back diverged data"
+	exposesPartialReceive defect = "exposes a partial receive"
+	restartsStream        defect = "treats a resumed stream as complete"
 	forgetsToAbandon      defect = "abandons nothing"
 	receivesUnsealed      defect = "receives unsealed"
 	revertDeletesNewer    defect = "destroys newer snapshots"
@@ -247,7 +247,8 @@ func (p *fakePool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.R
 	}))
 }
 
-// prepareReceive validates or creates the destination replica of a stream and returns its mark.
+// prepareReceive validates or creates the destination replica of a stream and returns its ownership
+// mark.
 func (p *fakePool) prepareReceive(ctx context.Context, spec drivers.ReceiveSpec) (fakeMark, error) {
 	m, err := p.readMark(spec.ID)
 	if errors.Is(err, cairn.ErrNotFound) {

@@ -15,12 +15,12 @@ import (
 
 // Defects in the handling of volumes.
 const (
-	mixesFormats   defect = "takes a share for a volume"
-	shrinksVolumes defect = "cuts off the end of a volume"
+	mixesFormats   defect = "confuses shares and volumes"
+	shrinksVolumes defect = "truncates volumes"
 	revertsSize    defect = "reverts the size, too"
 	clonesSize     defect = "clones the size, too"
 	copiesHoles    defect = "fills holes"
-	growsByMark    defect = "says that it has grown before it has"
+	growsByMark    defect = "records the size before growing"
 )
 
 // fakeVolume is a volume of the fake pool: its size, its allocated bytes and its data. It is stored
@@ -46,8 +46,8 @@ func initialContents(spec drivers.CreateSpec) string {
 	return ""
 }
 
-// growToMatch grows the encoded volume or the size in the mark, whichever is smaller, to match the
-// other. It returns the encoded volume.
+// growToMatch reconciles a volume's actual size with the size in its ownership mark, by raising the
+// smaller one. It takes and returns the volume encoded as text.
 func (m *fakeMark) growToMatch(text string) string {
 	v, err := parseVolume(text)
 	if !m.Volume || err != nil {
@@ -103,7 +103,7 @@ func (p *fakePool) Clone(ctx context.Context, spec drivers.CreateSpec, source ca
 	}
 	text, ok, err := p.readPath(string(source) + "/snapshots/" + string(snap))
 	if err != nil || !ok {
-		return drivers.Object{}, fmt.Errorf("snapshot %s: %w", snap, orNotFound(err))
+		return drivers.Object{}, fmt.Errorf("snapshot %s: %w", snap, errorOrNotFound(err))
 	}
 	into := fakeMark{Size: spec.Size, Volume: spec.Format == cairn.FormatBlock}
 	if m.Volume != into.Volume {
@@ -118,7 +118,7 @@ func (p *fakePool) Clone(ctx context.Context, spec drivers.CreateSpec, source ca
 	return p.createReplica(ctx, spec, snap, text)
 }
 
-func orNotFound(err error) error {
+func errorOrNotFound(err error) error {
 	if err == nil {
 		return cairn.ErrNotFound
 	}
@@ -213,6 +213,6 @@ func TestSweepFindsDefectsOfVolumes(t *testing.T) {
 	seed := testseed.Get(t)
 	report := Sweep(t, newFakeVolumeHarness(growsByMark), seed)
 	if failures := strings.Join(report.Failures, "\n"); !strings.Contains(failures, "grow: crash after") || !strings.Contains(failures, "its volume has a different size") {
-		t.Errorf("the sweep did not find it: %d failures\n%s", len(report.Failures), failures)
+		t.Errorf("the sweep did not detect the defect: %d failures\n%s", len(report.Failures), failures)
 	}
 }

@@ -13,7 +13,7 @@ import (
 // Folder implements the parts of Storage that are common to all directory-based pools.
 type Folder struct{ Path string }
 
-// Plant implements Storage.
+// Plant implements Storage. It creates an unmanaged directory in the pool and returns its path.
 func (f Folder) Plant(name string) (string, error) {
 	root := filepath.Join(f.Path, name)
 	return root, os.Mkdir(root, 0o755)

@@ -35,7 +35,8 @@ func (d *FullDisk) FillAt(step int) {
 	d.steps, d.at, d.first = 0, step, ""
 }
 
-// Steps returns the number of steps since FillAt, and the name of the first that failed, if any.
+// Steps returns the number of steps since FillAt, and the name of the first step that failed, if
+// any.
 func (d *FullDisk) Steps() (count int, failed string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -117,7 +118,7 @@ func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, ste
 	}
 	got, err := Observe(tr.ctx, p, tr.storage, tr.h.Data)
 	if err == nil {
-		err = tr.checkIntact(got, want)
+		err = tr.checkObjectsIntact(got, want)
 	}
 	if err == nil && !needsNoSpace.MatchString(failed) { // If a cleanup step itself failed, leftovers are expected.
 		err = tr.checkNoPartialCopy(got, want)
@@ -133,7 +134,7 @@ func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, ste
 		err = tr.checkSameOutcome(got, want)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: with space again: %w", failed, err)
+		return fmt.Errorf("%s: after freeing space: %w", failed, err)
 	}
 	return nil
 }

@@ -26,11 +26,11 @@ type Harness struct {
 	// Pretends is set for simulated storage, which cannot really reject writes. The suite then does
 	// not check that a sealed replica is read-only.
 	Pretends bool
-	// Patience is the timeout of each clause and each crash point. The default is ample for a
-	// dedicated machine.
+	// Patience is the timeout of each conformance test and of each run of a crash sweep. The
+	// default is ample for a dedicated machine.
 	Patience time.Duration
-	// Every makes a sweep test one in Every crash points, chosen by its seed. With 0, CrashSweep
-	// uses its default and Sweep tests all points.
+	// Every is the sampling interval: a sweep tests one in this many crash points, chosen by its
+	// seed. With 0, CrashSweep uses its default and Sweep tests all points.
 	Every int
 	// Clauses restricts Conformance to the clauses whose names start with one of these prefixes. If
 	// it is empty, all clauses run.
@@ -195,7 +195,7 @@ func (o Observation) findObject(id cairn.ReplicaID) drivers.Object {
 }
 
 // errCrashed is the error of every step after the simulated crash.
-var errCrashed = errors.New("the process is dead")
+var errCrashed = errors.New("simulated process crash")
 
 // crasher simulates a process crash before or after a chosen step. After the crash all steps fail,
 // so not even cleanup code can change the storage.
@@ -238,5 +238,5 @@ func (c *crasher) recordStep(name string) (last bool, err error) {
 	return last, nil
 }
 
-// passThrough is a Step that injects no faults.
-func passThrough(_ string, do func() error) error { return do() }
+// runStepWithoutFaults is a Step hook that injects no faults.
+func runStepWithoutFaults(_ string, do func() error) error { return do() }

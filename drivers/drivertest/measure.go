@@ -12,7 +12,7 @@ func isMeasurer(p drivers.Pool) bool { _, ok := p.(drivers.Measurer); return ok 
 
 func (c *poolCase) testMeasure() {
 	if all := c.mustMeasure(); len(all) != 0 {
-		c.Errorf("an empty pool holds %+v", all)
+		c.Errorf("Measure() of an empty pool = %+v, want nothing", all)
 	}
 	c.mustCreate("r1", 1, gib)
 	c.mustCreate("r2", 1, gib)
@@ -32,7 +32,7 @@ func (c *poolCase) testMeasure() {
 		}
 		all := c.mustMeasure()
 		if got := c.resolveBytes(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
-			c.Errorf("Measure: %s holds %d bytes, Usage says %d; of %d replicas", id, got, want, len(all))
+			c.Errorf("Measure() of %s = %d bytes, want %d as from Usage; %d replicas measured", id, got, want, len(all))
 		}
 	}
 	if _, ok := c.p.(drivers.Snapshotter); !ok {

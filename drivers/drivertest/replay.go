@@ -63,17 +63,17 @@ func parseTestOutput(out string) testResults {
 		case what == "===" && name == "":
 			current = &testResult{}
 		case what == "===":
-			current = all.getOrCreate(name)
+			current = all.getOrCreateResult(name)
 		case what == "---":
-			all.getOrCreate(name).status = strings.TrimSuffix(verb, ":")
+			all.getOrCreateResult(name).status = strings.TrimSuffix(verb, ":")
 		}
 	}
 	return all
 }
 
-// getOrCreate returns the result of the named test, and adds it if necessary. The parent is the
-// nearest known ancestor, because a subtest's name may itself contain slashes.
-func (all testResults) getOrCreate(name string) *testResult {
+// getOrCreateResult returns the result of the named test, and adds it if necessary. The parent is
+// the nearest known ancestor, because a subtest's name may itself contain slashes.
+func (all testResults) getOrCreateResult(name string) *testResult {
 	if a := all[name]; a != nil {
 		return a
 	}

@@ -272,19 +272,19 @@ func (s *sweeper) crashAtEachPoint(steps int, want Observation) {
 		s.report.Points++
 		crash := &crasher{at: 1 + point/2, after: point%2 == 1}
 		if err := s.withTrial(func(tr *trial) error { return s.checkCrashPoint(tr, crash, want) }); err != nil {
-			s.failf("crash %s step %d of %d (%s): %v", beforeOrAfter(crash.after), crash.at, steps, lastStep(crash), err)
+			s.failf("crash %s step %d of %d (%s): %v", formatCrashTiming(crash.after), crash.at, steps, lastStepName(crash), err)
 		}
 	}
 }
 
-func beforeOrAfter(after bool) string {
+func formatCrashTiming(after bool) string {
 	if after {
 		return "after"
 	}
 	return "before"
 }
 
-func lastStep(c *crasher) string {
+func lastStepName(c *crasher) string {
 	if len(c.names) == 0 {
 		return "none"
 	}
@@ -308,7 +308,7 @@ func (s *sweeper) withTrial(use func(*trial) error) error {
 	storage, remove := s.h.New(s.t)
 	defer remove()
 	tr := &trial{h: s.h, sc: s.sc, ctx: ctx, storage: storage}
-	if err := tr.withPool(passThrough, tr.setUpScenario); err != nil {
+	if err := tr.withPool(runStepWithoutFaults, tr.setUpScenario); err != nil {
 		return fmt.Errorf("prepare: %w", err)
 	}
 	return use(tr)
@@ -322,7 +322,7 @@ func (tr *trial) checkCleanRun(want Observation) error {
 	}
 	for _, name := range []string{"foreign/bystander", "r10"} {
 		if want.Prints[name] != tr.before.Prints[name] {
-			return fmt.Errorf("%s has changed or is gone", name)
+			return fmt.Errorf("%s has changed or is missing", name)
 		}
 	}
 	gone := tr.sc.result == ""
@@ -402,7 +402,7 @@ func (s *sweeper) checkCrashPoint(tr *trial, crash *crasher, want Observation) e
 		return fmt.Errorf("repeated: %w", err)
 	}
 	if err := tr.checkAfterCrash(want); err != nil {
-		return fmt.Errorf("after a second crash %s step %d (%s): %w", beforeOrAfter(secondCrash.after), secondCrash.at, lastStep(secondCrash), err)
+		return fmt.Errorf("after a second crash %s step %d (%s): %w", formatCrashTiming(secondCrash.after), secondCrash.at, lastStepName(secondCrash), err)
 	}
 	for _, what := range []string{"repeated", "repeated once more"} {
 		got, err := tr.runAndObserve(&crasher{})
@@ -413,7 +413,7 @@ func (s *sweeper) checkCrashPoint(tr *trial, crash *crasher, want Observation) e
 			return fmt.Errorf("%s: %w", what, err)
 		}
 	}
-	return tr.withPool(passThrough, func(p drivers.Pool) error { return tr.checkDurable(p, want) })
+	return tr.withPool(runStepWithoutFaults, func(p drivers.Pool) error { return tr.checkDurable(p, want) })
 }
 
 // checkSameOutcome compares the result of the trial with that of the clean run.
@@ -426,7 +426,7 @@ func (tr *trial) checkSameOutcome(got, want Observation) error {
 
 func compareObservations(got, want Observation) error {
 	if got.String() != want.String() {
-		return fmt.Errorf("ends differently from the clean run:\n--- got\n%s--- want\n%s", got, want)
+		return fmt.Errorf("final state differs from that of the run without faults:\n--- got\n%s--- want\n%s", got, want)
 	}
 	for name, sum := range want.Prints {
 		if got.Prints[name] != sum {
@@ -440,16 +440,16 @@ func compareObservations(got, want Observation) error {
 // match its state either before or after the action. An object that exists in both states must
 // still exist.
 func (tr *trial) checkAfterCrash(after Observation) error {
-	return tr.withPool(passThrough, func(p drivers.Pool) error {
+	return tr.withPool(runStepWithoutFaults, func(p drivers.Pool) error {
 		got, err := Observe(tr.ctx, p, tr.storage, tr.h.Data)
 		if err != nil {
 			return err
 		}
-		return tr.checkIntact(got, after)
+		return tr.checkObjectsIntact(got, after)
 	})
 }
 
-func (tr *trial) checkIntact(got, after Observation) error {
+func (tr *trial) checkObjectsIntact(got, after Observation) error {
 	for name, sum := range got.Prints {
 		if sum != tr.before.Prints[name] && sum != after.Prints[name] {
 			return fmt.Errorf("%s is reported as ready, but matches neither its old nor its new contents:\n%s", name, sum)
@@ -458,13 +458,13 @@ func (tr *trial) checkIntact(got, after Observation) error {
 	for name := range tr.before.Prints {
 		_, stays := after.Prints[name]
 		if _, exists := got.Prints[name]; stays && !exists {
-			return fmt.Errorf("%s is not there any more", name)
+			return fmt.Errorf("%s no longer exists", name)
 		}
 	}
 	for _, object := range got.Objects {
 		old, new := tr.before.findObject(object.ID), after.findObject(object.ID)
 		if object.Ready && object.Epoch < old.Epoch {
-			return fmt.Errorf("the epoch of %s went back from %d to %d", object.ID, old.Epoch, object.Epoch)
+			return fmt.Errorf("the epoch of %s decreased from %d to %d", object.ID, old.Epoch, object.Epoch)
 		}
 		if object.Ready && object.Size != old.Size && object.Size != new.Size {
 			return fmt.Errorf("%s has size %d, neither %d nor %d", object.ID, object.Size, old.Size, new.Size)

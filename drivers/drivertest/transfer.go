@@ -143,7 +143,7 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	c.runActions(snapshotAction("r1", 1, "h1"))
 	before = c.observePool()
 	members[0].Snapshot, members[1].Snapshot = "h2", "h1"
-	c.expectErrorIs("CreateGroupSnapshot of which one is there", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrExists)
+	c.expectErrorIs("CreateGroupSnapshot when one of the snapshots exists", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrExists)
 	c.expectUnchanged(before)
 }
 
@@ -158,7 +158,7 @@ func (c *poolCase) testSealAndUnseal() {
 	sum := c.observePool().Prints["r1"]
 	for range 2 {
 		c.runActions(sealAction("r1", 2))
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		object := c.mustStat("r1")
 		if !object.Sealed || !object.Ready || object.Epoch != 2 {
 			c.Errorf("after Seal: %+v", object)
@@ -205,7 +205,7 @@ func (c *poolCase) testSendAndReceive() {
 			c.Errorf("after a transfer of %s:\n%s\nwant %s in r2 and its snapshot", snap, after, shortHash(want))
 		}
 		if !object.Ready || object.Size != gib || object.Epoch != uint64(i+2) || isSealer(c.p) && !object.Sealed {
-			c.Errorf("what is received: %+v; want it ready, sealed, with epoch %d", object, i+2)
+			c.Errorf("received replica = %+v, want it ready and sealed with epoch %d", object, i+2)
 		}
 		for name, sum := range before.Prints {
 			if after.Prints[name] != sum {
@@ -216,7 +216,7 @@ func (c *poolCase) testSendAndReceive() {
 	if list := c.mustStat("r2").Snapshots; len(list) != 2 || list[0].Order >= list[1].Order {
 		c.Errorf("received snapshots: %+v; want s1 before s2", list)
 	}
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	if got := c.observePool(); len(got.Debris) > 0 {
 		c.Errorf("transfers left %v", got.Debris)
 	}
@@ -231,7 +231,7 @@ func (c *poolCase) testSendFromMissingBase() {
 	stream, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "nothing"})
 	c.expectErrorIs("Send from a base that never existed", err, cairn.ErrNotFound)
 	if len(stream) > 0 {
-		c.Errorf("%d bytes were sent before the base was missed", len(stream))
+		c.Errorf("Send wrote %d bytes before it reported the missing base", len(stream))
 	}
 	c.runActions(deleteSnapshotAction("r1", 1, "s1"))
 	stream, err = sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
@@ -266,9 +266,9 @@ func (c *poolCase) testSendPinsSnapshot() {
 	select {
 	case <-w.started:
 	case err := <-done:
-		c.Fatalf("Send ended before it began: %v", err)
+		c.Fatalf("Send returned before its first write: %v", err)
 	}
-	c.expectErrorIs("DeleteSnapshot while it is sent", c.p.(drivers.Snapshotter).DeleteSnapshot(c.ctx, "r1", 1, "s1"), cairn.ErrInUse)
+	c.expectErrorIs("DeleteSnapshot during a send", c.p.(drivers.Snapshotter).DeleteSnapshot(c.ctx, "r1", 1, "s1"), cairn.ErrInUse)
 	c.runActions(snapshotAction("r1", 1, "s3")) // Other calls must work during a send.
 	close(w.resume)
 	c.must(<-done)
@@ -325,7 +325,7 @@ func (c *poolCase) testReceiveRejectsWrongBase() {
 	receive := func(id cairn.ReplicaID, snap, base cairn.SnapshotID, stream []byte) error {
 		return c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, id, 1, snap, base), bytes.NewReader(stream))
 	}
-	c.expectErrorIs("Receive from a base that is not there", receive("r2", "s2", "nothing", stream), cairn.ErrPrecondition)
+	c.expectErrorIs("Receive with a missing base", receive("r2", "s2", "nothing", stream), cairn.ErrPrecondition)
 	c.expectErrorIs("Receive on a replica that is absent", receive("r3", "s2", "s1", stream), cairn.ErrPrecondition)
 	full, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2"})
 	c.must(err)
@@ -388,11 +388,11 @@ func (c *poolCase) testReceivePreservesDivergedSnapshot() {
 			c.Errorf("after a receive on a replica with a diverged snapshot:\n%s", seen)
 		}
 		if isSealer(c.p) && !object.Sealed {
-			c.Error("a revert has broken the seal")
+			c.Error("the replica is no longer sealed after a revert")
 		}
 	}
 	check()
-	c.restartPool(passThrough)
+	c.restartPool(runStepWithoutFaults)
 	check()
 	if _, ok := c.p.(drivers.Cloner); ok {
 		c.runActions(cloneAction("r3", 1, "r2", "diverged"))
@@ -413,11 +413,11 @@ func (c *poolCase) testReceiveResumes() {
 		base := []cairn.SnapshotID{"", "s1"}[i]
 		before := c.observePool()
 		c.runActions(interruptedTransferAction("r1", "r2", 1, snap, base))
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		seen := c.observePool()
 		for _, name := range []string{"r2", "r2@s1", "r2@s2"} {
 			if seen.Prints[name] != before.Prints[name] {
-				c.Errorf("half a receive of %s shows in %s:\n%s", snap, name, seen)
+				c.Errorf("a partial receive of %s is visible in %s:\n%s", snap, name, seen)
 			}
 		}
 		_, partial, err := c.p.(drivers.Receiver).Partial(c.ctx, "r2")
@@ -430,7 +430,7 @@ func (c *poolCase) testReceiveResumes() {
 			c.Errorf("after resuming the transfer of %s:\n%s", snap, after)
 		}
 		if token, partial, err := c.p.(drivers.Receiver).Partial(c.ctx, "r2"); token != "" || partial != "" || err != nil {
-			c.Errorf("Partial when all has arrived: %q, %s, %v", token, partial, err)
+			c.Errorf("Partial() after a complete receive = %q, %s, %v", token, partial, err)
 		}
 	}
 }
@@ -452,6 +452,6 @@ func (c *poolCase) testAbandonDiscardsPartialReceive() {
 		c.runActions(transferAction("r1", "r2", 1, snap, base))
 	}
 	if list := c.mustStat("r2").Snapshots; !slices.ContainsFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == "s2" }) {
-		c.Errorf("snapshots after all: %+v", list)
+		c.Errorf("final snapshots = %+v", list)
 	}
 }

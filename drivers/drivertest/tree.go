@@ -70,7 +70,7 @@ func (t Tree) Fill(root, seed string) error {
 // setFixedTimes sets the timestamps of all entries except symbolic links to one fixed time.
 func (t Tree) setFixedTimes(root string) error {
 	then := []unix.Timespec{{Sec: 1_700_000_000, Nsec: 123_456_789}, {Sec: 1_700_000_000, Nsec: 123_456_789}}
-	return t.walk(root, func(n *tree.Node) error {
+	return t.walkEntries(root, func(n *tree.Node) error {
 		if n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK {
 			return nil
 		}
@@ -105,8 +105,8 @@ func createSpecialEntries(root, seed string) error {
 	return nil
 }
 
-// walk calls visit for the root and for every entry below it except t.Except.
-func (t Tree) walk(root string, visit func(n *tree.Node) error) error {
+// walkEntries calls visit for the root and for every entry below it except t.Except.
+func (t Tree) walkEntries(root string, visit func(n *tree.Node) error) error {
 	top, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return err
@@ -167,7 +167,7 @@ func (t Tree) removeContents(root string) error {
 func (t Tree) Fingerprint(root string) (string, error) {
 	var b strings.Builder
 	names := make(map[uint64]string)
-	err := t.walk(root, func(n *tree.Node) error {
+	err := t.walkEntries(root, func(n *tree.Node) error {
 		name := ""
 		if len(names) > 0 {
 			name = "/" + n.Path()

@@ -57,13 +57,13 @@ func (c *poolCase) testFormatsAreNotMixed() {
 		return
 	}
 	_, err = c.p.Create(c.ctx, otherFormatSpec("r2"))
-	c.expectErrorIs("Create of a format that the pool does not have", err, errIfAbsent)
+	c.expectErrorIs("Create with an unsupported format", err, errIfAbsent)
 	if p, ok := c.p.(drivers.Adopter); ok {
 		_, err := p.Adopt(c.ctx, otherFormatSpec("r2"), "theirs")
-		c.expectErrorIs("Adopt of a format that the pool does not have", err, errIfAbsent)
+		c.expectErrorIs("Adopt with an unsupported format", err, errIfAbsent)
 	}
 	if p, ok := c.p.(drivers.Receiver); ok {
-		c.expectErrorIs("Receive of a format that the pool does not have", p.Receive(c.ctx, drivers.ReceiveSpec{CreateSpec: otherFormatSpec("r2"), Snapshot: "s1"}, forbiddenReader{c}), errIfAbsent)
+		c.expectErrorIs("Receive with an unsupported format", p.Receive(c.ctx, drivers.ReceiveSpec{CreateSpec: otherFormatSpec("r2"), Snapshot: "s1"}, forbiddenReader{c}), errIfAbsent)
 	}
 	c.expectUnchanged(before)
 }
@@ -89,7 +89,7 @@ func (c *poolCase) testVolumeGrowsButNeverShrinks() {
 	want := c.observePool().Prints["r1"]
 	for range 2 {
 		c.must(c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, 2*gib))
-		c.restartPool(passThrough)
+		c.restartPool(runStepWithoutFaults)
 		if got := c.observePool().Prints["r1"]; stripSizePrefix(got) != stripSizePrefix(want) || c.mustStat("r1").Size != 2*gib {
 			c.Errorf("after an extension: %s\nwant the same data as %s", got, want)
 		}
@@ -97,7 +97,7 @@ func (c *poolCase) testVolumeGrowsButNeverShrinks() {
 	c.runActions(fillAction("r1", "two")) // Fill writes up to the last byte, so the new space must be usable.
 	before := c.observePool()
 	for _, size := range []int64{gib, 2*gib - sector} {
-		c.expectErrorIs("Resize of a volume to less", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, size), cairn.ErrNotSupported)
+		c.expectErrorIs("Resize of a volume to a smaller size", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, size), cairn.ErrNotSupported)
 	}
 	c.expectErrorIs("Resize to 0", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
 	c.expectUnchanged(before)
@@ -137,7 +137,7 @@ func (c *poolCase) testVolumeCloneMayBeLarger() {
 	c.runActions(fillAction("r2", "three"))
 	before := c.observePool()
 	_, err := c.p.(drivers.Cloner).Clone(c.ctx, c.createSpec("r3", 1, gib/2), "r1", "s1")
-	c.expectErrorIs("Clone into less", err, cairn.ErrDataLoss)
+	c.expectErrorIs("Clone into a smaller volume", err, cairn.ErrDataLoss)
 	c.expectUnchanged(before)
 }
 
@@ -166,7 +166,7 @@ func (c *poolCase) testVolumeStaysSparse() {
 		}
 		for _, root := range roots {
 			if _, allocated, err := c.h.Data.(Volumes).Size(root); err != nil || allocated > maxAllocated {
-				c.Errorf("%s keeps %d bytes, %v; want %d at most", root, allocated, err, maxAllocated)
+				c.Errorf("%s allocates %d bytes, %v; want at most %d", root, allocated, err, maxAllocated)
 			}
 		}
 	}

@@ -31,8 +31,8 @@ type VolumeHarness struct {
 	// Login connects the host that the access rule identifies, using the given secret. A rejected
 	// login returns an error immediately.
 	Login func(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule, secret string) (Host, error)
-	// Patience is the timeout of each clause. The default is one minute; emulated machines need
-	// more.
+	// Patience is the timeout of each conformance test. The default is one minute; emulated
+	// machines need more.
 	Patience time.Duration
 }
 
@@ -83,7 +83,8 @@ func VolumeExporterConformance(t *testing.T, h VolumeHarness) {
 	}
 }
 
-// volumeCase is the fixture of one clause: an exporter and one volume with a read-write host.
+// volumeCase is the fixture of one conformance test: an exporter and one volume with a read-write
+// host.
 type volumeCase struct {
 	*testing.T
 	h     VolumeHarness
@@ -136,7 +137,7 @@ func (c *volumeCase) mustLogin(at []cairn.ExportLocation, rule cairn.AccessRule)
 	c.Helper()
 	host, err := c.h.Login(c.T, locationForLevel(at, rule.Level), rule, VolumeSecret(rule.ID))
 	if err != nil {
-		c.Fatalf("host %s logs in: %v", rule.Who, err)
+		c.Fatalf("login of host %s: %v", rule.Who, err)
 	}
 	return host
 }
@@ -144,7 +145,7 @@ func (c *volumeCase) mustLogin(at []cairn.ExportLocation, rule cairn.AccessRule)
 func (c *volumeCase) expectLoginRejected(what string, at []cairn.ExportLocation, rule cairn.AccessRule, secret string) {
 	c.Helper()
 	if _, err := c.h.Login(c.T, locationForLevel(at, rule.Level), rule, secret); err == nil {
-		c.Errorf("%s logs in", what)
+		c.Errorf("%s logged in, want a rejection", what)
 	}
 }
 
@@ -184,7 +185,7 @@ func (c *volumeCase) startRevokedWrite(host Host, block int) (check func()) {
 		c.Helper()
 		cancel()
 		if err := <-written; err == nil {
-			c.Errorf("a write was acknowledged after the host had lost the volume")
+			c.Errorf("a write was acknowledged after the host's access had been revoked")
 		}
 		c.expectOnDisk(block, 0)
 	}
@@ -199,7 +200,7 @@ func (c *volumeCase) testAttachedHostReadsAndWrites() {
 		c.Errorf("the host sees %d bytes, %v; want %d", size, err, c.spec.Size)
 	}
 	if again := c.mustExport(c.spec); !reflect.DeepEqual(again, at) { // Repeating an export changes nothing.
-		c.Errorf("exported again it is at %v, first at %v", again, at)
+		c.Errorf("repeated Export() = %v, want %v", again, at)
 	}
 	c.expectWrite(host, 2, 'b')
 }
@@ -229,7 +230,7 @@ func (c *volumeCase) testExportReplacesRules() {
 	c.spec.Rules = []cairn.AccessRule{two}
 	at := c.mustExport(c.spec)
 	check := c.startRevokedWrite(host, 2)
-	c.expectLoginRejected("a host whose rule is gone", at, one, VolumeSecret(one.ID))
+	c.expectLoginRejected("a host whose rule was removed", at, one, VolumeSecret(one.ID))
 	c.expectWrite(second, 3, 'b')
 	check()
 }
@@ -242,12 +243,12 @@ func (c *volumeCase) testReadOnlyHostCannotWrite() {
 	host := c.mustLogin(at, reader)
 	c.expectRead(host, 1, 'a')
 	if err := host.Write(c.ctx, 2, 'x'); err == nil {
-		c.Error("a host that may only read has written")
+		c.Error("a write by a read-only host succeeded")
 	}
 	c.expectOnDisk(2, 0)
 	writer := reader
 	writer.Level = cairn.AccessRW
-	c.expectLoginRejected("a host that may only read, where others write,", at, writer, VolumeSecret(reader.ID))
+	c.expectLoginRejected("a read-only host at the writable location", at, writer, VolumeSecret(reader.ID))
 	c.spec.ReadOnly = true
 	if at := c.mustExport(c.spec); slices.ContainsFunc(at, func(l cairn.ExportLocation) bool { return !l.ReadOnly }) {
 		c.Errorf("a read-only volume has a writable location: %v", at)
@@ -298,10 +299,10 @@ func (c *volumeCase) testExportsAreListedInOrder() {
 	}
 	c.spec.Root += "x"
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrNotFound) {
-		c.Errorf("Export of a disk that is gone: %v; want cairn.ErrNotFound", err)
+		c.Errorf("Export of a missing disk = %v, want cairn.ErrNotFound", err)
 	}
 	if list, err := c.e.Exports(c.ctx); err != nil || len(list) != 2 || len(list[1].Rules) != 0 {
-		c.Errorf("Exports after that: %+v, %v; want that volume without hosts", list, err)
+		c.Errorf("Exports() after the failed Export = %+v, %v; want the volume without hosts", list, err)
 	}
 }
 
@@ -327,9 +328,9 @@ func (c *volumeCase) testGuardIsCheckedOnExport() {
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
 		c.guard.setError(cause)
 		if _, err := c.e.Export(c.ctx, more); !errors.Is(err, cause) {
-			c.Errorf("Export that the guard refuses: %v; want %v", err, cause)
+			c.Errorf("Export rejected by the guard = %v, want %v", err, cause)
 		}
-		c.expectLoginRejected("a host that was not exported to", at, more.Rules[1], VolumeSecret(more.Rules[1].ID))
+		c.expectLoginRejected("a host added by a rejected Export", at, more.Rules[1], VolumeSecret(more.Rules[1].ID))
 	}
 	c.guard.setError(nil)
 	c.mustLogin(c.mustExport(more), more.Rules[1])
@@ -342,9 +343,9 @@ func (c *volumeCase) testFenceRejectsLowerEpochs() {
 	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch+1))
 	check := c.startRevokedWrite(host, 2)
-	c.expectLoginRejected("a host below the fence", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
+	c.expectLoginRejected("a host of a fenced epoch", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrStale) {
-		c.Errorf("Export below the fence: %v; want cairn.ErrStale", err)
+		c.Errorf("Export with a fenced epoch = %v, want cairn.ErrStale", err)
 	}
 	check()
 	c.spec.Epoch++
