@@ -16,7 +16,7 @@ import (
 // Adopt tags the named dataset, renames it, and then marks it ready. Until that last step the data
 // belongs to the user, so removing the replica restores the dataset's original name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := o.checkExternalName(name); err != nil {
 			return drivers.Object{}, err
 		}
@@ -24,7 +24,7 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		switch {
 		case errors.Is(err, cairn.ErrNotFound):
 		case err != nil:
@@ -34,7 +34,7 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 				return drivers.Object{}, err
 			}
 			if f.isReady() {
-				return o.matchExisting(f, spec, provenance{adopted: name})
+				return o.statIfSpecMatches(f, spec, provenance{adopted: name})
 			}
 			if f.state != stateAdopting || f.adopted != name {
 				if err := o.removeReplica(f); err != nil {
@@ -47,15 +47,15 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 	})
 }
 
-// continueAdoption adopts the named dataset. f is either the zero value or an interrupted adoption
-// of the same name, which it resumes.
+// continueAdoption adopts the named dataset. If f describes an interrupted adoption of the same
+// dataset, it resumes that adoption; otherwise f is the zero value.
 func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOptions, name string) (drivers.Object, error) {
 	target := o.replicaDataset(spec.ID)
 	if f.name == "" {
 		f.name = o.dataset + "/" + name
 		r, err := o.checkAdoptable(f.name, spec.Size)
 		if err == nil && isVolume(spec.Format) {
-			err = o.checkDisk(r, spec.Size)
+			err = o.checkAdoptableDiskFile(r, spec.Size)
 		}
 		if err == nil {
 			err = o.checkEncrypted(w, r)
@@ -92,7 +92,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	if err := o.runZFS("set", "cairn:state="+string(stateReady), "readonly=off", target); err != nil {
 		return drivers.Object{}, err
 	}
-	return o.statCreated()
+	return o.statCreatedReplica()
 }
 
 // optionValues returns the name=value arguments of a list of "-o name=value" options.
@@ -110,7 +110,7 @@ func (o *op) undoAdoption(id cairn.ReplicaID, err error) error {
 	if o.ctx.Err() != nil || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome) {
 		return err
 	}
-	f, undoErr := o.observe()
+	f, undoErr := o.observeReplica()
 	if undoErr == nil && f.state == stateAdopting {
 		undoErr = o.removeReplica(f)
 	}
@@ -125,8 +125,8 @@ func (o *op) undoAdoption(id cairn.ReplicaID, err error) error {
 func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
 	rows, err := o.listRows("-d", "1", "-t", "filesystem,volume", dataset)
 	if errors.Is(err, errNoDataset) {
-		if _, err := o.readParent(); err != nil {
-			return nil, missingAsUnavailable(err)
+		if _, err := o.readPoolDataset(); err != nil {
+			return nil, wrapMissingAsUnavailable(err)
 		}
 		return nil, fmt.Errorf("dataset %s: %w", dataset, cairn.ErrNotFound)
 	}
@@ -142,7 +142,7 @@ func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
 	case len(rows) > 1:
 		return nil, fmt.Errorf("dataset %s: has child datasets, the first is %s: %w", dataset, rows[1]["name"], cairn.ErrInUse)
 	case size > 0:
-		return r, checkFits(r, size)
+		return r, checkDataFits(r, size)
 	}
 	return r, nil
 }
@@ -150,11 +150,11 @@ func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
 // Release reverses Adopt. It records the intended name on the dataset, renames the dataset, and
 // removes its Cairn tags.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runChangeNoResult(ctx, p, id, "release", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := o.checkExternalName(name); err != nil {
 			return err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			_, err := o.checkAdoptable(o.dataset+"/"+name, 0)
 			return err
@@ -225,7 +225,7 @@ func (o *op) checkExternalName(name string) error {
 	if strings.HasPrefix(name, "-") {
 		return fmt.Errorf("name %q: must not start with a hyphen: %w", name, cairn.ErrInvalid)
 	}
-	return checkComponent(name)
+	return checkNameComponent(name)
 }
 
 // Survey lists unmanaged objects: untagged datasets, and snapshots of replicas that Cairn did not
@@ -234,9 +234,9 @@ func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []dri
 	all, err := runQuery(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
 		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
-			return nil, missingAsUnavailable(err)
+			return nil, wrapMissingAsUnavailable(err)
 		}
-		if err := o.checkParent(rows[0]); err != nil {
+		if err := o.checkPoolDataset(rows[0]); err != nil {
 			return nil, err
 		}
 		return o.unmanagedObjects(rows[1:])

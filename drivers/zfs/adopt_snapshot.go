@@ -15,15 +15,16 @@ import (
 // rename it, and tag it with cairn:snapshot. Releasing reverses the steps. A snapshot that has only
 // cairn:was belongs to the user and is never destroyed.
 
-// adoptedSnapshot is a snapshot that has the cairn:was property.
+// adoptedSnapshot is a snapshot that was taken outside of Cairn, or is being released. Its
+// cairn:was property records both of its names.
 type adoptedSnapshot struct {
 	row
 	name string           // external name of the snapshot, outside Cairn
 	snap cairn.SnapshotID // current or future ID of the snapshot in Cairn
 }
 
-// findAdoptedSnapshot returns the snapshot whose cairn:was names snap, and whether one exists. Its
-// adoption or release may be incomplete.
+// findAdoptedSnapshot returns the snapshot whose cairn:was property contains the ID snap, and
+// whether one exists. Its adoption or release may be incomplete.
 func (f observation) findAdoptedSnapshot(snap cairn.SnapshotID) (s adoptedSnapshot, ok bool) {
 	for _, r := range f.snapshots {
 		if s := parseAdoptedSnapshot(r); s.name != "" && s.snap == snap {
@@ -41,11 +42,11 @@ func parseAdoptedSnapshot(r row) adoptedSnapshot {
 
 // AdoptSnapshot records the snapshot's external name, renames it to snap, and tags it as Cairn's.
 func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runChangeNoResult(ctx, p, id, "adopt snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "adopt snapshot", func(o *op) error {
 		if err := checkSnapshotName(name); err != nil {
 			return err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
@@ -88,11 +89,11 @@ func (f observation) findAdoptableSnapshot(snap cairn.SnapshotID, name string) (
 
 // ReleaseSnapshot removes the snapshot's tag, gives it its external name, and clears cairn:was.
 func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runChangeNoResult(ctx, p, id, "release snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "release snapshot", func(o *op) error {
 		if err := checkSnapshotName(name); err != nil {
 			return err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
 		}

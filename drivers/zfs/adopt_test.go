@@ -74,10 +74,10 @@ func testAdoptAndRelease(f *fixture) {
 		f.Errorf("GUIDs changed during release:\n%s\nwant\n%s", got, wantGUIDs)
 	}
 	if got := localProperties("theirs@daily-1"); got != snapshotBefore {
-		f.Errorf("the released snapshot has\n%s\nand had\n%s", got, snapshotBefore)
+		f.Errorf("properties of the released snapshot =\n%s\nwant\n%s", got, snapshotBefore)
 	}
 	if got := localProperties("theirs"); got != before {
-		f.Errorf("the released dataset has\n%s\nand had\n%s", got, before)
+		f.Errorf("properties of the released dataset =\n%s\nwant\n%s", got, before)
 	}
 	f.runZFS("list", "-Hp", "-o", "name", unmanaged+"@daily-2")
 	f.expectContent(f.getProperty("mountpoint", "theirs"), "tuesday")

@@ -21,14 +21,14 @@ type op struct {
 	id  cairn.ReplicaID
 }
 
-// runChange runs f, which may modify the replica, under the replica's lock.
-func runChange[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+// runMutation runs f, which may modify the replica, under the replica's lock.
+func runMutation[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// runChangeNoResult is like runChange for a function that returns only an error.
-func runChangeNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
-	_, err := runChange(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runMutationNoResult is like runMutation for a function that returns only an error.
+func runMutationNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
+	_, err := runMutation(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestLabReadsChanges(t *testing.T) {
+func TestLabSendReadsOnlyChanges(t *testing.T) {
 	s, remove := newLabMachine(t).newHarness().New(t)
 	defer remove()
 	p, err := s.Open(t.Context(), func(_ string, do func() error) error { return do() })

@@ -73,7 +73,7 @@ func TestTruncatedClonesColumn(t *testing.T) {
 	must(t, f.p.Revert(t.Context(), "r1", 1, "s1"))
 	f.expectContent(f.mustStat("r1").Root, "one")
 	if n := len(f.mustStat("r1").Snapshots); n != 2 {
-		t.Errorf("%d snapshots; want 2, including the aside one", n)
+		t.Errorf("got %d snapshots, want 2, including the one that the revert retained", n)
 	}
 	f.expectError("DeleteSnapshot of a snapshot with clones", f.p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), cairn.ErrInUse)
 	must(t, f.p.DeleteSnapshot(t.Context(), "r1", 1, "s2"))

@@ -50,6 +50,6 @@ func TestLabCrashSweep(t *testing.T) {
 	drivertest.CrashSweep(t, m.newHarness())
 }
 
-func TestLabExchange(t *testing.T) {
+func TestLabExchangeWithDirPool(t *testing.T) {
 	testExchangeWithDir(t, newLabMachine(t), automountTree{drivertest.Tree{Except: ".zfs"}})
 }

@@ -97,7 +97,7 @@ func testEncryptedPools(t *testing.T, m machine) {
 func testPoolKeyNotLoaded(f *fixture) {
 	f.runZFS("create", f.s.dataset+"/theirs")
 	_, err := f.p.Adopt(f.Context(), drivers.CreateSpec{ID: "adopted", Epoch: 1, Size: gib / 8, Specs: map[string]string{"zfs:encryption": "on", "zfs:key_file": "/absent"}}, "theirs")
-	f.expectError("Adopt with a key that is not there", err, cairn.ErrUnavailable)
+	f.expectError("Adopt without the key", err, cairn.ErrUnavailable)
 	for _, name := range []string{"/r1", "/theirs", ""} {
 		f.runZFS("unmount", f.s.dataset+name)
 	}

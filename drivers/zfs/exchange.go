@@ -35,7 +35,7 @@ type archiveSource struct {
 // findArchiveSource locates the directories of a snapshot and its base. The base must still exist
 // as a snapshot; a bookmark is not enough.
 func (o *op) findArchiveSource(f observation, spec drivers.SendSpec) (*archiveSource, error) {
-	if err := o.mount(f); err != nil {
+	if err := o.mountReplica(f); err != nil {
 		return nil, err
 	}
 	r := f.findSnapshot(spec.Snapshot)
@@ -95,7 +95,7 @@ func (o *op) receiveArchive(f observation, spec drivers.ReceiveSpec, w createOpt
 	if f, err = o.observeDataset(target); err != nil {
 		return observation{}, err
 	}
-	if err := o.mount(f); err != nil {
+	if err := o.mountReplica(f); err != nil {
 		return observation{}, err
 	}
 	if err := o.unpackArchive(f.row["mountpoint"], stream); err != nil {

@@ -58,8 +58,8 @@ func TestFaults(t *testing.T) {
 // runFaultTests runs the fault cases that zfs and zpool alone can set up on any machine.
 func runFaultTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "another pool's": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
-		"busy": testBusyDatasetIsInUse, "others' snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
+		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "other pool ID": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
+		"busy": testBusyDatasetIsInUse, "unmanaged snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
 		"specs": testExtraSpecs, "encrypted": testEncryptedReplica, "not encrypted": testEncryptedSpecRejectsPlainSource, "dependents": testCloneBlocksDeletionOfOrigin, "holds left": testStaleHoldsAreReleased,
 		"one transaction group": testGroupSnapshotIsAtomic,
 	} {
@@ -194,7 +194,7 @@ func testUnmanagedSnapshotIsPreserved(f *fixture) {
 	f.writeFile("r1", "since then")
 	f.runZFS("snapshot", unmanaged)
 	if n := len(f.mustStat("r1").Snapshots); n != 1 {
-		f.Errorf("%d snapshots; want ours alone", n)
+		f.Errorf("got %d snapshots, want only the managed one", n)
 	}
 	_, err := f.p.CreateSnapshot(f.Context(), "r1", 1, "daily")
 	f.expectError("CreateSnapshot", err, cairn.ErrExists, "foreign")
@@ -222,7 +222,7 @@ func testReceiveResumesAfterFullPool(f *fixture) {
 		f.Errorf("Partial: %q, %s, %v", token, snap, err)
 	}
 	if _, err := f.p.Stat(f.Context(), "r2"); err != nil {
-		f.Errorf("Stat of half a receive: %v", err)
+		f.Errorf("Stat after a partial receive: %v", err)
 	}
 	f.runZFS("set", "quota=none", f.s.dataset)
 	must(f.T, f.receiveBytes("r2", "s1", "", f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s1", Resume: token})))
@@ -250,7 +250,7 @@ func testExtraSpecs(f *fixture) {
 		f.expectError("Create with "+key+"="+value, err, cairn.ErrInvalid, key)
 	}
 	if _, err := f.p.Stat(f.Context(), "r1"); !errors.Is(err, cairn.ErrNotFound) {
-		f.Errorf("a refused Create left something: %v", err)
+		f.Errorf("a rejected Create left a replica: %v", err)
 	}
 	f.mustCreate("r2", map[string]string{
 		"zfs:compression": "lz4", "zfs:dedup": "on", "zfs:recordsize": "1M", "zfs:atime": "off", "zfs:snapshot_reserve_percent": "50", "lvm:stripes": "2",

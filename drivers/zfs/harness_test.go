@@ -31,7 +31,7 @@ type machine struct {
 	zfs.Runner
 	zpool  string
 	export func() (repair func() error, err error) // runs the equivalent of "zpool export"
-	// the tools are simulated, so limits and readonly do not stop writers
+	// whether the tools are simulated, in which case limits and readonly do not stop writers
 	simulated   bool
 	timeout     time.Duration // test timeout for drivertest.Harness
 	sweepStride int           // a crash sweep tests every nth crash point
@@ -155,7 +155,7 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 		case known[name], known[id] && !ready[id] && (name == id+"-in" || name == id+"-in/data"):
 		case known[id] && !isSnapshot && state == "aside" && hasSnapshots[name]:
 		case known[id] && isSnapshot && (known[id+"@"+snap] || column[5] == "on"):
-			// Known, or awaiting deferred destruction.
+			// The snapshot is expected, or awaits deferred destruction.
 		case isSnapshot && column[7] != "-" && known[id+"@"+path.Base(column[7])]:
 		case known[id] && isSnapshot && column[6] == "-" && column[7] == "-" && column[8] != snap:
 			foreign[name] = filepath.Join(s.mountpoint(at), ".zfs", "snapshot", snap)

@@ -64,7 +64,7 @@ func testAllCommandsUseOneRunner(f *fixture) {
 	defer f.mu.Unlock()
 	for _, verb := range []string{"zfs list", "zfs create", "zfs snapshot", "cat /proc/spl"} {
 		if !slices.ContainsFunc(f.commands, func(c string) bool { return strings.HasPrefix(c, verb) }) {
-			f.Errorf("%q did not go through the one runner", verb)
+			f.Errorf("%q did not go through the configured Runner", verb)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func testSendAfterBaseIsDeleted(f *fixture) {
 	f.writeFile("r1", "two")
 	f.mustSnapshot("r1", "s2")
 	must(f.T, f.p.DeleteSnapshot(f.Context(), "r1", 1, "s1"))
-	f.replicateSnapshot("r1", "r2", "s2", "s1") // The bookmark is the base.
+	f.replicateSnapshot("r1", "r2", "s2", "s1") // The deleted snapshot's bookmark serves as the base.
 	f.expectContent(f.mustStat("r2").Root, "two")
 
 	f.runZFS("destroy", f.s.dataset+"/r1#s2")
@@ -122,7 +122,7 @@ func testResizeRaisesStandbyQuota(f *fixture) {
 		f.Errorf("refquota of a replica that has grown: %s", got)
 	}
 	if got := f.getProperty("quota", "r2"); got != "0" {
-		f.Errorf("quota: %s; snapshots would eat the share", got)
+		f.Errorf("quota = %s; snapshots would count against the share's size", got)
 	}
 }
 
@@ -185,7 +185,7 @@ func testMissingDatasetIsReported(f *fixture) {
 	f.expectError("Stat of a dataset that was renamed", err, cairn.ErrPrecondition, "renamed", "/other")
 	f.expectError("Delete of a dataset that was renamed", f.p.Delete(f.Context(), "r2", 1), cairn.ErrPrecondition)
 	if _, err := f.p.Create(f.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}); !errors.Is(err, cairn.ErrPrecondition) {
-		f.Errorf("Create in the place of a dataset that was renamed: %v", err)
+		f.Errorf("Create with the ID of a renamed dataset: %v", err)
 	}
 	f.runZFS("rename", f.s.dataset+"/other", f.s.dataset+"/r2")
 	f.mustStat("r2")

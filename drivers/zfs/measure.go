@@ -22,9 +22,9 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 		}
 		rows, err := o.listColumns(measureColumns, "-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
-			return nil, missingAsUnavailable(err)
+			return nil, wrapMissingAsUnavailable(err)
 		}
-		if err := o.checkParent(rows[0]); err != nil {
+		if err := o.checkPoolDataset(rows[0]); err != nil {
 			return nil, err
 		}
 		all := make(map[cairn.ReplicaID]drivers.ReplicaUsage)

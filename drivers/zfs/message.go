@@ -9,8 +9,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Errors that this package tests for. Some wrap the sentinel error that callers see if the package
-// does not handle them.
+// Errors that this package handles internally. Some wrap a sentinel error of package cairn, which
+// callers see if the error is passed on.
 var (
 	// errNoDataset means that zfs reports no such dataset. It reports the same for every dataset of
 	// a zpool that is not imported, so this becomes cairn.ErrNotFound only after the pool's dataset
@@ -19,16 +19,16 @@ var (
 	// errNotImported means that the kernel knows no zpool of that name.
 	errNotImported = fmt.Errorf("no such pool, or ZFS is not loaded: %w", cairn.ErrUnavailable)
 	// errTooSmall means that a limit is below the space in use.
-	errTooSmall = fmt.Errorf("size is less than what is used: %w", cairn.ErrDataLoss)
+	errTooSmall = fmt.Errorf("size is below the space in use: %w", cairn.ErrDataLoss)
 	// errNotRemounted means that a property was set but could not be applied to the existing mount.
-	errNotRemounted = fmt.Errorf("is set, but does not apply to what is mounted already: %w", cairn.ErrInUse)
+	errNotRemounted = fmt.Errorf("property is set, but the existing mount was not updated: %w", cairn.ErrInUse)
 	// errRenamed means that one of a replica's datasets was renamed while the replica was being
 	// read.
 	errRenamed = errors.New("changed while it was being read")
 	// errAlreadyPresent and errNotPresent mean that a hold, bookmark or mount already exists, or
 	// does not exist.
-	errAlreadyPresent = errors.New("is there already")
-	errNotPresent     = errors.New("is not there")
+	errAlreadyPresent = errors.New("already exists")
+	errNotPresent     = errors.New("does not exist")
 )
 
 // messages maps error texts of OpenZFS 2.1 and 2.2 in the C locale to errors, the most specific

@@ -10,8 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestDiagnose uses error texts from OpenZFS 2.1.11, unless a case notes another version.
-func TestDiagnose(t *testing.T) {
+// TestErrorClassification checks that error texts of zfs map to the right sentinel errors. The
+// texts are from OpenZFS 2.1.11, unless a case notes another version.
+func TestErrorClassification(t *testing.T) {
 	tests := []struct {
 		text string
 		want error // nil means that the error stays unclassified
@@ -74,7 +75,7 @@ func TestDiagnose(t *testing.T) {
 			}
 			for _, other := range append(cairn.Sentinels(), errNoDataset, errAlreadyPresent, errNotPresent) {
 				if errors.Is(err, other) && !errors.Is(tt.want, other) {
-					t.Errorf("Diagnose: %v is %v as well", err, other)
+					t.Errorf("Diagnose() = %v, which must not also match %v", err, other)
 				}
 			}
 		})

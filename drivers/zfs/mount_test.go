@@ -25,7 +25,7 @@ func TestConcurrentMount(t *testing.T) {
 			f.openPool(func(cfg *zfs.Config) { cfg.Runner = mountRaceRunner{cfg.Runner, verb} })
 			object, err := f.p.Create(f.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib / 8})
 			if err != nil || !object.Ready {
-				t.Errorf("%+v, %v; want the replica", object, err)
+				t.Errorf("Create() = %+v, %v; want a ready replica", object, err)
 			}
 		})
 		t.Run(verb+" of a busy dataset", func(t *testing.T) {

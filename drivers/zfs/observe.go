@@ -23,7 +23,7 @@ const (
 	stateReleasing state = "releasing" // the data already belongs to the user and is never destroyed
 	stateReceiving state = "receiving" // a full stream is incomplete; the data is disposable
 	stateCreating  state = "making"    // a volume is being created; the data is disposable
-	stateAside     state = "aside"     // retains newer snapshots after a revert; see revert.go
+	stateAside     state = "aside"     // the dataset only retains newer snapshots after a revert; see revert.go
 )
 
 // observation is the state of a replica as read from the pool.
@@ -46,10 +46,10 @@ func (p *Pool) replicaDataset(id cairn.ReplicaID) string {
 	return p.dataset + "/" + p.prefix + string(id)
 }
 
-// observe reads the state of o's replica. It returns cairn.ErrNotFound only if the replica is
-// certainly absent. That requires a listing that shows the pool's tag and contains no dataset with
-// the replica's name or tag.
-func (o *op) observe() (observation, error) {
+// observeReplica reads the state of o's replica. It returns cairn.ErrNotFound only if the replica
+// is certainly absent. That requires a listing that shows the pool's tag and contains no dataset
+// with the replica's name or tag.
+func (o *op) observeReplica() (observation, error) {
 	if err := o.checkHealth(); err != nil {
 		return observation{}, err
 	}
@@ -106,9 +106,9 @@ func (o *op) listWithSnapshots(datasets ...string) ([]row, error) {
 func (o *op) observeByTag() (observation, error) {
 	rows, err := o.listRows("-d", "1", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
-		return observation{}, fmt.Errorf("dataset %s of the pool: %w", o.dataset, missingAsUnavailable(err))
+		return observation{}, fmt.Errorf("dataset %s of the pool: %w", o.dataset, wrapMissingAsUnavailable(err))
 	}
-	if err := o.checkParent(rows[0]); err != nil {
+	if err := o.checkPoolDataset(rows[0]); err != nil {
 		return observation{}, err
 	}
 	names := o.taggedDatasets(rows[1:])
@@ -134,8 +134,9 @@ func (o *op) taggedDatasets(rows []row) []string {
 	return names
 }
 
-// datasetRank orders a replica's datasets, with the authoritative one lowest: the canonical
-// dataset, the revert clone, the staging dataset, any other name (8), and aside datasets (9).
+// datasetRank orders the datasets of one replica, with the authoritative one lowest. The order is:
+// the dataset with the canonical name, the clone created by a revert, the staging dataset of a
+// receive, any other name (8), and the datasets that retain newer snapshots after a revert (9).
 func datasetRank(canonical, name string) int {
 	if i := slices.Index([]string{canonical, canonical + revertCloneSuffix, canonical + incomingSuffix}, name); i >= 0 {
 		return i
@@ -147,7 +148,8 @@ func datasetRank(canonical, name string) int {
 }
 
 // observeTaggedDataset reads a dataset that was found by the replica's tag. It fails if the dataset
-// was renamed by hand, or if only an aside dataset is left.
+// was renamed by hand, or if it only retains snapshots after a revert and the replica itself is
+// missing.
 func (o *op) observeTaggedDataset(name string) (observation, error) {
 	canonical := o.replicaDataset(o.id)
 	if name == canonical+incomingSuffix {
@@ -165,9 +167,9 @@ func (o *op) observeTaggedDataset(name string) (observation, error) {
 	return f, nil
 }
 
-// missingAsUnavailable wraps errNoDataset in cairn.ErrUnavailable. It is for errors about the
+// wrapMissingAsUnavailable wraps errNoDataset in cairn.ErrUnavailable. It is for errors about the
 // pool's own dataset, whose absence means that the pool is unavailable.
-func missingAsUnavailable(err error) error {
+func wrapMissingAsUnavailable(err error) error {
 	if errors.Is(err, errNoDataset) {
 		return fmt.Errorf("%w: %w", cairn.ErrUnavailable, err)
 	}
@@ -217,7 +219,7 @@ func (f observation) size() int64 {
 	return f.row.intValue("cairn:size")
 }
 
-func (f observation) isSealed() bool { return f.row["readonly"] == "on" || f.isOpenForGrowth() }
+func (f observation) isSealed() bool { return f.row["readonly"] == "on" || f.isUnsealedForResize() }
 
 // findSnapshot returns the row of the snapshot if it exists and has Cairn's tag, and otherwise nil.
 func (f observation) findSnapshot(snap cairn.SnapshotID) row {
@@ -278,8 +280,8 @@ func (o *op) acceptEpoch(f *observation, epoch uint64) error {
 			return err
 		}
 	}
-	if f.isOpenForGrowth() {
-		if err := o.reseal(*f); err != nil {
+	if f.isUnsealedForResize() {
+		if err := o.resealVolume(*f); err != nil {
 			return err
 		}
 		return o.refreshAndRecover(f, f.name)
@@ -289,9 +291,10 @@ func (o *op) acceptEpoch(f *observation, epoch uint64) error {
 
 func epochProperty(epoch uint64) string { return "cairn:epoch=" + strconv.FormatUint(epoch, 10) }
 
-// observeReady reads a replica, checks that it is ready, and calls acceptEpoch.
-func (o *op) observeReady(epoch uint64) (observation, error) {
-	f, err := o.observe()
+// observeReadyReplica reads a replica, checks that it is ready, and rejects a stale epoch with
+// acceptEpoch.
+func (o *op) observeReadyReplica(epoch uint64) (observation, error) {
+	f, err := o.observeReplica()
 	if err != nil {
 		return observation{}, err
 	}
@@ -302,11 +305,11 @@ func (o *op) observeReady(epoch uint64) (observation, error) {
 	return f, err
 }
 
-// mountAndDescribe converts f to a drivers.Object. It first mounts a ready replica that is
-// unmounted, as after a reboot, because an empty mount point must never be exported as the data.
-func (o *op) mountAndDescribe(f observation) (drivers.Object, error) {
+// mountAndStat converts f to a drivers.Object. It first mounts a ready replica that is unmounted,
+// as after a reboot, because an empty mount point must never be exported as the data.
+func (o *op) mountAndStat(f observation) (drivers.Object, error) {
 	if f.isReady() {
-		if err := o.mount(f); err != nil {
+		if err := o.mountReplica(f); err != nil {
 			return drivers.Object{}, err
 		}
 	}
@@ -328,7 +331,7 @@ func (o *op) toObject(f observation, isAccessible func(row) bool) drivers.Object
 	if f.isVolume() && object.Ready {
 		switch size, err := f.diskSize(); {
 		case err != nil:
-			object.Ready = false // Stat reports the cause.
+			object.Ready = false // A Stat call on this replica reports why its data is inaccessible.
 		case f.isAwaitingResume():
 			object.Size = max(object.Size, size)
 		default:
@@ -354,9 +357,9 @@ func (o *op) toObject(f observation, isAccessible func(row) bool) drivers.Object
 	return object
 }
 
-// mount mounts the replica's dataset and its siblings, which hold some of its snapshots. It first
-// loads their shared encryption key if necessary.
-func (o *op) mount(f observation) error {
+// mountReplica mounts the replica's dataset and its sibling datasets, which hold some of its
+// snapshots. It first loads their shared encryption key if necessary.
+func (o *op) mountReplica(f observation) error {
 	all := append([]row{f.row}, f.siblings...)
 	if f.row["keystatus"] == "unavailable" && slices.ContainsFunc(all, func(r row) bool { return r["mounted"] != "yes" }) {
 		if err := o.loadKey(f); err != nil {

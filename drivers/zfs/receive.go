@@ -15,14 +15,14 @@ import (
 )
 
 // Receive stores the stream as an untagged snapshot under its final name, and tags the snapshot
-// once it is complete. An interrupted stream is retained so that it can be resumed; any other
-// stream needs Abandon first.
+// once it is complete. The data of an interrupted stream is retained so that the stream can be
+// resumed. The caller must call Abandon before it sends a different stream.
 //
 // A new replica is received into a child of a staging dataset that is created and tagged first.
 // "zfs receive" creates a dataset in one transaction group and sets its properties in the next. If
 // power fails in between, the dataset still inherits the tag of its parent.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runChangeNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
@@ -52,7 +52,7 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 // replica. Before an incremental stream it records the snapshot's name, so that the snapshot is
 // recognized as Cairn's even before it is tagged.
 func (o *op) prepareReceive(spec drivers.ReceiveSpec) (observation, error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if errors.Is(err, cairn.ErrNotFound) {
 		if spec.Base != "" {
 			return observation{}, fmt.Errorf("does not exist, but the stream starts from snapshot %s: %w", spec.Base, cairn.ErrPrecondition)
@@ -195,7 +195,7 @@ func (o *op) completeReceive(f observation, spec drivers.ReceiveSpec, w createOp
 			return err
 		}
 	}
-	if _, err := o.statCreated(); err != nil { // This mounts the replica.
+	if _, err := o.statCreatedReplica(); err != nil { // statCreatedReplica also mounts the replica.
 		return err
 	}
 	return o.refreshAndGrowDisk(f)
@@ -236,7 +236,7 @@ func (o *op) destroyStaging() error {
 
 // Partial returns the resume token and the snapshot of an interrupted receive, if there is one.
 func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
-	f, err := runQuery(ctx, p, id, "partial", (*op).observe)
+	f, err := runQuery(ctx, p, id, "partial", (*op).observeReplica)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		return "", "", nil
@@ -251,8 +251,8 @@ func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, s
 // Abandon discards the data of an interrupted receive. It also removes the replica if that receive
 // created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "abandon", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -264,7 +264,7 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 		}
 		switch {
 		case f.state == stateReceiving:
-			return o.discardIncomplete(f)
+			return o.discardIncompleteReplica(f)
 		case f.row["receive_resume_token"] != "":
 			if err := o.abortReceive(f); err != nil {
 				return err
@@ -285,9 +285,9 @@ func (o *op) abortReceive(f observation) error {
 	return o.refreshAndGrowDisk(f)
 }
 
-// discardIncomplete removes a received replica that never became ready: first the received data,
-// then the staging dataset.
-func (o *op) discardIncomplete(f observation) error {
+// discardIncompleteReplica removes a received replica that never became ready: first the received
+// data, then the staging dataset.
+func (o *op) discardIncompleteReplica(f observation) error {
 	dataset := f.row["name"]
 	switch {
 	case f.isStaging() && dataset == f.name: // No data has been received.

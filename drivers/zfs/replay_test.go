@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// runLifecycle makes every driver call that needs no file data. The lab records it and
-// TestReplayLifecycle replays it, so the driver's commands can be reviewed as text and are tested
-// against the real tools' output.
+// runLifecycle makes every driver call that needs no file data. A test on a real ZFS kernel records
+// the commands and TestReplayLifecycle replays them, so that they can be reviewed as text and are
+// tested against the real tools' output.
 func runLifecycle(f *fixture, comment func(string)) {
 	ctx := f.Context()
 	checkResult := func(what string, err, want error) {

@@ -16,11 +16,11 @@ import (
 // Stat returns the state of one replica. It mounts the replica if it is ready but unmounted.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
 	return runQuery(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.mountAndDescribe(f)
+		return o.mountAndStat(f)
 	})
 }
 
@@ -34,9 +34,9 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 		}
 		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
-			return nil, missingAsUnavailable(err)
+			return nil, wrapMissingAsUnavailable(err)
 		}
-		if err := o.checkParent(rows[0]); err != nil {
+		if err := o.checkPoolDataset(rows[0]); err != nil {
 			return nil, err
 		}
 		var objects []drivers.Object
@@ -91,7 +91,7 @@ func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 
 // Create creates an empty replica with one atomic command.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		w, err := o.parseSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
@@ -102,8 +102,8 @@ func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Obj
 	})
 }
 
-// provenance records where a replica's data came from. With the size, it distinguishes replicas
-// that have the same ID.
+// provenance records where a replica's data came from. Together with the size, it distinguishes a
+// repeated create request from a conflicting one.
 type provenance struct {
 	source  cairn.SnapshotID
 	adopted string
@@ -126,7 +126,7 @@ func toOptions(properties ...string) []string {
 // ensureReplica returns the existing replica if it matches spec and want. If the replica is absent
 // or incomplete, it removes any remains and calls build to create it.
 func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func() error) (drivers.Object, error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
@@ -136,7 +136,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 			return drivers.Object{}, err
 		}
 		if f.isReady() {
-			return o.matchExisting(f, spec, want)
+			return o.statIfSpecMatches(f, spec, want)
 		}
 		if err := o.removeReplica(f); err != nil {
 			return drivers.Object{}, err
@@ -144,22 +144,22 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 	}
 	err = build()
 	if err == nil && isVolume(spec.Format) {
-		err = o.finishVolume()
+		err = o.finishVolumeCreation()
 	}
 	if err == nil {
-		return o.statCreated()
+		return o.statCreatedReplica()
 	}
 	if errors.Is(err, cairn.ErrInUse) { // The dataset may exist: a concurrent query can mount it before zfs does.
-		if object, observeErr := o.statCreated(); observeErr == nil && object.Ready {
+		if object, observeErr := o.statCreatedReplica(); observeErr == nil && object.Ready {
 			return object, nil
 		}
 	}
 	return drivers.Object{}, err
 }
 
-// matchExisting returns the existing replica if it matches spec and want, and otherwise
+// statIfSpecMatches returns the existing replica if it matches spec and want, and otherwise
 // cairn.ErrExists.
-func (o *op) matchExisting(f observation, spec drivers.CreateSpec, want provenance) (drivers.Object, error) {
+func (o *op) statIfSpecMatches(f observation, spec drivers.CreateSpec, want provenance) (drivers.Object, error) {
 	if f.isVolume() != isVolume(spec.Format) {
 		return drivers.Object{}, fmt.Errorf("with another format: %w", cairn.ErrExists)
 	}
@@ -171,22 +171,22 @@ func (o *op) matchExisting(f observation, spec drivers.CreateSpec, want provenan
 	if err := o.growDisk(f); err != nil {
 		return drivers.Object{}, err
 	}
-	return o.mountAndDescribe(f)
+	return o.mountAndStat(f)
 }
 
-// statCreated mounts and returns the replica that the call has just created.
-func (o *op) statCreated() (drivers.Object, error) {
+// statCreatedReplica mounts and returns the replica that the call has just created.
+func (o *op) statCreatedReplica() (drivers.Object, error) {
 	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	return o.mountAndDescribe(f)
+	return o.mountAndStat(f)
 }
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "delete", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -209,7 +209,7 @@ func (o *op) removeReplica(f observation) error {
 	case stateReleasing:
 		return o.renameAndUntag(f, f.released)
 	case stateReceiving:
-		return o.discardIncomplete(f)
+		return o.discardIncompleteReplica(f)
 	}
 	if err := f.checkNoSnapshots(); err != nil {
 		return err
@@ -220,15 +220,15 @@ func (o *op) removeReplica(f observation) error {
 // Seal makes the dataset read-only and stores the epoch, in one command. Writes to files that
 // clients already have open fail too.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "seal", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "seal", func(o *op) error {
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if f.isSealed() && !f.isOpenForGrowth() && epoch == f.epoch {
+		if f.isSealed() && !f.isUnsealedForResize() && epoch == f.epoch {
 			return nil
 		}
 		return o.setReadonly(f, epoch, readonly, epochProperty(epoch))
@@ -237,8 +237,8 @@ func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 
 // Unseal makes the dataset writable and stores the epoch, in one command.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "unseal", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "unseal", func(o *op) error {
+		f, err := o.observeReplica()
 		if err != nil {
 			return err
 		}
@@ -262,7 +262,7 @@ func (o *op) setReadonly(f observation, epoch uint64, properties ...string) erro
 	if epoch < f.epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.epoch, cairn.ErrStale)
 	}
-	if f.isOpenForGrowth() {
+	if f.isUnsealedForResize() {
 		properties = slices.Insert(properties, 0, "cairn:format="+formatBlock)
 	}
 	err := o.runZFS(slices.Concat([]string{"set"}, properties, []string{f.name})...)

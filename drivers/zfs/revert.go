@@ -154,7 +154,7 @@ func (o *op) revertByClone(f observation, r row) error {
 	return o.refreshAndRecover(&f, f.name+revertCloneSuffix)
 }
 
-// nextAsideName returns an unused name for an aside dataset.
+// nextAsideName returns an unused name for a dataset that retains newer snapshots after a revert.
 func (f observation) nextAsideName() string {
 	n := 1
 	for f.findSibling(f.name+asideInfix+strconv.Itoa(n)) != nil {
@@ -239,7 +239,7 @@ func (o *op) undoRevert(err error) error {
 	if o.ctx.Err() != nil || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome) {
 		return err
 	}
-	f, undoErr := o.observe()
+	f, undoErr := o.observeReplica()
 	if undoErr == nil {
 		undoErr = o.recoverRevert(&f)
 	}
@@ -260,7 +260,7 @@ func (o *op) recoverRevert(f *observation) error {
 		return o.refreshAndRecover(f, target)
 	}
 	if revertClone := f.findSibling(target + revertCloneSuffix); revertClone != nil {
-		if next := f.nextToPromote(revertClone); next != nil {
+		if next := f.nextDatasetToPromote(revertClone); next != nil {
 			if err := o.runZFS("promote", next["name"]); err != nil {
 				return err
 			}
@@ -316,7 +316,8 @@ func (o *op) cleanUpAllSiblings(rows []row) {
 	}
 }
 
-// refreshAndRecover reads the named dataset into f and then calls recoverRevert.
+// refreshAndRecover rereads the named dataset into f, and then completes or undoes an interrupted
+// revert.
 func (o *op) refreshAndRecover(f *observation, at string) error {
 	var err error
 	if *f, err = o.observeDataset(at); err != nil {
@@ -325,10 +326,10 @@ func (o *op) refreshAndRecover(f *observation, at string) error {
 	return o.recoverRevert(f)
 }
 
-// nextToPromote returns the dataset to promote next when undoing a revert, or nil. Among the
+// nextDatasetToPromote returns the dataset to promote next when undoing a revert, or nil. Among the
 // datasets whose origin is in the revert clone, it picks the one with the oldest origin. Promoting
 // another one first would also take the snapshots that belong to the older one.
-func (f observation) nextToPromote(revertClone row) row {
+func (f observation) nextDatasetToPromote(revertClone row) row {
 	var dependents []row
 	createTxg := make(map[string]int64)
 	for _, r := range slices.Concat(f.snapshots, f.deferred) {

@@ -32,8 +32,8 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 // cover.
 func runRevertTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"properties": testRevertKeepsProperties, "encrypted": testRevertEncrypted, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testNoStreamFromAsideSnapshot,
-		"tagged from the first byte": testPartialReceiveIsTagged,
+		"properties": testRevertKeepsProperties, "encrypted": testRevertEncrypted, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsRevertedBase,
+		"partial receive is tagged": testPartialReceiveIsTagged,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
 	}
@@ -152,9 +152,9 @@ func testRevertKeepsBookmarks(f *fixture) {
 	f.expectContent(f.mustStat("r2").Root, "three")
 }
 
-// testNoStreamFromAsideSnapshot checks that a snapshot in an aside dataset cannot be the base for a
-// snapshot taken after the revert.
-func testNoStreamFromAsideSnapshot(f *fixture) {
+// testSendRejectsRevertedBase checks that after a revert, a snapshot newer than the revert's target
+// cannot be the base of an incremental stream of later snapshots.
+func testSendRejectsRevertedBase(f *fixture) {
 	f.createWithSnapshots("r1", nil)
 	must(f.T, f.p.Revert(f.Context(), "r1", 1, "s1"))
 	f.writeFile("r1", "four")

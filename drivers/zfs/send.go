@@ -16,9 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// holdTag names the ZFS hold that protects a snapshot from destruction while it is sent. A hold
-// that no stream of this process owns was left by a crash, and the first call that it blocks
-// releases it.
+// holdTag names the ZFS hold that protects a snapshot from destruction while it is sent. If this
+// process is not sending the snapshot, the hold was left by a crash. The first call that such a
+// hold blocks releases it.
 const holdTag = "cairn-send"
 
 // releaseStaleHolds releases Cairn's holds on the snapshots in rows. It must only be called while
@@ -47,8 +47,8 @@ func (o *op) releaseStaleHold(snapshot string) error {
 	return nil
 }
 
-// claimKey returns the key that claims a snapshot during a send, regardless of which dataset
-// contains it.
+// claimKey returns the key under which a snapshot is registered as in use during a send, regardless
+// of which dataset contains it.
 func claimKey(id cairn.ReplicaID, snap cairn.SnapshotID) string {
 	return string(id) + "@" + string(snap)
 }
@@ -66,9 +66,10 @@ type sendPlan struct {
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	s, err := p.holdAndSend(ctx, id, spec, w)
 	if s.snapshot == "" || ctx.Err() != nil {
-		return err // The next call that the hold blocks releases it.
+		// If the hold remains, the next call that it blocks releases it.
+		return err
 	}
-	return errors.Join(err, runChangeNoResult(ctx, p, id, "send", func(o *op) (err error) {
+	return errors.Join(err, runMutationNoResult(ctx, p, id, "send", func(o *op) (err error) {
 		for _, snapshot := range s.snapshotsToHold() {
 			// ErrInUse means that another stream of the snapshot still needs the hold.
 			if releaseErr := o.releaseStaleHold(snapshot); !errors.Is(releaseErr, cairn.ErrInUse) {
@@ -89,7 +90,7 @@ func (p *Pool) holdAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers
 		return sendPlan{}, fmt.Errorf("replica %s: send: %w", id, err)
 	}
 	defer release()
-	s, err := runChange(ctx, p, id, "send", func(o *op) (sendPlan, error) { return o.prepareSend(spec) })
+	s, err := runMutation(ctx, p, id, "send", func(o *op) (sendPlan, error) { return o.prepareSend(spec) })
 	if err != nil {
 		return sendPlan{}, err
 	}
@@ -104,7 +105,7 @@ func (p *Pool) holdAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers
 }
 
 func (o *op) prepareSend(spec drivers.SendSpec) (sendPlan, error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return sendPlan{}, err
 	}
@@ -190,7 +191,7 @@ var resumeToken = regexp.MustCompile(`^[0-9]+-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+$`)
 // SendSize estimates the size of a stream with a dry run.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
 	return runQuery(ctx, p, id, "send size", func(o *op) (int64, error) {
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
 		}
@@ -206,7 +207,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // disk, so a result of 0 is confirmed after a flush.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
 	return runQuery(ctx, p, id, "changed", func(o *op) (int64, error) {
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
 		}
@@ -225,7 +226,8 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 }
 
 func (o *op) bytesWrittenSince(f observation, since cairn.SnapshotID) (int64, error) {
-	// The snapshot is in an aside dataset, so the current data does not derive from it.
+	// An earlier revert moved the snapshot to another dataset, so the current data does not derive
+	// from it.
 	if f.datasetOf(f.findSnapshot(since))["name"] != f.name {
 		return 1, nil
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// readRecordedShapes returns the shapes of all commands in the transcripts of the driver and the
-// simulator.
+// readRecordedShapes returns the command shapes (commands without their variable arguments) of all
+// transcripts of the driver and the simulator.
 func readRecordedShapes(t *testing.T) transcript.Shapes {
 	all := transcript.ReadShapes(t, "testdata/*.txt")
 	maps.Copy(all, transcript.ReadShapes(t, "../sim/testdata/z*.txt"))
@@ -46,7 +46,7 @@ func newSimMachineWithCleanup(t *testing.T, recorded transcript.Shapes) (m machi
 	m = machine{Runner: z, zpool: "tank", export: export, simulated: true, serial: new(atomic.Int64)}
 	m.recorded = &transcript.Recorded{Tools: z, Shapes: recorded, T: t}
 	return m, z, func() {
-		// Fill makes inaccessible directories removable.
+		// Refill the directory, because Fill makes inaccessible subdirectories removable.
 		if err := (drivertest.Tree{}).Fill(dir, "nothing"); err != nil {
 			t.Error(err)
 		}

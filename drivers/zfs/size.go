@@ -12,13 +12,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Resize sets the limits in an order that OpenZFS accepts, and records the size last.
+// Resize sets the dataset's quotas and reservations in an order that OpenZFS accepts, and records
+// the new size last.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runChangeNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil || f.size() == size {
 			return errors.Join(err, o.growDisk(f))
 		}
@@ -59,11 +60,11 @@ func (o *op) checkShrink(f observation, size int64) (observation, error) {
 	if err != nil {
 		return observation{}, err
 	}
-	return f, checkFits(f.row, size)
+	return f, checkDataFits(f.row, size)
 }
 
-// checkFits returns cairn.ErrDataLoss if a dataset or snapshot references more than size bytes.
-func checkFits(r row, size int64) error {
+// checkDataFits returns cairn.ErrDataLoss if a dataset or snapshot references more than size bytes.
+func checkDataFits(r row, size int64) error {
 	if used := r.intValue("referenced"); used > size {
 		return fmt.Errorf("%s: %s (%d bytes) are used, more than %s: %w", r["name"], cairn.FormatSize(used), used, cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
@@ -125,7 +126,7 @@ func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 		if err := o.syncPool(); err != nil {
 			return 0, err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
 		}

@@ -17,11 +17,11 @@ const snapshotTag = "cairn:snapshot=on"
 
 // CreateSnapshot takes a snapshot with one command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runChange(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -34,7 +34,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		object, err := o.mountAndDescribe(f)
+		object, err := o.mountAndStat(f)
 		i := slices.IndexFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
 		if err != nil || i < 0 {
 			return drivers.SnapshotObject{}, errors.Join(err, fmt.Errorf("snapshot %s: no longer exists: %w", snap, cairn.ErrPrecondition))
@@ -63,13 +63,13 @@ func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.Snaps
 // ops holds the replicas that are locked so far.
 func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotRequest, ops []*op) error {
 	if len(ops) < len(requests) {
-		return runChangeNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
+		return runMutationNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
 			return p.lockAndSnapshot(ctx, requests, append(ops, o))
 		})
 	}
 	var missing []string
 	for i, o := range ops {
-		f, err := o.observeReady(requests[i].Epoch)
+		f, err := o.observeReadyReplica(requests[i].Epoch)
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", o.id, err)
 		}
@@ -92,11 +92,11 @@ func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotR
 // DeleteSnapshot removes one snapshot by its exact name. It returns cairn.ErrInUse if a clone or a
 // running send depends on the snapshot.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runChangeNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -177,12 +177,12 @@ func (o *op) pruneBookmarks(f observation) error {
 	return nil
 }
 
-// Revert rolls the dataset back if snap is its newest snapshot. It reaches an older snapshot, or
-// one in an aside dataset, without destroying newer ones; see revert.go. Bookmarks of newer,
-// deleted snapshots describe a discarded history and are removed.
+// Revert rolls the dataset back if snap is its newest snapshot. For any other snapshot it uses a
+// clone, so that newer snapshots survive; see revert.go. Bookmarks of newer, deleted snapshots
+// describe a discarded history and are removed.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runChangeNoResult(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.observeReady(epoch)
+	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
@@ -219,7 +219,7 @@ func (o *op) rollBack(f observation, newest row) error {
 // Clone creates a replica that shares its blocks with a snapshot, with one command. The snapshot
 // cannot be deleted while the clone exists.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		w, err := o.parseSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
@@ -244,7 +244,7 @@ func (o *op) observeCloneSource(snap cairn.SnapshotID, spec drivers.CreateSpec) 
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
 		return observation{}, err
 	}
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return observation{}, err
 	}

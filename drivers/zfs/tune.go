@@ -90,8 +90,8 @@ func (p *Pool) Tuning(specs map[string]string) string {
 // Tune sets the properties that the share type requests. They apply only to later writes. An
 // operator's later changes are preserved, because cairn:tuning records that tuning is complete.
 func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
-	return runChangeNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
-		f, err := o.observeReady(spec.Epoch)
+	return runMutationNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
+		f, err := o.observeReadyReplica(spec.Epoch)
 		if err != nil {
 			return err
 		}

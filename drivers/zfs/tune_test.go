@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-func TestTuning(t *testing.T) {
+func TestDatasetPropertyTuning(t *testing.T) {
 	m, _ := newSimMachine(t)
 	runTuningTests(t, m)
 }
@@ -19,7 +19,7 @@ func TestTuning(t *testing.T) {
 // runTuningTests tests the properties that a share type and a pool's configuration request.
 func runTuningTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"however it is made": testEveryCreationPathTunes, "made by an older version": testTuneExistingReplica, "a value that this version does not know": testUnsupportedValueIsRejected,
+		"every creation path": testEveryCreationPathSetsProperties, "existing replica": testTuneExistingReplica, "unsupported value": testUnsupportedValueIsRejected,
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(newFixture(t, m, func(cfg *zfs.Config) { cfg.CreateOptions = map[string]string{"checksum": "sha256", "atime": "on"} }))
@@ -49,7 +49,7 @@ func (f *fixture) expectTuned(id cairn.ReplicaID, withPoolDefaults bool) {
 	}
 }
 
-func testEveryCreationPathTunes(f *fixture) {
+func testEveryCreationPathSetsProperties(f *fixture) {
 	ctx := f.Context()
 	spec := func(id cairn.ReplicaID) drivers.CreateSpec {
 		return drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 8, Specs: tuningSpecs}
@@ -95,7 +95,7 @@ func testTuneExistingReplica(f *fixture) {
 	}
 	f.expectContent(f.mustStat("r1").Root, "one")
 	must(f.T, f.p.Seal(f.Context(), "r1", 2))
-	f.expectError("Tune by an old epoch", f.p.Tune(f.Context(), spec), cairn.ErrStale)
+	f.expectError("Tune with a stale epoch", f.p.Tune(f.Context(), spec), cairn.ErrStale)
 }
 
 func testUnsupportedValueIsRejected(f *fixture) {

@@ -26,9 +26,9 @@ const volumeRecordSize = "recordsize=16K"
 
 func (f observation) isVolume() bool { return f.row["cairn:format"] != "" }
 
-// isOpenForGrowth reports whether a sealed volume is temporarily writable so that its disk can
-// grow. This state is stored in cairn:format.
-func (f observation) isOpenForGrowth() bool { return f.row["cairn:format"] == formatOpened }
+// isUnsealedForResize reports whether a sealed volume is temporarily writable so that its disk file
+// can grow. This state is stored in cairn:format.
+func (f observation) isUnsealedForResize() bool { return f.row["cairn:format"] == formatOpened }
 
 const (
 	formatBlock  = "block"
@@ -96,7 +96,7 @@ func (o *op) growDisk(f observation) error {
 	if !f.isVolume() || f.isAwaitingResume() {
 		return nil
 	}
-	if err := o.mount(f); err != nil {
+	if err := o.mountReplica(f); err != nil {
 		return err
 	}
 	extend := image.Grow
@@ -119,18 +119,18 @@ func (o *op) growDisk(f observation) error {
 		err = pooldir.Sync(dir)
 	}
 	if f.isSealed() {
-		err = errors.Join(err, o.reseal(f))
+		err = errors.Join(err, o.resealVolume(f))
 	}
 	return err
 }
 
-// reseal seals a volume again after growDisk made it writable.
-func (o *op) reseal(f observation) error {
+// resealVolume makes a volume read-only again after growDisk made it writable.
+func (o *op) resealVolume(f observation) error {
 	return o.runZFS("set", readonly, "cairn:format="+formatBlock, f.name)
 }
 
-// finishVolume creates or extends the disk of a new volume and marks the volume ready.
-func (o *op) finishVolume() error {
+// finishVolumeCreation creates or extends the disk file of a new volume and marks the volume ready.
+func (o *op) finishVolumeCreation() error {
 	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err == nil {
 		err = o.growDisk(f)
@@ -162,7 +162,8 @@ func (o *op) refreshAndGrowDisk(f observation) error {
 	return o.growDisk(f)
 }
 
-// growRevertCloneDisk calls growDisk for the revert clone before it replaces the replica's dataset.
+// growRevertCloneDisk grows the disk file in the clone that a revert has created, before the clone
+// replaces the replica's dataset.
 func (o *op) growRevertCloneDisk(f observation) error {
 	if !f.isVolume() {
 		return nil
@@ -181,7 +182,7 @@ func (o *op) wouldShrinkDisk(f observation, snapshot row) (bool, error) {
 	if !f.isVolume() {
 		return false, nil
 	}
-	if err := o.mount(f); err != nil {
+	if err := o.mountReplica(f); err != nil {
 		return false, err
 	}
 	size, _, err := image.Size(snapshotDir(f.datasetOf(snapshot), snapshot))
@@ -218,9 +219,9 @@ func (o *op) checkCloneable(f observation, snapshot row, format cairn.Format, si
 	case f.isVolume() != isVolume(format):
 		return fmt.Errorf("snapshot %s: has another format: %w", snapshot["name"], cairn.ErrPrecondition)
 	case !f.isVolume():
-		return checkFits(snapshot, size)
+		return checkDataFits(snapshot, size)
 	}
-	if err := o.mount(f); err != nil {
+	if err := o.mountReplica(f); err != nil {
 		return err
 	}
 	diskSize, _, err := image.Size(snapshotDir(f.datasetOf(snapshot), snapshot))
@@ -230,9 +231,9 @@ func (o *op) checkCloneable(f observation, snapshot row, format cairn.Format, si
 	return err
 }
 
-// checkDisk verifies that an unmanaged dataset contains a disk file of the given size and nothing
-// else.
-func (o *op) checkDisk(r row, size int64) error {
+// checkAdoptableDiskFile verifies that an unmanaged dataset contains a disk file of the given size
+// and nothing else.
+func (o *op) checkAdoptableDiskFile(r row, size int64) error {
 	if r["mounted"] != "yes" {
 		return fmt.Errorf("dataset %s: is not mounted, so Cairn cannot tell whether it has a volume; run: zfs mount '%s': %w", r["name"], r["name"], cairn.ErrPrecondition)
 	}

@@ -44,7 +44,7 @@ func TestLabVolumes(t *testing.T) {
 	must(t, f.p.Seal(t.Context(), "r2", 1))
 	must(t, f.p.Resize(t.Context(), "r2", 1, large))
 	if r2 := f.mustStat("r2"); r2.Size != large || !r2.Sealed || disk.Fill(r2.Root, "somebody") == nil {
-		t.Errorf("a sealed volume after an extension: %+v, and it can be written to", r2)
+		t.Errorf("sealed volume after a resize = %+v, want it sealed and not writable", r2)
 	}
 	must(t, f.p.Resize(t.Context(), "r1", 1, large))
 	must(t, disk.Fill(object.Root, "two"))

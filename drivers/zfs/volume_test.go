@@ -62,7 +62,7 @@ func TestInterruptedReceiveAfterExtension(t *testing.T) {
 		{"resumed", len(stream) / 2, func(id cairn.ReplicaID) {
 			token, snap, err := f.p.Partial(t.Context(), id)
 			if must(t, err); token == "" || snap != "s2" {
-				t.Fatalf("%s: nothing is left of the stream to %q", id, snap)
+				t.Fatalf("%s: Partial() has no resume token; snapshot %q", id, snap)
 			}
 			rest := f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s2", Base: "s1", Resume: token})
 			must(t, f.p.Receive(t.Context(), drivers.ReceiveSpec{CreateSpec: spec(id, 2*gib), Snapshot: "s2", Base: "s1"}, bytes.NewReader(rest)))
@@ -89,7 +89,7 @@ func TestInterruptedReceiveAfterExtension(t *testing.T) {
 		test.then(test.id)
 		now := f.mustStat(test.id)
 		if info, err := os.Stat(now.Root); err != nil || info.Size() != 2*gib || now.Size != 2*gib {
-			t.Errorf("%s: in the end: %+v with %v, %v", test.id, now, info.Size(), err)
+			t.Errorf("%s: final state = %+v with disk size %v, %v", test.id, now, info.Size(), err)
 		}
 	}
 }

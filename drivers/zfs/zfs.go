@@ -55,7 +55,8 @@ type Config struct {
 	Runner Runner       // defaults to running the tools on this machine
 }
 
-// Pool is an open dataset. It implements every optional interface of package drivers.
+// Pool is an open ZFS dataset that stores replicas. It implements every optional interface of
+// package drivers.
 //
 // Calls that modify a replica are mutually exclusive for as long as their tools run. Queries do not
 // wait for them, so a replica can be inspected during a receive.
@@ -117,7 +118,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 // Validate rejects names and options that a tool would misinterpret.
 func (cfg Config) Validate() error {
 	for _, part := range strings.Split(cfg.Dataset, "/") {
-		if err := checkComponent(part); err != nil {
+		if err := checkNameComponent(part); err != nil {
 			return err
 		}
 	}
@@ -134,9 +135,9 @@ func (cfg Config) Validate() error {
 	return nil
 }
 
-// checkComponent rejects a name that is not a valid component of a dataset name. Unlike Cairn's own
-// names, it may contain colons and spaces.
-func checkComponent(name string) error {
+// checkNameComponent rejects a name that is not a valid component of a dataset name. Unlike Cairn's
+// own names, it may contain colons and spaces.
+func checkNameComponent(name string) error {
 	return cairn.CheckName("dataset", strings.NewReplacer(":", "-", " ", "-").Replace(name))
 }
 
@@ -177,7 +178,7 @@ func (o *op) openPool(mustExist bool) error {
 		return err
 	}
 	parent := rows[0]
-	if err := o.checkParent(parent); err != nil {
+	if err := o.checkPoolDataset(parent); err != nil {
 		return err
 	}
 	if parent["type"] != "filesystem" || !path.IsAbs(parent["mountpoint"]) {
@@ -229,16 +230,16 @@ func (o *op) readHealth() (string, error) {
 	return health, nil
 }
 
-// readParent reads the pool's dataset, which must have the pool's tag.
-func (o *op) readParent() (row, error) {
+// readPoolDataset reads the pool's dataset, which must have the pool's tag.
+func (o *op) readPoolDataset() (row, error) {
 	rows, err := o.listRows("-d", "0", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
 		return nil, err
 	}
-	return rows[0], o.checkParent(rows[0])
+	return rows[0], o.checkPoolDataset(rows[0])
 }
 
-func (p *Pool) checkParent(parent row) error {
+func (p *Pool) checkPoolDataset(parent row) error {
 	switch parent["cairn:pool"] {
 	case string(p.poolID):
 		return nil
@@ -255,7 +256,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		parent, err := o.readParent()
+		parent, err := o.readPoolDataset()
 		if err != nil {
 			return drivers.Info{}, err
 		}
