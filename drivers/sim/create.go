@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// checkFaults rejects a change if permission is denied or the pool is suspended. what is the prefix
-// of the error message.
-func (z *ZFS) checkFaults(what, name string) error {
+// checkInjectedFaults rejects a change if permission is denied or the pool is suspended. what is
+// the prefix of the error message.
+func (z *ZFS) checkInjectedFaults(what, name string) error {
 	switch p := z.findImportedPool(name); {
 	case z.faults.denied:
-		return toolFailure("%s: permission denied", what)
+		return newToolError("%s: permission denied", what)
 	case p != nil && p.suspended:
-		return toolFailure("%s: %s", what, msgSuspended)
+		return newToolError("%s: %s", what, msgSuspended)
 	}
 	return nil
 }
@@ -23,11 +23,11 @@ func (z *ZFS) checkParents(what, name string, createParents bool) error {
 	at := strings.LastIndexByte(name, '/')
 	switch {
 	case at < 0:
-		return toolFailure("%s: missing dataset name", what)
+		return newToolError("%s: missing dataset name", what)
 	case z.findImportedPool(name) == nil:
-		return toolFailure("%s: no such pool '%s'", what, name[:strings.IndexByte(name, '/')])
+		return newToolError("%s: no such pool '%s'", what, name[:strings.IndexByte(name, '/')])
 	case z.datasets[name[:at]] == nil && !createParents:
-		return toolFailure("%s: parent does not exist", what)
+		return newToolError("%s: parent does not exist", what)
 	}
 	return nil
 }
@@ -36,7 +36,7 @@ func (z *ZFS) runCreate(c *call) error {
 	name := c.args[0]
 	what := "cannot create '" + name + "'"
 	if err := checkName(name, filesystem); err != nil {
-		return prefixFailure(what, err)
+		return addFailurePrefix(what, err)
 	}
 	set, err := parseSettings(c.opts['o'], filesystem, true, what)
 	if err != nil {
@@ -57,7 +57,7 @@ func (z *ZFS) runCreate(c *call) error {
 		}
 	}
 	if z.datasets[name] != nil {
-		return toolFailure("%s: dataset already exists", what)
+		return newToolError("%s: dataset already exists", what)
 	}
 	d, err := z.addDataset(name, nil, set, c.stdin, what)
 	if err != nil {
@@ -76,7 +76,7 @@ func (z *ZFS) runCreate(c *call) error {
 func (z *ZFS) checkMountpoints(set []setting) error {
 	for _, s := range set {
 		if s.name == "mountpoint" && strings.HasPrefix(s.value, "/") && !strings.HasPrefix(s.value, z.dir+"/") {
-			return notSimulated("mountpoint %s outside of %s", s.value, z.dir)
+			return notSimulatedError("mountpoint %s outside of %s", s.value, z.dir)
 		}
 	}
 	return nil
@@ -101,7 +101,7 @@ func (z *ZFS) createAncestors(name string) error {
 
 // addDataset creates the metadata of a new file system or clone, with its settings and key.
 func (z *ZFS) addDataset(name string, origin *snapshot, set []setting, stdin []byte, what string) (*dataset, error) {
-	if err := z.checkFaults(what, name); err != nil {
+	if err := z.checkInjectedFaults(what, name); err != nil {
 		return nil, err
 	}
 	d := z.newDataset(name)
@@ -109,13 +109,13 @@ func (z *ZFS) addDataset(name string, origin *snapshot, set []setting, stdin []b
 	parent := z.datasets[name[:strings.LastIndexByte(name, '/')]]
 	rest, err := d.initEncryption(set, parent, origin, stdin)
 	if err != nil {
-		return nil, prefixFailure(what, err)
+		return nil, addFailurePrefix(what, err)
 	}
 	d.props = withSettings(d.props, rest)
 	z.datasets[name] = d
 	if err := z.checkSpace(d, parent); err != nil {
 		delete(z.datasets, name)
-		return nil, prefixFailure(what, err)
+		return nil, addFailurePrefix(what, err)
 	}
 	return d, nil
 }
@@ -128,11 +128,11 @@ func (z *ZFS) checkSpace(d, parent *dataset) error {
 	refquota, refreservation := z.limitValue(d, "refquota"), z.limitValue(d, "refreservation")
 	for _, limit := range []int64{refquota, z.limitValue(d, "quota")} {
 		if limit > 0 && limit < emptySize {
-			return toolFailure(msgNoSpace)
+			return newToolError(msgNoSpace)
 		}
 	}
 	if refquota > 0 && refreservation > refquota || max(z.limitValue(d, "reservation"), refreservation) > free || free == 0 {
-		return toolFailure(msgNoSpace)
+		return newToolError(msgNoSpace)
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (z *ZFS) checkSpace(d, parent *dataset) error {
 func (z *ZFS) runSet(c *call) error {
 	first := slices.IndexFunc(c.args, func(arg string) bool { return !strings.Contains(arg, "=") })
 	if first < 1 {
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
 	found, err := z.selectEntities(c, c.args[first:], datasets, 0)
 	if err != nil {
@@ -167,15 +167,16 @@ func (z *ZFS) runSet(c *call) error {
 // applySettings sets each property separately. As in zfs, it sets the valid ones even if it rejects
 // others.
 func (z *ZFS) applySettings(e entity, set []setting, what string) error {
-	if err := z.checkFaults(what, e.name()); err != nil {
+	if err := z.checkInjectedFaults(what, e.name()); err != nil {
 		return err
 	}
 	var firstErr error
 	for _, s := range set {
 		err := z.applySetting(e, s)
-		// Errors for these two properties have the mount's own prefix.
+		// zfs prints errors for mountpoint and canmount with the prefix of the failed mount, not of
+		// "set".
 		if s.name != "mountpoint" && s.name != "canmount" {
-			err = prefixFailure(what, err)
+			err = addFailurePrefix(what, err)
 		}
 		if err != nil && firstErr == nil {
 			firstErr = err
@@ -192,7 +193,7 @@ func (z *ZFS) applySetting(e entity, s setting) error {
 	case s.name == "mountpoint", s.name == "canmount" && s.value == "off":
 		return z.remount(e.dataset, false, func() { e.dataset.props = withSettings(e.dataset.props, []setting{s}) })
 	case s.name == "keylocation":
-		return notSimulated("zfs set keylocation")
+		return notSimulatedError("zfs set keylocation")
 	}
 	if err := z.checkLimits(e.dataset, s); err != nil {
 		return err
@@ -209,22 +210,22 @@ func (z *ZFS) runInherit(c *call) error {
 	def, ok := properties[name]
 	switch {
 	case !ok && !isUserProperty(name):
-		return notSimulated("property %q", name)
+		return notSimulatedError("property %q", name)
 	case def.readonly:
-		return toolFailure("%s property is read-only", name)
+		return newToolError("%s property is read-only", name)
 	case def.createOnly:
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	case ok && !def.inherit && !c.hasFlag('S') && def.unit != size:
-		return toolFailure("'%s' property cannot be inherited", name)
+		return newToolError("'%s' property cannot be inherited", name)
 	case ok && !def.inherit && !c.hasFlag('S'):
-		return toolFailure("'%[1]s' property cannot be inherited\nuse 'zfs set %[1]s=none' to clear\nuse 'zfs inherit -S %[1]s' to revert to received value", name)
+		return newToolError("'%[1]s' property cannot be inherited\nuse 'zfs set %[1]s=none' to clear\nuse 'zfs inherit -S %[1]s' to revert to received value", name)
 	}
 	found, err := z.selectEntities(c, c.args[1:], datasets, 0)
 	if err != nil {
 		return err
 	}
 	for _, e := range found {
-		if err := z.checkFaults("cannot inherit "+name+" for '"+e.name()+"'", e.name()); err != nil {
+		if err := z.checkInjectedFaults("cannot inherit "+name+" for '"+e.name()+"'", e.name()); err != nil {
 			return err
 		}
 		unset := func() {

@@ -15,11 +15,11 @@ type identity struct {
 	creation  int64 // Unix seconds
 }
 
-// dataset is a file system.
+// dataset is a simulated ZFS file system.
 type dataset struct {
 	name string
 	identity
-	object     uint64            // names the storage directory below ZFS.hidden; stable across renames
+	object     uint64            // number of the storage directory below ZFS.hidden; stable across renames
 	props      map[string]string // locally set properties
 	received   map[string]string // properties received with a stream
 	shadowed   map[string]bool   // received properties that "zfs inherit" has overridden
@@ -28,7 +28,7 @@ type dataset struct {
 	origin     *snapshot
 	encryption *keyState       // shared with datasets that inherit the key; nil if not encrypted
 	partial    *partialReceive // state of an interrupted receive, or nil
-	incomplete bool            // exists only as the remains of an incomplete first receive
+	incomplete bool            // whether the dataset is only the remains of an incomplete first receive
 	last       state           // file metadata when the contents last equaled the latest snapshot
 	location
 }
@@ -37,7 +37,7 @@ type dataset struct {
 type location struct {
 	storeDir  string // directory with the snapshots and, while unmounted, the contents
 	mountedAt string // current mount point; "" if unmounted
-	occupied  bool   // cannot be unmounted, as if a file were open
+	occupied  bool   // whether unmounting fails, as if a file were open
 }
 
 // snapshot is a file system at a point in time.
@@ -48,7 +48,7 @@ type snapshot struct {
 	props    map[string]string
 	received map[string]string
 	holds    map[string]int64 // creation time of each hold in Unix seconds, by tag
-	deferred bool             // destroyed once it has no holds or clones (zfs destroy -d)
+	deferred bool             // whether to destroy the snapshot once it has no holds or clones (zfs destroy -d)
 	sending  int              // number of sends in progress
 	state    state
 }
@@ -179,20 +179,20 @@ func (z *ZFS) findEntity(name string) (entity, bool) {
 // openEntity is like findEntity, but fails with the error message that zfs would print.
 func (z *ZFS) openEntity(name string, want kinds) (entity, error) {
 	if err := checkName(name, want); err != nil {
-		return entity{}, prefixFailure("cannot open '"+name+"'", err)
+		return entity{}, addFailurePrefix("cannot open '"+name+"'", err)
 	}
 	if p := z.findImportedPool(name); p != nil && p.suspended {
-		return entity{}, toolFailure("cannot open '%s': %s", name, msgSuspended)
+		return entity{}, newToolError("cannot open '%s': %s", name, msgSuspended)
 	}
 	e, ok := z.findEntity(name)
 	if set, _, isBookmark := strings.Cut(name, "#"); !ok && isBookmark && z.datasets[set] != nil {
-		return entity{}, toolFailure("cannot open '%s': no such pool or dataset", name)
+		return entity{}, newToolError("cannot open '%s': no such pool or dataset", name)
 	}
 	if !ok {
-		return entity{}, toolFailure("cannot open '%s': %s", name, msgNoDataset)
+		return entity{}, newToolError("cannot open '%s': %s", name, msgNoDataset)
 	}
 	if e.kind()&want == 0 {
-		return entity{}, notSimulated("%s, which is a %s", name, e.kind())
+		return entity{}, notSimulatedError("%s, which is a %s", name, e.kind())
 	}
 	return e, nil
 }
@@ -272,31 +272,31 @@ func checkName(name string, want kinds) error {
 	}
 	for _, r := range name {
 		if !strings.ContainsRune("/@#-_.: ", r) && (r > 'z' || r < '0' || r > '9' && r < 'A' || r > 'Z' && r < 'a') {
-			return toolFailure("invalid character '%c' in name", r)
+			return newToolError("invalid character '%c' in name", r)
 		}
 	}
 	switch {
 	case at >= 0 && want == filesystem && name[at] == '@':
-		return toolFailure("snapshot delimiter '@' is not expected here")
+		return newToolError("snapshot delimiter '@' is not expected here")
 	case at >= 0 && want == filesystem:
-		return notSimulated("the name %s for a file system", name)
+		return notSimulatedError("the name %s for a file system", name)
 	case at < 0 && want == snapshotKind:
-		return toolFailure("missing '@' delimiter in snapshot name")
+		return newToolError("missing '@' delimiter in snapshot name")
 	case strings.HasPrefix(set, "/"):
-		return toolFailure("leading slash in name")
+		return newToolError("leading slash in name")
 	case strings.HasSuffix(set, "/"):
-		return toolFailure("trailing slash in name")
+		return newToolError("trailing slash in name")
 	case strings.Contains(set, "//"):
-		return toolFailure("empty component or misplaced '@' or '#' delimiter in name")
+		return newToolError("empty component or misplaced '@' or '#' delimiter in name")
 	case at >= 0 && (at == len(name)-1 || strings.ContainsAny(name[at+1:], "@#/")), name == "", len(name) > 255:
-		return notSimulated("the name %q", name)
+		return notSimulatedError("the name %q", name)
 	}
 	return nil
 }
 
-// prefixFailure prepends the failed action to err if err is a simulated zfs failure. It returns
+// addFailurePrefix prepends the failed action to err if err is a simulated zfs failure. It returns
 // other errors unchanged.
-func prefixFailure(what string, err error) error {
+func addFailurePrefix(what string, err error) error {
 	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: what + ": " + f.text, code: f.code}
 	}

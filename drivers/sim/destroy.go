@@ -20,19 +20,19 @@ func (z *ZFS) runDestroy(c *call) error {
 	}
 	switch {
 	case !strings.Contains(name, "/") && !c.hasFlag('r') && !c.hasFlag('R'):
-		return toolFailure("cannot destroy '%[1]s': operation does not apply to pools\nuse 'zfs destroy -r %[1]s' to destroy all datasets in the pool\nuse 'zpool destroy %[1]s' to destroy the pool itself", name)
+		return newToolError("cannot destroy '%[1]s': operation does not apply to pools\nuse 'zfs destroy -r %[1]s' to destroy all datasets in the pool\nuse 'zpool destroy %[1]s' to destroy the pool itself", name)
 	case !strings.Contains(name, "/"), c.hasFlag('d'):
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
 	below, clones := z.listDependents(d)
 	if !c.hasFlag('r') && !c.hasFlag('R') && len(below) > 0 {
-		return toolFailure("cannot destroy '%s': filesystem has children\nuse '-r' to destroy the following datasets:\n%s", name, strings.Join(below, "\n"))
+		return newToolError("cannot destroy '%s': filesystem has children\nuse '-r' to destroy the following datasets:\n%s", name, strings.Join(below, "\n"))
 	}
 	if c.hasFlag('R') && len(clones) > 0 {
-		return notSimulated("zfs destroy -R of what is cloned elsewhere")
+		return notSimulatedError("zfs destroy -R of what is cloned elsewhere")
 	}
 	if len(clones) > 0 {
-		return toolFailure("cannot destroy '%s': filesystem has dependent clones\nuse '-R' to destroy the following datasets:\n%s", name, strings.Join(clones, "\n"))
+		return newToolError("cannot destroy '%s': filesystem has dependent clones\nuse '-R' to destroy the following datasets:\n%s", name, strings.Join(clones, "\n"))
 	}
 	return z.destroyTree(d)
 }
@@ -61,13 +61,13 @@ func (z *ZFS) destroyTree(d *dataset) error {
 	sets := reversedCopy(z.subtree(d.name))
 	for _, one := range sets {
 		if z.faults.denied && len(one.snapshots) > 0 {
-			return toolFailure("cannot destroy snapshots: permission denied")
+			return newToolError("cannot destroy snapshots: permission denied")
 		}
 		for _, s := range one.snapshots {
 			if (len(s.holds) > 0 || s.sending > 0) && len(sets) > 1 {
-				return notSimulated("zfs destroy -r of several with snapshots that are held")
+				return notSimulatedError("zfs destroy -r of several with snapshots that are held")
 			} else if len(s.holds) > 0 || s.sending > 0 {
-				return toolFailure("cannot destroy snapshot %s: dataset is busy", s.fullName())
+				return newToolError("cannot destroy snapshot %s: dataset is busy", s.fullName())
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func (z *ZFS) destroyTree(d *dataset) error {
 	if err := z.unmountAll(mounted); err != nil {
 		return err
 	}
-	if err := z.checkFaults("cannot destroy '"+d.name+"'", d.name); err != nil {
+	if err := z.checkInjectedFaults("cannot destroy '"+d.name+"'", d.name); err != nil {
 		return err
 	}
 	for _, one := range sets {
@@ -83,7 +83,7 @@ func (z *ZFS) destroyTree(d *dataset) error {
 		if err := z.deleteDataset(one); err != nil {
 			return err
 		}
-		if err := z.removeDeferred(origin); err != nil {
+		if err := z.removeDeferredSnapshot(origin); err != nil {
 			return err
 		}
 	}
@@ -97,7 +97,7 @@ func (z *ZFS) destroySnapshots(c *call, full string) error {
 		return err
 	}
 	if strings.Contains(spec, "%") {
-		return notSimulated("a range of snapshots")
+		return notSimulatedError("a range of snapshots")
 	}
 	sets := []*dataset{d}
 	if c.hasFlag('r') {
@@ -113,7 +113,7 @@ func (z *ZFS) destroySnapshots(c *call, full string) error {
 	}
 	slices.SortFunc(targets, func(a, b *snapshot) int { return compareEntities(entity{snap: a}, entity{snap: b}) })
 	if len(targets) == 0 {
-		return toolFailure("could not find any snapshots to destroy; check snapshot names.")
+		return newToolError("could not find any snapshots to destroy; check snapshot names.")
 	}
 	if c.hasFlag('R') {
 		if err := z.destroyClones(targets); err != nil {
@@ -125,7 +125,7 @@ func (z *ZFS) destroySnapshots(c *call, full string) error {
 			return err
 		}
 	}
-	return z.destroyAllOrNone(targets, c.hasFlag('d'))
+	return z.destroySnapshotsAtomically(targets, c.hasFlag('d'))
 }
 
 // checkNoClones fails if any of the snapshots is the origin of a clone.
@@ -147,7 +147,7 @@ func (z *ZFS) checkNoClones(targets []*snapshot) error {
 		}
 	}
 	if text != "" {
-		return toolFailure("%s", text[1:])
+		return newToolError("%s", text[1:])
 	}
 	return nil
 }
@@ -156,7 +156,7 @@ func (z *ZFS) destroyClones(targets []*snapshot) error {
 	for _, s := range targets {
 		for _, clone := range z.clonesOf(s) {
 			if _, clones := z.listDependents(clone); len(clones) > 0 {
-				return notSimulated("a clone of a clone of %s", s.fullName())
+				return notSimulatedError("a clone of a clone of %s", s.fullName())
 			}
 			if err := z.destroyTree(clone); err != nil {
 				return err
@@ -166,20 +166,20 @@ func (z *ZFS) destroyClones(targets []*snapshot) error {
 	return nil
 }
 
-// destroyAllOrNone destroys the snapshots atomically. If deferred is set, it only marks those with
-// holds or clones.
-func (z *ZFS) destroyAllOrNone(targets []*snapshot, deferred bool) error {
+// destroySnapshotsAtomically destroys all of the snapshots or none. If deferred is set, it only
+// marks those with holds or clones.
+func (z *ZFS) destroySnapshotsAtomically(targets []*snapshot, deferred bool) error {
 	var lines []string
 	for _, s := range targets {
 		switch {
 		case z.faults.denied:
-			return toolFailure("cannot destroy snapshots: permission denied")
+			return newToolError("cannot destroy snapshots: permission denied")
 		case s.sending > 0, len(s.holds) > 0 && !deferred:
 			lines = append(lines, "cannot destroy snapshot "+s.fullName()+": dataset is busy")
 		}
 	}
 	if len(lines) > 0 {
-		return toolFailure("%s", strings.Join(lines, "\n"))
+		return newToolError("%s", strings.Join(lines, "\n"))
 	}
 	for _, s := range targets {
 		if deferred && (len(s.holds) > 0 || len(z.clonesOf(s)) > 0) {
@@ -197,11 +197,11 @@ func (z *ZFS) destroyBookmark(c *call, full string) error {
 	e, ok := z.findEntity(full)
 	switch {
 	case !ok:
-		return toolFailure("bookmark '%s' does not exist.", full)
+		return newToolError("bookmark '%s' does not exist.", full)
 	case len(c.opts) > 0:
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
-	if err := z.checkFaults("cannot destroy bookmark", full); err != nil {
+	if err := z.checkInjectedFaults("cannot destroy bookmark", full); err != nil {
 		return err
 	}
 	d := e.bookmark.dataset

@@ -30,7 +30,7 @@ type export struct {
 	options      string
 }
 
-// NewExports returns a server that exports nothing.
+// NewExports returns a simulated NFS server with an empty export table.
 func NewExports() *Exports { return &Exports{} }
 
 // Run implements tool.Runner.
@@ -53,7 +53,7 @@ func (x *Exports) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	case len(c.Args) > 3 && c.Args[0] == "-i" && c.Args[1] == "-o":
 		err = x.addExports(run, c.Args[2], c.Args[3:])
 	default:
-		err = notSimulated("%s", c)
+		err = notSimulatedError("%s", c)
 	}
 	if err != nil {
 		return tool.Result{}, err
@@ -94,7 +94,7 @@ func (x *Exports) removeExports(c *call, grants []string) error {
 	for _, grant := range grants {
 		client, path, ok := strings.Cut(grant, ":/")
 		if !ok {
-			return notSimulated("exportfs -u %s", grant)
+			return notSimulatedError("exportfs -u %s", grant)
 		}
 		client, err := normalizeClient(client)
 		if err != nil {
@@ -121,7 +121,7 @@ func normalizeClient(client string) (string, error) {
 		host += "/" + bits
 	}
 	if err != nil {
-		return "", notSimulated("the client %q", client)
+		return "", notSimulatedError("the client %q", client)
 	}
 	return host, nil
 }
@@ -159,18 +159,18 @@ func formatOptions(c *call, options string) (string, error) {
 			_, id, _ := strings.Cut(option, "=")
 			n, err := strconv.ParseUint(id, 10, 32)
 			if err != nil {
-				return "", notSimulated("the export option %s", option)
+				return "", notSimulatedError("the export option %s", option)
 			}
 			if n != defaultAnonID {
 				anonymous[name] = fmt.Sprintf(",%s=%d", name, int32(n)) // exportfs prints the ID as a signed number.
 			}
 		case "no_subtree_check", "sec":
 			if name == "sec" && option != "sec=sys" {
-				return "", notSimulated("the export option %s", option)
+				return "", notSimulatedError("the export option %s", option)
 			}
 		default:
 			if slices.Contains(unsupportedOptions, name) {
-				return "", notSimulated("the export option %s", option)
+				return "", notSimulatedError("the export option %s", option)
 			}
 			c.warn("exportfs: command line:0: unknown keyword \"%s\"\n", option)
 			return "", nil

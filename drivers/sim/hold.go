@@ -40,14 +40,14 @@ func (z *ZFS) findHoldTargets(c *call, verb string) ([]*snapshot, error) {
 func (z *ZFS) runHold(c *call) error {
 	tag := c.args[0]
 	if strings.HasPrefix(tag, ".") || len(tag) > 200 {
-		return notSimulated("the tag %q", tag)
+		return notSimulatedError("the tag %q", tag)
 	}
 	found, err := z.findHoldTargets(c, "hold")
 	if err != nil {
 		return err
 	}
 	for _, s := range found {
-		if err := z.checkFaults("cannot hold", s.fullName()); err != nil {
+		if err := z.checkInjectedFaults("cannot hold", s.fullName()); err != nil {
 			c.warn("%s", err)
 			continue
 		}
@@ -67,7 +67,7 @@ func (z *ZFS) runRelease(c *call) error {
 		return err
 	}
 	for _, s := range found {
-		if err := z.checkFaults("cannot release", s.fullName()); err != nil {
+		if err := z.checkInjectedFaults("cannot release", s.fullName()); err != nil {
 			c.warn("%s", err)
 			continue
 		}
@@ -76,7 +76,7 @@ func (z *ZFS) runRelease(c *call) error {
 			continue
 		}
 		delete(s.holds, tag)
-		if err := z.removeDeferred(s); err != nil {
+		if err := z.removeDeferredSnapshot(s); err != nil {
 			return err
 		}
 	}
@@ -85,15 +85,15 @@ func (z *ZFS) runRelease(c *call) error {
 
 func (z *ZFS) runHolds(c *call) error {
 	if !c.hasFlag('H') {
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
 	for _, full := range c.args {
 		s, err := z.openSnapshot(full)
 		if f, ok := errors.AsType[*failure](err); ok && len(c.args) == 1 {
-			return toolFailure("%s\nno datasets available", f.text)
+			return newToolError("%s\nno datasets available", f.text)
 		}
 		if err != nil {
-			return notSimulated("zfs holds of several, with %w", err)
+			return notSimulatedError("zfs holds of several, with %w", err)
 		}
 		for _, tag := range slices.Sorted(maps.Keys(s.holds)) {
 			at := time.Unix(s.holds[tag], 0).UTC().Format("Mon Jan _2 15:04 2006")
@@ -120,13 +120,13 @@ func (z *ZFS) runBookmark(c *call) error {
 	at, name, ok := strings.Cut(to, "#")
 	switch {
 	case !ok || checkName(to, bookmarkKind) != nil:
-		return notSimulated("the bookmark name %q", to)
+		return notSimulatedError("the bookmark name %q", to)
 	case at != d.name:
-		return toolFailure("%s: source is not an ancestor of the new bookmark's dataset", what)
+		return newToolError("%s: source is not an ancestor of the new bookmark's dataset", what)
 	case d.findBookmark(name) != nil:
-		return toolFailure("%s: bookmark exists", what)
+		return newToolError("%s: bookmark exists", what)
 	}
-	if err := z.checkFaults(what, to); err != nil {
+	if err := z.checkInjectedFaults(what, to); err != nil {
 		return err
 	}
 	b := &bookmark{dataset: d, name: name, identity: e.identity(), referenced: z.spaceProperty(e, "referenced")}

@@ -38,12 +38,13 @@ func (l *keyState) propertyValue(name string) string {
 	return "unavailable"
 }
 
-// lookupKey returns the value of keylocation or of a property that is fixed at creation.
-func (z *ZFS) lookupKey(e entity, name string) value {
+// lookupEncryptionProperty returns the value of keylocation or of an encryption property that is
+// fixed at creation.
+func (z *ZFS) lookupEncryptionProperty(e entity, name string) value {
 	def, l := properties[name], e.fileSystem().encryption
 	switch {
 	case l == nil || name == "keylocation" && l.root != e.dataset:
-		if v, ok := e.ownValue(name); ok {
+		if v, ok := e.ownPropertyValue(name); ok {
 			return v
 		}
 		return value{def.value, "default"}
@@ -76,7 +77,7 @@ func (d *dataset) initEncryption(set []setting, parent *dataset, origin *snapsho
 	}
 	if len(keyProps) == 0 {
 		if origin == nil && inherited != nil && !inherited.loaded {
-			return nil, toolFailure("encryption root's key is not loaded or provided")
+			return nil, newToolError("encryption root's key is not loaded or provided")
 		}
 		d.encryption = inherited
 		return rest, nil
@@ -91,15 +92,15 @@ func (d *dataset) createOwnKey(keyProps map[string]string, origin *snapshot, std
 	}
 	switch {
 	case origin != nil, keyProps["keylocation"] != "" && keyProps["keylocation"] != "prompt":
-		return notSimulated("a key of a clone, or in a file")
+		return notSimulatedError("a key of a clone, or in a file")
 	case cipher == "" || cipher == "off":
 		if keyProps["keyformat"] != "" && cipher != "off" || cipher == "off" && len(keyProps) > 1 {
-			return toolFailure("Encryption must be turned on to set encryption properties.")
+			return newToolError("Encryption must be turned on to set encryption properties.")
 		}
 		d.props["encryption"] = "off"
 		return nil
 	case keyProps["keyformat"] == "":
-		return toolFailure("Keyformat required for new encryption root.")
+		return newToolError("Keyformat required for new encryption root.")
 	}
 	key, err := readKey(keyProps["keyformat"], stdin)
 	if err != nil {
@@ -117,35 +118,35 @@ func readKey(format string, stdin []byte) (string, error) {
 		key = string(stdin)
 		switch {
 		case len(key) < 32:
-			return "", toolFailure("Raw key too short (expected 32).")
+			return "", newToolError("Raw key too short (expected 32).")
 		case len(key) > 32:
-			return "", toolFailure("Raw key too long (expected 32).")
+			return "", newToolError("Raw key too long (expected 32).")
 		}
 	case "hex":
 		_, err := hex.DecodeString(key)
 		switch {
 		case len(key) < 64:
-			return "", toolFailure("Hex key too short (expected 64).")
+			return "", newToolError("Hex key too short (expected 64).")
 		case len(key) > 64:
-			return "", toolFailure("Hex key too long (expected 64).")
+			return "", newToolError("Hex key too long (expected 64).")
 		case err != nil:
-			return "", toolFailure("Invalid hex character detected.")
+			return "", newToolError("Invalid hex character detected.")
 		}
 	case "passphrase":
 		switch {
 		case len(key) < 8:
-			return "", toolFailure("Passphrase too short (min 8).")
+			return "", newToolError("Passphrase too short (min 8).")
 		case len(key) > 512:
-			return "", toolFailure("Passphrase too long (max 512).")
+			return "", newToolError("Passphrase too long (max 512).")
 		}
 	default:
-		return "", notSimulated("keyformat %q", format)
+		return "", notSimulatedError("keyformat %q", format)
 	}
 	return key, nil
 }
 
-// keyFailure is like toolFailure for key commands, which exit with 255.
-func keyFailure(format string, args ...any) error {
+// newKeyError is like newToolError for key commands, which exit with 255.
+func newKeyError(format string, args ...any) error {
 	return &failure{text: fmt.Errorf(format, args...).Error(), code: 255}
 }
 
@@ -158,18 +159,18 @@ func (z *ZFS) runLoadKey(c *call) error {
 	l := d.encryption
 	switch {
 	case l == nil:
-		return keyFailure("%s: '%s' is not encrypted.", what, d.name)
+		return newKeyError("%s: '%s' is not encrypted.", what, d.name)
 	case l.root != d:
-		return keyFailure("%s: Keys must be loaded for encryption root of '%s' (%s).", what, d.name, l.root.name)
+		return newKeyError("%s: Keys must be loaded for encryption root of '%s' (%s).", what, d.name, l.root.name)
 	case l.loaded:
-		return keyFailure("%s: Key already loaded for '%s'.", what, d.name)
+		return newKeyError("%s: Key already loaded for '%s'.", what, d.name)
 	}
 	key, err := readKey(l.format, c.stdin)
 	if err != nil {
-		return keyFailure("%s: %w", what, err)
+		return newKeyError("%s: %w", what, err)
 	}
 	if key != l.key {
-		return keyFailure("%s: Incorrect key provided for '%s'.", what, d.name)
+		return newKeyError("%s: Incorrect key provided for '%s'.", what, d.name)
 	}
 	l.loaded = true
 	return nil
@@ -184,15 +185,15 @@ func (z *ZFS) runUnloadKey(c *call) error {
 	l := d.encryption
 	switch {
 	case l == nil:
-		return keyFailure("%s: '%s' is not encrypted.", what, d.name)
+		return newKeyError("%s: '%s' is not encrypted.", what, d.name)
 	case l.root != d:
-		return keyFailure("%s: Keys must be unloaded for encryption root of '%s' (%s).", what, d.name, l.root.name)
+		return newKeyError("%s: Keys must be unloaded for encryption root of '%s' (%s).", what, d.name, l.root.name)
 	case !l.loaded:
-		return keyFailure("%s: Key already unloaded for '%s'.", what, d.name)
+		return newKeyError("%s: Key already unloaded for '%s'.", what, d.name)
 	}
 	for _, other := range z.datasets {
 		if other.encryption == l && other.mountedAt != "" {
-			return keyFailure("%s: '%s' is busy.", what, d.name)
+			return newKeyError("%s: '%s' is busy.", what, d.name)
 		}
 	}
 	l.loaded = false
@@ -208,15 +209,15 @@ func (z *ZFS) runChangeKey(c *call) error {
 	l := d.encryption
 	switch {
 	case l != nil && l.root != d:
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	case l == nil:
-		return keyFailure("%s: Dataset not encrypted.", what)
+		return newKeyError("%s: Dataset not encrypted.", what)
 	case !l.loaded:
-		return keyFailure("%s: Key must be loaded.", what)
+		return newKeyError("%s: Key must be loaded.", what)
 	}
 	key, err := readKey(l.format, c.stdin)
 	if err != nil {
-		return keyFailure("%s: %w", what, err)
+		return newKeyError("%s: %w", what, err)
 	}
 	l.key = key
 	return nil

@@ -18,7 +18,7 @@ func (c *call) parseTypes(fallback kinds) (kinds, error) {
 	for name := range strings.SplitSeq(c.flagValue('t', ""), ",") {
 		kind, ok := map[string]kinds{"filesystem": filesystem, "volume": 0, "snapshot": snapshotKind, "snap": snapshotKind, "bookmark": bookmarkKind, "all": everything}[name]
 		if !ok {
-			return 0, notSimulated("the type %q", name)
+			return 0, notSimulatedError("the type %q", name)
 		}
 		all |= kind
 	}
@@ -30,7 +30,7 @@ func (c *call) parseDepth() (int, error) {
 	if c.hasFlag('d') {
 		n, err := strconv.Atoi(c.flagValue('d', ""))
 		if err != nil || n < 0 {
-			return 0, notSimulated("the depth %q", c.flagValue('d', ""))
+			return 0, notSimulatedError("the depth %q", c.flagValue('d', ""))
 		}
 		return n, nil
 	}
@@ -55,7 +55,7 @@ func (z *ZFS) selectEntities(c *call, names []string, want kinds, depth int) ([]
 	}
 	if len(names) == 0 {
 		if slices.ContainsFunc(z.importedPools(), func(p *pool) bool { return p.suspended }) {
-			return nil, notSimulated("a listing of everything with a suspended pool")
+			return nil, notSimulatedError("a listing of everything with a suspended pool")
 		}
 		depth = 1 << 20
 		for name, d := range z.datasets {
@@ -66,7 +66,7 @@ func (z *ZFS) selectEntities(c *call, names []string, want kinds, depth int) ([]
 	}
 	for _, name := range names {
 		if strings.HasPrefix(name, "/") || strings.HasPrefix(name, ".") {
-			return nil, notSimulated("the path %s in the place of a dataset", name)
+			return nil, notSimulatedError("the path %s in the place of a dataset", name)
 		}
 		e, err := z.openEntity(name, everything)
 		if f, ok := errors.AsType[*failure](err); ok {
@@ -77,7 +77,7 @@ func (z *ZFS) selectEntities(c *call, names []string, want kinds, depth int) ([]
 			return nil, err
 		}
 		if e.kind()&named == 0 {
-			return nil, notSimulated("%s, which is a %s", name, e.kind())
+			return nil, notSimulatedError("%s, which is a %s", name, e.kind())
 		}
 		z.visitEntities(e, want, depth, add)
 	}
@@ -136,7 +136,7 @@ func (z *ZFS) runList(c *call) error {
 		depth = 1
 	}
 	if !c.hasFlag('H') || !c.hasFlag('o') {
-		return notSimulated("zfs list without -H and -o")
+		return notSimulatedError("zfs list without -H and -o")
 	}
 	columns := strings.Split(c.flagValue('o', ""), ",")
 	if err := checkPropertiesSimulated(c, columns); err != nil {
@@ -170,10 +170,10 @@ func checkPropertiesSimulated(c *call, names []string) error {
 			def, ok = properties["written"], true
 		}
 		if !ok && !isUserProperty(name) {
-			return notSimulated("property %q", name)
+			return notSimulatedError("property %q", name)
 		}
 		if def.unit != notNumeric && !c.hasFlag('p') {
-			return notSimulated("property %s without -p", name)
+			return notSimulatedError("property %s without -p", name)
 		}
 	}
 	return nil
@@ -189,7 +189,7 @@ func (z *ZFS) runGet(c *call) error {
 		return err
 	}
 	if !c.hasFlag('H') {
-		return notSimulated("zfs get without -H")
+		return notSimulatedError("zfs get without -H")
 	}
 	names := strings.Split(c.args[0], ",")
 	found, err := z.selectEntities(c, c.args[1:], want, depth)
@@ -198,7 +198,7 @@ func (z *ZFS) runGet(c *call) error {
 	}
 	every := c.args[0] == "all"
 	if every && !c.hasFlag('s') {
-		return notSimulated("zfs get all without -s")
+		return notSimulatedError("zfs get all without -s")
 	}
 	if err := checkPropertiesSimulated(c, names); err != nil && !every {
 		return err
@@ -245,7 +245,7 @@ func (z *ZFS) printProperty(c *call, e entity, name string) error {
 	for field := range strings.SplitSeq(c.flagValue('o', "name,property,value,source"), ",") {
 		text, ok := map[string]string{"name": e.name(), "property": name, "value": v.value, "source": v.source}[field]
 		if !ok {
-			return notSimulated("column %q of zfs get", field)
+			return notSimulatedError("column %q of zfs get", field)
 		}
 		fields = append(fields, text)
 	}

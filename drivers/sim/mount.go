@@ -10,10 +10,10 @@ import (
 func (z *ZFS) unmountAll(sets []*dataset) error {
 	for _, d := range sets {
 		if z.faults.denied {
-			return toolFailure("cannot unmount '%s': unmount failed", d.mountedAt)
+			return newToolError("cannot unmount '%s': unmount failed", d.mountedAt)
 		}
 		if d.occupied {
-			return busyFailure(d)
+			return newBusyError(d)
 		}
 	}
 	for _, d := range sets {
@@ -24,8 +24,8 @@ func (z *ZFS) unmountAll(sets []*dataset) error {
 	return nil
 }
 
-func busyFailure(d *dataset) error {
-	return toolFailure("cannot unmount '%s': pool or dataset is busy", d.mountedAt)
+func newBusyError(d *dataset) error {
+	return newToolError("cannot unmount '%s': pool or dataset is busy", d.mountedAt)
 }
 
 // remount unmounts d and its descendants, calls change, and mounts them again. If moves is set, it
@@ -72,37 +72,37 @@ func (z *ZFS) runMount(c *call) error {
 		return err
 	}
 	what := "cannot mount '" + d.name + "'"
-	if err := z.checkFaults(what, d.name); err != nil {
+	if err := z.checkInjectedFaults(what, d.name); err != nil {
 		return err
 	}
 	at := z.lookupProperty(entity{dataset: d}, "mountpoint").value
 	switch {
 	case at == "legacy":
-		return toolFailure("%s: legacy mountpoint\nuse mount(8) to mount this filesystem", what)
+		return newToolError("%s: legacy mountpoint\nuse mount(8) to mount this filesystem", what)
 	case at == "none":
-		return toolFailure("%s: no mountpoint set", what)
+		return newToolError("%s: no mountpoint set", what)
 	case z.lookupProperty(entity{dataset: d}, "canmount").value == "off":
-		return toolFailure("%s: 'canmount' property is set to 'off'", what)
+		return newToolError("%s: 'canmount' property is set to 'off'", what)
 	case d.mountedAt != "":
-		return toolFailure("%s: filesystem already mounted", what)
+		return newToolError("%s: filesystem already mounted", what)
 	case d.isKeyUnavailable():
-		return toolFailure("%s: encryption key not loaded", what)
+		return newToolError("%s: encryption key not loaded", what)
 	case d.incomplete:
-		return toolFailure("%s: Contains partially-completed state from \"zfs receive -s\", which can be resumed with \"zfs send -t\"", what)
+		return newToolError("%s: Contains partially-completed state from \"zfs receive -s\", which can be resumed with \"zfs send -t\"", what)
 	}
 	return z.mount(d)
 }
 
 func (z *ZFS) runUnmount(c *call) error {
 	if strings.HasPrefix(c.args[0], "/") {
-		return notSimulated("zfs unmount of a path")
+		return notSimulatedError("zfs unmount of a path")
 	}
 	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	if d.mountedAt == "" {
-		return toolFailure("cannot unmount '%s': not currently mounted", d.name)
+		return newToolError("cannot unmount '%s': not currently mounted", d.name)
 	}
 	below := slices.DeleteFunc(reversedCopy(z.subtree(d.name)), func(one *dataset) bool { return one.mountedAt == "" })
 	return z.unmountAll(below)

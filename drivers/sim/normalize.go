@@ -84,7 +84,7 @@ func takesValue(option string) bool { return option == "-t" || option == "-d" ||
 
 func findCellsInLine(columns []string, start int, line string) []transcript.Cell {
 	fields := strings.Split(line, "\t")
-	if fields[0] == "size" && len(fields) == 2 { // The summary line of a dry-run send.
+	if fields[0] == "size" && len(fields) == 2 { // This is the summary line of a dry-run send.
 		columns = []string{"kind", "estimate"}
 	}
 	if len(columns) < len(fields) {

@@ -68,12 +68,12 @@ func (z *ZFS) poolProperty(p *pool, name string) (value, error) {
 	case "failmode":
 		return value{"wait", "default"}, nil
 	}
-	return value{}, notSimulated("pool property %q", name)
+	return value{}, notSimulatedError("pool property %q", name)
 }
 
 func (z *ZFS) runPoolList(c *call) error {
 	if !c.hasFlag('H') || !c.hasFlag('p') || !c.hasFlag('o') {
-		return notSimulated("zpool list without -H, -p and -o")
+		return notSimulatedError("zpool list without -H, -p and -o")
 	}
 	for _, p := range z.selectPools(c, c.args) {
 		var fields []string
@@ -91,7 +91,7 @@ func (z *ZFS) runPoolList(c *call) error {
 
 func (z *ZFS) runPoolGet(c *call) error {
 	if !c.hasFlag('H') || !c.hasFlag('p') {
-		return notSimulated("zpool get without -H and -p")
+		return notSimulatedError("zpool get without -H and -p")
 	}
 	for _, p := range z.selectPools(c, c.args[1:]) {
 		for name := range strings.SplitSeq(c.args[0], ",") {
@@ -103,7 +103,7 @@ func (z *ZFS) runPoolGet(c *call) error {
 			for field := range strings.SplitSeq(c.flagValue('o', "name,property,value,source"), ",") {
 				text, ok := map[string]string{"name": p.name, "property": name, "value": v.value, "source": v.source}[field]
 				if !ok {
-					return notSimulated("column %q of zpool get", field)
+					return notSimulatedError("column %q of zpool get", field)
 				}
 				fields = append(fields, text)
 			}
@@ -115,7 +115,7 @@ func (z *ZFS) runPoolGet(c *call) error {
 
 func (z *ZFS) runPoolStatus(c *call) error {
 	if len(c.args) == 0 || len(z.selectPools(c, c.args)) > 0 {
-		return notSimulated("the human-readable output of zpool status")
+		return notSimulatedError("the human-readable output of zpool status")
 	}
 	return nil
 }
@@ -125,22 +125,23 @@ func (z *ZFS) runCatKstat(c *call) error {
 	name, ok := strings.CutPrefix(c.args[0], "/proc/spl/kstat/zfs/")
 	name, state := strings.CutSuffix(name, "/state")
 	if !ok || !state || len(c.args) != 1 {
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
 	p := z.pools[name]
 	if p == nil || p.exported != nil {
-		return toolFailure("cat: %s: No such file or directory", c.args[0])
+		return newToolError("cat: %s: No such file or directory", c.args[0])
 	}
 	health, err := z.poolProperty(p, "health")
 	c.stdout.WriteString(health.value + "\n")
 	return err
 }
 
-// runPoolSync has nothing to flush, because the simulator accounts for writes immediately.
+// runPoolSync simulates "zpool sync". It has nothing to flush, because the simulator accounts for
+// writes immediately.
 func (z *ZFS) runPoolSync(c *call) error {
 	for _, p := range z.selectPools(c, c.args) {
 		if p.suspended {
-			return notSimulated("zpool sync of a suspended pool, which blocks forever")
+			return notSimulatedError("zpool sync of a suspended pool, which blocks forever")
 		}
 	}
 	return nil

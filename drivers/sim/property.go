@@ -40,11 +40,12 @@ type nativeProperty struct {
 	appliesTo  kinds
 	unit       unit
 	readonly   bool
-	createOnly bool // can only be set at creation
+	createOnly bool // whether the property can only be set at creation
 	inherit    bool
-	limited    bool     // tracked only if a limit is set; zfs then reports its source as local
-	value      string   // default value
-	values     []string // allowed values; nil allows any
+	// A limited property is tracked only if a limit is set; zfs then reports its source as local.
+	limited bool
+	value   string   // default value
+	values  []string // allowed values; nil allows any
 }
 
 var (
@@ -151,7 +152,7 @@ func (z *ZFS) lookupProperty(e entity, name string) value {
 		return z.lookupUserProperty(e, name)
 	}
 	if since, ok := strings.CutPrefix(name, "written@"); ok {
-		return z.writtenSince(e, since)
+		return z.bytesWrittenSince(e, since)
 	}
 	def := properties[name]
 	switch {
@@ -162,19 +163,19 @@ func (z *ZFS) lookupProperty(e entity, name string) value {
 	case def.readonly:
 		return value{z.readOnlyProperty(e, name), "-"}
 	case def.createOnly:
-		return z.lookupKey(e, name)
+		return z.lookupEncryptionProperty(e, name)
 	case name == "mountpoint":
 		return z.lookupMountpoint(e.dataset)
 	}
-	if v, ok := e.ownValue(name); ok {
+	if v, ok := e.ownPropertyValue(name); ok {
 		return v
 	}
 	if name == "keylocation" {
-		return z.lookupKey(e, name)
+		return z.lookupEncryptionProperty(e, name)
 	}
 	if def.inherit {
-		for d := z.inheritsFrom(e); d != nil; d = z.parentOf(d) {
-			if v, ok := (entity{dataset: d}).ownValue(name); ok {
+		for d := z.inheritanceParent(e); d != nil; d = z.parentOf(d) {
+			if v, ok := (entity{dataset: d}).ownPropertyValue(name); ok {
 				return value{v.value, "inherited from " + d.name}
 			}
 		}
@@ -197,8 +198,8 @@ func (z *ZFS) lookupCount(d *dataset, name string) value {
 	return value{strconv.Itoa(count), "local"}
 }
 
-// ownValue returns a value that is set on the entity itself or was received with a stream.
-func (e entity) ownValue(name string) (value, bool) {
+// ownPropertyValue returns a value that is set on the entity itself or was received with a stream.
+func (e entity) ownPropertyValue(name string) (value, bool) {
 	if v, ok := e.localProps()[name]; ok {
 		return value{v, "local"}, true
 	}
@@ -213,8 +214,8 @@ func (e entity) ownValue(name string) (value, bool) {
 	return value{v, "received"}, ok
 }
 
-// inheritsFrom returns the file system from which e inherits properties, or nil.
-func (z *ZFS) inheritsFrom(e entity) *dataset {
+// inheritanceParent returns the file system from which e inherits properties, or nil.
+func (z *ZFS) inheritanceParent(e entity) *dataset {
 	switch e.kind() {
 	case snapshotKind:
 		return e.snap.dataset
@@ -224,8 +225,8 @@ func (z *ZFS) inheritsFrom(e entity) *dataset {
 	return z.parentOf(e.dataset)
 }
 
-// writtenSince returns the bytes written since the named snapshot.
-func (z *ZFS) writtenSince(e entity, since string) value {
+// bytesWrittenSince returns the bytes written since the named snapshot.
+func (z *ZFS) bytesWrittenSince(e entity, since string) value {
 	s := e.fileSystem().findSnapshot(since)
 	switch {
 	case s == nil || e.snap != nil && e.snap.createtxg <= s.createtxg:
@@ -237,11 +238,11 @@ func (z *ZFS) writtenSince(e entity, since string) value {
 }
 
 func (z *ZFS) lookupUserProperty(e entity, name string) value {
-	if v, ok := e.ownValue(name); ok {
+	if v, ok := e.ownPropertyValue(name); ok {
 		return v
 	}
-	for d := z.inheritsFrom(e); d != nil; d = z.parentOf(d) {
-		if v, ok := (entity{dataset: d}).ownValue(name); ok {
+	for d := z.inheritanceParent(e); d != nil; d = z.parentOf(d) {
+		if v, ok := (entity{dataset: d}).ownPropertyValue(name); ok {
 			return value{v.value, "inherited from " + d.name}
 		}
 	}
@@ -251,11 +252,11 @@ func (z *ZFS) lookupUserProperty(e entity, name string) value {
 // lookupMountpoint returns d's mountpoint. An inherited one is extended by d's name relative to the
 // ancestor.
 func (z *ZFS) lookupMountpoint(d *dataset) value {
-	if v, ok := (entity{dataset: d}).ownValue("mountpoint"); ok {
+	if v, ok := (entity{dataset: d}).ownPropertyValue("mountpoint"); ok {
 		return v
 	}
 	for ancestor := z.parentOf(d); ancestor != nil; ancestor = z.parentOf(ancestor) {
-		if v, ok := (entity{dataset: ancestor}).ownValue("mountpoint"); ok {
+		if v, ok := (entity{dataset: ancestor}).ownPropertyValue("mountpoint"); ok {
 			at := v.value
 			if strings.HasPrefix(at, "/") {
 				at = strings.TrimSuffix(at, "/") + d.name[len(ancestor.name):]
@@ -345,14 +346,14 @@ func parseSettings(words []string, kind kinds, creating bool, what string) ([]se
 	for _, word := range words {
 		name, v, ok := strings.Cut(word, "=")
 		if !ok {
-			return nil, toolFailure("missing '=' for property=value argument")
+			return nil, newToolError("missing '=' for property=value argument")
 		}
 		if slices.ContainsFunc(all, func(s setting) bool { return s.name == name }) {
-			return nil, toolFailure("property '%s' specified multiple times", name)
+			return nil, newToolError("property '%s' specified multiple times", name)
 		}
 		checked, err := checkSetting(name, v, kind, creating)
 		if err != nil {
-			return nil, prefixFailure(what, err)
+			return nil, addFailurePrefix(what, err)
 		}
 		all = append(all, setting{name, checked})
 	}
@@ -365,21 +366,21 @@ func checkSetting(name, v string, kind kinds, creating bool) (string, error) {
 	case isUserProperty(name) && len(v) < 8192:
 		return v, nil
 	case kind == snapshotKind && ok:
-		return "", toolFailure("this property can not be modified for snapshots")
+		return "", newToolError("this property can not be modified for snapshots")
 	case !ok && creating && name == "volsize":
-		return "", notSimulated("volumes")
+		return "", notSimulatedError("volumes")
 	case !ok:
-		return "", toolFailure("invalid property '%s'", name)
+		return "", newToolError("invalid property '%s'", name)
 	case def.readonly || def.createOnly && !creating:
-		return "", toolFailure("'%s' is readonly", name)
+		return "", newToolError("'%s' is readonly", name)
 	case def.unit == size || def.unit == number:
 		return checkNumber(name, v)
 	case name == "mountpoint" && !strings.HasPrefix(v, "/") && v != "none" && v != "legacy":
-		return "", toolFailure("'mountpoint' must be an absolute path, 'none', or 'legacy'")
+		return "", newToolError("'mountpoint' must be an absolute path, 'none', or 'legacy'")
 	case name == "sharenfs" && v != "off":
-		return "", notSimulated("sharing by zfs itself")
+		return "", notSimulatedError("sharing by zfs itself")
 	case def.values != nil && !slices.Contains(def.values, v):
-		return "", toolFailure("'%s' must be one of '%s'", name, formatAllowedValues(name, def))
+		return "", newToolError("'%s' must be one of '%s'", name, formatAllowedValues(name, def))
 	}
 	return v, nil
 }
@@ -390,10 +391,10 @@ func checkNumber(name, v string) (string, error) {
 		return "", err
 	}
 	if v == "0" && (name == "quota" || name == "refquota") {
-		return "", toolFailure("use 'none' to disable quota/refquota")
+		return "", newToolError("use 'none' to disable quota/refquota")
 	}
 	if name == "recordsize" && (n < 512 || n > 1<<20 || n&(n-1) != 0) {
-		return "", toolFailure("'recordsize' must be power of 2 from 512B to 1M")
+		return "", newToolError("'recordsize' must be power of 2 from 512B to 1M")
 	}
 	return strconv.FormatUint(n, 10), nil
 }

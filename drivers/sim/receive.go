@@ -25,7 +25,7 @@ func (z *ZFS) runReceive(c *call) error {
 	}
 	for _, word := range c.opts['o'] {
 		if name, _, _ := strings.Cut(word, "="); properties[name].readonly {
-			return toolFailure("cannot receive: invalid property '%s'", name)
+			return newToolError("cannot receive: invalid property '%s'", name)
 		}
 	}
 	set, err := parseSettings(c.opts['o'], filesystem, true, "cannot receive")
@@ -33,15 +33,15 @@ func (z *ZFS) runReceive(c *call) error {
 		return err
 	}
 	if p := z.findImportedPool(c.args[0]); p != nil && p.suspended {
-		return notSimulated("a receive into a suspended pool")
+		return notSimulatedError("a receive into a suspended pool")
 	}
 	r := &receiveOp{set: set}
 	r.header, r.body, r.fault = decodeStream(c.stdin)
 	switch {
 	case r.header == nil && r.fault == badMagic:
-		return toolFailure("cannot receive: invalid stream (bad magic number)")
+		return newToolError("cannot receive: invalid stream (bad magic number)")
 	case r.header == nil:
-		return toolFailure("cannot receive: failed to read from stream")
+		return newToolError("cannot receive: failed to read from stream")
 	}
 	var named bool
 	r.name, r.snap, named = strings.Cut(c.args[0], "@")
@@ -59,7 +59,7 @@ func (z *ZFS) runReceive(c *call) error {
 		return err
 	}
 	if r.fault != intact {
-		return r.failIncomplete(z, c)
+		return r.failIncompleteStream(z, c)
 	}
 	return r.commitSnapshot(z, c)
 }
@@ -79,22 +79,22 @@ func (r *receiveOp) checkDestination(z *ZFS, c *call) error {
 	fresh := r.From == 0 && !r.isResume()
 	switch {
 	case r.to != nil && fresh && !c.hasFlag('F'):
-		return toolFailure("%s: destination '%s' exists\nmust specify -F to overwrite it", r.what, r.name)
+		return newToolError("%s: destination '%s' exists\nmust specify -F to overwrite it", r.what, r.name)
 	case r.to != nil && fresh && len(r.to.snapshots) > 0:
-		return toolFailure("%s: destination has snapshots (eg. %s)\nmust destroy them to overwrite it", r.what, r.to.snapshots[0].fullName())
+		return newToolError("%s: destination has snapshots (eg. %s)\nmust destroy them to overwrite it", r.what, r.to.snapshots[0].fullName())
 	case r.to != nil && fresh && r.to.origin != nil:
-		return toolFailure("%s: destination '%s' is a clone\nmust destroy it to overwrite it", r.what, r.name)
+		return newToolError("%s: destination '%s' is a clone\nmust destroy it to overwrite it", r.what, r.name)
 	case r.to != nil && fresh && (r.to.encryption != nil || r.Raw != nil):
-		return toolFailure("%s: zfs receive -F cannot be used to destroy an encrypted filesystem or overwrite an unencrypted one with an encrypted one", r.what)
+		return newToolError("%s: zfs receive -F cannot be used to destroy an encrypted filesystem or overwrite an unencrypted one with an encrypted one", r.what)
 	case r.to == nil && (!fresh || !strings.Contains(r.name, "/")):
-		return toolFailure("%s: destination '%s' does not exist", r.what, r.name)
+		return newToolError("%s: destination '%s' does not exist", r.what, r.name)
 	}
 	if r.to != nil {
 		return nil
 	}
 	parent := r.name[:strings.LastIndexByte(r.name, '/')]
 	if z.datasets[parent] == nil {
-		return toolFailure("cannot open '%s': %s\n%s: unable to restore to destination", parent, msgNoDataset, r.what)
+		return newToolError("cannot open '%s': %s\n%s: unable to restore to destination", parent, msgNoDataset, r.what)
 	}
 	return nil
 }
@@ -102,16 +102,16 @@ func (r *receiveOp) checkDestination(z *ZFS, c *call) error {
 // checkKernelPreconditions performs the kernel's checks. done means that the snapshot already
 // exists.
 func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err error) {
-	if err := z.checkFaults(r.what, r.name); err != nil {
+	if err := z.checkInjectedFaults(r.what, r.name); err != nil {
 		return false, err
 	}
 	if err := r.checkKey(z, c); err != nil || r.to == nil {
 		return false, err
 	}
 	if p := r.to.partial; p != nil && !r.isResume() {
-		return false, toolFailure("%s: destination %s contains partially-complete state from \"zfs receive -s\".", r.what, r.name)
+		return false, newToolError("%s: destination %s contains partially-complete state from \"zfs receive -s\".", r.what, r.name)
 	} else if r.isResume() && (p == nil || p.To != r.To || len(p.body) != r.Offset) {
-		return false, toolFailure("%s: kernel modules must be upgraded to receive this stream.", r.what)
+		return false, newToolError("%s: kernel modules must be upgraded to receive this stream.", r.what)
 	}
 	if r.From == 0 {
 		return false, nil
@@ -120,17 +120,17 @@ func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err er
 		if slices.ContainsFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.To }) {
 			return true, nil
 		}
-		return false, toolFailure("cannot restore to %s@%s: destination already exists", r.name, r.snap)
+		return false, newToolError("cannot restore to %s@%s: destination already exists", r.name, r.snap)
 	}
 	at := slices.IndexFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.From })
 	if at < 0 {
-		return false, toolFailure("%s: most recent snapshot of %s does not\nmatch incremental source", r.what, r.name)
+		return false, newToolError("%s: most recent snapshot of %s does not\nmatch incremental source", r.what, r.name)
 	}
 	if c.hasFlag('F') {
 		return false, nil
 	}
 	if !r.to.last.equal(z.currentState(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
-		return false, toolFailure("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
+		return false, newToolError("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
 	}
 	return false, nil
 }
@@ -144,19 +144,19 @@ func (r *receiveOp) checkKey(z *ZFS, c *call) error {
 	}
 	switch {
 	case r.Raw != nil && r.to != nil && r.to.encryption != nil && r.to.encryption.key != r.Raw.Key:
-		return toolFailure("%s: IV set guid mismatch. See the 'zfs receive' man page section\n discussing the limitations of raw encrypted send streams.", r.what)
+		return newToolError("%s: IV set guid mismatch. See the 'zfs receive' man page section\n discussing the limitations of raw encrypted send streams.", r.what)
 	case r.Raw != nil && (r.to == nil || r.to.encryption != nil), r.Raw == nil && into.encryption == nil:
 		return nil
 	case r.Raw == nil && !r.Embedded && into.encryption.loaded:
 		return nil
 	case r.Raw != nil:
-		return toolFailure("%s: cannot perform raw receive on top of existing unencrypted dataset", r.what)
+		return newToolError("%s: cannot perform raw receive on top of existing unencrypted dataset", r.what)
 	case !into.encryption.loaded:
-		return toolFailure("%s: inherited key must be loaded", r.what)
+		return newToolError("%s: inherited key must be loaded", r.what)
 	case c.hasFlag('s'):
-		return toolFailure("%s: kernel modules must be upgraded to receive this stream.", r.what)
+		return newToolError("%s: kernel modules must be upgraded to receive this stream.", r.what)
 	}
-	return toolFailure("%s: incompatible embedded data stream feature with encrypted receive.", r.what)
+	return newToolError("%s: incompatible embedded data stream feature with encrypted receive.", r.what)
 }
 
 // lastChangeTxg returns the transaction group of the newest snapshot that differs from its
@@ -183,21 +183,21 @@ func (r *receiveOp) checkQuota(z *ZFS, c *call) error {
 		}
 		r.to.incomplete, r.to.partial = true, &partialReceive{header: *r.header}
 	}
-	return toolFailure("%s: destination %s space quota exceeded.", r.what, r.name)
+	return newToolError("%s: destination %s space quota exceeded.", r.what, r.name)
 }
 
-// failIncomplete fails a truncated or damaged stream. With -s it retains the received data for
-// resuming.
-func (r *receiveOp) failIncomplete(z *ZFS, c *call) error {
+// failIncompleteStream returns the error for a truncated or damaged stream. With -s it retains the
+// received data for resuming.
+func (r *receiveOp) failIncompleteStream(z *ZFS, c *call) error {
 	reason := "incomplete stream"
 	if r.fault == damaged {
 		reason = "checksum mismatch"
 	}
 	if !c.hasFlag('s') || len(r.body) == 0 && !r.isResume() {
 		if r.isResume() && !c.hasFlag('s') {
-			return notSimulated("an interrupted resume stream without -s")
+			return notSimulatedError("an interrupted resume stream without -s")
 		}
-		return toolFailure("%s: %s", r.what, reason)
+		return newToolError("%s: %s", r.what, reason)
 	}
 	if r.to == nil {
 		if err := r.createDestination(z); err != nil {
@@ -209,7 +209,7 @@ func (r *receiveOp) failIncomplete(z *ZFS, c *call) error {
 		r.to.partial = &partialReceive{header: *r.header}
 	}
 	r.to.partial.body = append(r.to.partial.body, r.body...)
-	return toolFailure("%s: checksum mismatch or incomplete stream.\nPartially received snapshot is saved.\nA resuming stream can be generated on the sending system by running:\n    zfs send -t %s",
+	return newToolError("%s: checksum mismatch or incomplete stream.\nPartially received snapshot is saved.\nA resuming stream can be generated on the sending system by running:\n    zfs send -t %s",
 		r.what, r.to.resumeToken())
 }
 
@@ -304,7 +304,7 @@ func (r *receiveOp) destroyNewerSnapshots(z *ZFS) error {
 	at := slices.IndexFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.From })
 	for _, s := range slices.Clone(r.to.snapshots)[at+1:] {
 		if len(s.holds) > 0 || len(z.clonesOf(s)) > 0 {
-			return notSimulated("receive -F over what is cloned or held")
+			return notSimulatedError("receive -F over what is cloned or held")
 		}
 		if err := z.removeSnapshot(s); err != nil {
 			return err
@@ -331,7 +331,7 @@ func (z *ZFS) abortReceive(c *call) error {
 	}
 	switch {
 	case d.partial == nil:
-		return toolFailure("'%s' does not have any resumable receive state to abort", d.name)
+		return newToolError("'%s' does not have any resumable receive state to abort", d.name)
 	case d.incomplete:
 		return z.deleteDataset(d)
 	}

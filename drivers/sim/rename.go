@@ -19,7 +19,7 @@ func (z *ZFS) runRename(c *call) error {
 	}
 	what := "cannot rename to '" + to + "'"
 	if err := checkName(to, filesystem); err != nil {
-		return prefixFailure(what, err)
+		return addFailurePrefix(what, err)
 	}
 	if err := z.checkParents("cannot create '"+to+"'", to, false); err != nil {
 		return err
@@ -44,24 +44,24 @@ func (z *ZFS) runRename(c *call) error {
 func (z *ZFS) checkRename(c *call, d *dataset, to, what string) error {
 	switch {
 	case c.hasFlag('r'):
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	case z.findImportedPool(to) != z.findImportedPool(d.name):
-		return toolFailure("%s: datasets must be within same pool", what)
+		return newToolError("%s: datasets must be within same pool", what)
 	case strings.HasPrefix(to, d.name+"/"):
-		return toolFailure("%s: New dataset name cannot be a descendant of current dataset name", what)
+		return newToolError("%s: New dataset name cannot be a descendant of current dataset name", what)
 	}
 	what = "cannot rename '" + d.name + "'"
 	if d.mountedAt == "" || c.hasFlag('u') { // Otherwise the unmount comes first and reports the fault.
-		if err := z.checkFaults(what, d.name); err != nil {
+		if err := z.checkInjectedFaults(what, d.name); err != nil {
 			return err
 		}
 	}
 	if z.datasets[to] != nil {
-		return toolFailure("%s: dataset already exists", what)
+		return newToolError("%s: dataset already exists", what)
 	}
 	newParent := z.datasets[to[:strings.LastIndexByte(to, '/')]]
 	if d.encryption != nil && d.encryption.root != d && newParent.encryption != d.encryption && newParent != z.parentOf(d) {
-		return toolFailure("%s: cannot move encrypted child outside of its encryption root", what)
+		return newToolError("%s: cannot move encrypted child outside of its encryption root", what)
 	}
 	return nil
 }
@@ -75,12 +75,12 @@ func (z *ZFS) renameSnapshot(c *call, from, to string) error {
 	at, name, ok := strings.Cut(to, "@")
 	switch {
 	case !ok || at == "" || c.hasFlag('u'):
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	case at != s.dataset.name:
-		return toolFailure("%s: snapshots must be part of same dataset", what)
+		return newToolError("%s: snapshots must be part of same dataset", what)
 	}
 	if err := checkName(to, snapshotKind); err != nil {
-		return prefixFailure(what, err)
+		return addFailurePrefix(what, err)
 	}
 	sets := []*dataset{s.dataset}
 	if c.hasFlag('r') {
@@ -92,11 +92,11 @@ func (z *ZFS) renameSnapshot(c *call, from, to string) error {
 		if one == nil {
 			continue
 		}
-		if err := z.checkFaults("cannot rename '"+one.fullName()+"'", d.name); err != nil {
+		if err := z.checkInjectedFaults("cannot rename '"+one.fullName()+"'", d.name); err != nil {
 			return err
 		}
 		if d.findSnapshot(name) != nil {
-			return toolFailure("cannot rename '%s': dataset already exists", one.fullName())
+			return newToolError("cannot rename '%s': dataset already exists", one.fullName())
 		}
 	}
 	for _, d := range sets {

@@ -18,14 +18,14 @@ func (z *ZFS) runSend(c *call) error {
 	}
 	remaining := s.state.sizeWithout(base) * int64(len(body)-min(offset, len(body))) / int64(len(body))
 	if c.hasFlag('n') != c.hasFlag('P') {
-		return notSimulated("%s", c.cmd)
+		return notSimulatedError("%s", c.cmd)
 	}
 	if c.hasFlag('n') {
 		z.printEstimate(c, h, remaining, s)
 		return nil
 	}
 	if s.dataset.isKeyUnavailable() && h.Raw == nil {
-		return toolFailure("warning: cannot send '%s': dataset key must be loaded", s.fullName())
+		return newToolError("warning: cannot send '%s': dataset key must be loaded", s.fullName())
 	}
 	h.Offset = offset
 	stream, err := encodeStream(h, body)
@@ -60,12 +60,12 @@ func (z *ZFS) packSnapshot(s *snapshot) ([]byte, error) {
 func (z *ZFS) resolveSend(c *call) (h header, offset int, s *snapshot, base state, err error) {
 	if c.hasFlag('t') {
 		if len(c.args) > 0 || c.hasFlag('i') || c.hasFlag('p') {
-			return h, 0, nil, nil, notSimulated("%s", c.cmd)
+			return h, 0, nil, nil, notSimulatedError("%s", c.cmd)
 		}
 		return z.resolveResume(c, c.flagValue('t', ""))
 	}
 	if len(c.args) != 1 || !strings.Contains(c.args[0], "@") {
-		return h, 0, nil, nil, notSimulated("%s", c.cmd)
+		return h, 0, nil, nil, notSimulatedError("%s", c.cmd)
 	}
 	if s, err = z.openSnapshot(c.args[0]); err != nil {
 		return h, 0, nil, nil, err
@@ -84,7 +84,7 @@ func (z *ZFS) resolveSend(c *call) (h header, offset int, s *snapshot, base stat
 	}
 	switch l := s.dataset.encryption; {
 	case l != nil && c.hasFlag('p') && !c.hasFlag('w'):
-		return h, 0, nil, nil, toolFailure("cannot send %[1]s: encrypted dataset %[2]s may not be sent with properties without the raw flag\nwarning: cannot send '%[1]s': backup failed", s.fullName(), s.dataset.name)
+		return h, 0, nil, nil, newToolError("cannot send %[1]s: encrypted dataset %[2]s may not be sent with properties without the raw flag\nwarning: cannot send '%[1]s': backup failed", s.fullName(), s.dataset.name)
 	case l != nil && c.hasFlag('w'):
 		h.Raw = &rawKey{l.cipher, l.format, l.key}
 	case l == nil:
@@ -103,7 +103,7 @@ func sortedPairs(props map[string]string) (all [][2]string) {
 // resolveBase finds the snapshot or bookmark that an incremental stream starts from.
 func (z *ZFS) resolveBase(c *call, s *snapshot, from string) (guid uint64, base state, err error) {
 	if !strings.ContainsAny(from, "@#") {
-		return 0, nil, notSimulated("send -i %s", from)
+		return 0, nil, notSimulatedError("send -i %s", from)
 	}
 	if from[0] == '@' || from[0] == '#' {
 		from = s.dataset.name + from
@@ -112,13 +112,13 @@ func (z *ZFS) resolveBase(c *call, s *snapshot, from string) (guid uint64, base 
 	e, ok := z.findEntity(from)
 	switch {
 	case strings.Contains(from, "@") && !ok:
-		return 0, nil, toolFailure("cannot open '%s': %s", from, msgNoDataset)
+		return 0, nil, newToolError("cannot open '%s': %s", from, msgNoDataset)
 	case !ok && c.hasFlag('n'):
-		return 0, nil, toolFailure("%s: No such process", what)
+		return 0, nil, newToolError("%s: No such process", what)
 	case !ok:
-		return 0, nil, toolFailure("%s: incremental source (%s) does not exist", what, from)
+		return 0, nil, newToolError("%s: incremental source (%s) does not exist", what, from)
 	case e.identity().createtxg >= s.createtxg || !z.isInHistory(e, s):
-		return 0, nil, toolFailure("%s: not an earlier snapshot from the same fs", what)
+		return 0, nil, newToolError("%s: not an earlier snapshot from the same fs", what)
 	}
 	if e.snap != nil {
 		return e.snap.guid, e.snap.state, nil
@@ -156,17 +156,17 @@ func (z *ZFS) resolveResume(c *call, token string) (h header, offset int, s *sna
 	e, ok := z.findEntity(parsed.Name)
 	switch p := z.findImportedPool(parsed.Name); {
 	case p != nil && p.suspended:
-		return h, 0, nil, nil, notSimulated("send -t from a suspended pool")
+		return h, 0, nil, nil, notSimulatedError("send -t from a suspended pool")
 	case ok && e.snap.guid == parsed.To:
 	case z.hasGUID(parsed.To) && parsed.From != 0 && c.hasFlag('n'):
-		// zfs picks a received copy of the snapshot, which lacks the base.
-		return h, 0, nil, nil, resumeFailure("Invalid cross-device link")
+		// zfs picks a received copy of the snapshot, whose file system lacks the base snapshot.
+		return h, 0, nil, nil, newResumeError("Invalid cross-device link")
 	case z.hasGUID(parsed.To):
-		return h, 0, nil, nil, notSimulated("a token of a snapshot that has another name now")
+		return h, 0, nil, nil, notSimulatedError("a token of a snapshot that has another name now")
 	case !ok:
-		return h, 0, nil, nil, resumeFailure("'%s' used in the initial send no longer exists", parsed.Name)
+		return h, 0, nil, nil, newResumeError("'%s' used in the initial send no longer exists", parsed.Name)
 	default:
-		return h, 0, nil, nil, resumeFailure("'%s' is no longer the same snapshot used in the initial send", parsed.Name)
+		return h, 0, nil, nil, newResumeError("'%s' is no longer the same snapshot used in the initial send", parsed.Name)
 	}
 	s = e.snap
 	h = header{Name: s.fullName(), To: s.guid, From: parsed.From, Creation: s.creation}
@@ -186,7 +186,7 @@ func (z *ZFS) resolveResume(c *call, token string) (h header, offset int, s *sna
 			return h, offset, s, nil, nil
 		}
 	}
-	return h, 0, nil, nil, resumeFailure("incremental source %#x no longer exists", parsed.From)
+	return h, 0, nil, nil, newResumeError("incremental source %#x no longer exists", parsed.From)
 }
 
 // hasGUID reports whether any snapshot has the given GUID.
@@ -199,8 +199,8 @@ func (z *ZFS) hasGUID(guid uint64) bool {
 	return false
 }
 
-// resumeFailure is like toolFailure for "send -t", which exits with 255.
-func resumeFailure(format string, args ...any) error {
+// newResumeError is like newToolError for "send -t", which exits with 255.
+func newResumeError(format string, args ...any) error {
 	return &failure{text: "cannot resume send: " + fmt.Sprintf(format, args...), code: 255}
 }
 

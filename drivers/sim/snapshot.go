@@ -43,7 +43,7 @@ func (z *ZFS) takeSnapshots(c *call, snapshots []*snapshot) error {
 	slices.SortFunc(snapshots, func(a, b *snapshot) int { return strings.Compare(a.fullName(), b.fullName()) })
 	for _, s := range snapshots {
 		if err := checkName(s.fullName(), snapshotKind); err != nil {
-			return prefixFailure("cannot create snapshot '"+s.fullName()+"'", err)
+			return addFailurePrefix("cannot create snapshot '"+s.fullName()+"'", err)
 		}
 	}
 	set, err := parseSettings(c.opts['o'], snapshotKind, false, "cannot create snapshots ")
@@ -67,11 +67,11 @@ func (z *ZFS) checkNewSnapshots(snapshots []*snapshot) error {
 	sets := make(map[*dataset]bool)
 	for _, s := range snapshots {
 		if sets[s.dataset] {
-			return toolFailure("cannot create snapshots : multiple snapshots of same fs not allowed")
+			return newToolError("cannot create snapshots : multiple snapshots of same fs not allowed")
 		}
 		sets[s.dataset] = true
 		if z.faults.denied {
-			return toolFailure("cannot create snapshots : permission denied")
+			return newToolError("cannot create snapshots : permission denied")
 		}
 	}
 	var lines []string
@@ -87,7 +87,7 @@ func (z *ZFS) checkNewSnapshots(snapshots []*snapshot) error {
 		}
 	}
 	if len(lines) > 0 {
-		return toolFailure("%s", strings.Join(lines, "\n"))
+		return newToolError("%s", strings.Join(lines, "\n"))
 	}
 	return nil
 }
@@ -117,9 +117,9 @@ func (z *ZFS) removeSnapshot(s *snapshot) error {
 	return nil
 }
 
-// removeDeferred removes a snapshot that is marked for deferred destruction if it has no holds or
-// clones left.
-func (z *ZFS) removeDeferred(s *snapshot) error {
+// removeDeferredSnapshot removes a snapshot that is marked for deferred destruction if it has no
+// holds or clones left.
+func (z *ZFS) removeDeferredSnapshot(s *snapshot) error {
 	if s == nil || !s.deferred || len(s.holds) > 0 || len(z.clonesOf(s)) > 0 {
 		return nil
 	}
@@ -131,23 +131,23 @@ func (z *ZFS) runRollback(c *call) error {
 	if err != nil {
 		return err
 	}
-	newer, bookmarks := s.dataset.newerThan(s)
+	newer, bookmarks := s.dataset.listNewerThan(s)
 	if len(newer)+len(bookmarks) > 0 && !c.hasFlag('r') {
 		text := fmt.Sprintf("cannot rollback to '%s': more recent snapshots or bookmarks exist\nuse '-r' to force deletion of the following snapshots and bookmarks:", s.fullName())
 		for _, name := range append(snapshotNames(newer), bookmarkNames(bookmarks)...) {
 			text += "\n" + name
 		}
-		return toolFailure("%s", text)
+		return newToolError("%s", text)
 	}
 	for _, one := range newer {
 		if clones := z.clonesOf(one); len(clones) > 0 {
-			return toolFailure("cannot rollback to '%s': clones of previous snapshots exist\nuse '-R' to force deletion of the following clones and dependents:\n%s",
+			return newToolError("cannot rollback to '%s': clones of previous snapshots exist\nuse '-R' to force deletion of the following clones and dependents:\n%s",
 				s.fullName(), clones[0].name)
 		} else if len(one.holds) > 0 {
-			return notSimulated("rollback past what is held")
+			return notSimulatedError("rollback past what is held")
 		}
 	}
-	if err := z.checkFaults("cannot rollback '"+s.dataset.name+"'", s.dataset.name); err != nil {
+	if err := z.checkInjectedFaults("cannot rollback '"+s.dataset.name+"'", s.dataset.name); err != nil {
 		return err
 	}
 	for _, one := range newer {
@@ -159,8 +159,8 @@ func (z *ZFS) runRollback(c *call) error {
 	return z.replaceContents(s.dataset, s.contentsDir())
 }
 
-// newerThan returns the snapshots and bookmarks that were created after s.
-func (d *dataset) newerThan(s *snapshot) (snapshots []*snapshot, bookmarks []*bookmark) {
+// listNewerThan returns the snapshots and bookmarks that were created after s.
+func (d *dataset) listNewerThan(s *snapshot) (snapshots []*snapshot, bookmarks []*bookmark) {
 	for _, other := range d.snapshots {
 		if other.createtxg > s.createtxg {
 			snapshots = append(snapshots, other)
@@ -196,7 +196,7 @@ func (z *ZFS) runClone(c *call) error {
 	name := c.args[1]
 	what := "cannot create '" + name + "'"
 	if err := checkName(name, filesystem); err != nil {
-		return prefixFailure(what, err)
+		return addFailurePrefix(what, err)
 	}
 	if err := z.checkParents(what, name, false); err != nil {
 		return err
@@ -207,9 +207,9 @@ func (z *ZFS) runClone(c *call) error {
 	}
 	switch {
 	case z.findImportedPool(name) != z.findImportedPool(s.dataset.name):
-		return toolFailure("%s: source and target pools differ", what)
+		return newToolError("%s: source and target pools differ", what)
 	case z.datasets[name] != nil:
-		return toolFailure("%s: dataset already exists", what)
+		return newToolError("%s: dataset already exists", what)
 	}
 	d, err := z.addDataset(name, s, set, nil, what)
 	if err != nil {
@@ -225,7 +225,7 @@ func (z *ZFS) runClone(c *call) error {
 		return err
 	}
 	if at := z.mountpoint(d); d.isKeyUnavailable() && at != "" && z.lookupProperty(entity{dataset: d}, "canmount").value == "on" {
-		return toolFailure("cannot mount '%s': encryption key not loaded\nfilesystem successfully created, but not mounted", at)
+		return newToolError("cannot mount '%s': encryption key not loaded\nfilesystem successfully created, but not mounted", at)
 	}
 	return z.autoMount(d)
 }
@@ -239,9 +239,9 @@ func (z *ZFS) runPromote(c *call) error {
 	}
 	what := "cannot promote '" + d.name + "'"
 	if d.origin == nil {
-		return toolFailure("%s: not a cloned filesystem", what)
+		return newToolError("%s: not a cloned filesystem", what)
 	}
-	if err := z.checkFaults(what, d.name); err != nil {
+	if err := z.checkInjectedFaults(what, d.name); err != nil {
 		return err
 	}
 	from, origin := d.origin.dataset, d.origin
@@ -249,7 +249,7 @@ func (z *ZFS) runPromote(c *call) error {
 	moved := slices.Clone(from.snapshots[:at])
 	for _, s := range moved {
 		if d.findSnapshot(s.name) != nil {
-			return toolFailure("%s: conflicting snapshot '%s' from parent '%s'", what, s.name, origin.fullName())
+			return newToolError("%s: conflicting snapshot '%s' from parent '%s'", what, s.name, origin.fullName())
 		}
 	}
 	for _, s := range moved {

@@ -42,8 +42,8 @@ func (z *ZFS) spaceProperty(e entity, name string) int64 {
 	return 0
 }
 
-// currentState returns the state of d's contents, scanned once per command. It is empty if they
-// cannot be read.
+// currentState returns the metadata of d's files, scanned once per command. It is empty if the
+// files cannot be read.
 func (z *ZFS) currentState(d *dataset) state {
 	if seen, ok := z.scans[d]; ok {
 		return seen
@@ -63,7 +63,8 @@ func originState(d *dataset) state {
 	return d.origin.state
 }
 
-// latestState returns the state of d's latest snapshot, or of its origin if it has none.
+// latestState returns the file metadata of d's latest snapshot, or of its origin if d has no
+// snapshots.
 func latestState(d *dataset) state {
 	if s := d.latestSnapshot(); s != nil {
 		return s.state
@@ -165,23 +166,23 @@ func (z *ZFS) checkLimits(d *dataset, s setting) error {
 	switch s.name {
 	case "quota":
 		if n < max(used, z.limitValue(d, "reservation")) {
-			return toolFailure(msgTooSmall)
+			return newToolError(msgTooSmall)
 		}
 	case "refquota":
 		if n < max(referenced, z.limitValue(d, "refreservation")) {
-			return toolFailure(msgTooSmall)
+			return newToolError(msgTooSmall)
 		}
 	case "reservation":
 		if quota := z.limitValue(d, "quota"); quota > 0 && n > quota || n-max(used, z.limitValue(d, s.name)) > z.freeSpace(d) {
-			return toolFailure(msgTooLarge)
+			return newToolError(msgTooLarge)
 		}
 	case "refreservation":
 		if refquota := z.limitValue(d, "refquota"); refquota > 0 && n > refquota {
-			return toolFailure(msgTooLarge)
+			return newToolError(msgTooLarge)
 		}
 		fresh := z.currentState(d).sizeWithout(latestState(d))
 		if n-max(fresh, z.limitValue(d, s.name)) > z.freeSpace(d) {
-			return toolFailure(msgTooLarge)
+			return newToolError(msgTooLarge)
 		}
 	}
 	return nil
@@ -193,7 +194,7 @@ const (
 	msgNoSpace  = "out of space"
 )
 
-// withSettings returns a copy of props with more applied.
+// withSettings returns a copy of props with the given settings applied.
 func withSettings(props map[string]string, more []setting) map[string]string {
 	now := make(map[string]string)
 	maps.Copy(now, props)

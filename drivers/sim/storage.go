@@ -56,14 +56,14 @@ func (z *ZFS) autoMount(d *dataset) error {
 func (z *ZFS) mount(d *dataset) error {
 	at := z.mountpoint(d)
 	if !strings.HasPrefix(at, z.dir+"/") {
-		return notSimulated("mountpoint %s of %s outside of %s", at, d.name, z.dir)
+		return notSimulatedError("mountpoint %s of %s outside of %s", at, d.name, z.dir)
 	}
 	if err := os.MkdirAll(at, 0o755); err != nil {
 		return err
 	}
 	// This fails unless the directory is empty: the simulator cannot mount over files.
 	if err := os.Remove(at); err != nil {
-		return notSimulated("mount of %s over what is in %s: %w", d.name, at, err)
+		return notSimulatedError("mount of %s over what is in %s: %w", d.name, at, err)
 	}
 	if err := os.Rename(d.contentsDir(), at); err != nil {
 		return err

@@ -32,7 +32,7 @@ type header struct {
 	Props     [][2]string // properties of the file system, if WithProps is set
 	SnapProps [][2]string // properties of the snapshot, if WithProps is set
 	Raw       *rawKey     // encryption parameters of a raw stream, or nil
-	Embedded  bool        // may contain embedded blocks, which encrypted file systems reject
+	Embedded  bool        // whether the stream may contain embedded blocks, which encrypted file systems reject
 }
 
 // rawKey holds the encryption parameters that a raw stream carries.
@@ -151,11 +151,11 @@ func (d *dataset) resumeToken() string {
 func parseToken(token string) (_ header, at int, err error) {
 	parts := strings.Split(token, "-")
 	if len(parts) != 4 || parts[0] != "1" {
-		return header{}, 0, resumeFailure("resume token is corrupt (invalid format)")
+		return header{}, 0, newResumeError("resume token is corrupt (invalid format)")
 	}
 	packed, err := hex.DecodeString(parts[3])
 	if err != nil || fmt.Sprintf("%010x", crc32.ChecksumIEEE(packed)) != parts[1] {
-		return header{}, 0, resumeFailure("resume token is corrupt (incorrect checksum)")
+		return header{}, 0, newResumeError("resume token is corrupt (incorrect checksum)")
 	}
 	var numbers [3]uint64
 	for i := range numbers { // The valid checksum guarantees that resumeToken wrote these fields.

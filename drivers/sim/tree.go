@@ -73,7 +73,7 @@ func (n *node) readContents(path string) (err error) {
 		return err
 	case unix.S_IFDIR, unix.S_IFIFO:
 	default:
-		return notSimulated("%s, which is a device or a socket", path)
+		return notSimulatedError("%s, which is a device or a socket", path)
 	}
 	if err == nil {
 		n.Attrs, err = readUserXattrs(path)

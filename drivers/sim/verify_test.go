@@ -52,8 +52,9 @@ func TestOutputMatchesTranscripts(t *testing.T) {
 	}
 }
 
-// TestNoStaleExceptions checks that every command in notSimulated appears in a transcript.
-func TestNoStaleExceptions(t *testing.T) {
+// TestUnsimulatedCommandsAreInTranscripts checks that every command in notSimulated appears in a
+// transcript.
+func TestUnsimulatedCommandsAreInTranscripts(t *testing.T) {
 	recorded := make(map[string]bool)
 	for _, tr := range loadTranscripts(t) {
 		for _, x := range tr.Exchanges {
@@ -69,10 +70,11 @@ func TestNoStaleExceptions(t *testing.T) {
 
 // notSimulated lists the recorded commands that the simulator cannot reproduce.
 var notSimulated = map[string]bool{
-	"zfs inherit nosuch tank/a": true, // prints the full property help
+	"zfs inherit nosuch tank/a": true, // This command prints the full property help.
 	"zpool get -Hp feature@encryption,feature@bookmarks,feature@bookmark_v2,feature@extensible_dataset tank": true,
-	"zfs send tank/cut":                             true, // sends a file system instead of a snapshot
-	"zfs list -Hp -o name,clones tank/golden@image": true, // which clones are truncated depends on a hash
+	"zfs send tank/cut": true, // This command sends a file system instead of a snapshot.
+	// A hash order determines which clones the truncated column omits.
+	"zfs list -Hp -o name,clones tank/golden@image": true,
 	// Simulated limits stop neither writers nor the creation of a mountpoint.
 	"dd if=/dev/urandom of=/dir/tank/q/three bs=1M count=8 status=none": true,
 	"zfs create tank/q/full":                true,

@@ -103,7 +103,7 @@ func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io
 		return tool.Result{}, err
 	}
 	ioErr := run.readStdin(ctx, stdin)
-	if err := z.execute(run); err != nil {
+	if err := z.executeCommand(run); err != nil {
 		return tool.Result{}, err
 	}
 	if stdout != nil {
@@ -141,8 +141,8 @@ func contextError(c tool.Cmd, what string, err, canceled error) error {
 	return fmt.Errorf("%s: %s: %w: %w", c, what, canceled, err)
 }
 
-// execute runs a command under the simulator's lock.
-func (z *ZFS) execute(run *call) error {
+// executeCommand runs a command under the simulator's lock.
+func (z *ZFS) executeCommand(run *call) error {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if text, ok := z.faults.popFailure(); ok {
@@ -164,7 +164,7 @@ func (z *ZFS) execute(run *call) error {
 	return z.restoreControlLinks()
 }
 
-// call is one run of a command.
+// call holds the parsed arguments and the output of one command.
 type call struct {
 	cmd    tool.Cmd
 	do     func(*ZFS, *call) error
@@ -202,12 +202,12 @@ type failure struct {
 
 func (f *failure) Error() string { return f.text }
 
-func toolFailure(format string, args ...any) error {
+func newToolError(format string, args ...any) error {
 	return &failure{text: fmt.Sprintf(format, args...), code: 1}
 }
 
-// notSimulated returns the error for a case in which the real tool's behavior is unknown.
-func notSimulated(format string, args ...any) error {
+// notSimulatedError returns the error for a case in which the real tool's behavior is unknown.
+func notSimulatedError(format string, args ...any) error {
 	return fmt.Errorf("sim: not simulated: "+format, args...)
 }
 
@@ -250,7 +250,7 @@ var verbs = map[string]struct {
 func parseCall(c tool.Cmd) (*call, error) {
 	name := filepath.Base(c.Name)
 	if len(c.Args) == 0 {
-		return nil, notSimulated("%s", c)
+		return nil, notSimulatedError("%s", c)
 	}
 	if name == "cat" {
 		return &call{cmd: c, do: (*ZFS).runCatKstat, args: c.Args}, nil
@@ -263,7 +263,7 @@ func parseCall(c tool.Cmd) (*call, error) {
 	}
 	known, ok := verbs[name+" "+verb]
 	if !ok {
-		return nil, notSimulated("%s", c)
+		return nil, notSimulatedError("%s", c)
 	}
 	run := &call{cmd: c, do: known.do, opts: make(map[byte][]string)}
 	rest := c.Args[1:]
@@ -284,7 +284,7 @@ func parseCall(c tool.Cmd) (*call, error) {
 		}
 	}
 	if len(run.args) < known.min || len(run.args) > known.max {
-		return nil, notSimulated("%s with %d arguments", c, len(run.args))
+		return nil, notSimulatedError("%s with %d arguments", c, len(run.args))
 	}
 	return run, nil
 }
@@ -298,14 +298,14 @@ func (c *call) parseFlags(known, flags string, rest []string) ([]string, error) 
 		case (at < 0 || flags[i] == ':') && c.cmd.Args[0] == "create" && !strings.ContainsRune("PVbnsopuv", rune(flags[i])):
 			return nil, &failure{text: fmt.Sprintf("invalid option '%c'\n%s", flags[i], createUsage), code: 2}
 		case at < 0 || flags[i] == ':':
-			return nil, notSimulated("option -%c of %s", flags[i], c.cmd)
+			return nil, notSimulatedError("option -%c of %s", flags[i], c.cmd)
 		case at+1 == len(known) || known[at+1] != ':':
 			c.opts[flags[i]] = append(c.opts[flags[i]], "")
 			continue
 		case i+1 < len(flags):
 			c.opts[flags[i]] = append(c.opts[flags[i]], flags[i+1:])
 		case len(rest) == 0:
-			return nil, notSimulated("option -%c without a value", flags[i])
+			return nil, notSimulatedError("option -%c without a value", flags[i])
 		default:
 			c.opts[flags[i]] = append(c.opts[flags[i]], rest[0])
 			rest = rest[1:]

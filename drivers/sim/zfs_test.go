@@ -130,7 +130,7 @@ func TestContentsFollowDatasetOperations(t *testing.T) {
 	b.expectFingerprint(b.joinPath("tank/b/child"), child)
 	b.expectFingerprint(b.joinPath("tank/b/.zfs/snapshot/s1"), one)
 	if _, err := os.Lstat(root); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the old mountpoint is still there: %v", err)
+		t.Errorf("the old mountpoint still exists: %v", err)
 	}
 	b.mustRun("zfs promote tank/c")
 	b.expectFingerprint(b.joinPath("tank/c/.zfs/snapshot/s1"), one)
@@ -144,7 +144,7 @@ func TestUnmountedContentsAreKept(t *testing.T) {
 	one := b.fillTree(b.joinPath("tank/a"), "one")
 	b.mustRun("zfs unmount tank/a")
 	if left, err := os.ReadDir(b.joinPath("tank/a")); err != nil || len(left) > 0 {
-		t.Errorf("an unmounted file system shows %v, %v", left, err)
+		t.Errorf("entries of an unmounted file system = %v, %v; want none", left, err)
 	}
 	b.mustRun("zfs mount tank/a")
 	b.expectFingerprint(b.joinPath("tank/a"), one)
@@ -174,7 +174,7 @@ func TestUnsupportedCommandsAreErrors(t *testing.T) {
 		}
 	}
 	if got := b.mustRun("zfs list -Hp -o name"); got != "other\ntank" {
-		t.Errorf("left behind: %q", got)
+		t.Errorf("datasets after rejected commands = %q", got)
 	}
 }
 
@@ -277,14 +277,14 @@ func TestReceiveFromABrokenReader(t *testing.T) {
 	b.fillTree(b.joinPath("tank/a"), strings.Repeat("one", 20))
 	b.mustRun("zfs snapshot tank/a@s1")
 	full := b.mustSend("zfs send tank/a@s1")
-	broken := errors.New("the network is gone")
+	broken := errors.New("connection lost")
 	reader := io.MultiReader(bytes.NewReader(full[:len(full)/2]), errReader{broken})
 	_, err := b.z.Stream(t.Context(), parseCommandLine("zfs receive -s other/b"), reader, nil)
 	if !errors.Is(err, broken) || !errors.As(err, new(*tool.ExitError)) {
 		t.Errorf("receive: %v", err)
 	}
 	if b.mustRun("zfs get -Hp -o value receive_resume_token other/b") == "-" {
-		t.Error("nothing was kept")
+		t.Error("no resume token after an interrupted receive")
 	}
 }
 
