@@ -20,7 +20,7 @@ import (
 // directory cannot become a subvolume, and files cannot be renamed into one. Until the copy is
 // complete, removing the replica restores the original under its name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
@@ -29,7 +29,7 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 		}
 		want := newMetadata(spec, stateAdopting)
 		want.Adopted = name
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 			return drivers.Object{}, err
 		}
@@ -154,17 +154,17 @@ func (o *op) checkAdoptable(name string, size int64) error {
 	if err != nil {
 		return err
 	}
-	return checkFits(used, size)
+	return checkUsageFits(used, size)
 }
 
 // Release copies the replica's files with reflinks into a plain subvolume, renames that to name,
 // and removes the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runChangeNoResult(ctx, p, id, "release", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return o.checkReleased(name)
 		}
@@ -177,8 +177,8 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		switch {
 		case f.isReady():
 			err = o.startRelease(&f, name)
-		case f.isInTransit(name) && f.committed:
-		case f.isInTransit(name): // An earlier Release was interrupted while it removed the replica.
+		case f.isBeingAdoptedOrReleased(name) && f.committed:
+		case f.isBeingAdoptedOrReleased(name): // An earlier Release was interrupted while it removed the replica.
 			err = o.checkReleased(name)
 		default:
 			err = f.checkReady()
@@ -190,9 +190,9 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 	})
 }
 
-// isInTransit reports whether an incomplete replica is being adopted from, or released to, the
-// given name.
-func (f observation) isInTransit(name string) bool {
+// isBeingAdoptedOrReleased reports whether an incomplete replica is being adopted from, or released
+// to, the given name.
+func (f observation) isBeingAdoptedOrReleased(name string) bool {
 	switch f.State {
 	case stateAdopting, stateAdopted:
 		return f.Adopted == name

@@ -38,7 +38,7 @@ func TestSizeIsEnforced(t *testing.T) {
 			}
 			must(t, os.Remove(path))
 		}
-		expectError(t, "Resize below what is used", func() error {
+		expectError(t, "Resize below the used size", func() error {
 			must(t, os.WriteFile(large, randomBytes(6*mib), 0o644))
 			return f.p.Resize(t.Context(), "r1", 1, 4*mib)
 		}(), cairn.ErrDataLoss, "6.0")
@@ -46,7 +46,7 @@ func TestSizeIsEnforced(t *testing.T) {
 		must(t, os.WriteFile(large, randomBytes(16*mib), 0o644))
 		used, err := f.p.Usage(t.Context(), "r1")
 		if err != nil || used < 16*mib || used > 17*mib {
-			t.Errorf("Usage: %d, %v; want 16 MiB and a little", used, err)
+			t.Errorf("Usage() = %d, %v; want slightly more than 16 MiB", used, err)
 		}
 		// A full replica can still be snapshotted, sealed, reverted and deleted.
 		must(t, errors.Join(os.WriteFile(filepath.Join(object.Root, "rest"), nil, 0o644)))
@@ -58,7 +58,7 @@ func TestSizeIsEnforced(t *testing.T) {
 		must(t, f.p.Unseal(t.Context(), "r1", 1))
 		must(t, f.p.Revert(t.Context(), "r1", 1, "s1"))
 		_, err = f.p.Clone(t.Context(), newCreateSpec("r2", 8*mib), "r1", "s1")
-		expectError(t, "Clone into less than what is used", err, cairn.ErrDataLoss)
+		expectError(t, "Clone into less than the used size", err, cairn.ErrDataLoss)
 		must(t, f.p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 		must(t, f.p.Delete(t.Context(), "r1", 1))
 	})
@@ -72,7 +72,7 @@ func TestSealStopsOpenFiles(t *testing.T) {
 		root := f.mustCreate("r1", gib/8).Root
 		must(t, os.WriteFile(filepath.Join(root, "inplace"), nil, 0o644))
 		if err := runCommand("chattr", "+C", filepath.Join(root, "inplace")); err != nil {
-			t.Logf("no file that is overwritten in place: %v", err)
+			t.Logf("cannot create a file that is overwritten in place: %v", err)
 		}
 		var files []*os.File
 		for _, name := range []string{"file", "inplace"} {
@@ -96,7 +96,7 @@ func TestSealStopsOpenFiles(t *testing.T) {
 		must(t, f.p.Seal(t.Context(), "r1", 2)) // The flush would reveal any write that was accepted.
 		for _, file := range files {
 			if data, err := os.ReadFile(file.Name()); err != nil || !bytes.Equal(data, bytes.Repeat([]byte("before "), 10_000)) {
-				t.Errorf("%s has changed below the seal (%v)", file.Name(), err)
+				t.Errorf("%s changed while the replica was sealed (%v)", file.Name(), err)
 			}
 		}
 		if n := f.changedBytes("r1", "s1"); n != 0 {
@@ -127,7 +127,7 @@ func TestFailoverAndReverseReplication(t *testing.T) {
 		must(t, b.receiveStream("b1", "s2", "s1", bytes.NewReader(a.sendToBytes("a1", "s2", "s1"))))
 		b.expectContent(b.mustStat("b1").Root, "one")
 		if b.changedBytes("b1", "s2") == 0 {
-			t.Error("Changed is 0 while the data is behind what was received")
+			t.Error("Changed() = 0 although the data is older than the received snapshot")
 		}
 		must(t, b.p.Revert(t.Context(), "b1", 2, "s2"))
 		b.expectContent(b.mustStat("b1").Root, "two")
@@ -164,7 +164,7 @@ func TestSendSizeExcludesReceivedBase(t *testing.T) {
 		b.mustSnapshot("b1", "s2")
 		size, err := b.p.SendSize(t.Context(), "b1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
 		if err != nil || size < mib || size > 2*mib {
-			t.Errorf("SendSize of 1 MiB that is new: %d, %v", size, err)
+			t.Errorf("SendSize() for 1 MiB of new data = %d, %v", size, err)
 		}
 	})
 }
@@ -194,14 +194,14 @@ func TestReceiveRejectsBadStreams(t *testing.T) {
 		}
 		list, err := b.p.List(t.Context())
 		if err != nil || len(list) != 0 {
-			t.Errorf("List after streams that were refused: %+v, %v", list, err)
+			t.Errorf("List() after rejected streams = %+v, %v", list, err)
 		}
 		_, debris, err := b.Survey(list)
 		if err != nil || len(debris) > 0 {
-			t.Errorf("streams that were refused left %v, %v", debris, err)
+			t.Errorf("rejected streams left %v, %v", debris, err)
 		}
 		must(t, b.receiveStream("b1", "s1", "", bytes.NewReader(full)))
-		expectError(t, "Send that resumes", a.p.Send(t.Context(), "a1", drivers.SendSpec{Snapshot: "s1", Resume: "x"}, io.Discard), cairn.ErrInvalid)
+		expectError(t, "Send with a resume token", a.p.Send(t.Context(), "a1", drivers.SendSpec{Snapshot: "s1", Resume: "x"}, io.Discard), cairn.ErrInvalid)
 	})
 }
 
@@ -292,7 +292,7 @@ func TestLostDataIsCorrupt(t *testing.T) {
 		expectError(t, "Create", err, cairn.ErrCorrupt)
 		must(t, os.Mkdir(data, 0o755))
 		_, err = f.p.Stat(t.Context(), "r1")
-		expectError(t, "Stat of a directory in its place", err, cairn.ErrCorrupt)
+		expectError(t, "Stat with a directory instead of the data subvolume", err, cairn.ErrCorrupt)
 		must(t, errors.Join(os.Remove(data), os.Rename(data+".away", data)))
 		f.mustStat("r1")
 	})
@@ -328,13 +328,13 @@ func TestWithoutQuotas(t *testing.T) {
 		info, err := f.p.Info(t.Context())
 		must(t, err)
 		if info.Enforcement != drivers.EnforcedByExporter || len(info.Notes) == 0 || !strings.Contains(info.Notes[0], "the moon is full") {
-			t.Errorf("Info: %+v; want the exporter to enforce sizes, and why", info)
+			t.Errorf("Info() = %+v, want sizes enforced by the exporter and a note with the reason", info)
 		}
 		f.mustCreate("r1", gib/8)
 		f.writeFile("r1", "one")
 		f.mustSnapshot("r1", "s1")
 		if used, err := f.p.Usage(t.Context(), "r1"); err != nil || used != 3 {
-			t.Errorf("Usage: %d, %v; want what files appear to have", used, err)
+			t.Errorf("Usage() = %d, %v; want the apparent size of the files", used, err)
 		}
 		f.writeFile("r1", "two")
 		if f.changedBytes("r1", "s1") == 0 {

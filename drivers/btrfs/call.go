@@ -25,14 +25,14 @@ func (o *op) runStep(name string, change func() error) error {
 	return o.step(name, change)
 }
 
-// runChange runs f, which may modify the replica, under the replica's lock.
-func runChange[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+// runMutation runs f, which may modify the replica, under the replica's lock.
+func runMutation[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// runChangeNoResult is like runChange for a function that returns only an error.
-func runChangeNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
-	_, err := runChange(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runMutationNoResult is like runMutation for a function that returns only an error.
+func runMutationNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
+	_, err := runMutation(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
@@ -46,7 +46,7 @@ func (o *op) undoAfterError(err error, remove func() error) error {
 	return calls.Undo(o.ctx, err, remove)
 }
 
-// runTool runs a tool as a step.
+// runTool runs an external tool through runStep, so that tests can inject a crash around it.
 func (o *op) runTool(step, name string, args ...string) error {
 	return o.runStep(step, func() error {
 		_, err := o.runner.Run(o.ctx, tool.Cmd{Name: name, Args: args})

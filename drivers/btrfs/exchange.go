@@ -80,7 +80,7 @@ func (o *op) markReceived(path string) error {
 		return err
 	}
 	defer top.Release()
-	if err := o.runStep("set received", func() error { return setReceived(top, identity{s.UUID, s.Changed}) }); err != nil {
+	if err := o.runStep("set received", func() error { return setReceivedUUID(top, identity{s.UUID, s.Changed}) }); err != nil {
 		return err
 	}
 	return o.setReadOnly(path, true)

@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// mkdir creates a directory as a step. It succeeds if the path exists.
+// mkdir creates a directory through runStep. It succeeds if the path exists.
 func (o *op) mkdir(name, path string, mode fs.FileMode) error {
 	err := o.runStep(name, func() error { return os.Mkdir(path, mode) })
 	if errors.Is(err, os.ErrExist) {
@@ -23,14 +23,14 @@ func (o *op) mkdir(name, path string, mode fs.FileMode) error {
 	return err
 }
 
-// rename runs pooldir.Rename as a step. The kernel cannot move a read-only subvolume to another
-// directory.
+// rename runs pooldir.Rename through runStep. The kernel cannot move a read-only subvolume to
+// another directory.
 func (o *op) rename(name, from, to string) error {
 	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
 }
 
-// syncFS makes all writes to the file system durable and updates quotas and generations. It is not
-// a step, because it has no visible effect.
+// syncFS makes all writes to the file system durable and updates quotas and generations. It
+// bypasses runStep, because it has no visible effect.
 func (o *op) syncFS() error {
 	if err := o.ctx.Err(); err != nil {
 		return err

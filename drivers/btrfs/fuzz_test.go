@@ -29,17 +29,17 @@ func FuzzStream(f *testing.F) {
 			err = c.flushRemainder()
 		}
 		if !bytes.HasPrefix(sent, wire.Bytes()) || err == nil && wire.Len() != len(sent) || err != nil && !errors.Is(err, errPathTooLong) {
-			t.Fatalf("%d of %d bytes were passed on: %v", wire.Len(), len(sent), err)
+			t.Fatalf("%d of %d bytes were forwarded: %v", wire.Len(), len(sent), err)
 		}
 		forwarded := wire.Len()
 		wire.WriteString(treeMagic + "and so on")
 		in := &commandReader{in: bufio.NewReader(&wire)}
 		got, err := io.ReadAll(in)
 		if !bytes.HasPrefix(sent, got[:min(len(got), forwarded)]) {
-			t.Errorf("the tool gets %q of %q", got, sent)
+			t.Errorf("btrfs receive got %q, sent %q", got, sent)
 		}
 		if c.pending != nil && len(c.pending) == 0 && (len(got) != forwarded || !errors.Is(err, errTreeFollows)) {
-			t.Errorf("after %d of %d bytes: %v; want the tree", len(got), forwarded, err)
+			t.Errorf("after %d of %d bytes: %v; want errTreeFollows", len(got), forwarded, err)
 		}
 	})
 }

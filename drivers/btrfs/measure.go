@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Measure returns the space usage that quotas have recorded. Without quotas, the caller must add up
-// the files.
+// Measure returns the space usage that quotas have recorded. Without quotas, it returns paths, and
+// the caller must add up the sizes of the files there.
 func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		ids, err := pooldir.Candidates(p.path, p.poolID)
@@ -25,8 +25,9 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 				return nil, err
 			}
 			o := &op{Pool: p, ctx: ctx, id: id}
-			f, err := o.observe()
-			if err != nil || !f.isReady() { // Calls on this replica report the error.
+			f, err := o.observeReplica()
+			// Skip the replica; other calls on it report the error.
+			if err != nil || !f.isReady() {
 				continue
 			}
 			usage := drivers.ReplicaUsage{Amount: o.subvolumeUsage(f, f.data, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}

@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestDiagnose uses error texts from btrfs-progs 6.2.
-func TestDiagnose(t *testing.T) {
+// TestErrorClassification checks that error texts of btrfs-progs 6.2 map to the right sentinel
+// errors.
+func TestErrorClassification(t *testing.T) {
 	tests := []struct {
 		text string
 		want error // nil means that the error stays unclassified
@@ -63,7 +64,7 @@ func TestDiagnose(t *testing.T) {
 			}
 			for _, other := range cairn.Sentinels() {
 				if errors.Is(err, other) && !errors.Is(tt.want, other) {
-					t.Errorf("Diagnose: %v is %v as well", err, other)
+					t.Errorf("Diagnose() = %v, which must not also match %v", err, other)
 				}
 			}
 		})

@@ -87,7 +87,7 @@ func newDisk(t testing.TB) disk {
 	must(t, os.Truncate(d.image, 2*gib))
 	for _, command := range [][]string{{"mkfs.btrfs", "-q", d.image}, {"btrfs", "--version"}} {
 		if err := runCommand(command...); err != nil {
-			t.Skipf("cannot make a btrfs file system: %v", err)
+			t.Skipf("cannot create a btrfs file system: %v", err)
 		}
 	}
 	return d

@@ -18,7 +18,9 @@ import (
 // observation is the state of a replica as read from disk.
 type observation struct {
 	metadata
-	committed bool // true in the pool directory; false in the work directory, where it is incomplete
+	// committed is true if the replica is in the pool directory, and false if it is incomplete and
+	// in the work directory.
+	committed bool
 	hasData   bool
 	data      subvolume
 	snapshots []snapshot // sorted by ID; set only for a committed replica
@@ -38,14 +40,14 @@ func (f observation) isReady() bool { return f.committed && f.hasData && f.State
 func (f observation) isDamaged() bool { return f.committed && !f.hasData && f.State == stateReady }
 
 // errMoved means that a concurrent call moved the replica while it was being read.
-var errMoved = errors.New("was moved in the meantime")
+var errMoved = errors.New("moved by a concurrent call")
 
-// observe reads the state of o's replica. It returns cairn.ErrNotFound only if the replica is
-// certainly absent.
-func (o *op) observe() (observation, error) {
+// observeReplica reads the state of o's replica. It returns cairn.ErrNotFound only if the replica
+// is certainly absent.
+func (o *op) observeReplica() (observation, error) {
 	const tries = 10 // One call moves a replica at most twice.
 	for range tries {
-		f, err := o.observeOnce()
+		f, err := o.observeReplicaOnce()
 		if !errors.Is(err, errMoved) {
 			return f, err
 		}
@@ -53,7 +55,7 @@ func (o *op) observe() (observation, error) {
 	return observation{}, fmt.Errorf("%s: %w", o.replicaDir(o.id), errMoved)
 }
 
-func (o *op) observeOnce() (observation, error) {
+func (o *op) observeReplicaOnce() (observation, error) {
 	f, err := o.observeDir(o.replicaDir(o.id))
 	switch {
 	case errors.Is(err, pooldir.ErrNoMark):
@@ -65,7 +67,7 @@ func (o *op) observeOnce() (observation, error) {
 	f, err = o.observeDir(o.workDir(o.id))
 	switch {
 	case errors.Is(err, pooldir.ErrNoMark):
-		// Interrupted just after creating the directory, or just before removing it.
+		// A call was interrupted just after creating the directory, or just before removing it.
 		return observation{metadata: metadata{ID: o.id}}, nil
 	case !errors.Is(err, fs.ErrNotExist):
 		return f, err
@@ -172,10 +174,10 @@ func readSnapshots(dir string) ([]snapshot, error) {
 	return list, nil
 }
 
-// observeReady reads a replica, checks that it is ready, calls acceptEpoch, and removes the remains
-// of interrupted calls.
-func (o *op) observeReady(epoch uint64) (observation, error) {
-	f, err := o.observe()
+// observeReadyReplica reads a replica, checks that it is ready, rejects a stale epoch, and removes
+// the remains of interrupted calls.
+func (o *op) observeReadyReplica(epoch uint64) (observation, error) {
+	f, err := o.observeReplica()
 	if err != nil {
 		return observation{}, err
 	}
@@ -208,8 +210,8 @@ func (o *op) cleanUpReplica(f *observation) error {
 		return err
 	}
 	for _, s := range f.snapshots {
-		// If the data subvolume is newer than the "aside" one, the revert has already exchanged
-		// them.
+		// If the data subvolume is newer than the one at "aside", the interrupted revert has
+		// already exchanged the two.
 		if f.data.ParentUUID == s.UUID && f.data.Created > aside.Created && f.Reverted != s.id {
 			f.Reverted = s.id
 			if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {

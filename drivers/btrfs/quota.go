@@ -87,8 +87,8 @@ func (o *op) enableQuota() error {
 
 const (
 	unlimited = -1
-	// sealedLimit is less than an empty subvolume uses, so it rejects all writes, including
-	// overwrites.
+	// sealedLimit is the quota of a sealed replica. It is less than an empty subvolume uses, so it
+	// rejects all writes, including overwrites.
 	sealedLimit = 1
 )
 
@@ -137,8 +137,8 @@ func (o *op) usedBytes(path string) (int64, error) {
 	return o.quota.readGroupValue(s, "referenced")
 }
 
-// checkFits returns cairn.ErrDataLoss if used exceeds size.
-func checkFits(used, size int64) error {
+// checkUsageFits returns cairn.ErrDataLoss if used exceeds size.
+func checkUsageFits(used, size int64) error {
 	if used > size {
 		return fmt.Errorf("%s (%d bytes) are used, more than %s: %w", cairn.FormatSize(used), used, cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
@@ -165,10 +165,10 @@ func (d *groupQueue) push(id uint64) (oldest uint64, ok bool) {
 	return oldest, true
 }
 
-// dropGroup ensures that the quota group of a deleted subvolume is eventually destroyed. Linux 6.11
-// and later do that themselves after a delay. On older kernels orphaned groups accumulate, and
+// dropQuotaGroup ensures that the quota group of a deleted subvolume is eventually destroyed. Linux
+// 6.11 and later do that themselves after a delay. On older kernels orphaned groups accumulate, and
 // every commit must process them.
-func (o *op) dropGroup(id uint64) error {
+func (o *op) dropQuotaGroup(id uint64) error {
 	oldest, ok := o.deletedGroups.push(id)
 	if !ok || !o.quota.isEnabled() {
 		return nil
@@ -194,7 +194,7 @@ func (o *op) repairAllLimits() error {
 	}
 	for _, id := range ids {
 		replicaOp := &op{Pool: o.Pool, ctx: o.ctx, id: id}
-		// A full pool must still open.
+		// Only log a lack of space, because a full pool must still open.
 		if err := replicaOp.repairLimit(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) {
 			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", id, "error", err)
 		} else if err != nil {
@@ -205,12 +205,12 @@ func (o *op) repairAllLimits() error {
 }
 
 func (o *op) repairLimit() error {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil || !f.isReady() {
-		return nil // Calls on this replica report the error.
+		return nil // Skip the replica; other calls on it report the error.
 	}
 	if f.Volume {
-		// Clean up after an interrupted extension here, because no caller retries one that has
+		// Clean up after an interrupted resize here, because no caller retries a resize that has
 		// taken effect.
 		if err := o.cleanUpReplica(&f); err != nil {
 			return err

@@ -23,19 +23,19 @@ import (
 // snapshotted, because the kernel cannot move a read-only subvolume. The data is unchanged until
 // Revert.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runChangeNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
 		if err := checkSpec(spec.CreateSpec); err != nil {
 			return err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) || err == nil && !f.isReady() && !f.isDamaged() {
 			return o.receiveFull(spec, r)
 		}
 		if err == nil {
-			f, err = o.observeReady(spec.Epoch)
+			f, err = o.observeReadyReplica(spec.Epoch)
 		}
 		if err != nil {
 			return err
@@ -108,8 +108,8 @@ func (o *op) receiveAndCommitSnapshot(spec drivers.ReceiveSpec, r io.Reader, lef
 }
 
 // receiveSubvolume creates a subvolume from the stream at path, whose directory must be empty. It
-// stores in leftOut what the stream could not carry. Compression and shared blocks make the
-// required space unknown, so it runs only while the pool has headroom.
+// stores in leftOut a description of the files that the stream could not carry. Compression and
+// shared blocks make the required space unknown, so it runs only while the pool has headroom.
 func (o *op) receiveSubvolume(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
 	return o.budget.Run(o.ctx, pooldir.Cost{}, func(ctx context.Context) error {
 		return (&op{Pool: o.Pool, ctx: ctx, id: o.id}).applyStream(path, spec, r, leftOut)
@@ -131,12 +131,12 @@ func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, lef
 	if err != nil {
 		return err
 	}
-	return checkReceived(path)
+	return checkReceivedSubvolume(path)
 }
 
-// checkReceived verifies that the stream contained exactly the requested snapshot, and that the
-// snapshot is complete.
-func checkReceived(path string) error {
+// checkReceivedSubvolume verifies that the stream contained exactly the requested snapshot, and
+// that the snapshot is complete.
+func checkReceivedSubvolume(path string) error {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {
 		return err
@@ -159,8 +159,8 @@ func (p *Pool) Partial(context.Context, cairn.ReplicaID) (token string, snap cai
 // Abandon removes the remains of an interrupted receive. It also removes the replica if that
 // receive created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "abandon", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}

@@ -20,7 +20,7 @@ func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, er
 }
 
 func (o *op) statReplica() (drivers.Object, error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return drivers.Object{}, err
 	}
@@ -38,7 +38,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 
 // Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		want := newMetadata(spec, stateReady)
 		return o.ensureReplica(spec, want, func(work string) error {
 			data := filepath.Join(work, "data")
@@ -73,7 +73,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func
 	if err := checkSpec(spec); err != nil {
 		return drivers.Object{}, err
 	}
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
@@ -83,7 +83,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func
 			return drivers.Object{}, err
 		}
 		if f.isReady() || f.isDamaged() {
-			return o.matchExisting(f, want)
+			return o.statIfSpecMatches(f, want)
 		}
 		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
@@ -95,8 +95,8 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func
 	return o.statReplica()
 }
 
-// matchExisting returns the existing replica if it matches want, and otherwise cairn.ErrExists.
-func (o *op) matchExisting(f observation, want metadata) (drivers.Object, error) {
+// statIfSpecMatches returns the existing replica if it matches want, and otherwise cairn.ErrExists.
+func (o *op) statIfSpecMatches(f observation, want metadata) (drivers.Object, error) {
 	if f.Volume != want.Volume {
 		return drivers.Object{}, fmt.Errorf("as a share instead of a volume, or the other way round: %w", cairn.ErrExists)
 	}
@@ -138,8 +138,8 @@ func (o *op) buildReplica(want metadata, populate func(work string) error) error
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "delete", func(o *op) error {
-		f, err := o.observe()
+	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -212,14 +212,14 @@ func (o *op) clearWorkDir(work string) error {
 	return nil
 }
 
-// Resize changes the limit, and then the size in the metadata. A sealed replica gets its limit when
-// it is unsealed.
+// Resize changes the quota limit, and then the size in the metadata. A sealed replica gets its new
+// limit when it is unsealed.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runChangeNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil || f.Size == size {
 			return err
 		}
@@ -229,7 +229,7 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 		if size < f.Size {
 			used, err := o.usedBytes(o.replicaPath("data"))
 			if err == nil {
-				err = checkFits(used, size)
+				err = checkUsageFits(used, size)
 			}
 			if err != nil {
 				return err
@@ -274,7 +274,7 @@ func (o *op) growDisk(m metadata, data string) error {
 // included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
 		}
@@ -288,8 +288,8 @@ func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 // Seal makes the data read-only, which rejects new opens for writing. It then sets a limit that
 // rejects writes to files that are already open.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "seal", func(o *op) error {
-		_, err := o.observeReady(epoch)
+	return runMutationNoResult(ctx, p, id, "seal", func(o *op) error {
+		_, err := o.observeReadyReplica(epoch)
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -323,8 +323,8 @@ func (o *op) sealSubvolume(path string) error {
 
 // Unseal makes the data writable again and restores its limit.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runChangeNoResult(ctx, p, id, "unseal", func(o *op) error {
-		f, err := o.observeReady(epoch)
+	return runMutationNoResult(ctx, p, id, "unseal", func(o *op) error {
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil || !f.data.isReadOnly() {
 			return err
 		}

@@ -26,8 +26,8 @@ const (
 	treeSearch = 0xc0709411 // BTRFS_IOC_TREE_SEARCH_V2
 )
 
-// next returns the smallest key greater than k. It wraps around after the largest key.
-func (k key) next() key {
+// successor returns the smallest key greater than k. It wraps around after the largest key.
+func (k key) successor() key {
 	if k.offset++; k.offset > 0 {
 		return k
 	}
@@ -75,7 +75,7 @@ func (s *searchArgs) forEachItem(subvolume int, from, to key, since uint64, visi
 		if s.Items == 0 || from == to {
 			return nil
 		}
-		from = from.next()
+		from = from.successor()
 	}
 }
 

@@ -41,8 +41,8 @@ func (r *fallbackSet) setMember(id cairn.ReplicaID, member bool) {
 }
 
 // Send writes the kernel's native stream, and falls back to a file archive if the kernel cannot
-// send the snapshot. It takes no replica lock, because claims prevent the deletion of the snapshot
-// and its base.
+// send the snapshot. It takes no replica lock, because it registers the snapshot and its base as in
+// use, which prevents their deletion.
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	return calls.Send(ctx, &p.calls, id, "send", w, func(w io.Writer) error {
 		o := &op{Pool: p, ctx: ctx, id: id}
@@ -114,7 +114,7 @@ func (o *op) snapshotPaths(spec drivers.SendSpec) []string {
 // checkSendable verifies that the snapshot and its base exist. It returns the first generation
 // whose writes the stream must contain.
 func (o *op) checkSendable(spec drivers.SendSpec) (since uint64, err error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return 0, err
 	}
@@ -180,7 +180,7 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 // estimateChanged returns 0 if the data equals the snapshot. Otherwise it returns the bytes that
 // the data shares with no snapshot, and at least 1.
 func (o *op) estimateChanged(since cairn.SnapshotID) (int64, error) {
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return 0, err
 	}

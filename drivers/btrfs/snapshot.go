@@ -14,11 +14,11 @@ import (
 
 // CreateSnapshot takes the snapshot with one atomic command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runChange(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.observeReady(epoch)
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -40,11 +40,11 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 // DeleteSnapshot removes one snapshot. Only a running send can prevent that; clones share the
 // snapshot's blocks but do not depend on it.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runChangeNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.observe()
+		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
@@ -71,8 +71,8 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 // data. It does so even after an earlier revert to the same snapshot, because clients may have
 // written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runChangeNoResult(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.observeReady(epoch)
+	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (o *op) replaceData(f observation, source string) error {
 // Clone creates a replica whose data is a writable copy of a snapshot. The clone does not depend on
 // the snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runChange(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		want := newMetadata(spec, stateReady)
 		want.Source = snap
 		return o.ensureReplica(spec, want, func(work string) error {
@@ -129,7 +129,7 @@ func (o *op) checkCloneSource(snap cairn.SnapshotID, into metadata) (string, err
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
 		return "", err
 	}
-	f, err := o.observe()
+	f, err := o.observeReplica()
 	if err != nil {
 		return "", err
 	}
@@ -150,7 +150,7 @@ func (o *op) checkCloneSource(snap cairn.SnapshotID, into metadata) (string, err
 		used, err = o.usedBytes(path)
 	}
 	if err == nil {
-		err = checkFits(used, into.Size)
+		err = checkUsageFits(used, into.Size)
 	}
 	return path, err
 }

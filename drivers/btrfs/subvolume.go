@@ -119,7 +119,7 @@ func (o *op) deleteSubvolume(path string) error {
 	if err := o.runTool("delete subvolume "+filepath.Base(path), "btrfs", "subvolume", "delete", "--commit-after", path); err != nil {
 		return err
 	}
-	return o.dropGroup(s.ID)
+	return o.dropQuotaGroup(s.ID)
 }
 
 // snapshotSubvolume durably snapshots source at path, which must not exist. The snapshot inherits

@@ -102,14 +102,14 @@ func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader
 	err = o.runStep("receive tree", func() error {
 		missing, err := stream.Apply(o.ctx, top, tree.DoUntilCancelled(o.ctx))
 		if err == nil && missing != (archive.Missing{}) {
-			err = fmt.Errorf("tree of files: without %s: %w", missing, cairn.ErrNotSupported)
+			err = fmt.Errorf("tree of files: cannot store %s: %w", missing, cairn.ErrNotSupported)
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if err := o.runStep("set received", func() error { return setReceived(top, head.Snapshot) }); err != nil {
+	if err := o.runStep("set received", func() error { return setReceivedUUID(top, head.Snapshot) }); err != nil {
 		return err
 	}
 	return o.setReadOnly(path, true)
@@ -143,9 +143,9 @@ type receivedSubvolArgs struct {
 
 const setReceivedSubvol = 0xc0c89425 // BTRFS_IOC_SET_RECEIVED_SUBVOL
 
-// setReceived records a subvolume as the received copy of a snapshot, as "btrfs receive" does.
+// setReceivedUUID records a subvolume as the received copy of a snapshot, as "btrfs receive" does.
 // Later incremental streams use the record to find their base.
-func setReceived(top *tree.Dir, original identity) error {
+func setReceivedUUID(top *tree.Dir, original identity) error {
 	if err := ioctl(top.FD(), setReceivedSubvol, unsafe.Pointer(&receivedSubvolArgs{Of: original})); err != nil {
 		return fmt.Errorf("set received subvolume: %w", err)
 	}

@@ -49,7 +49,7 @@ func (p *pair) replicateAndVerify(step string) (asTree bool) {
 	if size > int64(stream.Len())+64<<10 {
 		p.Errorf("%s: SendSize is %d, and the stream has %d bytes", step, size, stream.Len())
 	}
-	into := drivers.ReceiveSpec{CreateSpec: newEpoch2Spec(p.to), Snapshot: snap, Base: p.last}
+	into := drivers.ReceiveSpec{CreateSpec: newSpecWithEpoch2(p.to), Snapshot: snap, Base: p.last}
 	if err := p.standby.p.Receive(p.Context(), into, &stream); err != nil {
 		p.Fatalf("%s: %v", step, err)
 	}
@@ -61,7 +61,7 @@ func (p *pair) replicateAndVerify(step string) (asTree bool) {
 	return asTree
 }
 
-func newEpoch2Spec(id cairn.ReplicaID) drivers.CreateSpec {
+func newSpecWithEpoch2(id cairn.ReplicaID) drivers.CreateSpec {
 	return drivers.CreateSpec{ID: id, Epoch: 2, Size: gib / 4}
 }
 
@@ -116,7 +116,7 @@ func (p *pair) writeNestedFile(levels int, text string) {
 func TestLongPaths(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		p := &pair{TB: t, active: newFixture(t, disks[0], nil), standby: newFixture(t, disks[1], nil), from: "a1", to: "b1"}
-		_, err := p.active.p.Create(t.Context(), newEpoch2Spec("a1"))
+		_, err := p.active.p.Create(t.Context(), newSpecWithEpoch2("a1"))
 		must(t, err)
 		inRoot := func(name string) string { return filepath.Join(p.activeRoot(), name) }
 		// The kernel can send a path of 3,600 bytes, but "btrfs receive" may be unable to use it.
@@ -132,7 +132,7 @@ func TestLongPaths(t *testing.T) {
 				must(t, unix.Setxattr(inRoot("acl"), "system.posix_acl_default", acl, 0))
 				must(t, errors.Join(unix.Setxattr(inRoot("linked"), "user.gone", nil, 0), os.WriteFile(inRoot("acl/old"), nil, 0o600)))
 			}, false},
-			{"a path that only btrfs receive refuses", func() { p.writeNestedFile(narrow, "one") }, true},
+			{"a path that only btrfs receive rejects", func() { p.writeNestedFile(narrow, "one") }, true},
 			{"a path that is too long", func() {
 				p.writeNestedFile(long, "one")
 				must(t, errors.Join(unix.Mknod(inRoot("acl/socket"), unix.S_IFSOCK|0o755, 0), unix.Mkfifo(inRoot("acl/pipe"), 0o600), os.WriteFile(inRoot("acl/new"), nil, 0o600)))
@@ -147,9 +147,9 @@ func TestLongPaths(t *testing.T) {
 			}, false},
 			{"roles swapped, other files", func() { p.swapRoles(); p.writeNestedFile(short, "three") }, false},
 			{"a long path again", func() { p.writeNestedFile(long, "two") }, true},
-			{"back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
+			{"roles swapped back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
 			// The kernel removes the tree from the top, so the stream has no long path.
-			{"the long path is gone", func() {
+			{"the long path is removed", func() {
 				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, inRoot(strings.Repeat("d", 100)), tree.DoAlways))
 			}, false},
 			{"short paths again", func() { p.writeNestedFile(short, "five") }, false},
@@ -157,14 +157,14 @@ func TestLongPaths(t *testing.T) {
 		for _, step := range steps {
 			step.change()
 			if asTree := p.replicateAndVerify(step.name); asTree != step.asTree {
-				t.Errorf("%s: went as a tree of files: %t", step.name, asTree)
+				t.Errorf("%s: sent as a file archive: %t", step.name, asTree)
 			}
 		}
 		c := newFixture(t, disks[1], nil)
 		p.writeNestedFile(long, "three")
 		p.standby, p.to, p.last = c, "c1", ""
 		if !p.replicateAndVerify("full stream to a new standby") {
-			t.Error("a long path went to a new standby in the kernel's stream")
+			t.Error("a long path was sent to a new standby in a native stream, want a file archive")
 		}
 	})
 }
@@ -173,9 +173,9 @@ func TestLongPaths(t *testing.T) {
 // other.
 var acl = []byte("\x02\x00\x00\x00" + "\x01\x00\x07\x00\xff\xff\xff\xff" + "\x04\x00\x05\x00\xff\xff\xff\xff" + "\x10\x00\x05\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff")
 
-// TestTreeWithSubvolume checks that a subvolume nested in the data is not sent and does not break a
-// stream.
-func TestTreeWithSubvolume(t *testing.T) {
+// TestArchiveSkipsNestedSubvolume checks that a subvolume nested in the data is not sent and does
+// not break a stream.
+func TestArchiveSkipsNestedSubvolume(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		a, b := newFixture(t, disks[0], nil), newFixture(t, disks[1], nil)
 		root := a.mustCreate("r1", gib/8).Root
@@ -205,9 +205,9 @@ func TestLongPathToOlderNode(t *testing.T) {
 	})
 }
 
-// TestTreeRejectsWrongBaseAndTruncation checks that a file archive applies only to its real base,
-// regardless of names, and only when it is complete.
-func TestTreeRejectsWrongBaseAndTruncation(t *testing.T) {
+// TestArchiveRejectsWrongBaseAndTruncation checks that a file archive applies only to its real
+// base, regardless of names, and only when it is complete.
+func TestArchiveRejectsWrongBaseAndTruncation(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		a, b := newFixture(t, disks[0], nil), newFixture(t, disks[1], nil)
 		for _, f := range []*fixture{a, b} {
@@ -222,7 +222,7 @@ func TestTreeRejectsWrongBaseAndTruncation(t *testing.T) {
 		stream := sent.Bytes()
 		begin := bytes.Index(stream, []byte("cairn-tree"))
 		expectError(t, "Receive on another base", b.receiveStream("r1", "s2", "s1", bytes.NewReader(stream)), cairn.ErrPrecondition)
-		expectError(t, "Receive of a tree alone on another base", b.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[begin:])), cairn.ErrPrecondition)
+		expectError(t, "Receive of only the file archive on another base", b.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[begin:])), cairn.ErrPrecondition)
 		must(t, a.p.DeleteSnapshot(t.Context(), "r1", 1, "s2"))
 		for _, end := range []int{begin + 5, begin + 20, begin + 5_000, len(stream) - 2_000} {
 			if err := a.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[:end])); err == nil {
@@ -233,7 +233,7 @@ func TestTreeRejectsWrongBaseAndTruncation(t *testing.T) {
 			list, err := f.p.List(t.Context())
 			must(t, err)
 			if _, debris, err := f.Survey(list); err != nil || len(debris) > 0 || len(list[0].Snapshots) != 1 {
-				t.Errorf("left: %+v, %v, %v", list, debris, err)
+				t.Errorf("leftovers after rejected streams: %+v, %v, %v", list, debris, err)
 			}
 		}
 		must(t, a.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[begin:])))

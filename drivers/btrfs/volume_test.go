@@ -24,7 +24,7 @@ func TestCrashSweepOfVolumes(t *testing.T) {
 	})
 }
 
-func TestVolumeReadsChanges(t *testing.T) {
+func TestVolumeSendReadsOnlyChanges(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.ReadsChanges(t, newFixture(t, disks[0], nil).p) })
 }
 
@@ -48,9 +48,9 @@ func TestVolumeIsFullyWritable(t *testing.T) {
 	})
 }
 
-// TestVolumeSendsChanges checks that a stream contains only the changes, even after a client
-// discards blocks. A native stream would then send zeros up to the next data.
-func TestVolumeSendsChanges(t *testing.T) {
+// TestVolumeStreamContainsOnlyChanges checks that a stream contains only the changes, even after a
+// client discards blocks. A native stream would then send zeros up to the next data.
+func TestVolumeStreamContainsOnlyChanges(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		disk, err := os.OpenFile(f.createVolume("r1", gib).Root, os.O_RDWR, 0)
