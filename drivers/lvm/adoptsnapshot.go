@@ -13,7 +13,7 @@ import (
 // AdoptSnapshot adopts an unmanaged thin snapshot of the replica. It tags the snapshot, renames it
 // and then marks it ready.
 func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return mutate(ctx, p.store, id, "adopt snapshot "+name, func(o *op) error {
+	return runMutationNoResult(ctx, p.store, id, "adopt snapshot "+name, func(o *op) error {
 		if err := errors.Join(cairn.CheckName("snapshot", string(snap)), checkName("logical volume", name)); err != nil {
 			return err
 		}
@@ -69,13 +69,13 @@ func (o *op) findAdoptableSnapshot(f replicaVolumes, name string) (volume, error
 	case v.Pool != o.thin || v.Origin != f.head.Name:
 		return volume{}, fmt.Errorf("logical volume %s is not a thin snapshot of %s: %w", o.lvPath(name), o.lvPath(f.head.Name), cairn.ErrPrecondition)
 	}
-	return *v, checkIdle(*v)
+	return *v, checkVolumeNotInUse(*v)
 }
 
 // ReleaseSnapshot turns a snapshot into an unmanaged volume. It records the release in a tag,
 // renames the snapshot and then removes Cairn's tags.
 func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return mutate(ctx, p.store, id, "release snapshot "+string(snap), func(o *op) error {
+	return runMutationNoResult(ctx, p.store, id, "release snapshot "+string(snap), func(o *op) error {
 		if err := errors.Join(cairn.CheckName("snapshot", string(snap)), checkName("logical volume", name)); err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		v, err := f.findSnapshot(snap)

@@ -20,19 +20,19 @@ type op struct {
 	id  cairn.ReplicaID
 }
 
-// mutateWithResult runs f, which may modify the replica, under the replica's lock.
-func mutateWithResult[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runMutation runs f, which may modify the replica, under the replica's lock.
+func runMutation[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
-// mutate is like mutateWithResult for a function that returns only an error.
-func mutate(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := mutateWithResult(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runMutationNoResult is like runMutation for a function that returns only an error.
+func runMutationNoResult(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := runMutation(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// inspect runs the read-only function f. An empty ID stands for the pool itself.
-func inspect[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runQuery runs the read-only function f. An empty ID stands for the pool itself.
+func runQuery[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Inspect(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
@@ -58,7 +58,7 @@ func (o *op) runLVM(name string, args ...string) error {
 // leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
 // locks its metadata.
 func (o *op) runLVMWithoutRepair(name string, args ...string) error {
-	deviceArgs, err := o.disks.args(o)
+	deviceArgs, err := o.disks.devicesFlags(o)
 	if err != nil {
 		return err
 	}
@@ -69,8 +69,9 @@ func (o *op) runLVMWithoutRepair(name string, args ...string) error {
 	})
 }
 
-// withoutArchive keeps LVM from copying all metadata of the volume group to /etc/lvm/archive, which
-// it would do for every sync point. LVM accepts --config only once.
+// withoutArchive adds an option that keeps LVM from copying all metadata of the volume group to
+// /etc/lvm/archive, which it would do for every replication snapshot. LVM accepts --config only
+// once.
 func withoutArchive(args []string) []string {
 	const setting = "backup/archive=0"
 	at := slices.Index(args, "--config")

@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// checkClearSpec returns an error if the value of the clear extra spec is invalid or this pool
-// cannot honour it.
+// checkClearSpec returns an error if the extra spec that requests zeroing on deletion has an
+// invalid value, or if this pool cannot honour it.
 func (s *store) checkClearSpec(value string) error {
 	switch {
 	case value != cairn.ClearZero && value != "none":
@@ -39,7 +39,7 @@ func (o *op) zeroBeforeRemoval(v *volume) error {
 		return nil
 	}
 	if v.tags["state"] != stateClearing {
-		if err := checkIdle(*v); err != nil {
+		if err := checkVolumeNotInUse(*v); err != nil {
 			return err
 		}
 		if err := o.setTags(v, "state="+stateClearing, "at="); err != nil {
@@ -59,7 +59,7 @@ func (o *op) zeroBeforeRemoval(v *volume) error {
 			return err
 		}
 	}
-	if err := o.activateThick(*v); err != nil {
+	if err := o.activateThickVolume(*v); err != nil {
 		return err
 	}
 	return o.overwriteVolume(v, overwriteWithZeros)

@@ -96,7 +96,7 @@ func TestClearLeavesNoDataOnDisk(t *testing.T) {
 				}
 				err = deleteAll(openPool(func(_ string, do func() error) error {
 					if steps++; steps > last {
-						return errors.New("the process is dead")
+						return errors.New("simulated process crash")
 					}
 					return do()
 				}))
@@ -107,7 +107,7 @@ func TestClearLeavesNoDataOnDisk(t *testing.T) {
 				must(t, err)
 				left, err := diskContains(filepath.Join(dir, "disk"), secret)
 				if must(t, err); left != tt.left || len(all) > 0 {
-					t.Fatalf("interrupted after step %d: left on the disk: %t; volumes: %v", last, !tt.left, all)
+					t.Fatalf("interrupted after step %d: data remains on the disk: %t; volumes: %v", last, !tt.left, all)
 				}
 				done = done || tt.left
 			}
@@ -122,7 +122,7 @@ func TestUnsupportedClearIsRejected(t *testing.T) {
 	l.checkError("Create on a thin pool", err, cairn.ErrNotSupported, "shares blocks")
 	spec.Specs = map[string]string{cairn.SpecClear: "shred"}
 	_, err = l.p.Create(t.Context(), spec)
-	l.checkError("Create with another way to clear", err, cairn.ErrInvalid, "want zero or none")
+	l.checkError("Create with an unknown clear method", err, cairn.ErrInvalid, "want zero or none")
 }
 
 // diskContains reports whether the allocated ranges of a disk file contain text.

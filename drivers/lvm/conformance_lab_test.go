@@ -92,8 +92,8 @@ func TestLabConformance(t *testing.T) {
 	drivertest.Conformance(t, h)
 }
 
-// TestLabConformanceSweep runs every conformance clause. It takes minutes under emulation, so it
-// runs only in a full lab sweep.
+// TestLabConformanceSweep runs the whole conformance suite. It takes minutes under emulation, so it
+// runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabConformanceSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")

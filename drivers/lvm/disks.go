@@ -34,8 +34,9 @@ func (d *disks) invalidate() bool {
 	return len(d.configured) == 0
 }
 
-// args returns the --devices arguments for the volume group, discovering its disks if necessary.
-func (d *disks) args(o *op) ([]string, error) {
+// devicesFlags returns the --devices arguments for the volume group, discovering its disks if
+// necessary.
+func (d *disks) devicesFlags(o *op) ([]string, error) {
 	if len(d.configured) > 0 {
 		return devicesArgs(d.configured), nil
 	}
@@ -139,11 +140,11 @@ func isLocalDevice(device string) bool {
 		return isLocalNVMe(filepath.Dir(sysPath))
 	}
 	if uuid, err := os.ReadFile(filepath.Join(sysPath, "dm", "uuid")); err == nil && !isCryptOrMultipath(string(uuid)) {
-		return false // For example, a logical volume.
+		return false // The device is not a disk, but for example a logical volume.
 	}
 	below, err := os.ReadDir(filepath.Join(sysPath, "slaves"))
 	if err != nil || len(below) == 0 {
-		return false // For example, a loop device, an NBD client or a zvol.
+		return false // The device is virtual, such as a loop device, an NBD client or a zvol.
 	}
 	return !slices.ContainsFunc(below, func(e os.DirEntry) bool { return !isLocalDevice(filepath.Join(sysPath, "slaves", e.Name())) })
 }

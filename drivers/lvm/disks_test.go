@@ -75,21 +75,21 @@ func TestDiscoveryScansOnlyLocalDisks(t *testing.T) {
 	got, err := listLocalDisks(sys)
 	want := []string{"/dev/dm-1", "/dev/md0", "/dev/md0p1", "/dev/nvme0n1", "/dev/sda", "/dev/sda1", "/dev/vda"}
 	if err != nil || !slices.Equal(got, want) {
-		t.Errorf("own disks: %v, %v; want %v", got, err, want)
+		t.Errorf("local disks = %v, %v; want %v", got, err, want)
 	}
 
 	for group, want := range map[string][]string{"data": {"--devices", "/dev/md0", "--devices", "/dev/sda1"}, "guests": nil} {
 		runner := &fakePVS{}
 		o := &op{store: &store{group: group, runner: runner, disks: disks{sys: sys}}, ctx: t.Context()}
-		on, err := o.disks.args(o)
+		on, err := o.disks.devicesFlags(o)
 		if !slices.Equal(on, want) || errors.Is(err, cairn.ErrUnavailable) != (want == nil) {
 			t.Errorf("disks of %s: %v, %v; want %v", group, on, err, want)
 		}
-		if _, secondErr := o.disks.args(o); secondErr == nil && runner.calls != 1 {
-			t.Errorf("the disks of %s were looked for %d times", group, runner.calls)
+		if _, secondErr := o.disks.devicesFlags(o); secondErr == nil && runner.calls != 1 {
+			t.Errorf("the disks of %s were discovered %d times", group, runner.calls)
 		}
 		if !slices.Equal(runner.deviceArgs, devicesArgs(got)) {
-			t.Errorf("LVM was told to read %v; want %v", runner.deviceArgs, devicesArgs(got))
+			t.Errorf("--devices arguments = %v, want %v", runner.deviceArgs, devicesArgs(got))
 		}
 	}
 }

@@ -81,7 +81,8 @@ func (o *op) sendFiles(snap, base volume, label archive.Label, version int, w io
 		if err != nil {
 			return err
 		}
-		// Without a cairn.cut tag the time is 1970, so all files are read.
+		// If the base has no cairn.cut tag with its creation time, the time is 1970, so all files
+		// are read.
 		d.Base, d.Unchanged = top, archive.UnchangedSince(time.Unix(int64(createdAt), 0))
 	}
 	return d.Write(o.ctx, w, label, version)

@@ -128,7 +128,7 @@ func TestLVMErrorClassification(t *testing.T) {
 // the snapshot at a later time, and in the worst case the thin pool could accept no new volumes.
 // The driver must repair all of these.
 func TestRecoveryFromKilledLVCreate(t *testing.T) {
-	for name, at := range map[string]lvmsim.Moment{"before the cut": lvmsim.BeforeCut, "before LVM knows of it": lvmsim.BeforeValid} {
+	for name, at := range map[string]lvmsim.Moment{"before the kernel creates the snapshot": lvmsim.BeforeCut, "before LVM records the snapshot": lvmsim.BeforeValid} {
 		t.Run(name, func(t *testing.T) {
 			l := newFixture(t)
 			l.sim.KillNext(at)
@@ -195,10 +195,10 @@ func TestCommandsListTheirDevices(t *testing.T) {
 			continue
 		}
 		if c.Steady && !strings.Contains(c.String(), "--config backup/archive=0") {
-			t.Errorf("%s archives the metadata", c)
+			t.Errorf("%s does not disable metadata archiving", c)
 		}
 		if len(c.Args) < 2 || c.Args[0] != "--devices" || c.Args[1] != m.disk {
-			t.Errorf("%s does not begin with its disks", c)
+			t.Errorf("%s does not start with --devices", c)
 		}
 		if changes := c.Name != "lvs"; changes != c.Steady {
 			t.Errorf("%s: may be killed: %t", c, !c.Steady)
@@ -225,7 +225,7 @@ func TestSnapshotIsActiveOnlyWhileInUse(t *testing.T) {
 	checkExists := func(want bool, when string) {
 		t.Helper()
 		if _, err := os.Stat(device); (err == nil) != want {
-			t.Errorf("%s %s: %v; want it there: %t", filepath.Base(device), when, err, want)
+			t.Errorf("%s %s: %v; want it to exist: %t", filepath.Base(device), when, err, want)
 		}
 	}
 	checkExists(false, "after it was created")

@@ -218,7 +218,7 @@ func queryReport[T any](o *op, lister, columns, target string, missing func(T) i
 }
 
 func queryReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
-	deviceArgs, err := o.disks.args(o)
+	deviceArgs, err := o.disks.devicesFlags(o)
 	if err != nil {
 		return nil, 0, err
 	}

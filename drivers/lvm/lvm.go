@@ -78,7 +78,7 @@ type store struct {
 	devices      deviceUsers
 	writeTracker writeTracker
 	files        *shareMounts // nil in a pool of block volumes
-	hasThinDelta atomic.Bool  // The version of thin_delta has passed the check.
+	hasThinDelta atomic.Bool  // whether the version of thin_delta has passed checkThinDelta
 }
 
 var (

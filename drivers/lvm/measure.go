@@ -63,9 +63,9 @@ func (o *op) queryAllocatedBytes() (map[string]int64, error) {
 	return allocated, err
 }
 
-// volumeUsage returns the space that a volume uses. A thick volume uses its full size. For a share
-// the file system's figure counts, because the thin pool also includes blocks that the file system
-// has freed.
+// volumeUsage returns the space that a volume uses. A thick volume uses its full size. For a file
+// share it returns the usage that the file system reports, because the thin pool also counts blocks
+// that the file system has freed.
 func (o *op) volumeUsage(v volume, allocated map[string]int64) drivers.Amount {
 	amount := drivers.Amount{Bytes: drivers.Unknown, Exclusive: drivers.Unknown}
 	bytes, active := allocated[v.Name]

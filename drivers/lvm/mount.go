@@ -21,8 +21,9 @@ type shareMounts struct {
 	fsType fsType // file system of new shares
 	dir    string // parent directory of the mount points, which are named after the replica or snapshot
 
-	mu      sync.Mutex
-	grownTo map[string]number // by mount point: the volume size to which the file system was last extended
+	mu sync.Mutex
+	// grownTo maps each mount point to the volume size to which its file system was last extended.
+	grownTo map[string]number
 }
 
 // mountFlags keep the node from trusting device files and setuid bits that users write. They make
@@ -71,7 +72,8 @@ func (p *store) isExportable(v volume) bool {
 	return isMounted
 }
 
-// isMountUpToDate reports whether ensureMounted has nothing to do.
+// isMountUpToDate reports whether the share's mount already matches its tags and size, so that
+// ensureMounted would do nothing.
 func (p *store) isMountUpToDate(v volume) bool {
 	isMounted, writable := p.mountState(v)
 	if !isMounted || writable != (v.tags["sealed"] == "") {

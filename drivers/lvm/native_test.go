@@ -15,9 +15,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// runNative runs a program as root. It skips the test if the program is missing or the user is not
-// root.
-func runNative(t *testing.T, name string, args ...string) string {
+// runAsRootOrSkip runs a program as root. It skips the test if the program is missing or the user
+// is not root.
+func runAsRootOrSkip(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil || os.Geteuid() != 0 {
 		t.Skipf("needs root and %s", name)
@@ -37,8 +37,8 @@ func attachLoopDevice(t *testing.T, file, sectorSize string) string {
 	if _, err := os.Stat("/dev/loop-control"); err != nil {
 		t.Skip(err)
 	}
-	device := runNative(t, "losetup", "--find", "--show", "--sector-size", sectorSize, file)
-	t.Cleanup(func() { runNative(t, "losetup", "--detach", device) })
+	device := runAsRootOrSkip(t, "losetup", "--find", "--show", "--sector-size", sectorSize, file)
+	t.Cleanup(func() { runAsRootOrSkip(t, "losetup", "--detach", device) })
 	return device
 }
 
@@ -109,9 +109,9 @@ func TestNativeLargeSectors(t *testing.T) {
 				t.Skipf("the kernel has no %s", fileSystem)
 			}
 			file, mkfs, root := createSparseFile(t, 300<<20), lvm.MkfsCommand(fileSystem), t.TempDir()
-			runNative(t, mkfs[0], append(mkfs[1:], attachLoopDevice(t, file, "512"))...)
-			runNative(t, "mount", "-t", fileSystem, attachLoopDevice(t, file, "4096"), root)
-			runNative(t, "umount", root)
+			runAsRootOrSkip(t, mkfs[0], append(mkfs[1:], attachLoopDevice(t, file, "512"))...)
+			runAsRootOrSkip(t, "mount", "-t", fileSystem, attachLoopDevice(t, file, "4096"), root)
+			runAsRootOrSkip(t, "umount", root)
 		})
 	}
 }

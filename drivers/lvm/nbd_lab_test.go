@@ -65,7 +65,8 @@ func TestLabNBD(t *testing.T) {
 	})
 
 	d := &nbdClient{T: t, m: m, e: e, port: strconv.Itoa(port), pool: p}
-	const small, large = 10<<20 + 4096, 40 << 20 // LVM rounds small up to a whole extent.
+	// LVM rounds the smaller size up to a whole extent.
+	const small, large = 10<<20 + 4096, 40 << 20
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: small, Format: cairn.FormatBlock})
 	must(t, err)
 	d.attach(small)
@@ -99,7 +100,7 @@ func TestLabNBD(t *testing.T) {
 	config := storage{m}.poolConfig(nil)
 	config.Disks = nil
 	if _, err := lvm.Open(t.Context(), config); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "pool.lvm.disks") {
-		t.Errorf("Open without the disks: %v; want to be asked for them", err)
+		t.Errorf("Open without configured disks = %v, want an error that asks for them", err)
 	}
 
 	// Simulate an LVM command that was killed during a snapshot. Users of the volume hang until the

@@ -16,7 +16,7 @@ import (
 // base. A newly created replica has the snapshot's data. The data of an existing replica is
 // unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return mutate(ctx, p.store, spec.ID, "receive", func(o *op) error {
+	return runMutationNoResult(ctx, p.store, spec.ID, "receive", func(o *op) error {
 		if err := errors.Join(o.checkSpec(spec.CreateSpec), cairn.CheckName("snapshot", string(spec.Snapshot))); err != nil {
 			return err
 		}
@@ -37,7 +37,7 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 			return err
 		}
 		if stream.isContinuationOf(f.head) {
-			if err := o.admitEpoch(&f, spec.Epoch); err != nil {
+			if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 				return err
 			}
 			if err := o.finishFullReceive(f, stream); err != nil {
@@ -86,7 +86,7 @@ func (o *op) finishFullReceive(f replicaVolumes, stream *streamReader) error {
 // earlier attempt left, if any. The base is the zero value if the snapshot has already been
 // received.
 func (o *op) findReceiveBase(f *replicaVolumes, spec drivers.ReceiveSpec) (base, partial volume, err error) {
-	if err := o.admitEpoch(f, spec.Epoch); err != nil {
+	if err := o.acceptEpoch(f, spec.Epoch); err != nil {
 		return volume{}, volume{}, err
 	}
 	partial, err = f.findSnapshot(spec.Snapshot)
@@ -189,7 +189,8 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 			if err := o.runStep("flush", f.Sync); err != nil {
 				return err
 			}
-			return o.setTags(v, "at=") // After this point, a failure requires a new stream.
+			// Clear the resume offset: after this point, a failure requires a new stream.
+			return o.setTags(v, "at=")
 		case errors.Is(err, errInterrupted) && received > recorded:
 			return errors.Join(err, o.saveProgress(v, f, stream, received))
 		case err != nil:
@@ -257,7 +258,7 @@ func (o *op) removePartialReceive(f replicaVolumes) error {
 
 // Abandon removes the incomplete replica or snapshots that a stream left.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, p.store, id, "abandon", func(o *op) error {
+	return runMutationNoResult(ctx, p.store, id, "abandon", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -265,7 +266,7 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		return o.removePartialReceive(f)

@@ -55,7 +55,7 @@ func (o *op) recoverAfterRestart() error {
 	}
 	err = o.runLVM("lvchange", append([]string{"-a", "n"}, o.lvPaths(snapshots)...)...)
 	if errors.Is(err, cairn.ErrInUse) {
-		return nil // The kernel is still serving some of the snapshots.
+		return nil // Some of the snapshots are still in use, so leave them active.
 	}
 	return err
 }

@@ -16,7 +16,7 @@ import (
 // Stat returns the state of one replica. It activates a complete replica that is inactive, for
 // example after a reboot.
 func (p *store) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return inspect(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+	return runQuery(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -50,7 +50,7 @@ func (o *op) activateAndStat(f replicaVolumes) (drivers.Object, error) {
 // List returns all replicas, with one run of lvs. It activates nothing, so an inactive replica is
 // not ready until Stat has activated it.
 func (p *store) List(ctx context.Context) ([]drivers.Object, error) {
-	return inspect(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		all, err := o.listVolumes()
 		if err != nil {
 			return nil, err
@@ -118,7 +118,7 @@ func (s *store) checkSpec(spec drivers.CreateSpec) error {
 
 // Create creates an empty replica.
 func (p *store) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{}, func(pool volume) error {
 			if err := o.checkMinSize(spec.Size); err != nil {
 				return err
@@ -196,7 +196,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admitEpoch(&f, spec.Epoch); err != nil {
+		if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
 		if f.isReady() {
@@ -237,7 +237,7 @@ func (o *op) statIfMatches(f replicaVolumes, size int64, want provenance) (drive
 
 // Delete removes a volume that has no snapshots.
 func (p *store) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, p, id, "delete", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
 		all, err := o.listVolumes()
 		if err != nil {
 			return err
@@ -249,7 +249,7 @@ func (p *store) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		// Check for unmanaged snapshots, because lvremove deletes thick snapshots along with their
@@ -282,7 +282,7 @@ func (o *op) removeReplica(f replicaVolumes) error {
 
 // Resize extends a volume, also while it is in use.
 func (p *store) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return mutate(ctx, p, id, "resize", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
@@ -305,7 +305,7 @@ func (p *store) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, si
 // growVolume extends a logical volume to at least size, and records the size in its tag.
 func (o *op) growVolume(v *volume, size int64) error {
 	if o.isThick() {
-		return o.growThick(v, size)
+		return o.growThickVolume(v, size)
 	}
 	if to := v.roundToExtents(size); to > int64(v.Size) {
 		if err := o.runLVM("lvextend", "-L", formatBytes(to), o.lvPath(v.Name)); err != nil {

@@ -14,10 +14,10 @@ import (
 
 // Values of the tag cairn.state. A complete, managed volume has no such tag.
 const (
-	stateCreating  = "making"    // being created; safe to remove
-	stateAdopting  = "adopting"  // still the user's volume; never removed
-	stateReleasing = "releasing" // already the user's volume again
-	stateClearing  = "clearing"  // being zeroed before removal; safe to remove
+	stateCreating  = "making"    // the volume is being created and is safe to remove
+	stateAdopting  = "adopting"  // the volume still belongs to the user and is never removed
+	stateReleasing = "releasing" // the volume already belongs to the user again
+	stateClearing  = "clearing"  // the volume is being zeroed before removal and is safe to remove
 )
 
 // replicaVolumes holds the logical volumes that belong to one replica.
@@ -85,7 +85,7 @@ func (o *op) replicaFromListing(all listing) (replicaVolumes, error) {
 }
 
 // headRank ranks the volumes tagged with one replica's ID. The complete volume from the latest
-// revert ranks highest and becomes the head.
+// revert ranks highest and holds the replica's current data.
 func headRank(v volume) int {
 	if v.tags["state"] != "" {
 		return -1
@@ -97,7 +97,8 @@ func headRank(v volume) int {
 	return turn
 }
 
-// missingReplicaError returns the error for a replica whose ID no volume is tagged with.
+// missingReplicaError returns the error for the case that no volume is tagged with the replica's
+// ID.
 func (o *op) missingReplicaError(all listing, f replicaVolumes) error {
 	switch v := all.findVolume(string(o.id)); {
 	case v != nil:
@@ -136,7 +137,8 @@ func (v volume) logicalSize() (int64, error) {
 	case int64(v.Size) < size:
 		return 0, fmt.Errorf("logical volume %s has %d bytes instead of %d; was it reduced?: %w", v.Name, v.Size, size, cairn.ErrCorrupt)
 	case int64(v.Size) > v.roundToExtents(size) && !v.hasFileSystem:
-		// For a share the tag counts, because the file system may not have been extended yet.
+		// Only a block volume reports the larger size. A file share reports the size in its tag,
+		// because its file system may not have been extended yet.
 		return int64(v.Size), nil
 	}
 	return size, nil
@@ -158,8 +160,8 @@ func (f replicaVolumes) findSnapshot(snap cairn.SnapshotID) (volume, error) {
 	return f.snapshots[at], nil
 }
 
-// findReadyReplica finds the replica, checks that it is complete, and checks the epoch with
-// admitEpoch.
+// findReadyReplica finds the replica, checks that it is complete, and rejects a stale epoch with
+// acceptEpoch.
 func (o *op) findReadyReplica(epoch uint64) (replicaVolumes, error) {
 	f, err := o.findReplica()
 	if err != nil {
@@ -171,13 +173,13 @@ func (o *op) findReadyReplica(epoch uint64) (replicaVolumes, error) {
 	if _, err := f.head.logicalSize(); err != nil {
 		return replicaVolumes{}, err
 	}
-	err = o.admitEpoch(&f, epoch)
+	err = o.acceptEpoch(&f, epoch)
 	return f, err
 }
 
-// admitEpoch rejects an epoch below the replica's, and persists a higher one before any work is
+// acceptEpoch rejects an epoch below the replica's, and persists a higher one before any work is
 // done under it. It also finishes an interrupted revert.
-func (o *op) admitEpoch(f *replicaVolumes, epoch uint64) error {
+func (o *op) acceptEpoch(f *replicaVolumes, epoch uint64) error {
 	if epoch < f.epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.epoch, cairn.ErrStale)
 	}
@@ -188,8 +190,8 @@ func (o *op) admitEpoch(f *replicaVolumes, epoch uint64) error {
 	return o.cleanUpLeftovers(f)
 }
 
-// cleanUpLeftovers removes the volumes left by interrupted calls, and renames the head to the
-// replica ID.
+// cleanUpLeftovers removes the volumes left by interrupted calls, and renames the volume with the
+// current data to the replica ID.
 func (o *op) cleanUpLeftovers(f *replicaVolumes) error {
 	name := string(o.id)
 	for len(f.leftovers) > 0 {

@@ -32,9 +32,9 @@ func (o *op) dropUnavailableCapabilities(info drivers.Info) drivers.Info {
 	return info
 }
 
-// lacksSnapshotModule reports whether dm-snapshot is certainly not in the kernel. lvcreate -s asks
-// for it even for thin snapshots. sysfs also lists it when it is built in, because it has
-// parameters.
+// lacksSnapshotModule reports whether dm-snapshot is certainly not in the kernel. "lvcreate -s"
+// requires the module even for thin snapshots. sysfs lists the module even if it is built in,
+// because it has parameters.
 func (s *store) lacksSnapshotModule() bool {
 	_, err := os.Stat(filepath.Join(s.disks.sys, "module", "dm_snapshot"))
 	return errors.Is(err, fs.ErrNotExist)

@@ -49,14 +49,14 @@ func TestReceiveResumesInterruptedStream(t *testing.T) {
 		}
 		rest := stream(drivers.SendSpec{Snapshot: snap, Base: base, Resume: token})
 		if len(rest) > len(full)/2 {
-			t.Errorf("the rest of %d bytes has %d", len(full), len(rest))
+			t.Errorf("full stream has %d bytes, resumed stream %d", len(full), len(rest))
 		}
 		if other := stream(drivers.SendSpec{Snapshot: snap, Base: "s1", Resume: token}); len(other) < len(full)/2 {
-			t.Errorf("from another base only the rest was sent: %d bytes", len(other))
+			t.Errorf("stream with another base was resumed (%d bytes), want a complete one", len(other))
 		}
 		must(t, receive(snap, base, rest))
 		if token, _, err := l.p.Partial(t.Context(), "r2"); token != "" || err != nil {
-			t.Errorf("Partial when all is there: %q, %v", token, err)
+			t.Errorf("Partial() after a complete receive = %q, %v", token, err)
 		}
 		must(t, l.p.Revert(t.Context(), "r2", 1, snap))
 		copied, err := l.p.Stat(t.Context(), "r2")

@@ -113,7 +113,7 @@ func (o *op) sendSpan(s *streamWriter, f io.ReaderAt, part span) error {
 
 // SendSize estimates the size of a stream from the thin pool's metadata.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return inspect(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
+	return runQuery(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
 		snap, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
@@ -138,7 +138,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // for the device if it has a baseline, taken when the snapshot was created or when thin_delta last
 // ran. So an idle volume costs one run of thin_delta after a restart, and none after that.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return inspect(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
+	return runQuery(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err

@@ -75,7 +75,7 @@ var errNeedsMount = errors.New("is not mounted")
 // Stat returns the state of one replica. It mounts a complete replica that is not mounted, for
 // example after a reboot. It also finishes an interrupted seal or resize.
 func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	object, err := inspect(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
+	object, err := runQuery(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -88,7 +88,7 @@ func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, 
 	if !errors.Is(err, errNeedsMount) {
 		return object, err
 	}
-	return mutateWithResult(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -102,7 +102,7 @@ func (s *Shares) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	if _, err := s.Stat(ctx, id); err != nil {
 		return 0, err
 	}
-	return inspect(ctx, s.store, id, "usage", func(o *op) (int64, error) {
+	return runQuery(ctx, s.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
@@ -118,7 +118,7 @@ func (s *Shares) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 
 // Values of the tag cairn.sealed. A replica without the tag is writable.
 const (
-	// sealed means that nothing writes to the volume and its journal is empty, so it is consistent.
+	// sealed means that the volume is read-only and its journal is empty, so it is consistent.
 	sealed = "yes"
 	// sealing means that writes fail, but some files are still open. The journal may not be empty.
 	sealing = "open"
@@ -128,7 +128,7 @@ const (
 // flushes the file system and shuts it down. All writes then fail, and the file system is mounted
 // again once the files are closed.
 func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, s.store, id, "seal", func(o *op) error {
+	return runMutationNoResult(ctx, s.store, id, "seal", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -136,7 +136,7 @@ func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil || !f.isReady() {
+		if err := o.acceptEpoch(&f, epoch); err != nil || !f.isReady() {
 			return err
 		}
 		if err := o.ensureMounted(&f.head); err != nil || f.head.tags["sealed"] != "" {
@@ -160,7 +160,7 @@ func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 
 // Unseal mounts the file system for writing.
 func (s *Shares) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, s.store, id, "unseal", func(o *op) error {
+	return runMutationNoResult(ctx, s.store, id, "unseal", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -183,14 +183,14 @@ func (s *Shares) Survey(ctx context.Context, after string, limit int) ([]drivers
 	if err != nil {
 		return nil, false, err
 	}
-	_, err = inspect(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
+	_, err = runQuery(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
 		all, err := o.listVolumes()
 		for i := range found {
 			v := all.findVolume(found[i].Name)
 			if v == nil || found[i].Unfit != "" {
 				continue
 			}
-			// An inactive volume is not activated for this check.
+			// This check does not activate an inactive volume.
 			if _, _, err := detectFS(v.Path); errors.Is(err, errUnknownFS) {
 				found[i].Unfit = errUnknownFS.Error()
 			}

@@ -35,7 +35,7 @@ func newLabShareStorage(t *testing.T, kind string) shareStorage {
 	return shareStorage{storage{newLabMachineWithSize(t, 1300<<20, "1200m")}, kind, t.TempDir()}
 }
 
-// Open opens the pool and stats every replica, as the actors do when a node starts.
+// Open opens the pool and stats every replica, as a node does when it starts.
 func (s shareStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
 	cfg := s.poolConfig(step)
 	cfg.FileSystem, cfg.Mounts = s.kind, s.dir
@@ -173,8 +173,8 @@ func TestLabShares(t *testing.T) {
 	}
 }
 
-// TestLabSharesSweep runs every conformance clause. It takes many minutes under emulation, so it
-// runs only in a full lab sweep.
+// TestLabSharesSweep runs the whole conformance suite on file shares. It takes many minutes under
+// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabSharesSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
@@ -201,9 +201,9 @@ func (w mixedShareData) Fingerprint(root string) (string, error) {
 	return w.Tree.Fingerprint(root)
 }
 
-// TestLabExchangeReadsChanges checks that a large file that is unchanged since the base is not
-// read. Otherwise clients would wait too long when a share moves to another pool.
-func TestLabExchangeReadsChanges(t *testing.T) {
+// TestLabExchangeSkipsUnchangedFiles checks that a large file that is unchanged since the base is
+// not read. Otherwise clients would wait too long when a share moves to another pool.
+func TestLabExchangeSkipsUnchangedFiles(t *testing.T) {
 	s := newLabShareStorage(t, "xfs")
 	p, err := s.Open(t.Context(), nil)
 	must(t, err)
@@ -239,8 +239,8 @@ func bytesRead(t *testing.T) (n int64) {
 	return n
 }
 
-// TestLabExchange replicates shares to a dir pool and back.
-func TestLabExchange(t *testing.T) {
+// TestLabExchangeWithDirPool replicates shares to a dir pool and back.
+func TestLabExchangeWithDirPool(t *testing.T) {
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) {
 			other, err := dir.Open(t.Context(), dir.Config{Path: t.TempDir(), PoolID: "node-2/dir", Logger: slog.New(slog.DiscardHandler)})

@@ -43,7 +43,7 @@ func TestPoolFormatIsFixed(t *testing.T) {
 			}
 			_, err = open(test.second)
 			if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.wantText) {
-				t.Errorf("opened again: %v; want %v that says %s", err, test.want, test.wantText)
+				t.Errorf("second open = %v, want %v containing %s", err, test.want, test.wantText)
 			}
 		})
 	}

@@ -17,7 +17,7 @@ import (
 
 // CreateSnapshot takes a snapshot that contains all earlier writes.
 func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return mutateWithResult(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -88,7 +88,7 @@ func (o *op) snapshotTagArgs(snap cairn.SnapshotID, size int64, extraTags ...str
 // DeleteSnapshot removes one snapshot. Clones do not depend on it, because the thin pool counts the
 // references to each block.
 func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return mutate(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -99,7 +99,7 @@ func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		v, err := f.findSnapshot(snap)
@@ -120,14 +120,16 @@ func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		if f, err = o.findReplica(); err != nil {
 			return err
 		}
-		return o.cleanUpLeftovers(&f) // The snapshot may have been the last one of a retired volume.
+		// The snapshot may have been the last one of a volume that a revert replaced, which can now
+		// be removed.
+		return o.cleanUpLeftovers(&f)
 	})
 }
 
 // Revert creates a new volume from the snapshot. The new volume replaces the replica's volume as
 // soon as it is complete.
 func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return mutate(ctx, p, id, "revert", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -136,7 +138,7 @@ func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sn
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(o.unmountVolume(f.head), checkIdle(f.head)); err != nil {
+		if err := errors.Join(o.unmountVolume(f.head), checkVolumeNotInUse(f.head)); err != nil {
 			return err
 		}
 		turn, err := f.head.numericTag("turn")
@@ -169,9 +171,9 @@ func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sn
 	})
 }
 
-// checkIdle returns cairn.ErrInUse if the local machine or an exporter may be writing to the
-// volume.
-func checkIdle(v volume) error {
+// checkVolumeNotInUse returns cairn.ErrInUse if the local machine or an exporter may be writing to
+// the volume.
+func checkVolumeNotInUse(v volume) error {
 	mode := os.O_RDWR
 	if v.Permissions == "read-only" {
 		mode = os.O_RDONLY
@@ -206,7 +208,7 @@ func (o *op) cloneVolume(from volume, name string, spec drivers.CreateSpec, extr
 
 // Clone creates a replica from a snapshot. In a thin pool the two share their blocks.
 func (p *store) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{source: snap}, func(volume) error {
 			from, release, err := (&op{store: p, ctx: ctx, id: source}).pinSnapshot(snap)
 			if err != nil {
@@ -242,7 +244,7 @@ func (o *op) pinSnapshot(snap cairn.SnapshotID) (v volume, release func(), err e
 
 // OpenSnapshot activates a snapshot, and mounts it if it belongs to a file share.
 func (p *Pool) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return mutate(ctx, p.store, id, "open snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p.store, id, "open snapshot", func(o *op) error {
 		f, err := o.findReplica()
 		if err != nil {
 			return err
@@ -260,7 +262,7 @@ func (p *Pool) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.
 
 // CloseSnapshot unmounts and deactivates a snapshot, unless it is still in use.
 func (p *Pool) CloseSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return mutate(ctx, p.store, id, "close snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p.store, id, "close snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}

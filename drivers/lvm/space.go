@@ -13,8 +13,9 @@ import (
 const (
 	warnPercent = 80
 	fullPercent = 90
-	// warnMetadataPercent is lower, because in a pool with up to 16 MiB of metadata LVM creates no
-	// volumes or snapshots from 75%.
+	// warnMetadataPercent is the warning threshold for metadata usage. It is lower than
+	// warnPercent, because LVM creates no volumes or snapshots from 75% on in a pool with up to 16
+	// MiB of metadata.
 	warnMetadataPercent = 65
 )
 
@@ -28,7 +29,7 @@ const (
 // Info reports the capacity and usage of the thin pool. Metadata usage counts too, because writes
 // also fail when the metadata is full.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return inspect(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
+	return runQuery(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
 		pool, err := o.queryThinPool()
 		if err != nil {
 			return drivers.Info{}, err
@@ -103,7 +104,7 @@ func (o *op) checkFreeSpace() error {
 // Usage returns the space allocated to the volume in the thin pool, including blocks shared with
 // snapshots. LVM reports it with a precision of 0.01%.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return inspect(ctx, p.store, id, "usage", func(o *op) (int64, error) {
+	return runQuery(ctx, p.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err

@@ -77,11 +77,11 @@ func TestParseDelta(t *testing.T) {
 		want        []span
 		err         bool
 	}{
-		"what differs":  {report, false, []span{{0, k, true}, {3 * k, 6 * k, false}}, false},
-		"all there is":  {report, true, []span{{0, k, true}, {k, 18 * k, false}}, false},
-		"no report":     {"", false, nil, true},
-		"half a report": {report[:200], false, nil, true},
-		"no number":     {strings.Replace(report, `"3" length`, `"x" length`, 1), false, nil, true},
+		"changed ranges":    {report, false, []span{{0, k, true}, {3 * k, 6 * k, false}}, false},
+		"all mapped ranges": {report, true, []span{{0, k, true}, {k, 18 * k, false}}, false},
+		"no report":         {"", false, nil, true},
+		"truncated report":  {report[:200], false, nil, true},
+		"no number":         {strings.Replace(report, `"3" length`, `"x" length`, 1), false, nil, true},
 	} {
 		got, err := parseDelta(strings.NewReader(c.report), c.includeSame)
 		if !slices.Equal(got, c.want) || (err != nil) != c.err {

@@ -133,7 +133,7 @@ func (o *op) checkGroupTag(all *listing) error {
 // Info reports the capacity as the free space of the volume group plus the size of the pool's
 // volumes. Space used by other volumes does not count.
 func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
-	return inspect(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
+	return runQuery(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
 		all, err := o.listVolumes()
 		if err != nil {
 			return drivers.Info{}, err
@@ -155,7 +155,7 @@ func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 
 // Usage returns the size of the volume, because a thick volume is fully allocated.
 func (t *Thick) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return inspect(ctx, t.store, id, "usage", func(o *op) (int64, error) {
+	return runQuery(ctx, t.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		return int64(f.head.Size), err
 	})
@@ -163,7 +163,7 @@ func (t *Thick) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 
 // Create creates a volume and fills it with zeros, which takes as long as writing the whole volume.
 func (t *Thick) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return mutateWithResult(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{}, func(volume) error { return o.buildThickVolume(string(spec.ID), spec, nil) })
 	})
 }
@@ -198,7 +198,7 @@ func (o *op) allocateVolume(name string, size int64, tagArgs []string) (volume, 
 		return volume{}, err
 	}
 	if v := all.findVolume(name); v != nil {
-		return *v, o.activateThick(*v)
+		return *v, o.activateThickVolume(*v)
 	}
 	// Wipe signatures before udev probes the device, or udev would assemble an old RAID or read an
 	// old file system.
@@ -222,18 +222,18 @@ func (o *op) withExtentLock(f func() error) error {
 	return err
 }
 
-// activateThick activates a thick volume together with its snapshots.
-func (o *op) activateThick(v volume) error {
+// activateThickVolume activates a thick volume together with its snapshots.
+func (o *op) activateThickVolume(v volume) error {
 	if there, err := v.isActive(); there || err != nil {
 		return err
 	}
 	return o.runLVM("lvchange", "-a", "y", "-y", o.lvPath(v.Name))
 }
 
-// growThick extends a volume with zeroed extents. The zeros are written before the extents are
-// added. Otherwise a host could read old data of other users as the device grows, and a crash would
-// leave that data in the volume.
-func (o *op) growThick(v *volume, size int64) error {
+// growThickVolume extends a volume with zeroed extents. The zeros are written before the extents
+// are added. Otherwise a host could read old data of other users as the device grows, and a crash
+// would leave that data in the volume.
+func (o *op) growThickVolume(v *volume, size int64) error {
 	if to := v.roundToExtents(size); to > int64(v.Size) {
 		if err := o.addZeroedExtents(*v, to); err != nil {
 			return err
@@ -274,7 +274,7 @@ func (o *op) reactivateOrigins(all listing) {
 		if v.Pool != "" || v.tags["id"] == "" || v.tags["state"] != "" || !all.hasSnapshots(v) {
 			continue
 		}
-		if err := o.activateThick(v); err != nil {
+		if err := o.activateThickVolume(v); err != nil {
 			o.log.Warn("lvm: cannot activate a volume", "pool", o.poolID, "volume", v.Name, "error", err)
 		}
 	}
@@ -292,7 +292,7 @@ func (o *op) addZeroedExtents(v volume, to int64) error {
 	path := o.lvPath(v.Name)
 	hasSnapshots := all.hasSnapshots(v)
 	if hasSnapshots {
-		if err := checkIdle(v); err != nil {
+		if err := checkVolumeNotInUse(v); err != nil {
 			return fmt.Errorf("%s: %w", mustBeIdleMessage, err)
 		}
 	}

@@ -45,8 +45,8 @@ func newThickLabMachine(t *testing.T) (m machine, file string, createGroup func(
 	}
 }
 
-// TestLabThickSweep runs every conformance clause. It takes 15 minutes under emulation, so it runs
-// only in a full lab sweep.
+// TestLabThickSweep runs the whole conformance suite on thick volumes. It takes 15 minutes under
+// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabThickSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
@@ -75,7 +75,7 @@ func TestLabThickLifecycle(t *testing.T) {
 		used, err := os.Open(object.Root)
 		must(t, errors.Join(err, p.Resize(t.Context(), "r1", 1, 96<<20)))
 		if data, err := io.ReadAll(used); err != nil || len(data) != 96<<20 || bytes.Count(data, []byte{0}) != len(data) {
-			t.Errorf("a new volume that has grown while it was used shows %d bytes, %v; want 96 MiB of zeros", len(data), err)
+			t.Errorf("new volume extended while in use: read %d bytes, %v; want 96 MiB of zeros", len(data), err)
 		}
 		must(t, used.Close())
 		for _, snap := range []cairn.SnapshotID{"s1", "s2"} {
@@ -86,7 +86,7 @@ func TestLabThickLifecycle(t *testing.T) {
 		}
 		must(t, errors.Join(p.Revert(t.Context(), "r1", 1, "s1"), p.Resize(t.Context(), "r1", 1, 128<<20)))
 		if data, err := os.ReadFile(object.Root); err != nil || len(data) != 128<<20 || bytes.Count(data, []byte(secret)) != 1000 {
-			t.Errorf("after a revert and an extension the volume has %d bytes, %v, and not what its snapshot has", len(data), err)
+			t.Errorf("after a revert and a resize: read %d bytes, %v; want the snapshot's contents", len(data), err)
 		}
 		must(t, errors.Join(p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), p.DeleteSnapshot(t.Context(), "r1", 1, "s2"), p.Delete(t.Context(), "r1", 1)))
 		_, err = m.Run(t.Context(), tool.Cmd{Name: "blockdev", Args: []string{"--flushbufs", m.disk}})

@@ -40,7 +40,8 @@ func TestInvalidThickSnapshotIsRejected(t *testing.T) {
 	must(t, errors.Join(p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), p.Delete(t.Context(), "r1", 1), p.Delete(t.Context(), "r2", 1)))
 }
 
-// The old volume that a revert retained must never replace a head volume that was removed.
+// If a replica's current volume is removed by hand, the old volume that a revert retained must
+// never take its place.
 func TestManuallyRemovedThickVolume(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
@@ -80,7 +81,7 @@ func TestResizeFailsIfZeroedExtentsAreTaken(t *testing.T) {
 	l.checkError("Resize", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrNoSpace, "only 255 available")
 	object, err := p.Stat(t.Context(), "r1")
 	if must(t, err); object.Size != gib || !taken {
-		t.Errorf("the volume has %d bytes; want what it had", object.Size)
+		t.Errorf("volume size = %d, want it unchanged", object.Size)
 	}
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
 }
@@ -96,7 +97,7 @@ func TestThickCreateResumes(t *testing.T) {
 		p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(func(name string, do func() error) error {
 			if name == "write blocks" {
 				if written++; written > maxWrites {
-					return errors.New("the process is dead")
+					return errors.New("simulated process crash")
 				}
 			}
 			return do()
@@ -109,7 +110,7 @@ func TestThickCreateResumes(t *testing.T) {
 		t.Fatal("Create was not interrupted")
 	}
 	if must(t, create(100)); written != 8 { // 8 steps cover the last 2 GiB.
-		t.Errorf("%d parts are written after the first 5 GiB; want 8", written)
+		t.Errorf("%d steps wrote data after the first 5 GiB, want 8", written)
 	}
 }
 
@@ -130,12 +131,12 @@ func TestThinAndThickPoolsAreIndependent(t *testing.T) {
 	for name, pool := range map[string]drivers.Pool{"r1": l.p, "r2": p} {
 		all, err := pool.List(t.Context())
 		if err != nil || len(all) != 1 || string(all[0].ID) != name {
-			t.Errorf("a pool lists %+v, %v; want %s alone", all, err, name)
+			t.Errorf("List() = %+v, %v; want only %s", all, err, name)
 		}
 		found, _, err := pool.(drivers.Surveyor).Survey(t.Context(), "", 10)
 		for _, f := range found {
 			if f.Unfit == "" {
-				t.Errorf("the pool of %s would take %s", name, f.Name)
+				t.Errorf("the pool of %s reports %s as adoptable", name, f.Name)
 			}
 		}
 		must(t, err)

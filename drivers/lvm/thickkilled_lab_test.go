@@ -39,8 +39,8 @@ func (k *killingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 }
 
 // TestLabThickKilledSweep kills lvcreate after each suspend during a snapshot, which would make the
-// volume's users hang for ever. It takes two minutes under emulation, so it runs only in a full lab
-// sweep.
+// volume's users hang for ever. It takes two minutes under emulation, so it runs only with
+// CAIRN_SWEEP_EVERY=1.
 func TestLabThickKilledSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")

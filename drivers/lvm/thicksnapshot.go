@@ -28,7 +28,7 @@ func (o *op) takeThickSnapshot(f replicaVolumes, snap cairn.SnapshotID, size int
 
 // copySnapshotTo overwrites v with the contents of a thick snapshot.
 func (o *op) copySnapshotTo(v *volume, from volume) error {
-	if err := o.activateThick(from); err != nil {
+	if err := o.activateThickVolume(from); err != nil {
 		return err
 	}
 	f, err := os.Open(from.Path)
@@ -54,7 +54,7 @@ func (o *op) checkSnapshotValid(v volume) error {
 
 // OpenSnapshot activates a snapshot and checks that it is valid.
 func (t *Thick) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return mutate(ctx, t.store, id, "open snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, t.store, id, "open snapshot", func(o *op) error {
 		f, err := o.findReplica()
 		if err != nil {
 			return err
@@ -63,7 +63,7 @@ func (t *Thick) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn
 		if err != nil {
 			return err
 		}
-		if err := o.activateThick(v); err != nil {
+		if err := o.activateThickVolume(v); err != nil {
 			return err
 		}
 		return o.checkSnapshotValid(v)
