@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// lvchange simulates the command. Each run changes tags, activation or permission, or refreshes the
-// volumes.
+// lvchange simulates LVM's lvchange. Each run changes tags, activation or permission, or refreshes
+// the volumes.
 func (l *LVM) lvchange(run *call) error {
 	add, del, activity, permission := run.options["--addtag"], run.options["--deltag"], run.optionValue("-a"), run.optionValue("-p")
 	if err := checkTags(add); err != nil {
@@ -42,7 +42,7 @@ func (l *LVM) lvchange(run *call) error {
 			case v.skipActivation && len(run.options["-K"]) == 0:
 				return nil
 			case run.missing > 0 && !v.active:
-				return commandFailure(fmt.Sprintf("Refusing activation of partial LV %s/%s.  Use '--activationmode partial' to override.", l.group.Name, v.name))
+				return newCommandError(fmt.Sprintf("Refusing activation of partial LV %s/%s.  Use '--activationmode partial' to override.", l.group.Name, v.name))
 			}
 			return l.activate(v)
 		}
@@ -67,9 +67,9 @@ func (l *LVM) setReadOnly(run *call, v *volume, readOnly bool) error {
 	case v.isPool(), run.missing > 0:
 		return notSimulatedError("%s", run.cmd)
 	case v.readOnly == readOnly && readOnly:
-		return commandFailure(fmt.Sprintf("Logical volume \"%s/%s\" is already read only.", l.group.Name, v.name))
+		return newCommandError(fmt.Sprintf("Logical volume \"%s/%s\" is already read only.", l.group.Name, v.name))
 	case v.readOnly == readOnly:
-		return commandFailure(fmt.Sprintf("Logical volume %s/%s is already writable.", l.group.Name, v.name))
+		return newCommandError(fmt.Sprintf("Logical volume %s/%s is already writable.", l.group.Name, v.name))
 	}
 	v.readOnly = readOnly
 	if v.active {
@@ -96,7 +96,7 @@ func (l *LVM) lvextend(run *call) error {
 	v := l.findVolume(name)
 	switch {
 	case v == nil:
-		return commandFailure(fmt.Sprintf("Logical volume %s not found in volume group %s.", name, group))
+		return newCommandError(fmt.Sprintf("Logical volume %s not found in volume group %s.", name, group))
 	case v.isPool() || v.thick == nil && len(run.args) > 1 || v.thick != nil && v.thick.originSize > 0:
 		return notSimulatedError("%s", run.cmd)
 	}
@@ -106,9 +106,9 @@ func (l *LVM) lvextend(run *call) error {
 	}
 	switch {
 	case to == v.size:
-		return commandFailure(fmt.Sprintf("New size (%d extents) matches existing size (%d extents).", to/extent, to/extent))
+		return newCommandError(fmt.Sprintf("New size (%d extents) matches existing size (%d extents).", to/extent, to/extent))
 	case to < v.size:
-		return commandFailure(fmt.Sprintf("New size given (%d extents) not larger than existing size (%d extents)", to/extent, v.size/extent))
+		return newCommandError(fmt.Sprintf("New size given (%d extents) not larger than existing size (%d extents)", to/extent, v.size/extent))
 	}
 	var newExtents []int
 	if v.thick != nil {
@@ -149,7 +149,7 @@ func (l *LVM) lvrename(run *call) error {
 	v := l.findVolume(from)
 	switch {
 	case v == nil:
-		return commandFailure(fmt.Sprintf("Existing logical volume %q not found in volume group %q", from, group))
+		return newCommandError(fmt.Sprintf("Existing logical volume %q not found in volume group %q", from, group))
 	case l.findVolume(to) != nil:
 		return l.alreadyExistsError(to)
 	case v.isPool():

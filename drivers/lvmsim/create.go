@@ -21,7 +21,7 @@ func (l *LVM) lvcreate(run *call) error {
 	created := &volume{name: name, tags: slices.Clone(run.options["--addtag"]), readOnly: run.hasOptionValue("-p", "r"), skipActivation: run.hasOptionValue("-k", "y")}
 	created.updateTags(nil, nil)
 	if len(run.options["-L"]) > 0 {
-		return l.createThick(run, created)
+		return l.lvcreateThick(run, created)
 	}
 	prepare := l.prepareThinVolume
 	if len(run.options["-s"]) > 0 {
@@ -67,7 +67,7 @@ func (l *LVM) addThinVolume(run *call, created *volume) error {
 	l.thin.transaction++
 	if l.faults.kill != Whole {
 		created.killedAt, l.faults.kill = l.faults.kill, Whole
-		return killCreate(run.cmd, created)
+		return simulateKilledCreate(run.cmd, created)
 	}
 	if created.skipActivation {
 		return nil
@@ -88,7 +88,7 @@ func (l *LVM) checkPoolSpace(pool string) error {
 	if err != nil || len(why) == 0 {
 		return err
 	}
-	return commandFailure(append(why, "Cannot create new thin volume, free space in thin pool "+pool+" reached threshold.")...)
+	return newCommandError(append(why, "Cannot create new thin volume, free space in thin pool "+pool+" reached threshold.")...)
 }
 
 // prepareThinVolume validates the arguments for an empty thin volume and sets its size.
@@ -105,9 +105,9 @@ func (l *LVM) prepareThinVolume(run *call, created *volume) error {
 	}
 	switch pool := l.findVolume(run.optionValue("--thinpool")); {
 	case pool == nil:
-		return commandFailure(fmt.Sprintf("Pool %s not found in Volume group %s.", run.optionValue("--thinpool"), l.group.Name))
+		return newCommandError(fmt.Sprintf("Pool %s not found in Volume group %s.", run.optionValue("--thinpool"), l.group.Name))
 	case !pool.isPool():
-		return commandFailure(fmt.Sprintf("Logical volume %s/%s is not a thin pool.", l.group.Name, pool.name))
+		return newCommandError(fmt.Sprintf("Logical volume %s/%s is not a thin pool.", l.group.Name, pool.name))
 	}
 	if created.size = roundToExtents(size); created.size > size {
 		run.printLine("Rounding up size to full physical extent %s", formatSize(created.size))
@@ -124,7 +124,7 @@ func (l *LVM) prepareThinSnapshot(run *call, created *volume) error {
 	origin := l.findVolume(name)
 	switch {
 	case origin == nil:
-		return commandFailure(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
+		return newCommandError(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
 	case origin.isPool() || run.optionValue("-V")+run.optionValue("--thinpool")+run.optionValue("-W") != "":
 		return notSimulatedError("%s", run.cmd)
 	}
@@ -133,7 +133,7 @@ func (l *LVM) prepareThinSnapshot(run *call, created *volume) error {
 }
 
 func (l *LVM) alreadyExistsError(name string) error {
-	return commandFailure(fmt.Sprintf("Logical Volume %q already exists in volume group %q", name, l.group.Name))
+	return newCommandError(fmt.Sprintf("Logical Volume %q already exists in volume group %q", name, l.group.Name))
 }
 
 // Prefixes and substrings that LVM forbids in the names of logical volumes.
@@ -146,16 +146,16 @@ func checkName(name string) error {
 	const help = "Run `lvcreate --help' for more information."
 	for _, reserved := range reservedPrefixes {
 		if strings.HasPrefix(name, reserved) {
-			return usageFailure(fmt.Sprintf("Names starting %q are reserved. Please choose a different LV name.", reserved), help)
+			return newUsageError(fmt.Sprintf("Names starting %q are reserved. Please choose a different LV name.", reserved), help)
 		}
 	}
 	for _, reserved := range reservedParts {
 		if strings.Contains(name, reserved) {
-			return usageFailure(fmt.Sprintf("Names including %q are reserved. Please choose a different LV name.", reserved), help)
+			return newUsageError(fmt.Sprintf("Names including %q are reserved. Please choose a different LV name.", reserved), help)
 		}
 	}
 	if strings.HasPrefix(name, "-") || strings.Contains(name, " ") {
-		return usageFailure(fmt.Sprintf("Logical volume name %q is invalid.", name), help)
+		return newUsageError(fmt.Sprintf("Logical volume name %q is invalid.", name), help)
 	}
 	if strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_+.-") != "" || strings.Trim(name, ".") == "" || len(name) > 100 {
 		return notSimulatedError("the name %q", name)

@@ -24,7 +24,8 @@ func (m *replayMachine) runLVM(ctx context.Context, line string) error {
 
 const createR1 = "lvcreate -y -W n -V 4194304b --thinpool pool -n r1 vg"
 
-// A driver trusts whatever LVM reports, so a simulator that invents output is worse than none.
+// A driver trusts all LVM output, so the simulator must reject unrecorded commands instead of
+// inventing output.
 func TestUnrecordedCommandsAreRejected(t *testing.T) {
 	m := newMachine(t)
 	for _, line := range []string{
@@ -65,7 +66,7 @@ func TestInjectedFaults(t *testing.T) {
 	m.FailNext("Something new.")
 	var exit *tool.ExitError
 	if err := m.runLVM(t.Context(), createR1); !errors.As(err, &exit) || exit.Code != 5 || string(exit.Stderr) != "  Something new.\n" {
-		t.Errorf("a command that was to fail: %v", err)
+		t.Errorf("command after FailNext = %v, want the injected failure", err)
 	}
 	putBack := m.Pull(disks[1])
 	if err := m.runLVM(t.Context(), createR1); err == nil || !strings.Contains(err.Error(), "while PVs are missing") {

@@ -26,7 +26,7 @@ func (l *LVM) openGroup(run *call, name string) error {
 		}
 	}
 	if name != l.group.Name || len(missing) == len(l.group.Disks) {
-		return commandFailure(fmt.Sprintf("Volume group %q not found", name), "Cannot process volume group "+name)
+		return newCommandError(fmt.Sprintf("Volume group %q not found", name), "Cannot process volume group "+name)
 	}
 	if err := l.checkNotSuspended(run); err != nil {
 		return err
@@ -54,7 +54,7 @@ func (l *LVM) openCompleteGroup(run *call, name string) error {
 	if err := l.openGroup(run, name); err != nil || run.missing == 0 {
 		return err
 	}
-	return commandFailure("Cannot change VG "+name+" while PVs are missing.", "See vgreduce --removemissing and vgextend --restoremissing.", "Cannot process volume group "+name)
+	return newCommandError("Cannot change VG "+name+" while PVs are missing.", "See vgreduce --removemissing and vgextend --restoremissing.", "Cannot process volume group "+name)
 }
 
 // vgchange simulates vgchange, for tag changes only.

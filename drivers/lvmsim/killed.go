@@ -34,9 +34,9 @@ func (l *LVM) KillNext(at Moment) {
 	l.faults.kill = at
 }
 
-// killCreate leaves the new volume's origin suspended, and returns the error of a command killed by
-// SIGKILL.
-func killCreate(c tool.Cmd, created *volume) error {
+// simulateKilledCreate leaves the new volume's origin suspended, and returns the error of a command
+// killed by SIGKILL.
+func simulateKilledCreate(c tool.Cmd, created *volume) error {
 	if created.origin != nil {
 		created.origin.suspended = true
 	}
@@ -84,7 +84,7 @@ func (l *LVM) applyPendingChanges(why ...string) error {
 			}
 			v.file, v.killedAt = file, Whole
 		case v.killedAt == BeforeValid:
-			return commandFailure(append([]string{
+			return newCommandError(append([]string{
 				"device-mapper: message ioctl on  (253:0) failed: File exists",
 				fmt.Sprintf("Failed to process message \"create_snap %d %d\".", v.thinID, v.origin.thinID),
 				fmt.Sprintf("Thin pool %s (253:0) already contain thin device with device_id %d.", l.poolDMName("-tpool"), v.thinID),

@@ -71,7 +71,7 @@ func (l *LVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 		err = l.waitWhileHanging(ctx, c)
 	}
 	if err == nil {
-		err = l.execute(run)
+		err = l.executeCommand(run)
 	}
 	var rejection *failure
 	if errors.As(err, &rejection) {
@@ -107,8 +107,8 @@ func contextError(c tool.Cmd, what string, err, canceled error) error {
 	return fmt.Errorf("%s: %s: %w: %w", c, what, canceled, err)
 }
 
-// execute runs a command under the simulator's lock.
-func (l *LVM) execute(run *call) error {
+// executeCommand runs a command under the simulator's lock.
+func (l *LVM) executeCommand(run *call) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if text, ok := l.faults.popFailure(); ok {
@@ -129,7 +129,7 @@ type call struct {
 	stdout       bytes.Buffer
 	stderr       bytes.Buffer
 	presentDisks []string // disks of the volume group that the command may read
-	missing      int      // number of the group's other disks
+	missing      int      // number of the volume group's disks that the command cannot read
 }
 
 // isLVMCommand reports whether the command belongs to LVM itself, unlike dmsetup and thin_delta.
@@ -164,13 +164,13 @@ type failure struct {
 
 func (f *failure) Error() string { return strings.TrimSpace(f.text) }
 
-// commandFailure returns LVM's failure, with exit status 5, for a command that it cannot carry out.
-func commandFailure(lines ...string) error {
+// newCommandError returns LVM's error, with exit status 5, for a command that it cannot carry out.
+func newCommandError(lines ...string) error {
 	return &failure{text: "  " + strings.Join(lines, "\n  ") + "\n", code: 5}
 }
 
-// usageFailure returns LVM's failure, with exit status 3, for invalid arguments.
-func usageFailure(lines ...string) error {
+// newUsageError returns LVM's error, with exit status 3, for invalid arguments.
+func newUsageError(lines ...string) error {
 	return &failure{text: "  " + strings.Join(lines, "\n  ") + "\n", code: 3}
 }
 

@@ -86,10 +86,10 @@ func (l *LVM) allocateExtents(size int64, among []int) ([]int, error) {
 		free = slices.DeleteFunc(free, func(at int) bool { return !slices.Contains(among, at) })
 	}
 	if len(free) < n && len(among) > 0 {
-		return nil, commandFailure(fmt.Sprintf("Insufficient free space: %d extents needed, but only %d available", n, len(free)))
+		return nil, newCommandError(fmt.Sprintf("Insufficient free space: %d extents needed, but only %d available", n, len(free)))
 	}
 	if len(free) < n {
-		return nil, commandFailure(fmt.Sprintf("Volume group %q has insufficient free space (%d extents): %d required.", l.group.Name, len(free), n))
+		return nil, newCommandError(fmt.Sprintf("Volume group %q has insufficient free space (%d extents): %d required.", l.group.Name, len(free), n))
 	}
 	return free[:n], nil
 }
@@ -144,8 +144,8 @@ func copyExtent(from, to *os.File, begin, end int64) error {
 	return nil
 }
 
-// createThick simulates lvcreate for a thick volume or snapshot.
-func (l *LVM) createThick(run *call, created *volume) error {
+// lvcreateThick simulates lvcreate for a thick volume or snapshot.
+func (l *LVM) lvcreateThick(run *call, created *volume) error {
 	size, err := parseSize("--size", run.optionValue("-L"))
 	if err != nil {
 		return err
@@ -161,7 +161,7 @@ func (l *LVM) createThick(run *call, created *volume) error {
 	origin := l.findVolume(name)
 	switch {
 	case origin == nil:
-		return commandFailure(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
+		return newCommandError(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
 	case origin.thick == nil || origin.thick.originSize > 0:
 		return notSimulatedError("%s", run.cmd)
 	}
@@ -253,7 +253,7 @@ func (l *LVM) thickSnapshotsOf(v *volume) []*volume {
 // any, otherwise preferably those after its last extent.
 func (l *LVM) extentsForGrowth(v *volume, to int64, among []string) ([]int, error) {
 	if snapshots := l.thickSnapshotsOf(v); len(snapshots) > 0 && v.active {
-		return nil, commandFailure("Snapshot origin volumes can be resized only while inactive: try lvchange -an.")
+		return nil, newCommandError("Snapshot origin volumes can be resized only while inactive: try lvchange -an.")
 	}
 	var wanted []int
 	for _, part := range among {
@@ -328,7 +328,7 @@ func (l *LVM) splitSnapshot(run *call) error {
 			return notSimulatedError("%s", run.cmd)
 		}
 		if use, err := v.currentUse(); err != nil || use != Idle {
-			return errors.Join(err, commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use)))
+			return errors.Join(err, newCommandError(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use)))
 		}
 		v.thick.originSize, v.origin = 0, nil
 		run.printLine("Logical Volume %s/%s split from its origin.", l.group.Name, v.name)
@@ -353,10 +353,10 @@ func (l *LVM) setThickActive(run *call, v *volume, active bool) error {
 			return err
 		case use == Idle || active:
 		case one != v:
-			return commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, one.name, use),
+			return newCommandError(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, one.name, use),
 				fmt.Sprintf("LV %s/%s has open 1 snapshot(s), not deactivating.", l.group.Name, v.name))
 		default:
-			return commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
+			return newCommandError(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
 		}
 	}
 	for _, one := range all {

@@ -15,18 +15,20 @@ import (
 
 // volume is a logical volume, or the thin pool itself.
 type volume struct {
-	name           string
-	size           int64 // size in bytes
-	tags           []string
-	thinID         int     // thin device ID; 0 if the volume is not in the thin pool
-	origin         *volume // origin of a snapshot; nil once the origin is removed
-	family         int     // inherited from the origin; only volumes of one family share blocks
+	name   string
+	size   int64 // size in bytes
+	tags   []string
+	thinID int     // thin device ID; 0 if the volume is not in the thin pool
+	origin *volume // origin of a snapshot; nil once the origin is removed
+	// family is inherited from the snapshot's origin. Only volumes with the same value share
+	// blocks.
+	family         int
 	readOnly       bool
 	skipActivation bool   // Activation requires -K.
 	active         bool   // The volume's device exists.
 	file           string // path of the backing file
-	busy           Use    // set by Occupy
-	killedAt       Moment // point at which its lvcreate was killed, or Whole
+	busy           Use    // simulated use of the device, set by Occupy
+	killedAt       Moment // point at which the volume's lvcreate was killed; Whole if it completed
 	suspended      bool   // The device would block all I/O.
 	thick          *thick // nil for thin volumes and for the thin pool
 }
@@ -100,7 +102,7 @@ func parseSize(option, size string) (int64, error) {
 	case err != nil || !strings.HasSuffix(size, "b") || n <= 0:
 		return 0, notSimulatedError("%s %s", option, size)
 	case n%512 != 0:
-		return 0, usageFailure(fmt.Sprintf("Size is not a multiple of 512. Try using %d or %d.", n/512*512, n/512*512+512),
+		return 0, newUsageError(fmt.Sprintf("Size is not a multiple of 512. Try using %d or %d.", n/512*512, n/512*512+512),
 			fmt.Sprintf("Invalid argument for %s: %s", option, size), "Error during parsing of command line.")
 	}
 	return n, nil
@@ -110,7 +112,7 @@ func parseSize(option, size string) (int64, error) {
 func checkTags(tags []string) error {
 	for _, tag := range tags {
 		if strings.Trim(tag, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_+.-/=!:&#") != "" {
-			return usageFailure("Invalid argument for --addtag: "+tag, "Error during parsing of command line.")
+			return newUsageError("Invalid argument for --addtag: "+tag, "Error during parsing of command line.")
 		}
 	}
 	return nil
@@ -119,7 +121,7 @@ func checkTags(tags []string) error {
 // activate creates a volume's device.
 func (l *LVM) activate(v *volume) error {
 	if v.killedAt == BeforeCut {
-		return commandFailure("device-mapper: reload ioctl on  (253:0) failed: No data available")
+		return newCommandError("device-mapper: reload ioctl on  (253:0) failed: No data available")
 	}
 	mode := os.FileMode(0o644)
 	if v.readOnly {
@@ -143,7 +145,7 @@ func (l *LVM) deactivate(v *volume) error {
 		return err
 	}
 	if use != Idle {
-		return commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
+		return newCommandError(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
 	}
 	v.active = false
 	return os.Remove(l.devicePath(v.name))
