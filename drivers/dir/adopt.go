@@ -18,7 +18,7 @@ import (
 // the directory into it with one rename. Before that rename the directory's data is unchanged, and
 // after it the replica is ready.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
@@ -38,20 +38,20 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 		if err != nil || object.Ready {
 			return object, err
 		}
-		if err := o.moveDataIn(want, name); err != nil {
-			return drivers.Object{}, o.rollBack(err, func() error { return o.removeReplica(replicaState{marker: want, isPlaced: true}) })
+		if err := o.moveDataIntoReplica(want, name); err != nil {
+			return drivers.Object{}, o.rollBack(err, func() error { return o.removeReplica(replicaState{marker: want, isCommitted: true}) })
 		}
 		want.State = stateReady
 		if err := o.writeMarker(o.replicaDir(o.id), want); err != nil {
 			return drivers.Object{}, err
 		}
-		return o.replicaToObject(replicaState{marker: want, isPlaced: true, hasData: true})
+		return o.replicaToObject(replicaState{marker: want, isCommitted: true, hasData: true})
 	})
 }
 
-// moveDataIn applies the replica's quota project and limit to the named directory, and then renames
-// it to be the replica's data directory.
-func (o *op) moveDataIn(m marker, name string) error {
+// moveDataIntoReplica applies the replica's quota project and limit to the named directory, and
+// then renames it to be the replica's data directory.
+func (o *op) moveDataIntoReplica(m marker, name string) error {
 	from := filepath.Join(o.path, name)
 	if m.Project != 0 {
 		if err := o.setTreeProject(from, 0, m.Project); err != nil {
@@ -91,7 +91,7 @@ func (o *op) checkAdoptable(name string, size int64) error {
 // Release is the reverse of Adopt. It records the release in the marker file, moves the data out
 // with one rename, and removes the rest of the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return mutate(ctx, p, id, "release", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		if err := f.checkNotDamaged(o.replicaDir(id)); err != nil {
@@ -110,7 +110,7 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		}
 		switch {
 		case f.isReady():
-			err = o.moveDataOut(&f, name)
+			err = o.moveDataOutOfReplica(&f, name)
 		case f.isDataOutside(name):
 			err = o.checkReleased(name)
 		default:
@@ -137,7 +137,7 @@ func (f replicaState) isDataOutside(name string) bool {
 	return f.State == ""
 }
 
-func (o *op) moveDataOut(f *replicaState, name string) error {
+func (o *op) moveDataOutOfReplica(f *replicaState, name string) error {
 	if err := o.checkNoSnapshots(); err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (o *op) checkReleased(name string) error {
 
 // Survey lists the unmanaged directories, which have no marker file.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	found, err = inspect(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
+	found, err = runQuery(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
 			return (&op{Pool: p, ctx: ctx}).apparentSize(dir)
 		})

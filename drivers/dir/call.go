@@ -32,30 +32,30 @@ func (o *op) runStep(name string, change func() error) error {
 	return err
 }
 
-// mutateWithResult runs f, which may modify the replica, under the replica's lock.
-func mutateWithResult[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runMutation runs f, which may modify the replica, under the replica's lock.
+func runMutation[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) {
 		defer p.reserve.refill()
 		return f(&op{Pool: p, ctx: ctx, id: id})
 	})
 }
 
-// mutate is like mutateWithResult for a function that returns only an error.
-func mutate(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := mutateWithResult(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runMutationNoResult is like runMutation for a function that returns only an error.
+func runMutationNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := runMutation(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// inspect runs the read-only function f without taking a lock. An empty ID stands for the pool
+// runQuery runs the read-only function f without taking a lock. An empty ID stands for the pool
 // itself.
-func inspect[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.RunUnlocked(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
 // rollBack calls remove to clean up after the failure err; see calls.Undo.
 func (o *op) rollBack(err error, remove func() error) error { return calls.Undo(o.ctx, err, remove) }
 
-// mkdir creates a directory as a step. An existing directory is not an error.
+// mkdir creates a directory through runStep. An existing directory is not an error.
 func (o *op) mkdir(name, path string) error {
 	err := o.runStep(name, func() error { return os.Mkdir(path, 0o700) })
 	if errors.Is(err, os.ErrExist) {
@@ -64,7 +64,7 @@ func (o *op) mkdir(name, path string) error {
 	return err
 }
 
-// rename runs pooldir.Rename as a step.
+// rename runs pooldir.Rename through runStep.
 func (o *op) rename(name, from, to string) error {
 	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
 }

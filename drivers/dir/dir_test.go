@@ -136,7 +136,7 @@ func TestOpenClearsStagingDirs(t *testing.T) {
 	defer p.Close()
 	left, err := os.ReadDir(object.Staging)
 	if err != nil || len(left) > 0 {
-		t.Errorf("left of uploads: %v, %v", left, err)
+		t.Errorf("remaining uploads = %v, %v; want none", left, err)
 	}
 	for _, name := range []string{filepath.Join(object.Root, "kept"), foreign} {
 		if _, err := os.Stat(name); err != nil {
@@ -168,7 +168,7 @@ func TestReceiveCleansUpInterruptedRevert(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "pool")
 		p, err := dir.Open(t.Context(), dir.Config{Path: path, PoolID: poolID, Step: func(_ string, do func() error) error {
 			if left.Add(-1) < 0 {
-				return errors.New("the process is dead")
+				return errors.New("simulated process crash")
 			}
 			return do()
 		}})
@@ -184,7 +184,7 @@ func TestReceiveCleansUpInterruptedRevert(t *testing.T) {
 		must(t, p.Receive(t.Context(), next, bytes.NewReader(second)))
 		must(t, p.Close())
 		if left, err := os.ReadDir(filepath.Join(path, "r2", "revert")); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("dead after %d steps: a copy with %v is left (%v)", steps, left, err)
+			t.Errorf("crash after %d steps: the revert directory still contains %v (%v)", steps, left, err)
 		}
 	}
 }
@@ -257,7 +257,7 @@ func TestLostDataIsCorrupt(t *testing.T) {
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib})
 	checkErrorIs(t, "Create", err, cairn.ErrCorrupt)
 	checkErrorIs(t, "Release", p.Release(t.Context(), "r1", 1, "out"), cairn.ErrCorrupt)
-	// Stat cannot list its snapshots, so Delete removes them too.
+	// Stat cannot list the snapshots of a damaged replica, so Delete removes them too.
 	must(t, p.Delete(t.Context(), "r1", 1))
 	_, err = p.Stat(t.Context(), "r1")
 	checkErrorIs(t, "Stat after Delete", err, cairn.ErrNotFound)
@@ -324,7 +324,7 @@ func TestCancelledCallHoldsReplicaLock(t *testing.T) {
 	_, err := p.Create(short, spec)
 	checkErrorIs(t, "Create while the first one hangs", err, cairn.ErrTimeout)
 	if now := steps.Load(); now != before {
-		t.Errorf("the second call took %d steps beside the first one", now-before)
+		t.Errorf("the second call ran %d steps while the first one was still running", now-before)
 	}
 	close(resume)
 	createReplica(t, p, "r1")
@@ -337,7 +337,7 @@ func TestManualCopyOfReplicaIsIgnored(t *testing.T) {
 	must(t, os.CopyFS(filepath.Join(path, "backup"), os.DirFS(filepath.Join(path, "r1"))))
 	list, err := p.List(t.Context())
 	if err != nil || len(list) != 1 || list[0].ID != "r1" {
-		t.Errorf("List: %+v, %v; want r1 alone", list, err)
+		t.Errorf("List() = %+v, %v; want only r1", list, err)
 	}
 	_, err = p.Adopt(t.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}, "backup")
 	checkErrorIs(t, "Adopt", err, cairn.ErrExists)

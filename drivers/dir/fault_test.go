@@ -84,7 +84,7 @@ func runWithNoSpaceAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
 // fullDisk provides a Step that fails once with ENOSPC.
 type fullDisk struct {
 	mu   sync.Mutex
-	left int // steps up to and including the one that fails; 0 means never
+	left int // number of steps up to and including the one that fails; 0 if none fails
 	hit  bool
 }
 

@@ -42,7 +42,7 @@ func stableVersionFunc(by time.Time) func(*tree.Node) (fileVersion, bool) {
 type index struct {
 	snap       cairn.SnapshotID
 	files      map[string]fileVersion
-	isComplete bool // No file was omitted for being written just before the snapshot.
+	isComplete bool // false if files were omitted because they were written just before the snapshot
 }
 
 // lookUpVersion returns the recorded version of a file, and whether the index has it.

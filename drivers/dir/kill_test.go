@@ -66,9 +66,9 @@ func testKillsWithSeed(t *testing.T, seed uint64) {
 	t.Logf("%d actions, %d kills, %d replicas in the end", numActions, kills, len(got.Objects))
 }
 
-// runAndKillChild starts a child at action next. Once the child has reported the given number of
-// actions, runAndKillChild waits for the delay after and kills it. It returns the number of actions
-// that the child completed.
+// runAndKillChild starts a child process at the action with index next. Once the child has reported
+// the given number of actions, runAndKillChild kills it after the given delay. It returns the
+// number of actions that the child completed.
 func runAndKillChild(t *testing.T, path string, seed uint64, next, actions int, after time.Duration) (completed int, err error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -57,12 +57,13 @@ func listDuringMove(t *testing.T, p *dir.Pool, path string, move func() error) e
 		objects, err := p.List(t.Context())
 		ended <- listing{objects, err}
 	}()
-	// This returns once List has opened the marker file to check which replica it belongs to.
+	// This open blocks until List opens the marker file to check which replica it belongs to.
 	firstOpen, err := os.OpenFile(mark, os.O_WRONLY, 0)
 	must(t, err)
 	must(t, os.Rename(mark+".second", mark))
 	writeAndClose(t, firstOpen, content)
-	replica, err := os.OpenFile(mark, os.O_WRONLY, 0) // This returns once List has opened it again to read the replica.
+	// This open blocks until List opens the marker file again to read the replica.
+	replica, err := os.OpenFile(mark, os.O_WRONLY, 0)
 	must(t, err)
 	moved := move()
 	kept := filepath.Join(path, ".cairn-work/r1/.cairn-replica")

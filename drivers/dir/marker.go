@@ -9,8 +9,8 @@ import (
 )
 
 // state names the operation in progress on a replica in its final location. In stateReady the data
-// directory must exist. In the other states, its presence shows whether the operation has
-// committed.
+// directory must exist. In the other states, the presence of that directory shows whether the
+// operation has committed.
 type state string
 
 const (
@@ -47,8 +47,9 @@ type marker struct {
 	Released string `json:"released,omitempty"`
 }
 
-// describeMissing returns a readable description of the sender's files that this replica lacks.
-func (m *marker) describeMissing() string {
+// describeMissingFiles returns a readable description of the sender's files that this replica
+// lacks.
+func (m *marker) describeMissingFiles() string {
 	return archive.Missing{LeftOut: m.LeftOut, Unmade: m.Unmade}.String()
 }
 

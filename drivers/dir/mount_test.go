@@ -54,7 +54,7 @@ func newLoopDisk(t *testing.T, base string, mkfs ...string) loopDisk {
 	must(t, os.WriteFile(d.image, nil, 0o600))
 	must(t, os.Truncate(d.image, gib))
 	if err := runCommand(append(mkfs, d.image)...); err != nil {
-		t.Skipf("cannot make such a file system: %v", err)
+		t.Skipf("cannot create the file system: %v", err)
 	}
 	return d
 }
@@ -64,7 +64,7 @@ func newLoopDisk(t *testing.T, base string, mkfs ...string) loopDisk {
 func (d loopDisk) mount(t *testing.T, options string) (unmount func()) {
 	t.Helper()
 	if err := runCommand("mount", "-o", "loop,"+options, d.image, d.dir); err != nil {
-		t.Skipf("cannot mount such a file system: %v", err)
+		t.Skipf("cannot mount the file system: %v", err)
 	}
 	unmount = sync.OnceFunc(func() {
 		if err := syscall.Unmount(d.dir, 0); err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Free space and inodes that the probe needs. With less, it could mistake a full disk for a quota
-// or for a missing feature.
+// Free space and inodes that are needed to probe the file system's features. With less, the probe
+// could mistake a full disk for a quota or for a missing feature.
 const (
 	probeBytes  = 1 << 20
 	probeInodes = 8
@@ -102,8 +102,8 @@ func inferReflink(path string) bool {
 	return errors.Is(unix.IoctlFileClone(int(file.Fd()), int(file.Fd())), unix.EINVAL)
 }
 
-// inferQuota returns why quotas are unavailable, or "" if they work. It relies on an earlier probe:
-// a replica has a project only if quotas were enforced.
+// inferQuota returns why quotas are unavailable, or "" if they work, without writing. It relies on
+// an earlier probe: a replica has a quota project only if quotas were enforced.
 func (o *op) inferQuota() (why string, err error) {
 	if _, why := o.checkQuotaSupport(); why != "" {
 		return why, nil

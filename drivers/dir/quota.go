@@ -125,7 +125,8 @@ func (o *op) enforceQuota(m marker) error {
 		}
 	}
 	for _, sub := range []string{"staging", "data"} {
-		// The root of a tree gets the project last, so it shows whether the whole tree has it.
+		// setTreeProject changes the root of a tree last, so the root's project shows whether the
+		// whole tree was changed.
 		root := filepath.Join(home, sub)
 		if current, err := getProject(unix.AT_FDCWD, root); err != nil {
 			return err
@@ -197,10 +198,10 @@ func (o *op) setLimit(p project, size int64) error {
 	return o.runStep("set limit", func() error { return o.setQuota(p, size) })
 }
 
-// clearProjectOutside removes the replica's project from its data outside the replica directory,
-// after an adoption that did not commit or a release that did. Files of other projects are not
-// changed.
-func (o *op) clearProjectOutside(m marker) error {
+// clearProjectOfUserData removes the replica's quota project from data that belongs to the user
+// again, after an adoption that did not commit or a release that did. Files of other projects are
+// not changed.
+func (o *op) clearProjectOfUserData(m marker) error {
 	name := m.Adopted
 	if m.State == stateReleasing {
 		name = m.Released

@@ -50,8 +50,8 @@ func TestLabQuotaConformance(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) { drivertest.Conformance(t, newQuotaHarness(mnt)) })
 }
 
-// TestLabQuotaCrashSweep crashes around the steps that involve projects and limits. The other steps
-// are swept without quotas, outside the slow lab.
+// TestLabQuotaCrashSweep injects crashes around the steps that change quota projects and limits.
+// TestCrashSweep covers the other steps without quotas, which needs no virtual machine.
 func TestLabQuotaCrashSweep(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		h := newQuotaHarness(mnt)
@@ -207,7 +207,7 @@ func TestLabQuota(t *testing.T) {
 		checkFits := func(when, path string, size int64, want bool) {
 			t.Helper()
 			if got := tryWriteFile(t, path, size); got != want {
-				t.Errorf("%s: room for %d bytes in %s: %t; want %t", when, size, path, got, want)
+				t.Errorf("%s: write of %d bytes to %s succeeded: %t, want %t", when, size, path, got, want)
 			}
 		}
 		r1, err := p.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 8 * mib})
@@ -218,7 +218,7 @@ func TestLabQuota(t *testing.T) {
 		checkFits("created, an upload", r1.Staging+"/upload", mib, true)
 		must(t, os.Rename(r1.Staging+"/upload", r1.Root+"/upload"))
 
-		checkErrorIs(t, "shrink below what is used", p.Resize(ctx, "r1", 1, 4*mib), cairn.ErrDataLoss)
+		checkErrorIs(t, "shrink below the used size", p.Resize(ctx, "r1", 1, 4*mib), cairn.ErrDataLoss)
 		must(t, p.Resize(ctx, "r1", 1, 7*mib))
 		checkFits("shrunk", r1.Root+"/beyond", 2*mib, false)
 
@@ -249,7 +249,7 @@ func TestLabQuota(t *testing.T) {
 		must(t, p.Delete(ctx, "r1", 1))
 		must(t, p.Delete(ctx, "r2", 1))
 		if left := listActiveProjects(t, mnt); len(left) > 0 {
-			t.Errorf("after the last replica: %q", left)
+			t.Errorf("projects after deleting the last replica = %q, want none", left)
 		}
 	})
 }

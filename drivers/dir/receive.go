@@ -24,7 +24,7 @@ import (
 // because snapshots are never written to. A newly created replica has the snapshot's data. The data
 // of an existing replica is unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return mutate(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		for _, snap := range []cairn.SnapshotID{spec.Snapshot, spec.Base} {
 			if snap != "" || snap == spec.Snapshot {
 				if err := cairn.CheckName("snapshot", string(snap)); err != nil {
@@ -66,7 +66,7 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 }
 
 func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.Reader) error {
-	if err := o.admitEpoch(f, spec.Epoch); err != nil {
+	if err := o.acceptEpoch(f, spec.Epoch); err != nil {
 		return err
 	}
 	switch err := o.checkSnapshotExists(o.id, spec.Snapshot); {
@@ -121,7 +121,7 @@ func (p *Pool) Partial(context.Context, cairn.ReplicaID) (string, cairn.Snapshot
 // Abandon only records the epoch, as every modifying call does. The next Receive removes any
 // partial data.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, p, id, "abandon", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -129,7 +129,7 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 		if err != nil {
 			return err
 		}
-		return o.admitEpoch(&f, epoch)
+		return o.acceptEpoch(&f, epoch)
 	})
 }
 
@@ -143,8 +143,8 @@ func (o *op) streamCost(spec drivers.ReceiveSpec) pooldir.Cost {
 	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
 }
 
-// unpackStream durably builds the tree to from the base and a stream, within the space budget. It
-// records in m which files are missing.
+// unpackStream durably builds the directory tree at the path to, from the base and a stream, within
+// the space budget. It records in m which files are missing.
 func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
 	err := o.runWithinBudget(o.streamCost(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
 	if err != nil {

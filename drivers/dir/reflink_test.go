@@ -28,7 +28,7 @@ func TestReflink(t *testing.T) {
 					t.Run("conformance of volumes", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir).OfVolumes()) })
 				}
 				t.Run("blocks are shared", func(t *testing.T) { testBlocksAreShared(t, disk.dir) })
-				t.Run("changes alone are read and sent", func(t *testing.T) { testOnlyChangesAreRead(t, disk.dir) })
+				t.Run("only changes are read and sent", func(t *testing.T) { testOnlyChangesAreRead(t, disk.dir) })
 			})
 		})
 	}

@@ -19,18 +19,18 @@ import (
 // replicaState is the state of a replica as observed on disk.
 type replicaState struct {
 	marker
-	// isPlaced means that the replica is in its final location. Otherwise it is in the work
+	// isCommitted means that the replica is in its final location. Otherwise it is in the work
 	// directory, partly created or partly removed.
-	isPlaced bool
-	hasData  bool // The data directory exists.
+	isCommitted bool
+	hasData     bool // The data directory exists.
 }
 
 // isReady reports whether the replica can be served to clients.
-func (f replicaState) isReady() bool { return f.isPlaced && f.hasData }
+func (f replicaState) isReady() bool { return f.isCommitted && f.hasData }
 
 // isDamaged reports whether a replica that was ready has lost its data. Such a replica must never
 // be treated as incomplete, because it would then be re-created empty.
-func (f replicaState) isDamaged() bool { return f.isPlaced && !f.hasData && f.State == stateReady }
+func (f replicaState) isDamaged() bool { return f.isCommitted && !f.hasData && f.State == stateReady }
 
 // findReplica returns the state of o's replica. It returns cairn.ErrNotFound only if the replica is
 // certainly absent.
@@ -40,7 +40,7 @@ func (o *op) findReplica() (replicaState, error) {
 	case errors.Is(err, pooldir.ErrNoMark):
 		return replicaState{}, fmt.Errorf("%s has no Cairn marker file: %w", o.replicaDir(o.id), drivers.ErrForeign)
 	case !errors.Is(err, fs.ErrNotExist):
-		f.isPlaced = true
+		f.isCommitted = true
 		return f, err
 	}
 	f, err = o.readReplicaDir(o.workDir(o.id))
@@ -92,7 +92,7 @@ func (o *op) readReplicaDir(dir string) (replicaState, error) {
 	return f, nil
 }
 
-// statData returns fs.ErrNotExist if the data is missing or truncated. A placed volume takes its
+// statData returns fs.ErrNotExist if the data is missing or truncated. A committed volume takes its
 // size from its disk image, so that growing is one atomic step. An image smaller than the size in
 // the marker file has lost data.
 func (f *replicaState) statData(data string, placed bool) error {
@@ -108,8 +108,8 @@ func (f *replicaState) statData(data string, placed bool) error {
 	return err
 }
 
-// findReadyReplica finds the replica, checks that it is ready, and checks the epoch with
-// admitEpoch.
+// findReadyReplica finds the replica, checks that it is ready, and rejects a stale epoch with
+// acceptEpoch.
 func (o *op) findReadyReplica(epoch uint64) (replicaState, error) {
 	f, err := o.findReplica()
 	if err != nil {
@@ -118,7 +118,7 @@ func (o *op) findReadyReplica(epoch uint64) (replicaState, error) {
 	if err := f.checkReady(o.replicaDir(o.id)); err != nil {
 		return replicaState{}, err
 	}
-	return f, o.admitEpoch(&f, epoch)
+	return f, o.acceptEpoch(&f, epoch)
 }
 
 func (f replicaState) checkReady(home string) error {
@@ -138,13 +138,13 @@ func (f replicaState) checkNotDamaged(home string) error {
 	return nil
 }
 
-// admitEpoch rejects an epoch below the replica's, and persists a higher one before any work is
+// acceptEpoch rejects an epoch below the replica's, and persists a higher one before any work is
 // done under it.
-func (o *op) admitEpoch(f *replicaState, epoch uint64) error {
+func (o *op) acceptEpoch(f *replicaState, epoch uint64) error {
 	if epoch < f.Epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.Epoch, cairn.ErrStale)
 	}
-	if epoch == f.Epoch || !f.isPlaced {
+	if epoch == f.Epoch || !f.isCommitted {
 		return nil
 	}
 	f.Epoch = epoch
@@ -157,8 +157,8 @@ func (o *op) replicaToObject(f replicaState) (drivers.Object, error) {
 	if err := f.checkNotDamaged(home); err != nil {
 		return drivers.Object{}, err
 	}
-	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.describeMissing(), Format: drivers.FormatOf(f.Volume), Label: f.Label}
-	if !f.isPlaced {
+	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.describeMissingFiles(), Format: drivers.FormatOf(f.Volume), Label: f.Label}
+	if !f.isCommitted {
 		return object, nil
 	}
 	if f.isReady() {
@@ -184,7 +184,7 @@ func (m *marker) exportRoot(data string) string {
 	return data
 }
 
-// listSnapshots returns the snapshots of a placed replica, sorted by ID.
+// listSnapshots returns the snapshots of a committed replica, sorted by ID.
 func (o *op) listSnapshots() ([]drivers.SnapshotObject, error) {
 	var list []drivers.SnapshotObject
 	for _, sub := range []string{"snapshots", "work"} {
@@ -220,7 +220,7 @@ func (o *op) checkNoSnapshots() error {
 
 // Stat returns the state of one replica without walking its data.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, id, "stat", (*op).statReplica)
+	return runMutation(ctx, p, id, "stat", (*op).statReplica)
 }
 
 func (o *op) statReplica() (drivers.Object, error) {
@@ -234,7 +234,7 @@ func (o *op) statReplica() (drivers.Object, error) {
 // List returns all replicas from their marker files, without walking their data. It takes no lock,
 // so a replica that is being modified is reported in its momentary state.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return inspect(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		return pooldir.List(p.path, p.poolID, func(id cairn.ReplicaID) (drivers.Object, error) {
 			return (&op{Pool: p, ctx: ctx, id: id}).statReplica()
 		})
@@ -243,7 +243,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 
 // Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		want := newMarker(spec, stateReady)
 		return o.ensureReplica(spec, &want, func(data string) error {
 			if err := o.runStep("make data", func() error { return mkdirInProject(data, 0o755, want.Project) }); err != nil || !want.Volume {
@@ -272,7 +272,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admitEpoch(&f, spec.Epoch); err != nil {
+		if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
 		if f.isReady() || f.isDamaged() {
@@ -281,7 +281,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
 		}
-		if err := o.clearProjectOutside(f.marker); err != nil {
+		if err := o.clearProjectOfUserData(f.marker); err != nil {
 			return drivers.Object{}, err
 		}
 	}
@@ -292,7 +292,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 	if err := o.buildReplica(*want, fill); err != nil {
 		return drivers.Object{}, o.rollBack(err, o.removeWorkDir)
 	}
-	return o.replicaToObject(replicaState{marker: *want, isPlaced: true, hasData: want.State == stateReady})
+	return o.replicaToObject(replicaState{marker: *want, isCommitted: true, hasData: want.State == stateReady})
 }
 
 // statIfMatches returns the existing replica if it matches want, and cairn.ErrExists otherwise.
@@ -360,7 +360,7 @@ func (o *op) growImage(m marker, data string) error {
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return mutate(ctx, p, id, "delete", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -368,7 +368,7 @@ func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		// Stat cannot list the snapshots of a damaged replica, so the caller cannot delete them
@@ -389,10 +389,10 @@ func (o *op) removeReplica(f replicaState) error {
 	return o.removeWorkDir()
 }
 
-// moveToWorkDir moves a placed replica to the work directory, where it is no longer served, cloned
-// or counted.
+// moveToWorkDir moves a committed replica to the work directory, where it is no longer served,
+// cloned or counted.
 func (o *op) moveToWorkDir(f replicaState) error {
-	if !f.isPlaced {
+	if !f.isCommitted {
 		return nil
 	}
 	if err := o.removeWorkDir(); err != nil {
@@ -411,7 +411,7 @@ func (o *op) removeWorkDir() error {
 	if err != nil && !errors.Is(err, pooldir.ErrNoMark) {
 		return err
 	}
-	if err := o.clearProjectOutside(m); err != nil {
+	if err := o.clearProjectOfUserData(m); err != nil {
 		return err
 	}
 	if err := o.removeAllButMarker(work); err != nil {

@@ -19,7 +19,8 @@ const (
 
 // reserve is disk space set aside for the steps that must succeed on a full pool: recording an
 // epoch, and the rename that starts a removal. It consists of blocks allocated beyond the end of
-// the pool's marker file, so it needs no inode and changes nothing that any release reads.
+// the pool's marker file, so it needs no inode and the file's contents stay the same for every
+// Cairn version.
 type reserve struct {
 	mu      sync.Mutex
 	file    *os.File    // the pool's marker file; nil unless the pool is open

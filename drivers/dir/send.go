@@ -62,7 +62,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 
 // SendSize estimates the size of a stream by walking both trees.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return inspect(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
+	return runQuery(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
 		path, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
@@ -75,7 +75,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // Changed returns the number of bytes changed since a snapshot, by walking the data and the
 // snapshot. After a restart it reads the files of an unchanged replica once.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return inspect(ctx, p, id, "changes since "+string(since), func(o *op) (int64, error) {
+	return runQuery(ctx, p, id, "changes since "+string(since), func(o *op) (int64, error) {
 		base, _, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: since})
 		if err != nil {
 			return 0, err
@@ -90,9 +90,9 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		if err != nil || n > 0 || oldIndex.isComplete {
 			return countMissingAsChange(n, err)
 		}
-		// Files were read only to find them unchanged. Index the data, then compare again. If there
-		// is still no change, the index is valid for the snapshot, and the next call need not read
-		// the files.
+		// The comparison had to read files, and found them unchanged. Index the data, then compare
+		// again. If there is still no change, the index is valid for the snapshot, and the next
+		// call need not read the files.
 		newIndex, err := o.buildIndex(since, data)
 		if err == nil {
 			n, err = o.diffSize(data, base, versionLookups{stableVersionFunc(time.Now()), oldIndex.lookUpVersion})

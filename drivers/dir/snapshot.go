@@ -38,7 +38,7 @@ func (p *Pool) checkSnapshotExists(id cairn.ReplicaID, snap cairn.SnapshotID) er
 // CreateSnapshot copies the data to a work directory and then renames the copy into place. The
 // caller must have quiesced writes.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return mutateWithResult(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -123,7 +123,7 @@ func (o *op) copyWithinBudget(src, dst string, p project) error {
 // DeleteSnapshot atomically moves the snapshot to a work directory and then removes it. Clones do
 // not depend on the snapshot, so the error is cairn.ErrInUse only while it is being copied.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return mutate(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -134,10 +134,10 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err != nil {
 			return err
 		}
-		if err := o.admitEpoch(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if !f.isPlaced { // The replica is being removed, along with its snapshots.
+		if !f.isCommitted { // The replica is being removed, along with its snapshots.
 			return nil
 		}
 		return o.removeSnapshot(snap)
@@ -173,7 +173,7 @@ func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
 // interrupted revert. It never skips the work because of an earlier revert to the same snapshot,
 // since clients may have written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return mutate(ctx, p, id, "revert", func(o *op) error {
+	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -217,8 +217,8 @@ func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	return o.writeMarker(home, f.marker)
 }
 
-// cleanUpRevert restores the quota limit and removes the revert directory. The directory goes last,
-// because its presence shows that cleanup is pending.
+// cleanUpRevert restores the quota limit and removes the revert directory. The directory is removed
+// last, because its presence shows that cleanup is pending.
 func (o *op) cleanUpRevert(f replicaState) error {
 	if err := o.setLimit(f.Project, f.Size); err != nil {
 		return err
@@ -231,7 +231,7 @@ func (o *op) cleanUpRevert(f replicaState) error {
 
 // Clone creates a replica whose data is an independent copy of a snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return mutateWithResult(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		want := newMarker(spec, stateReady)
 		want.Source = snap
 		return o.ensureReplica(spec, &want, func(data string) error {
@@ -258,7 +258,7 @@ func (o *op) checkCloneSource(snap cairn.SnapshotID, into marker) error {
 	if err != nil {
 		return fmt.Errorf("source replica %s: %w", o.id, err)
 	}
-	if !f.isPlaced {
+	if !f.isCommitted {
 		return fmt.Errorf("source replica %s: partly created or partly removed: %w", o.id, cairn.ErrPrecondition)
 	}
 	if f.Volume != into.Volume {

@@ -178,11 +178,11 @@ func TestCopiesLeaveHeadroom(t *testing.T) {
 				t.Errorf("%s: %v; want it rejected by the budget", name, err)
 			}
 			if written.Load() > 0 && !test.mayStart {
-				t.Errorf("%s: has started to copy", name)
+				t.Errorf("%s: started to copy, want a rejection first", name)
 			}
 			after, err := drivertest.Observe(ctx, p, s, drivertest.Tree{})
 			if err != nil || after.String() != before.String() {
-				t.Errorf("%s: leaves (%v)\n%s\nwant\n%s", name, err, after, before)
+				t.Errorf("%s: pool state (%v) =\n%s\nwant\n%s", name, err, after, before)
 			}
 		}
 		writeMiB(t, object, "more", 10)
@@ -204,10 +204,10 @@ func TestCopyIsCancelledWhenClientsNeedSpace(t *testing.T) {
 			spec := drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}, Snapshot: "s1", Estimate: 9 << 20}
 			received <- p.Receive(ctx, spec, reader)
 		}()
-		_, err := writer.Write([]byte{0}) // This returns once Receive has started reading.
+		_, err := writer.Write([]byte{0}) // This write blocks until Receive has started reading.
 		must(t, err)
 		_, err = p.CreateSnapshot(ctx, "r1", 1, "s1")
-		checkErrorIs(t, "snapshot beside a stream", err, drivers.ErrOverBudget)
+		checkErrorIs(t, "snapshot during a receive", err, drivers.ErrOverBudget)
 
 		writeMiB(t, object, "more", 20)
 		go func() { _, _ = writer.Write([]byte{0}) }()

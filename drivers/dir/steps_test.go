@@ -25,21 +25,21 @@ func TestStepOrder(t *testing.T) {
 	var recorded recorder
 	var p *dir.Pool
 	datadriven.RunTest(t, "testdata/steps", func(t *testing.T, d *datadriven.TestData) string {
-		recorded.drain()
+		recorded.takeRecordedSteps()
 		if d.Cmd == "open" {
 			var err error
 			p, err = dir.Open(t.Context(), dir.Config{Path: path, PoolID: poolID, Step: recorded.recordStep})
 			must(t, err)
-			return recorded.drain()
+			return recorded.takeRecordedSteps()
 		}
 		args := make([]string, 3)
 		for i, arg := range d.CmdArgs {
 			args[i] = arg.Key
 		}
 		if err := runOperation(t.Context(), p, path, d.Cmd, args); err != nil {
-			return recorded.drain() + "error: " + err.Error() + "\n"
+			return recorded.takeRecordedSteps() + "error: " + err.Error() + "\n"
 		}
-		return recorded.drain()
+		return recorded.takeRecordedSteps()
 	})
 	must(t, p.Close())
 }
@@ -91,8 +91,8 @@ func (r *recorder) recordStep(name string, do func() error) error {
 	return do()
 }
 
-// drain formats and clears the recorded steps.
-func (r *recorder) drain() string {
+// takeRecordedSteps formats and clears the recorded steps.
+func (r *recorder) takeRecordedSteps() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	names := r.names

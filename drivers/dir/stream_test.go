@@ -102,7 +102,7 @@ func TestSendDefaultsToFirstFormat(t *testing.T) {
 			}
 		}
 		if left := h.PAXRecords["CAIRN.left"]; h.Name == "cairn-dir-end" && (!strings.Contains(left, "S.agent") || !strings.Contains(left, "a=b")) {
-			t.Errorf("left out: %q; want the socket and the attributes whose names cannot be written", left)
+			t.Errorf("LeftOut = %q, want the socket and the attributes whose names cannot be written", left)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func TestSocketIsOmittedFromStream(t *testing.T) {
 	agent := filepath.Join(root, "agent")
 	must(t, os.WriteFile(agent, []byte("text"), 0o644))
 	if left := receiveAndStat(t, p, "s1", "", snapshotAndSend(t, source, drivers.SendSpec{Snapshot: "s1", Version: 2})).LeftOut; left != "" {
-		t.Errorf("nothing was left out, and yet %q", left)
+		t.Errorf("LeftOut = %q, want it empty", left)
 	}
 	must(t, os.Remove(agent))
 	must(t, unix.Mknod(agent, unix.S_IFSOCK|0o755, 0))
@@ -126,7 +126,7 @@ func TestSocketIsOmittedFromStream(t *testing.T) {
 		base := []cairn.SnapshotID{"s1", "s2"}[i]
 		object := receiveAndStat(t, p, snap, base, snapshotAndSend(t, source, drivers.SendSpec{Snapshot: snap, Base: base, Version: 2}))
 		if object.LeftOut != "agent (a socket)" {
-			t.Errorf("%s: left out is %q", snap, object.LeftOut)
+			t.Errorf("%s: LeftOut = %q, want the socket", snap, object.LeftOut)
 		}
 		names, err := os.ReadDir(filepath.Join(path, "r2/snapshots", string(snap)))
 		if err != nil || len(names) != i+1 {
@@ -144,17 +144,17 @@ func TestHolesAreNotSent(t *testing.T) {
 	stream := snapshotAndSend(t, p, drivers.SendSpec{Snapshot: "s1", Version: 2})
 	size, err := p.SendSize(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1", Version: 2})
 	if err != nil || len(stream) > 64<<10 || size > 64<<10 {
-		t.Errorf("the stream of a file that is a hole has %d bytes, estimated at %d, %v", len(stream), size, err)
+		t.Errorf("stream of a sparse file without data has %d bytes; SendSize() = %d, %v", len(stream), size, err)
 	}
 	object := receiveAndStat(t, p, "s1", "", stream)
 	var st unix.Stat_t
 	must(t, unix.Stat(filepath.Join(object.Root, "image"), &st))
 	if st.Size != 512<<20 || st.Blocks*512 > 64<<10 {
-		t.Errorf("received: %d bytes, which take %d", st.Size, st.Blocks*512)
+		t.Errorf("received file has %d bytes and occupies %d", st.Size, st.Blocks*512)
 	}
 	used, err := p.Usage(t.Context(), "r2")
 	if err != nil || used != 512<<20 {
-		t.Errorf("usage: %d, %v; want the whole size, for clients may fill it", used, err)
+		t.Errorf("Usage() = %d, %v; want the apparent size, because clients may fill the holes", used, err)
 	}
 }
 
