@@ -34,7 +34,9 @@ func CostOf(ctx context.Context, path string) (Cost, error) {
 			}
 			linked[tree.IDOf(&n.Stat)] = true
 		}
-		const block = 4096 // space that is preallocated beyond the end of a file is not copied
+		// Cap the cost at the file's size in whole blocks, because space that is preallocated
+		// beyond the end of a file is not copied.
+		const block = 4096
 		cost.Bytes += min(n.Stat.Blocks*512, n.Stat.Size/block*block+block)
 		cost.Inodes++
 		return nil
@@ -43,7 +45,7 @@ func CostOf(ctx context.Context, path string) (Cost, error) {
 }
 
 // Budget limits the pool's own copies, so that they leave drivers.Headroom free for clients. Its
-// errors omit the current free space, because a retry must report the same fault.
+// errors omit the current free space, so that a retry reports the same message.
 type Budget struct {
 	dir *os.File
 

@@ -32,7 +32,7 @@ const Format = 1
 
 // ErrNoMark reports that an ownership mark certainly does not exist. After any other error, it is
 // unknown whether one exists.
-var ErrNoMark = errors.New("carries no mark")
+var ErrNoMark = errors.New("has no ownership mark")
 
 // PoolMark is the content of PoolFile. It identifies the pool that a directory belongs to.
 type PoolMark struct {

@@ -25,8 +25,8 @@ func TestReadMarkRejectsCorruptAndUnknownFormats(t *testing.T) {
 		want       error
 	}{
 		{"ours", `{"format":1,"id":"r1"}`, nil},
-		{"newer, and of another shape", `{"format":2,"id":["r1"]}`, cairn.ErrUpgrade},
-		{"of another shape", `{"format":1,"id":["r1"]}`, cairn.ErrCorrupt},
+		{"newer format with another schema", `{"format":2,"id":["r1"]}`, cairn.ErrUpgrade},
+		{"another schema", `{"format":1,"id":["r1"]}`, cairn.ErrCorrupt},
 		{"cut off", `{"format":1,`, cairn.ErrCorrupt},
 		{"without format", `{"id":"r1"}`, cairn.ErrUpgrade},
 	}
@@ -41,14 +41,14 @@ func TestReadMarkRejectsCorruptAndUnknownFormats(t *testing.T) {
 		})
 	}
 	if _, err := pooldir.ReadMark[mark](t.TempDir()); !errors.Is(err, pooldir.ErrNoMark) {
-		t.Errorf("ReadMark of nothing: %v", err)
+		t.Errorf("ReadMark() of a missing mark = %v", err)
 	}
 }
 
 func TestCandidatesListsOnlyOwnReplicas(t *testing.T) {
 	pool := t.TempDir()
 	if _, err := pooldir.Candidates(pool, "p1"); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("Candidates of no pool: %v", err)
+		t.Errorf("Candidates() of a directory that is not a pool = %v", err)
 	}
 	writeMark(t, filepath.Join(pool, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: "p1"})
 	for dir, id := range map[string]cairn.ReplicaID{"placed": "placed", "copy": "placed", "both": "both", pooldir.Work + "/both": "both", pooldir.Work + "/half": "half"} {
@@ -70,7 +70,7 @@ func TestRenameRejectsExistingName(t *testing.T) {
 	a, b := filepath.Join(pool, "a"), filepath.Join(pool, "b")
 	must(t, errors.Join(os.Mkdir(a, 0o700), os.Mkdir(b, 0o700)))
 	if err := pooldir.Rename(a, b); !errors.Is(err, drivers.ErrForeign) {
-		t.Errorf("Rename to a name that is taken, by an empty directory: %v", err)
+		t.Errorf("Rename() onto an existing empty directory = %v", err)
 	}
 	must(t, os.Remove(b))
 	must(t, pooldir.Rename(a, b))
@@ -103,7 +103,7 @@ func TestUnlockWithDuplicatedDescriptor(t *testing.T) {
 	}
 	defer unix.Close(child)
 	if other, err := pooldir.Lock(path); !errors.Is(err, cairn.ErrInUse) {
-		t.Errorf("a pool that is open can be opened: %v, %v", other, err)
+		t.Errorf("Lock() of a locked pool = %v, %v; want an error", other, err)
 	}
 	if err := pooldir.Unlock(dir); err != nil {
 		t.Fatal(err)

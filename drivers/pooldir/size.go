@@ -16,10 +16,12 @@ import (
 )
 
 const (
-	// Counts are at least countInterval apart, and take at most 1/countShare of the elapsed time.
+	// Two measurements of the used space are at least countInterval apart, and together take at
+	// most 1/countShare of the elapsed time.
 	countInterval = time.Second
 	countShare    = 100
-	// countWait is how long Read waits for a count before it returns the previous one.
+	// countWait is how long Read waits for a measurement of the used space before it returns the
+	// previous result.
 	countWait = 100 * time.Millisecond
 )
 
@@ -34,10 +36,11 @@ type Size struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 
-	mu       sync.Mutex
-	used     map[cairn.ReplicaID]int64
-	due      time.Time
-	counting chan struct{} // closed when the count in progress ends; nil if there is none
+	mu   sync.Mutex
+	used map[cairn.ReplicaID]int64
+	due  time.Time
+	// counting is closed when the measurement in progress ends. It is nil if there is none.
+	counting chan struct{}
 }
 
 // NewSize returns a Size for the pool in dir, capped at maxBytes unless that is 0. The caller must
@@ -48,7 +51,7 @@ func NewSize(dir *os.File, pool cairn.PoolID, maxBytes int64) *Size {
 	return s
 }
 
-// Close cancels a count in progress.
+// Close cancels a background measurement of the used space, if one is running.
 func (s *Size) Close() { s.cancel() }
 
 // Read returns the size and the free bytes. If snapshots share blocks with their replicas, only the
@@ -62,7 +65,7 @@ func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	if s.max == 0 || s.max >= total {
 		return total, free, nil
 	}
-	if done := s.startCount(sharesBlocks); done != nil {
+	if done := s.startCountIfDue(sharesBlocks); done != nil {
 		select {
 		case <-done:
 		case <-time.After(countWait):
@@ -74,13 +77,13 @@ func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	for _, bytes := range s.used {
 		used += bytes
 	}
-	used = min(used, total-free) // clones may share blocks, too
+	used = min(used, total-free) // Clones may share blocks, so the sum can exceed the file system's usage.
 	return s.max, max(0, min(free, s.max-used)), nil
 }
 
-// startCount starts counting the used space if a count is due. It returns a channel that is closed
-// when the count in progress ends, or nil if there is none.
-func (s *Size) startCount(sharesBlocks bool) <-chan struct{} {
+// startCountIfDue starts counting the used space if a count is due. It returns a channel that is
+// closed when the count in progress ends, or nil if there is none.
+func (s *Size) startCountIfDue(sharesBlocks bool) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.counting != nil || time.Now().Before(s.due) {

@@ -70,7 +70,7 @@ func Survey(ctx context.Context, path string, pool cairn.PoolID, after string, l
 	return found, false, nil
 }
 
-var errManaged = errors.New("carries a mark")
+var errManaged = errors.New("has an ownership mark")
 
 func inspectUnmanagedDir(ctx context.Context, dir string, used func(context.Context, string) (int64, error)) (object drivers.Foreign, err error) {
 	switch _, err := ReadMark[struct{}](dir); {
