@@ -26,7 +26,7 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 			return false, err
 		}
 		why, err := api.Cluster().Why(ctx, &cairnv1.WhyRequest{Resource: "share/docs"})
-		return why.GetSummary() == "share docs waits for a failover: its type leaves that to an operator", err
+		return why.GetSummary() == "share docs waits for a failover: its type requires a manual failover", err
 	})
 	s.mustRun(nil, "share", "promote", "docs", "--force", "--yes")
 	s.check(old.Start())

@@ -59,7 +59,7 @@ func TestSupportBundleHasNoSecrets(t *testing.T) {
 	c.check(other.Kill())
 	files = s.createAndScanBundle(asAdmin, "--server", first.File)
 	for name, word := range map[string]string{
-		"README.txt": "may be old", "cluster.json": other.Name, "nodes.json": first.Name, "pools.json": first.Name + "/data", "shares.json": `"docs"`, "events.json": "share.created",
+		"README.txt": "may be outdated", "cluster.json": other.Name, "nodes.json": first.Name, "pools.json": first.Name + "/data", "shares.json": `"docs"`, "events.json": "share.created",
 		"why.txt": "== node/" + other.Name,
 	} {
 		if !strings.Contains(files[name], word) {

@@ -91,7 +91,7 @@ func (s *consoleFixture) testActions() {
 	s.goToPage("node/" + s.node.Name)
 	s.submitAction("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
 	awaitDialogClosed()
-	s.submitAction("End draining of node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
+	s.submitAction("Stop draining node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
 	awaitDialogClosed()
 	s.testManualMove()
 }

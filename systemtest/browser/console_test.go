@@ -115,7 +115,7 @@ func TestConsole(t *testing.T) {
 	link := s.createLoginLink()
 	s.openURL(link)
 	s.awaitText("#session", "admin")
-	s.awaitText("main", "All is well", "n1", "n2", "n3", "leads", "10GiB", "docs")
+	s.awaitText("main", "Healthy", "n1", "n2", "n3", "is the leader", "10GiB", "docs")
 
 	for page, words := range map[string][]string{
 		"shares":            {"docs", "media", "available", "2GiB", "2 shares"},
@@ -125,7 +125,7 @@ func TestConsole(t *testing.T) {
 		"tasks":             {"extend", "succeeded", "media"},
 		"events":            {"docs", "by admin"},
 		"node/n2":           {"Can it be stopped?", "cairn node ok-to-stop n2", "Used · n2/data", "cairn history node/n2"},
-		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Behind · "},
+		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Lag · "},
 		"share/not-a-share": {"not-a-share"},
 	} {
 		s.goToPage(page)
@@ -187,14 +187,14 @@ func (s *consoleFixture) testNodeFailures() {
 	s.t.Helper()
 	s.setColorScheme("dark")
 	s.goToPage("cluster")
-	s.awaitText("main", "All is well")
+	s.awaitText("main", "Healthy")
 	s.allowErrors("net::ERR_", "status of 503")
 	s.check(s.node.Kill())
-	s.awaitText("#connection", "does not answer", s.serving.Name)
+	s.awaitText("#connection", "does not respond", s.serving.Name)
 	s.saveScreenshot("gone")
 	s.check(s.cluster.Revive(s.t.Context(), s.node))
 	s.runActions(chromedp.WaitNotVisible(chromedp.CSS("#connection")))
-	s.awaitText("main", "All is well")
+	s.awaitText("main", "Healthy")
 	s.allowErrors()
 	s.check(s.serving.Kill())
 	s.awaitText(".verdict", s.serving.Name+" is down")

@@ -43,7 +43,7 @@ func TestManyShares(t *testing.T) {
 		words                []string
 		typed                string
 	}{
-		{"the cluster", "cluster", "main", []string{"All is well"}, ""},
+		{"the cluster", "cluster", "main", []string{"Healthy"}, ""},
 		{"all shares", "shares", "main", []string{" shares", "share-00000"}, ""},
 		{"a search", "shares", "main", []string{"1 share", last}, last},
 	} {
