@@ -44,9 +44,9 @@ func TestMoveBehindServiceAddress(t *testing.T) {
 		n.moveAndMoveBack("share", "docs", written)
 		n.moveAndMoveBack("volume", "db", flushed)
 		for i := range written.stopAndWait() {
-			n.check(files.verifyFile(t.Context(), i))
+			n.mustSucceed(files.verifyFile(t.Context(), i))
 		}
-		n.check(disk.verifyBlocks(flushed.stopAndWait()))
+		n.mustSucceed(disk.verifyBlocks(flushed.stopAndWait()))
 	})
 }
 
@@ -60,7 +60,7 @@ func (n *networkCluster) moveAndMoveBack(kind, name string, client *backgroundCl
 		to := map[string]string{"n1": "n2", "n2": "n1"}[target.activeServer().Name]
 		n.mustRun(nil, kind, "move", name, "--to", to+"/data")
 		if at := target.activeServer().Name; at != to {
-			n.t.Errorf("%s is at %s after a move to %s", target.name, at, to)
+			n.t.Errorf("%s is on node %s after the move, want %s", target.name, at, to)
 		}
 	}
 	client.awaitProgress()
@@ -76,7 +76,7 @@ func (n *networkCluster) mountNFS(share string) *nfsMount {
 	at := created.GetLocations()[0].GetUrl()
 	path, ok := strings.CutPrefix(at, serviceAddress+":")
 	if !ok {
-		n.t.Fatalf("the share is at %s, not at its service address", at)
+		n.t.Fatalf("share location = %s, want the service address", at)
 	}
 	client := nfs.New(nfs.Config{Address: serviceAddress + ":2049", Path: path, Name: "mounted", Timeout: attemptTimeout})
 	n.t.Cleanup(client.Close)
@@ -130,18 +130,18 @@ func (n *networkCluster) attachISCSI(volume string) *iscsiDisk {
 	n.mustRun(&attachment, "volume", "attach", volume, "--host", "web1", "--initiator", initiator)
 	to := attachment.GetConnection().GetData()
 	if !strings.HasPrefix(to.GetTargetPortal(), volumeAddress+":") {
-		n.t.Fatalf("the volume is at %s, not at its service address", to.GetTargetPortal())
+		n.t.Fatalf("target portal = %s, want the service address", to.GetTargetPortal())
 	}
 	qemu := exec.CommandContext(n.t.Context(), "qemu-io", "--object", "secret,id=chap,data="+to.GetAuthPassword(), "--image-opts", fmt.Sprintf(
 		"driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,user=%s,password-secret=chap,initiator-name=%s",
 		to.GetTargetPortal(), to.GetTargetIqn(), to.GetTargetLun(), to.GetAuthUsername(), initiator))
 	qemu.Stderr = n.t.Output()
 	in, err := qemu.StdinPipe()
-	n.check(err)
+	n.mustSucceed(err)
 	out, err := qemu.StdoutPipe()
-	n.check(err)
-	n.check(qemu.Start())
-	n.t.Cleanup(func() { _ = qemu.Wait() }) // killed with the test's context
+	n.mustSucceed(err)
+	n.mustSucceed(qemu.Start())
+	n.t.Cleanup(func() { _ = qemu.Wait() }) // Cancelling the test's context kills qemu-io.
 	return &iscsiDisk{in, bufio.NewScanner(out)}
 }
 

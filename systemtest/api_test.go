@@ -19,12 +19,12 @@ func TestAPIExamples(t *testing.T) {
 	}
 	c, dir := startCluster(t, 2), t.TempDir()
 	page, err := os.ReadFile("../docs/api.md")
-	c.check(err)
+	c.mustSucceed(err)
 	blocks := map[string]string{}
 	for _, match := range regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$").FindAllStringSubmatch(string(page), -1) {
 		blocks[match[1]] += match[2]
 	}
-	c.check(os.WriteFile(filepath.Join(dir, "main.go"), []byte(blocks["go"]), 0o600))
+	c.mustSucceed(os.WriteFile(filepath.Join(dir, "main.go"), []byte(blocks["go"]), 0o600))
 	env := []string{"CAIRN_CONFIG=" + c.AdminFile(), "NODE=" + c.pickFollower(c.Servers()).HTTPAddress()}
 	out := runShell(t, dir, blocks["sh"], env...) + runShell(t, ".", `go run "$example"`, append(env, "example="+filepath.Join(dir, "main.go"))...)
 	for _, want := range []string{"docs is available", "reason: NOT_FOUND", "share.created", "/v1/ShareService/CreateShare", "the token is revoked", "create succeeded"} {
@@ -43,8 +43,8 @@ func TestConsoleShowsGrantedProjects(t *testing.T) {
 	}
 	c, dir := startCluster(t, 2), t.TempDir()
 	ca, err := c.CA()
-	c.check(err)
-	c.check(os.WriteFile(filepath.Join(dir, "ca.pem"), ca, 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(filepath.Join(dir, "ca.pem"), ca, 0o600))
 	out := runShell(t, dir, `
 cairn user create ann --role reader --project web --out ann.toml
 cairn user grant ann shop member

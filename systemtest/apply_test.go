@@ -19,7 +19,7 @@ func (c *cluster) mustRunForOutput(args ...string) string {
 
 func (c *cluster) writeManifest(text string) string {
 	path := filepath.Join(c.t.TempDir(), "web.yaml")
-	c.check(os.WriteFile(path, []byte(text), 0o600))
+	c.mustSucceed(os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -29,7 +29,7 @@ func TestApplyManifest(t *testing.T) {
 	t.Parallel()
 	c, empty := startCluster(t, 1), startCluster(t, 1)
 	page, err := os.ReadFile("../docs/operations/apply.md")
-	c.check(err)
+	c.mustSucceed(err)
 	_, example, _ := strings.Cut(string(page), "```yaml\n")
 	example, _, _ = strings.Cut(example, "```")
 
@@ -50,18 +50,18 @@ func TestApplyManifest(t *testing.T) {
 		t.Errorf("password %q, export:\n%s", password, exported)
 	}
 	if out := c.mustRunForOutput("diff", "-f", file, "--prune") + c.mustRunForOutput("apply", "-f", c.writeManifest(exported), "--prune", "--project", "*"); out != "" {
-		t.Errorf("changes after the apply: %s", out)
+		t.Errorf("diff after apply = %s, want no changes", out)
 	}
 	empty.mustRunForOutput("apply", "-f", c.writeManifest(exported))
 	if copied := empty.mustRunForOutput("export", "--project", "*"); copied != exported {
-		t.Errorf("the copy exports\n%s\nwant\n%s", copied, exported)
+		t.Errorf("export of the second cluster:\n%s\nwant:\n%s", copied, exported)
 	}
 
 	member := filepath.Join(t.TempDir(), "mia.toml")
 	c.mustRun(nil, "user", "create", "mia", "--role", "member", "--project", "web", "--out", member)
 	mine := runCLIAs(t.Context(), member, "export").stdout
 	if mine != exported {
-		t.Errorf("the member exports\n%s", mine)
+		t.Errorf("unexpected export for a project member:\n%s", mine)
 	}
 	runCLIAs(t.Context(), member, "apply", "-f", c.writeManifest(strings.Replace(mine, "shares: 20", "shares: 21", 1))).expectFailure(t, 1, "quota", "permission denied")
 	file = c.writeManifest("shares: [{name: no, size: 16M}]\ngroups: []\n")
@@ -86,6 +86,6 @@ func TestApplyManifest(t *testing.T) {
 	c.mustRunForOutput("share", "create", "secret", "--size", "16M", "--project", "other")
 	all := runCLIAs(t.Context(), member, "export", "--project", "*")
 	if !strings.Contains(all.stdout, "name: db") || !strings.Contains(all.stdout, "name: cart") || strings.Contains(all.stdout, "secret") {
-		t.Errorf("a member of two projects exports\n%s%s", all.stdout, all.stderr)
+		t.Errorf("unexpected export for a member of two projects:\n%s%s", all.stdout, all.stderr)
 	}
 }

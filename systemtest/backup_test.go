@@ -25,15 +25,15 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Skip("needs restic: apt-get install restic")
 	}
 	repository, password := filepath.Join(t.TempDir(), "repository"), filepath.Join(t.TempDir(), "password")
-	c.check(os.WriteFile(password, []byte("secret\n"), 0o600))
+	c.mustSucceed(os.WriteFile(password, []byte("secret\n"), 0o600))
 	for range 2 {
 		server, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		config, err := os.ReadFile(server.File)
-		c.check(err)
-		c.check(os.WriteFile(server.File, fmt.Appendf(config, "[backup.offsite]\nrepository = %q\npassword_file = %q\n", repository, password), 0o600))
+		c.mustSucceed(err)
+		c.mustSucceed(os.WriteFile(server.File, fmt.Appendf(config, "[backup.offsite]\nrepository = %q\npassword_file = %q\n", repository, password), 0o600))
 	}
-	c.check(c.Start(t.Context(), 2))
+	c.mustSucceed(c.Start(t.Context(), 2))
 	s := c.createShare("docs", "1GiB")
 	content := bytes.Repeat([]byte("some content "), 1<<18)
 	c.putFile(s, "kept", content)
@@ -63,7 +63,7 @@ func TestBackupAndRestore(t *testing.T) {
 	var first cairnv1.Backup
 	c.mustRunAt([]*local.Server{other}, &first, "backup", "create", "docs", "--to", "offsite")
 	stop()
-	c.check(<-ended)
+	c.mustSucceed(<-ended)
 
 	c.runCLI("backup", "restore", "offsite", "docs").expectFailure(t, exitConflict, "--as")
 	var restored cairnv1.Share
@@ -87,7 +87,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}()
 	tempSnapshots := func() (found []string) {
 		all, err := active.ListPoolContents()
-		c.check(err)
+		c.mustSucceed(err)
 		for _, one := range all {
 			if strings.Contains(one, "frozen-") {
 				found = append(found, one)
@@ -95,13 +95,13 @@ func TestBackupAndRestore(t *testing.T) {
 		}
 		return found
 	}
-	c.await(20*time.Second, "a snapshot to read", func(context.Context) (bool, error) { return len(tempSnapshots()) > 0, nil })
-	c.check(active.Kill())
-	c.check(active.Start())
+	c.waitUntil(20*time.Second, "a snapshot to read", func(context.Context) (bool, error) { return len(tempSnapshots()) > 0, nil })
+	c.mustSucceed(active.Kill())
+	c.mustSucceed(active.Start())
 	if o := <-interrupted; o.code != 0 && strings.Count(o.stderr, "\n") != 1 {
 		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	c.await(30*time.Second, "the deletion of the temporary snapshot", func(context.Context) (bool, error) { return len(tempSnapshots()) == 0, nil })
+	c.waitUntil(30*time.Second, "the deletion of the temporary snapshot", func(context.Context) (bool, error) { return len(tempSnapshots()) == 0, nil })
 	c.mustRun(nil, "backup", "create", "docs", "--to", "offsite")
 	c.mustRun(nil, "backup", "delete", "offsite", "docs@"+first.GetId())
 	if o := c.runCLI("backup", "list", "offsite", "docs", "-o", "name"); strings.Contains(o.stdout, first.GetId()) || !strings.Contains(o.stdout, "docs@") {

@@ -42,17 +42,17 @@ func startSMBOnBtrfs(t *testing.T, repository string) *smbCluster {
 		}
 	}
 	s, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	text, err := os.ReadFile(s.File)
-	c.check(err)
+	c.mustSucceed(err)
 	more := fmt.Sprintf("%s[smb]\nport = %d\n\n[[pool]]", repository, freePort(t))
-	c.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", more, `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
+	c.mustSucceed(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", more, `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
 	mountBtrfs(t, s.PoolDir())
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	t.Cleanup(func() { // Stop gracefully, because a killed server leaves its mounts behind.
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		c.check(s.Stop(ctx))
+		c.mustSucceed(s.Stop(ctx))
 	})
 	return &smbCluster{c}
 }
@@ -66,20 +66,20 @@ func TestRestoreInNewCluster(t *testing.T) {
 	var share cairnv1.Share
 	lost.mustRun(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
 	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.clientFor(lost.allowUser("docs", "default", "ann", "rw"))
-	lost.check(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.RestrictToOwner(ctx, at, "private")))
+	lost.mustSucceed(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.RestrictToOwner(ctx, at, "private")))
 	large := make([]byte, 20<<20)
 	_, _ = rand.Read(large) // rand.Read never fails.
 	if ann.Write(ctx, at, "large", large) == nil {
-		t.Fatal("the share does not fill up")
+		t.Fatal("writes never filled the share")
 	}
 	large, err := ann.Read(ctx, at, "large")
-	lost.check(err)
+	lost.mustSucceed(err)
 	lost.mustRun(nil, "backup", "create", "docs", "--to", "vault")
 
 	fresh := startSMBOnBtrfs(t, repository)
 	fresh.mustRun(&share, "backup", "restore", "vault", "docs")
 	if share.GetSize() != 10<<20 {
-		t.Errorf("restored with %d bytes", share.GetSize())
+		t.Errorf("restored share has size %d, want the original size", share.GetSize())
 	}
 	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.clientFor(fresh.allowUser("docs", "default", "ann", "rw"))
 	for name, want := range map[string][]byte{"private": []byte("hello"), "large": large} {
@@ -98,12 +98,12 @@ func TestRejectImpossibleSchedules(t *testing.T) {
 	c, repository := newCluster(t), newRepository(t)
 	for _, more := range []string{"", repository} {
 		s, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		text, err := os.ReadFile(s.File)
-		c.check(err)
-		c.check(os.WriteFile(s.File, append(text, more...), 0o600))
+		c.mustSucceed(err)
+		c.mustSucceed(os.WriteFile(s.File, append(text, more...), 0o600))
 	}
-	c.check(c.Start(t.Context(), 2))
+	c.mustSucceed(c.Start(t.Context(), 2))
 	c.mustRun(nil, "share", "create", "near", "--size", "16MiB", "--zone", c.Servers()[0].Zone())
 	c.mustRun(nil, "share", "create", "docs", "--size", "16MiB", "--zone", c.Servers()[1].Zone())
 	c.mustRun(nil, "group", "create", "shop", "--member", "share/docs")
@@ -135,24 +135,24 @@ func TestDocumentedStateBackup(t *testing.T) {
 	t.Parallel()
 	c, root := startCluster(t, 1), t.TempDir()
 	page, err := os.ReadFile("../docs/operations/disaster.md")
-	c.check(err)
+	c.mustSucceed(err)
 	_, script, _ := strings.Cut(string(page), "<!-- install: backup -->\n```sh\n")
 	script, _, _ = strings.Cut(script, "```")
 	script = strings.NewReplacer(" /etc/", " "+root+"/etc/", " /mnt/", " "+root+"/mnt/").Replace(script)
-	c.check(errors.Join(os.MkdirAll(root+"/etc/cairn", 0o755), os.Mkdir(root+"/mnt", 0o755), os.Symlink(c.Servers()[0].File, root+"/etc/cairn/cairn.toml")))
+	c.mustSucceed(errors.Join(os.MkdirAll(root+"/etc/cairn", 0o755), os.Mkdir(root+"/mnt", 0o755), os.Symlink(c.Servers()[0].File, root+"/etc/cairn/cairn.toml")))
 	var passphrases []string
 	for range 2 {
 		if out, err := exec.CommandContext(t.Context(), "sh", "-ec", script).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", script, err, out)
 		}
 		passphrase, err := os.ReadFile(root + "/etc/cairn/passphrase")
-		c.check(err)
+		c.mustSucceed(err)
 		passphrases = append(passphrases, string(passphrase))
 		files, err := filepath.Glob(root + "/mnt/backup/*.cairn")
-		if c.check(err); len(files) != 1 {
+		if c.mustSucceed(err); len(files) != 1 {
 			t.Fatalf("backups: %q", files)
 		}
-		c.check(os.Remove(files[0])) // The next backup may get the same file name.
+		c.mustSucceed(os.Remove(files[0])) // The next backup may get the same file name.
 	}
 	if passphrases[0] != passphrases[1] {
 		t.Error("the second run replaced the passphrase of earlier backups")

@@ -20,11 +20,11 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	c, repository := newCluster(t), newRepository(t)
 	server, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	text, err := os.ReadFile(server.File)
-	c.check(err)
-	c.check(os.WriteFile(server.File, append(text, repository...), 0o600))
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(server.File, append(text, repository...), 0o600))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	content := make([]byte, 32<<20)
 	_, _ = rand.Read(content) // rand.Read never fails.
 	c.putFile(c.createShare("docs", "1GiB"), "large", content)
@@ -32,7 +32,7 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 	interrupt := func(kind string, args ...string) (task *cairnv1.Task) {
 		t.Helper()
 		awaitTask := func(what string, matches func(*cairnv1.Task) bool) {
-			c.await(time.Minute, kind+" "+what, func(ctx context.Context) (bool, error) {
+			c.waitUntil(time.Minute, kind+" "+what, func(ctx context.Context) (bool, error) {
 				api, err := c.API(server)
 				if err != nil {
 					return false, err
@@ -56,8 +56,8 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 		awaitTask("copies", func(task *cairnv1.Task) bool { return task.GetStep() == "copying" || task.GetState() != "running" })
 		kill()
 		<-exited
-		c.check(server.Kill())
-		c.check(server.Start())
+		c.mustSucceed(server.Kill())
+		c.mustSucceed(server.Start())
 		awaitTask("ends", func(task *cairnv1.Task) bool { return task.GetState() != "running" })
 		if task.GetState() != "succeeded" {
 			t.Fatalf("task %v", task)

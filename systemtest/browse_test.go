@@ -26,7 +26,7 @@ func TestBrowseSharesByName(t *testing.T) {
 	c.mustRun(&access, "access", "allow", "docs", "user", "ann", "rw")
 	password := access.GetPassword().GetPassword()
 	ca, err := c.CA()
-	c.check(err)
+	c.mustSucceed(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}, Timeout: 10 * time.Second}
@@ -34,22 +34,22 @@ func TestBrowseSharesByName(t *testing.T) {
 	send := func(url, method, user, password string) (int, string) {
 		t.Helper()
 		request, err := http.NewRequestWithContext(t.Context(), method, url, nil)
-		c.check(err)
+		c.mustSucceed(err)
 		request.Header.Set("Depth", "1")
 		if user != "" {
 			request.SetBasicAuth(user, password)
 		}
 		response, err := client.Do(request)
-		c.check(err)
+		c.mustSucceed(err)
 		defer response.Body.Close()
 		text, err := io.ReadAll(response.Body)
-		c.check(err)
+		c.mustSucceed(err)
 		return response.StatusCode, string(text)
 	}
 	defer func() {
 		log, err := os.ReadFile(c.Servers()[0].Log)
 		if err != nil || !regexp.MustCompile(`msg=audit .*user=guess .*call=PROPFIND outcome=Unauthenticated`).Match(log) {
-			t.Errorf("a guessed password is not in the audit log (%v)", err)
+			t.Errorf("the audit log lacks the failed login (%v)", err)
 		}
 	}()
 	for _, server := range c.Servers() {
@@ -60,7 +60,7 @@ func TestBrowseSharesByName(t *testing.T) {
 		for path, want := range map[string]string{"/": "/files/", "/files": "/files/default/", "/files/default/": "/files/default/docs/", "/shares": "/shares/" + docs.GetId() + "/"} {
 			status, text := send(top+path, "PROPFIND", "ann", password)
 			if status != http.StatusMultiStatus || !strings.Contains(text, "<D:href>"+want+"</D:href>") || strings.Contains(text, "other") || strings.Contains(text, other.GetId()) {
-				t.Errorf("%s%s: %d %s, want %s alone", top, path, status, text, want)
+				t.Errorf("%s%s: %d %s, want only %s", top, path, status, text, want)
 			}
 		}
 		for _, path := range []string{"/", "/files/default/", "/files/default/docs/", "/files/default/no-such-share/"} {
@@ -71,15 +71,15 @@ func TestBrowseSharesByName(t *testing.T) {
 			}
 		}
 		files, err := dav.New(dav.Config{URL: top + "/files/default/docs/", CA: ca, User: "ann", Password: password, Connections: 1, Timeout: 10 * time.Second})
-		c.check(err)
+		c.mustSucceed(err)
 		name := "by-" + server.Name
-		c.check(files.Put(t.Context(), name, strings.NewReader("new"), 3))
-		c.check(files.Move(t.Context(), name, name+"-moved"))
+		c.mustSucceed(files.Put(t.Context(), name, strings.NewReader("new"), 3))
+		c.mustSucceed(files.Move(t.Context(), name, name+"-moved"))
 		if list, err := files.List(t.Context()); err != nil || len(list.Files) < 2 {
 			t.Errorf("%v, %v", list, err)
 		}
 		if got := c.getFile(docs, name+"-moved"); string(got) != "new" {
-			t.Errorf("%s has %q", name, got)
+			t.Errorf("%s has unexpected content %q", name, got)
 		}
 		files.Close()
 	}

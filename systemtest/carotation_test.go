@@ -20,7 +20,7 @@ func TestReplaceCA(t *testing.T) {
 	docs := c.createShare("docs", "1GiB")
 	c.putFile(docs, "file", []byte("before"))
 	old, err := c.ClientConfig()
-	c.check(err)
+	c.mustSucceed(err)
 	before := startMetadataWriter(t, old, "docs")
 	before.awaitWrites(1)
 	c.mustRun(nil, "user", "create", "ann", "--role", "reader", "--out", filepath.Join(t.TempDir(), "ann.toml"))
@@ -30,7 +30,7 @@ func TestReplaceCA(t *testing.T) {
 	var authority cairnv1.GetAuthorityResponse
 	c.mustRun(&authority, "cluster", "ca", "show")
 	if len(authority.GetAuthorities()) != 2 || strings.Join(authority.GetUsersBehind(), " ") != "admin ann" {
-		t.Fatalf("%d certificates, and users without a new one: %v", len(authority.GetAuthorities()), authority.GetUsersBehind())
+		t.Fatalf("got %d CA certificates; users without a new certificate: %v", len(authority.GetAuthorities()), authority.GetUsersBehind())
 	}
 	if both := c.runCLI("cluster", "ca", "show", "--pem").stdout; both != authority.GetAuthorities()[0].GetCertificate()+authority.GetAuthorities()[1].GetCertificate() {
 		t.Errorf("--pem prints %s", both)
@@ -43,21 +43,21 @@ func TestReplaceCA(t *testing.T) {
 	before.stopAndWait()
 
 	now, err := c.ClientConfig()
-	c.check(err)
+	c.mustSucceed(err)
 	after := startMetadataWriter(t, now, "docs")
 	c.runCLI("cluster", "ca", "finish", "--yes").expectFailure(t, exitPrecondition, "ann", "cairn user refresh")
 	c.mustRun(nil, "cluster", "ca", "finish", "--yes", "--force")
 	victim := c.pickFollower(c.runningServersExcept(nil, "docs"))
-	c.check(victim.Kill())
+	c.mustSucceed(victim.Kill())
 	after.awaitWrites(50)
-	c.check(victim.Start())
-	c.check(c.AwaitUp(t.Context(), victim))
+	c.mustSucceed(victim.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), victim))
 	written, slowest := after.stopAndWait()
 	t.Logf("%d changes with the new certificate, the slowest in %s", written, slowest)
 
 	c.mustRun(nil, "cluster", "status")
 	stale := filepath.Join(t.TempDir(), "stale.toml")
-	c.check(os.WriteFile(stale, old.TOML(), 0o600))
+	c.mustSucceed(os.WriteFile(stale, old.TOML(), 0o600))
 	c.runLocalCommand("", "cluster", "status", "--config", stale).expectFailure(t, exitUnavailable, "CA was replaced")
 	var access cairnv1.AllowAccessResponse
 	c.mustRun(&access, "access", "allow", "docs", "user", "bob", "ro")
@@ -66,10 +66,10 @@ func TestReplaceCA(t *testing.T) {
 		knows bool
 	}{"the old CA alone": {old.CA, false}, "both": {now.CA, true}} {
 		files, err := dav.New(dav.Config{URL: docs.GetLocations()[0].GetUrl(), CA: test.ca, User: "bob", Password: access.GetPassword().GetPassword(), Connections: 1, Timeout: 10 * time.Second})
-		c.check(err)
+		c.mustSucceed(err)
 		got, err := readDAVFile(t.Context(), files, "file")
 		if knows := err == nil && string(got) == "before"; knows != test.knows {
-			t.Errorf("a client that knows %s reads %q, %v", name, got, err)
+			t.Errorf("a client that trusts %s reads %q, %v", name, got, err)
 		}
 		files.Close()
 	}

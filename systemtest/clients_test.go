@@ -13,27 +13,27 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestRclone runs the rclone commands from docs/clients.md verbatim, and checks that the server
-// preserves modification times.
-func TestRclone(t *testing.T) {
+// TestDocumentedRcloneCommands runs the rclone commands from docs/clients.md verbatim, and checks
+// that the server preserves modification times.
+func TestDocumentedRcloneCommands(t *testing.T) {
 	t.Parallel()
 	skipUnlessInstalled(t, "rclone")
 	c := startCluster(t, 1)
 	docs, url, password := c.createShareForAlice("docs")
 	page, err := os.ReadFile("../docs/clients.md")
-	c.check(err)
+	c.mustSucceed(err)
 	block := regexp.MustCompile("(?s)<!-- client: rclone -->\n```sh\n(.*?)```").FindSubmatch(page)
 	if block == nil {
 		t.Fatal("the page has no commands for rclone")
 	}
 	dir, modTime := t.TempDir(), time.Date(2020, 2, 3, 4, 5, 6, 0, time.UTC)
 	ca, err := c.CA()
-	c.check(err)
+	c.mustSucceed(err)
 	photo := filepath.Join(dir, "photos", "a")
-	c.check(errors.Join(os.WriteFile(filepath.Join(dir, "cairn-ca.pem"), ca, 0o600), os.Mkdir(filepath.Dir(photo), 0o700), os.WriteFile(photo, []byte("photo"), 0o600), os.Chtimes(photo, modTime, modTime)))
+	c.mustSucceed(errors.Join(os.WriteFile(filepath.Join(dir, "cairn-ca.pem"), ca, 0o600), os.Mkdir(filepath.Dir(photo), 0o700), os.WriteFile(photo, []byte("photo"), 0o600), os.Chtimes(photo, modTime, modTime)))
 	runShell(t, dir, string(block[1]), "HOME="+dir, "URL="+url, "PASSWORD="+password)
 	if got := c.getFile(docs, "photos/a"); string(got) != "photo" {
-		t.Errorf("the file has %q", got)
+		t.Errorf("unexpected file content %q", got)
 	}
 	stored, err := filepath.Glob(filepath.Join(c.Servers()[0].PoolDir(), "*", "data", "photos", "a"))
 	if err != nil || len(stored) != 1 {
@@ -44,9 +44,9 @@ func TestRclone(t *testing.T) {
 	}
 }
 
-// TestLitmus runs the litmus WebDAV test suite through the node that serves the share and through
-// another node.
-func TestLitmus(t *testing.T) {
+// TestLitmusWebDAVSuite runs the litmus WebDAV test suite through the node that serves the share
+// and through another node.
+func TestLitmusWebDAVSuite(t *testing.T) {
 	t.Parallel()
 	skipUnlessInstalled(t, "litmus")
 	c := startCluster(t, 2)

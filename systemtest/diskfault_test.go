@@ -28,7 +28,7 @@ func withFaultyDisks(t *testing.T, n int, body func(t *testing.T, f *faultyClust
 	t.Helper()
 	withFaultyDisksAt(t, n, (*local.Server).Disk, func(t *testing.T, f *faultyCluster) {
 		f.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
-		f.check(f.writeCounter(t.Context(), "docs", 0))
+		f.mustSucceed(f.writeCounter(t.Context(), "docs", 0))
 		body(t, f)
 	})
 }
@@ -52,7 +52,7 @@ func withFaultyDisksAt(t *testing.T, n int, mountPoint func(*local.Server) strin
 		f.cluster = newCluster(t)
 		for range n {
 			s, err := f.Prepare()
-			f.check(err)
+			f.mustSucceed(err)
 			f.disks[s.Name] = mountFaultyDisk(t, mountPoint(s))
 		}
 		// Clear the faults first, because a process that is blocked on a hung disk cannot be
@@ -62,7 +62,7 @@ func withFaultyDisksAt(t *testing.T, n int, mountPoint func(*local.Server) strin
 				d.Set(disk.Fault{})
 			}
 		})
-		f.check(f.Start(t.Context(), n))
+		f.mustSucceed(f.Start(t.Context(), n))
 		body(t, f)
 	})
 }
@@ -113,13 +113,13 @@ func TestHungPool(t *testing.T) {
 		old := s.activeServer()
 		f.disks[old.Name].Set(disk.Fault{Hang: true})
 		files, err := s.dialActive(t.Context())
-		f.check(err)
+		f.mustSucceed(err)
 		defer files.Close()
 		if err := files.Put(t.Context(), "second", strings.NewReader("two"), 3); err == nil {
-			t.Error("a write is acknowledged that cannot be on the disk")
+			t.Error("a write was acknowledged although the disk is hung")
 		}
 		s.mustRun(nil, "snapshot", "create", "docs", "meanwhile", "--wait=false")
-		f.await(30*time.Second, "an explanation", func(context.Context) (bool, error) {
+		f.waitUntil(30*time.Second, "an explanation", func(context.Context) (bool, error) {
 			why := f.runCLI("why", "share/docs")
 			if strings.Contains(why.stdout, "node "+old.Name+" has been working on it for") {
 				return true, nil
@@ -149,9 +149,9 @@ func TestFailingLeaderDisk(t *testing.T) {
 		f.writeViaOtherServers(old, 1)
 		t.Logf("the leader's disk failed; first write elsewhere after %s", time.Since(startedAt).Round(time.Millisecond))
 		log, err := os.ReadFile(old.Log)
-		f.check(err)
+		f.mustSucceed(err)
 		if !bytes.Contains(log, []byte(syscall.EIO.Error())) {
-			t.Errorf("the log of %s does not say that its disk fails", old.Name)
+			t.Errorf("the log of %s lacks the disk error", old.Name)
 		}
 		if bytes.Contains(log, []byte("goroutine ")) || !old.Running() {
 			t.Errorf("%s has crashed; its last log line is %s", old.Name, old.LastLine())
@@ -175,7 +175,7 @@ func TestSlowFollowerDisk(t *testing.T) {
 		}
 		f.disks[slow.Name].Set(disk.Fault{Delay: 300 * time.Millisecond})
 		for n := range 20 {
-			f.check(f.writeCounterAt(t.Context(), leader, "docs", n))
+			f.mustSucceed(f.writeCounterAt(t.Context(), leader, "docs", n))
 		}
 		f.disks[slow.Name].Set(disk.Fault{})
 		f.awaitRecovery(slow, 19)
@@ -202,24 +202,24 @@ func TestLostUnsyncedWrites(t *testing.T) {
 					}()
 					sleepContext(t.Context(), 300*time.Millisecond)
 					for _, s := range f.Servers() {
-						f.check(s.Kill())
+						f.mustSucceed(s.Kill())
 					}
 					cancel()
 					n = <-done
 					lost := 0
 					for _, s := range f.Servers() {
 						files, err := f.disks[s.Name].DropUnsynced(torn)
-						f.check(err)
+						f.mustSucceed(err)
 						lost += files
-						f.check(s.Start())
+						f.mustSucceed(s.Start())
 					}
-					t.Logf("change %d was the last one acknowledged; %d files lost something", n, lost)
+					t.Logf("last acknowledged change: %d; %d files lost unsynced writes", n, lost)
 					for _, s := range f.Servers() {
-						f.check(f.AwaitUp(t.Context(), s))
+						f.mustSucceed(f.AwaitUp(t.Context(), s))
 						got, err := f.readCounter(t.Context(), s, "docs")
-						f.check(err)
+						f.mustSucceed(err)
 						if got < n || got > n+1 {
-							t.Fatalf("%s reads change %d, and %d was acknowledged", s.Name, got, n)
+							t.Fatalf("%s reads change %d, but change %d was acknowledged", s.Name, got, n)
 						}
 						n = max(n, got)
 					}
@@ -240,7 +240,7 @@ func (f *faultyCluster) writeViaOtherServers(old *local.Server, n int) {
 		}
 	}
 	attempt := 0
-	f.await(30*time.Second, "a write elsewhere", func(ctx context.Context) (bool, error) {
+	f.waitUntil(30*time.Second, "a write elsewhere", func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 		defer cancel()
 		attempt++
@@ -255,9 +255,9 @@ func (f *faultyCluster) awaitRecovery(s *local.Server, n int) {
 	f.t.Helper()
 	if !s.Running() {
 		f.t.Logf("%s has exited: %s", s.Name, s.LastLine())
-		f.check(s.Start())
+		f.mustSucceed(s.Start())
 	}
-	f.check(f.AwaitUp(f.t.Context(), s))
+	f.mustSucceed(f.AwaitUp(f.t.Context(), s))
 	f.awaitSameState()
 	if got, err := f.readCounter(f.t.Context(), s, "docs"); err != nil || got != n {
 		f.t.Errorf("%s reads change %d (%v), want %d", s.Name, got, err, n)
@@ -275,22 +275,22 @@ func TestPowerLoss(t *testing.T) {
 		}
 		c := newCluster(t)
 		s, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		image := filepath.Join(t.TempDir(), "image")
-		c.check(os.WriteFile(image, nil, 0o600))
-		c.check(os.Truncate(image, 256<<20))
+		c.mustSucceed(os.WriteFile(image, nil, 0o600))
+		c.mustSucceed(os.Truncate(image, 256<<20))
 		if err := execCommand("mkfs.ext4", "-q", "-F", "-m", "0", image); err != nil {
 			t.Skip(err)
 		}
 		disk := filepath.Join(s.Dir, "ext4")
-		c.check(os.Mkdir(disk, 0o700))
+		c.mustSucceed(os.Mkdir(disk, 0o700))
 		mountImage(t, image, disk)
 		for _, dir := range []string{s.Disk(), s.PoolDir()} {
-			c.check(os.RemoveAll(dir))
-			c.check(os.Mkdir(filepath.Join(disk, filepath.Base(dir)), 0o700))
-			c.check(os.Symlink(filepath.Join(disk, filepath.Base(dir)), dir))
+			c.mustSucceed(os.RemoveAll(dir))
+			c.mustSucceed(os.Mkdir(filepath.Join(disk, filepath.Base(dir)), 0o700))
+			c.mustSucceed(os.Symlink(filepath.Join(disk, filepath.Base(dir)), dir))
 		}
-		c.check(c.Start(t.Context(), 1))
+		c.mustSucceed(c.Start(t.Context(), 1))
 		docs := c.createShare("docs", "64MiB")
 		content := strings.Repeat("acknowledged ", 10_000)
 		changes := 0
@@ -299,8 +299,8 @@ func TestPowerLoss(t *testing.T) {
 			do   func()
 		}{
 			{"upload", func() { c.putFile(docs, "file", []byte(content)) }},
-			{"directory", func() { c.check(docs.files.Mkdir(t.Context(), "d")); c.putFile(docs, "d/file", []byte(content)) }},
-			{"move", func() { c.check(docs.files.Move(t.Context(), "d", "e")) }},
+			{"directory", func() { c.mustSucceed(docs.files.Mkdir(t.Context(), "d")); c.putFile(docs, "d/file", []byte(content)) }},
+			{"move", func() { c.mustSucceed(docs.files.Move(t.Context(), "d", "e")) }},
 			{"snapshot", func() { c.mustRun(nil, "snapshot", "create", "docs", "s") }},
 			{"overwritten", func() { c.putFile(docs, "file", []byte("other")) }},
 			{"revert", func() { c.mustRun(nil, "share", "revert", "docs", "s", "--yes") }},
@@ -308,23 +308,24 @@ func TestPowerLoss(t *testing.T) {
 				c.mustRun(nil, "share", "create", "copy", "--from-snapshot", "docs/s")
 				c.mustRun(nil, "access", "allow", "copy", "ip", "127.0.0.0/8", "rw")
 			}},
-			{"deleted", func() { c.check(docs.files.Delete(t.Context(), "e")) }},
+			{"deleted", func() { c.mustSucceed(docs.files.Delete(t.Context(), "e")) }},
 		} {
 			change.do()
 			changes = round + 1
-			c.check(c.writeCounter(t.Context(), "docs", changes))
+			c.mustSucceed(c.writeCounter(t.Context(), "docs", changes))
 			// Stop the server first. A copy taken during writes is inconsistent: its journal can be
 			// older than the data that depends on it.
-			c.check(s.Signal(syscall.SIGSTOP))
+			c.mustSucceed(s.Signal(syscall.SIGSTOP))
 			after := fmt.Sprintf("%s.%d", image, round)
-			c.check(execCommand("cp", "--sparse=always", image, after)) // Copy only the blocks that reached the disk.
-			c.check(s.Kill())
-			c.check(syscall.Unmount(disk, 0))
+			// Copy only the blocks that reached the disk.
+			c.mustSucceed(execCommand("cp", "--sparse=always", image, after))
+			c.mustSucceed(s.Kill())
+			c.mustSucceed(syscall.Unmount(disk, 0))
 			mountImage(t, after, disk)
 			image = after
-			c.check(s.Start())
-			c.check(c.AwaitUp(t.Context(), s))
-			c.await(convergenceTimeout, "convergence after power loss following "+change.name, c.isConvergedWithReplicas)
+			c.mustSucceed(s.Start())
+			c.mustSucceed(c.AwaitUp(t.Context(), s))
+			c.waitUntil(convergenceTimeout, "convergence after power loss following "+change.name, c.isConvergedWithReplicas)
 			if got, err := c.readCounter(t.Context(), s, "docs"); err != nil || got != changes {
 				t.Errorf("power lost after %s: change %d (%v), want %d", change.name, got, err, changes)
 			}
@@ -337,10 +338,10 @@ func TestPowerLoss(t *testing.T) {
 			}
 		}
 		if _, err := readDAVFile(t.Context(), docs.files, "e/file"); err == nil {
-			t.Error("a directory that was deleted is back")
+			t.Error("a deleted directory reappeared")
 		}
-		c.check(s.Kill())
-		c.check(syscall.Unmount(disk, 0))
+		c.mustSucceed(s.Kill())
+		c.mustSucceed(syscall.Unmount(disk, 0))
 	})
 }
 

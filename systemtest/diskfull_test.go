@@ -20,9 +20,9 @@ func TestPoolFull(t *testing.T) {
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
 		first, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		mountSmallFS(t, first.PoolDir(), 96<<20)
-		c.check(c.Cluster.Start(t.Context(), 1))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 1))
 		docs := c.createShare("docs", "64MiB")
 		content := bytes.Repeat([]byte("old "), 2<<20)
 		c.putFile(docs, "file", content)
@@ -35,15 +35,15 @@ func TestPoolFull(t *testing.T) {
 			t.Errorf("upload on a full disk: %v, want 507", err)
 		}
 		if got := c.getFile(docs, "file"); !bytes.Equal(got, content) {
-			t.Errorf("after a failed upload the old file has %d bytes or another content, want %d", len(got), len(content))
+			t.Errorf("a failed upload changed the old file: it has %d bytes, want the original %d", len(got), len(content))
 		}
 		c.runCLI("snapshot", "create", "docs", "s", "--timeout", "5s").expectFailure(t, exitTimeout, "space")
 		var why cairnv1.WhyResponse
 		c.mustRun(&why, "why", "snapshot/docs/s")
 		t.Logf("cairn why: %s", why.GetSummary())
 
-		c.check(os.Remove(ballast))
-		c.await(90*time.Second, "the snapshot to complete after space was freed", func(ctx context.Context) (bool, error) {
+		c.mustSucceed(os.Remove(ballast))
+		c.waitUntil(90*time.Second, "the snapshot to complete after space was freed", func(ctx context.Context) (bool, error) {
 			var snap cairnv1.Snapshot
 			c.mustRun(&snap, "snapshot", "show", "docs", "s")
 			return snap.GetStatus() == "available" && snap.GetFault() == nil, nil
@@ -51,7 +51,7 @@ func TestPoolFull(t *testing.T) {
 		c.putFile(docs, "file", next)
 		c.mustRun(nil, "snapshot", "delete", "docs", "s")
 		c.mustRun(nil, "share", "delete", "docs", "--yes")
-		c.check(c.AwaitEmptyPools(t.Context()))
+		c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 	})
 }
 
@@ -69,12 +69,12 @@ func testRaftLogFull(t *testing.T, isLeader bool) {
 		c := newCluster(t)
 		for range 3 {
 			s, err := c.Prepare()
-			c.check(err)
+			c.mustSucceed(err)
 			// init and join create the data directory, so mount the small file system on its
 			// parent.
 			mountSmallFS(t, s.Disk(), 64<<20)
 		}
-		c.check(c.Cluster.Start(t.Context(), 3))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
 		c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 		victim := c.leaderServer()
 		if !isLeader {
@@ -87,22 +87,22 @@ func testRaftLogFull(t *testing.T, isLeader bool) {
 		}
 		ballast := filepath.Join(victim.Disk(), "ballast")
 		fillFileSystem(t, ballast, 0)
-		c.await(15*time.Second, "a write while one disk is full", func(ctx context.Context) (bool, error) {
+		c.waitUntil(15*time.Second, "a write while one disk is full", func(ctx context.Context) (bool, error) {
 			err := c.writeCounter(ctx, "docs", 0)
 			return err == nil, err
 		})
 		for n := range 500 {
-			c.check(c.writeCounter(t.Context(), "docs", n))
+			c.mustSucceed(c.writeCounter(t.Context(), "docs", n))
 		}
 		t.Logf("the log of %s ends with: %s", victim.Name, victim.LastLine())
-		c.check(os.Remove(ballast))
+		c.mustSucceed(os.Remove(ballast))
 		if !victim.Running() {
-			c.check(victim.Start())
+			c.mustSucceed(victim.Start())
 		}
-		c.check(c.AwaitUp(t.Context(), victim))
+		c.mustSucceed(c.AwaitUp(t.Context(), victim))
 		c.awaitSameState()
 		n, err := c.readCounter(t.Context(), victim, "docs")
-		c.check(err)
+		c.mustSucceed(err)
 		if n != 499 {
 			t.Errorf("%s reads change %d, want 499", victim.Name, n)
 		}

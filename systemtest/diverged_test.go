@@ -19,8 +19,8 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 	s := c.createReplicatedWith("manual", "1h", "docs", "1GiB", 2)
 	old := s.activeServer()
 	s.writeFile("alone", "only on "+old.Name)
-	s.check(old.Kill())
-	s.await(30*time.Second, "an explanation", func(ctx context.Context) (bool, error) {
+	s.mustSucceed(old.Kill())
+	s.waitUntil(30*time.Second, "an explanation", func(ctx context.Context) (bool, error) {
 		api, err := s.API()
 		if err != nil {
 			return false, err
@@ -29,9 +29,9 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 		return why.GetSummary() == "share docs waits for a failover: its type requires a manual failover", err
 	})
 	s.mustRun(nil, "share", "promote", "docs", "--force", "--yes")
-	s.check(old.Start())
+	s.mustSucceed(old.Start())
 	var name string
-	s.await(60*time.Second, "a diverged snapshot", func(ctx context.Context) (bool, error) {
+	s.waitUntil(60*time.Second, "a diverged snapshot", func(ctx context.Context) (bool, error) {
 		diverged, err := s.listDivergedSnapshots(ctx)
 		if len(diverged) != 1 {
 			return false, fmt.Errorf("diverged snapshots %v: %w", diverged, err)
@@ -50,7 +50,7 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 	s.mustRun(nil, "share", "delete", "rescued", "--yes")
 	s.mustRun(nil, "snapshot", "delete", "docs", name)
 	if diverged, err := s.listDivergedSnapshots(t.Context()); err != nil || len(diverged) != 0 {
-		t.Errorf("after it was deleted %v are listed (%v)", diverged, err)
+		t.Errorf("diverged snapshots after the deletion = %v (%v), want none", diverged, err)
 	}
 }
 

@@ -22,11 +22,11 @@ func TestFailoverDrill(t *testing.T) {
 	c := startCluster(t, 3)
 	s := c.createReplicatedWith("manual", "300ms", "docs", "1GiB", 2)
 	files, err := s.dialActive(t.Context())
-	c.check(err)
+	c.mustSucceed(err)
 	defer files.Close()
 	content := bytes.Repeat([]byte("some content "), 1<<20)
 	for n := range 8 {
-		c.check(files.Put(t.Context(), fmt.Sprint("file-", n), bytes.NewReader(content), int64(len(content))))
+		c.mustSucceed(files.Put(t.Context(), fmt.Sprint("file-", n), bytes.NewReader(content), int64(len(content))))
 	}
 	s.awaitNoLag()
 	s.runDrill(8, int64(8*len(content)))
@@ -35,24 +35,24 @@ func TestFailoverDrill(t *testing.T) {
 	for _, victim := range []*local.Server{standby, active} {
 		ended := make(chan cliResult, 1)
 		go func() {
-			ended <- s.runCLIAt([]*local.Server{s.thirdServer(active, standby)}, "drill", "docs", "--timeout", "20s")
+			ended <- s.runCLIAt([]*local.Server{s.findThirdServer(active, standby)}, "drill", "docs", "--timeout", "20s")
 		}()
-		s.await(20*time.Second, "a clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) > 0, nil })
-		s.check(victim.Kill())
+		s.waitUntil(20*time.Second, "a clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) > 0, nil })
+		s.mustSucceed(victim.Kill())
 		if o := <-ended; o.code == 0 {
-			t.Logf("the drill was over before %s was killed", victim.Name)
+			t.Logf("the drill finished before %s was killed", victim.Name)
 		} else if strings.Count(o.stderr, "\n") != 1 {
 			t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 		}
-		s.check(victim.Start())
-		s.await(30*time.Second, "the deletion of the clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) == 0, nil })
+		s.mustSucceed(victim.Start())
+		s.waitUntil(30*time.Second, "the deletion of the clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) == 0, nil })
 		s.awaitSync(2)
 		s.awaitNoLag()
 		s.runDrill(8, int64(8*len(content)))
 	}
 	s.testDrillOnCorruptStandby(standby)
-	s.check(standby.Kill())
-	s.await(20*time.Second, "a refusal", func(context.Context) (bool, error) {
+	s.mustSucceed(standby.Kill())
+	s.waitUntil(20*time.Second, "a refusal", func(context.Context) (bool, error) {
 		o := s.runCLIAt([]*local.Server{active}, "drill", "docs")
 		if o.code != 5 || !strings.Contains(o.stderr, "no replica is in sync") {
 			return false, fmt.Errorf("exit %d: %s", o.code, o.stderr)
@@ -65,7 +65,7 @@ func TestFailoverDrill(t *testing.T) {
 func (s *replicatedShare) activeAndStandby() (active, standby *local.Server) {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	for _, r := range share.GetReplicas() {
 		if r.GetState() == "active" {
 			active = s.Server(r.GetNode())
@@ -87,7 +87,7 @@ func (s *replicatedShare) runDrill(files, size int64) {
 	}
 	_, standby := s.activeAndStandby()
 	if left := s.listDrillClones(standby); len(left) > 0 {
-		s.t.Errorf("left on %s: %v", standby.Name, left)
+		s.t.Errorf("drill clones left on %s: %v", standby.Name, left)
 	}
 	s.t.Logf("drill of %d MiB: clone %d ms, export %d ms, RTO %d ms, RPO %d ms", size>>20, d.GetCloneMs(), d.GetExportMs(), d.GetRtoMs(), d.GetRpoMs())
 }
@@ -96,7 +96,7 @@ func (s *replicatedShare) runDrill(files, size int64) {
 func (s *replicatedShare) listDrillClones(server *local.Server) (found []string) {
 	s.t.Helper()
 	objects, err := server.Objects()
-	s.check(err)
+	s.mustSucceed(err)
 	for _, object := range objects {
 		if strings.HasPrefix(filepath.Base(object), "drill-") {
 			found = append(found, object)
@@ -110,13 +110,13 @@ func (s *replicatedShare) listDrillClones(server *local.Server) (found []string)
 func (s *replicatedShare) testDrillOnCorruptStandby(standby *local.Server) {
 	s.t.Helper()
 	changed, err := filepath.Glob(filepath.Join(standby.PoolDir(), "*", "snapshots", "*", "file-3"))
-	s.check(err)
+	s.mustSucceed(err)
 	for _, name := range changed {
 		file, err := os.OpenFile(name, os.O_WRONLY, 0)
-		s.check(err)
+		s.mustSucceed(err)
 		_, err = file.WriteAt([]byte("S"), 0)
-		s.check(err)
-		s.check(file.Close())
+		s.mustSucceed(err)
+		s.mustSucceed(file.Close())
 	}
 	o := s.runCLI("drill", "docs")
 	if o.code != 1 || !strings.Contains(o.stdout, "DIFFERS") || !strings.Contains(o.stderr, "differs from the one on the active replica") {

@@ -15,8 +15,8 @@ import (
 func (c *cluster) replaceInConfig(s *local.Server, old, changed string) {
 	c.t.Helper()
 	text, err := os.ReadFile(writeModifiedConfig(c.t, s, old, changed))
-	c.check(err)
-	c.check(os.WriteFile(s.File, text, 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(s.File, text, 0o600))
 }
 
 // TestHostNameInURL sets a host name in the http option. The share's URL must use that name and
@@ -25,10 +25,10 @@ func TestHostNameInURL(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	address := fmt.Sprintf("localhost:%d", freePort(t))
 	c.replaceInConfig(s, s.HTTPAddress(), address)
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	docs := c.createShare("docs", "10MiB")
 	if url := docs.GetLocations()[0].GetUrl(); !strings.HasPrefix(url, "https://"+address+"/") {
 		t.Errorf("URL %s, want one at %s", url, address)
@@ -39,7 +39,7 @@ func TestHostNameInURL(t *testing.T) {
 		t.Fatalf("files %q, %v", files, err)
 	}
 	info, err := os.Stat(files[0])
-	c.check(err)
+	c.mustSucceed(err)
 	if info.Mode().Perm() != 0o644 {
 		t.Errorf("the file has mode %v", info.Mode())
 	}
@@ -54,9 +54,9 @@ func TestNewProtocolAfterRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	s := c.Servers()[0]
-	c.check(s.Stop(t.Context()))
+	c.mustSucceed(s.Stop(t.Context()))
 	c.replaceInConfig(s, "[[pool]]", fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t)))
-	c.check(s.Start())
-	defer func() { c.check(s.Stop(t.Context())) }() // A killed server would leave its mounts behind.
+	c.mustSucceed(s.Start())
+	defer func() { c.mustSucceed(s.Stop(t.Context())) }() // A killed server would leave its mounts behind.
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB", "--proto", "smb")
 }

@@ -32,8 +32,9 @@ const (
 // scenario is a workload during which one server is killed. Every run performs the same steps, so
 // that it reaches the same failpoints.
 type scenario interface {
-	// run performs the workload once. Its context is cancelled when a server has been killed.
-	run(ctx context.Context) error
+	// runWorkload performs the workload once. Its context is cancelled when a server has been
+	// killed.
+	runWorkload(ctx context.Context) error
 	// verifyRecovery restarts dead servers and checks that the cluster converges without data loss.
 	verifyRecovery()
 }
@@ -119,8 +120,8 @@ func (p *failpointSet) findReachedFailpoints(t *testing.T, h scenario) []string 
 	if err := os.RemoveAll(file); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.run(t.Context()); err != nil {
-		t.Fatalf("without a kill: %v", err)
+	if err := h.runWorkload(t.Context()); err != nil {
+		t.Fatalf("the workload failed without a kill: %v", err)
 	}
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -132,7 +133,7 @@ func (p *failpointSet) findReachedFailpoints(t *testing.T, h scenario) []string 
 	reached = slices.Compact(reached)
 	for _, name := range reached {
 		if !slices.Contains(p.all, name) {
-			t.Errorf("point %s was reached and is not in the list; add its value to the comment", name)
+			t.Errorf("failpoint %s was reached but is not in the list; add its value to the comment", name)
 		}
 	}
 	return reached
@@ -161,7 +162,7 @@ func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
 		}
 		cancel(errKilled)
 	}()
-	err := h.run(ctx)
+	err := h.runWorkload(ctx)
 	if p.killedPID() == 0 && err == nil {
 		sleepContext(t.Context(), time.Second) // Background work may reach the failpoint after the last response.
 	}
@@ -171,7 +172,7 @@ func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
 		t.Fatalf("%s: %v", name, err)
 	}
 	if p.killedPID() == 0 {
-		t.Fatalf("%s: was not reached this time: %v", name, err)
+		t.Fatalf("failpoint %s was not reached in this run: %v", name, err)
 	}
 	h.verifyRecovery()
 	if err := os.Remove(p.killMarkerPath()); err != nil {
@@ -179,7 +180,7 @@ func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
 	}
 	t.Logf("%s: %s", name, time.Since(startedAt).Round(100*time.Millisecond))
 	if t.Failed() {
-		t.Fatalf("%s: this was the last kill", name)
+		t.Fatalf("%s: stopping after a failure at this failpoint", name)
 	}
 }
 
@@ -217,18 +218,18 @@ func (p *failpointSet) killedPID() int {
 // not running.
 func (p *failpointSet) restartDeadServers(c *cluster) {
 	c.t.Helper()
-	c.await(30*time.Second, "the killed process to exit", func(context.Context) (bool, error) {
+	c.waitUntil(30*time.Second, "the killed process to exit", func(context.Context) (bool, error) {
 		return !slices.ContainsFunc(c.Servers(), func(s *local.Server) bool { return s.Started() && s.Pid() == p.killedPID() && s.Running() }), nil
 	})
 	var dead []*local.Server
 	for _, s := range c.Servers() {
 		if s.Started() && !s.Running() {
-			c.check(s.Start())
+			c.mustSucceed(s.Start())
 			dead = append(dead, s)
 		}
 	}
 	for _, s := range dead {
-		c.check(c.AwaitUp(c.t.Context(), s))
+		c.mustSucceed(c.AwaitUp(c.t.Context(), s))
 	}
 }
 
@@ -243,7 +244,7 @@ type bootstrapScenario struct {
 	c        *cluster
 }
 
-func (b *bootstrapScenario) run(context.Context) error {
+func (b *bootstrapScenario) runWorkload(context.Context) error {
 	if b.c != nil {
 		if err := b.c.Close(); err != nil {
 			return err
@@ -331,8 +332,8 @@ func (b *bootstrapScenario) retryAfterKill(do func() error) error {
 func (b *bootstrapScenario) verifyRecovery() {
 	b.t.Helper()
 	b.points.restartDeadServers(b.c)
-	b.c.check(b.c.AwaitVoters(b.t.Context(), 2))
-	b.c.await(convergenceTimeout, "convergence after the kill", b.c.isConvergedWithReplicas)
+	b.c.mustSucceed(b.c.AwaitVoters(b.t.Context(), 2))
+	b.c.waitUntil(convergenceTimeout, "convergence after the kill", b.c.isConvergedWithReplicas)
 	dir := filepath.Dir(b.c.Servers()[0].Dir)
 	err := filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
 		if entry.Name() == "snapshots" && strings.HasSuffix(filepath.Dir(path), "raft") {
@@ -343,5 +344,5 @@ func (b *bootstrapScenario) verifyRecovery() {
 		}
 		return err
 	})
-	b.c.check(err)
+	b.c.mustSucceed(err)
 }

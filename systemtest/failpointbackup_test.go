@@ -67,7 +67,7 @@ func (l *workloadScenario) verifyRestoredShare(ctx context.Context, name string)
 // server was killed.
 func (l *workloadScenario) awaitBackupTasks() {
 	l.t.Helper()
-	l.await(convergenceTimeout, "the end of backups and restores", func(ctx context.Context) (bool, error) {
+	l.waitUntil(convergenceTimeout, "the end of backups and restores", func(ctx context.Context) (bool, error) {
 		api, err := l.API(l.Servers()[0])
 		if err != nil {
 			return false, err
@@ -87,15 +87,15 @@ func (l *workloadScenario) checkBackups(shares map[string]bool) {
 	ctx := l.t.Context()
 	for name := range shares {
 		if strings.HasPrefix(name, "restored-") {
-			l.cluster.check(l.verifyRestoredShare(ctx, name))
+			l.cluster.mustSucceed(l.verifyRestoredShare(ctx, name))
 		}
 	}
 	list, err := l.Run(ctx, "backup", "list", local.Repository, "-o", "name")
-	l.cluster.check(err)
+	l.cluster.mustSucceed(err)
 	for _, backup := range strings.Fields(string(list)) {
-		l.cluster.check(l.runCommands(ctx, "backup restore "+local.Repository+" "+backup+" --as checked"))
-		l.cluster.check(l.verifyRestoredShare(ctx, "checked"))
-		l.cluster.check(l.runCommands(ctx, "backup delete "+local.Repository+" "+backup+" --yes"))
-		l.cluster.check(l.deleteShare(ctx, "checked"))
+		l.cluster.mustSucceed(l.runCommands(ctx, "backup restore "+local.Repository+" "+backup+" --as checked"))
+		l.cluster.mustSucceed(l.verifyRestoredShare(ctx, "checked"))
+		l.cluster.mustSucceed(l.runCommands(ctx, "backup delete "+local.Repository+" "+backup+" --yes"))
+		l.cluster.mustSucceed(l.deleteShare(ctx, "checked"))
 	}
 }

@@ -44,9 +44,9 @@ func newWorkloadScenario(t *testing.T, p *failpointSet, servers int) *workloadSc
 	t.Helper()
 	c := newClusterWithConfig(t, local.Config{Executable: failpointBinary})
 	if servers == 1 {
-		c.check(c.AddRepository(t.Context()))
+		c.mustSucceed(c.AddRepository(t.Context()))
 	}
-	c.check(c.Start(t.Context(), servers))
+	c.mustSucceed(c.Start(t.Context(), servers))
 	l := &workloadScenario{cluster: c, points: p, files: map[string]string{}, exists: map[string]bool{"docs": true}}
 	l.docs = l.createShare("docs", "1GiB")
 	if servers > 1 {
@@ -56,7 +56,7 @@ func newWorkloadScenario(t *testing.T, p *failpointSet, servers int) *workloadSc
 	return l
 }
 
-func (l *workloadScenario) run(ctx context.Context) error {
+func (l *workloadScenario) runWorkload(ctx context.Context) error {
 	l.runNumber++
 	parts := []func(context.Context) error{l.restartServers, l.exerciseFiles, l.exerciseShares, l.exerciseVolumes, l.exerciseImages, l.exerciseManage}
 	if len(l.Servers()) > 1 {
@@ -375,7 +375,7 @@ func (l *workloadScenario) verifyRecovery() {
 	startedAt := time.Now()
 	l.points.restartDeadServers(l.cluster)
 	l.awaitBackupTasks()
-	l.await(convergenceTimeout, "convergence after the kill", l.isConvergedWithReplicas)
+	l.waitUntil(convergenceTimeout, "convergence after the kill", l.isConvergedWithReplicas)
 	if took := time.Since(startedAt); took > convergenceTimeout/3 {
 		l.t.Logf("converged after %s", took.Round(time.Millisecond))
 	}
@@ -394,9 +394,9 @@ func (l *workloadScenario) verifyAndCleanUp() {
 	l.t.Helper()
 	ctx := l.t.Context()
 	api, err := l.API(l.Servers()[0])
-	l.cluster.check(err)
+	l.cluster.mustSucceed(err)
 	shares, err := api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*"})
-	l.cluster.check(err)
+	l.cluster.mustSucceed(err)
 	found := map[string]bool{}
 	for _, s := range shares.GetShares() {
 		if s.GetFormat() == string(cairn.FormatBlock) {
@@ -411,22 +411,22 @@ func (l *workloadScenario) verifyAndCleanUp() {
 		}
 	}
 	snapshots, err := api.Snapshots().ListSnapshots(ctx, &cairnv1.ListSnapshotsRequest{Project: "*"})
-	l.cluster.check(err)
+	l.cluster.mustSucceed(err)
 	for _, s := range snapshots.GetSnapshots() {
-		l.cluster.check(l.runCommands(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
+		l.cluster.mustSucceed(l.runCommands(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
 	}
 	l.checkBackups(found)
 	l.checkImports(found)
 	for name := range found {
 		if name != "docs" {
-			l.cluster.check(l.deleteShare(ctx, name))
+			l.cluster.mustSucceed(l.deleteShare(ctx, name))
 		}
 	}
 	l.exists = map[string]bool{"docs": true}
 	left, err := filepath.Glob(filepath.Join(l.Servers()[0].PoolDir(), "foreign-*"))
-	l.cluster.check(err)
+	l.cluster.mustSucceed(err)
 	for _, dir := range left {
-		l.cluster.check(os.RemoveAll(dir))
+		l.cluster.mustSucceed(os.RemoveAll(dir))
 	}
 }
 

@@ -19,23 +19,23 @@ func TestGatewayURLSurvivesFailover(t *testing.T) {
 	c := startCluster(t, 3)
 	s := c.createReplicated("docs", 2)
 	share, err := s.getShare(t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	if n := len(share.GetLocations()); n != 3 || !share.GetLocations()[0].GetPreferred() || share.GetLocations()[1].GetPreferred() {
 		t.Fatalf("locations %v, want three with the active replica's node first", share.GetLocations())
 	}
 	old, gatewayHost := s.activeServer(), s.hostWithoutReplica()
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	files, err := dav.New(dav.Config{
 		URL: strings.Replace(share.GetLocations()[0].GetUrl(), old.Host, gatewayHost, 1), CA: ca, User: "tester", Password: s.password, Timeout: time.Minute,
 	})
-	s.check(err)
+	s.mustSucceed(err)
 	defer files.Close()
 	for n := range 20 {
-		s.check(putRecordFile(t.Context(), files, n))
+		s.mustSucceed(putRecordFile(t.Context(), files, n))
 	}
 	s.awaitNoLag()
-	s.check(old.Kill())
+	s.mustSucceed(old.Kill())
 	began, unknown := time.Now(), 0
 	for n := 20; n < 40; n++ {
 		for err = putRecordFile(t.Context(), files, n); dav.StatusOf(err) == http.StatusBadGateway; err = putRecordFile(t.Context(), files, n) {
@@ -47,10 +47,10 @@ func TestGatewayURLSurvivesFailover(t *testing.T) {
 	}
 	t.Logf("20 writes through %s since the kill took %s, %d had an unknown outcome", gatewayHost, time.Since(began).Round(time.Millisecond), unknown)
 	if unknown > 1 {
-		t.Errorf("%d requests had an unknown outcome, one was under way", unknown)
+		t.Errorf("%d requests had an unknown outcome, want at most 1", unknown)
 	}
 	if s.activeServer() == old {
-		t.Error("the share is still at the node that was killed")
+		t.Error("the active replica is still on the killed node")
 	}
 	for n := range 40 {
 		if got, err := readDAVFile(t.Context(), files, fmt.Sprint("record-", n)); err != nil || string(got) != fmt.Sprint(n) {
@@ -73,7 +73,7 @@ func putRecordFile(ctx context.Context, files *dav.Client, n int) error {
 func (s *replicatedShare) hostWithoutReplica() string {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	for _, server := range s.Servers() {
 		has := false
 		for _, r := range share.GetReplicas() {

@@ -27,7 +27,7 @@ func TestGroupSnapshot(t *testing.T) {
 		nodes[s.GetReplicas()[0].GetNode()] = true
 	}
 	if len(nodes) < 3 {
-		t.Fatalf("the members are on the nodes %v", nodes)
+		t.Fatalf("the members are on nodes %v, want three different nodes", nodes)
 	}
 	c.mustRun(nil, create...)
 	acknowledged, awaitWrites, stop := c.writeRoundRobin(members)
@@ -43,11 +43,11 @@ func TestGroupSnapshot(t *testing.T) {
 		killed := make(chan error)
 		time.AfterFunc(time.Duration(round)*15*time.Millisecond, func() { killed <- coordinator.Kill() })
 		o := c.runCLI("group", "snapshot", "create", "shop", "--name", fmt.Sprint("killed-", round), "--timeout", "20s")
-		c.check(<-killed)
+		c.mustSucceed(<-killed)
 		t.Logf("killed in round %d: exit %d %s", round, o.code, o.stderr)
-		c.check(c.Revive(t.Context(), coordinator))
+		c.mustSucceed(c.Revive(t.Context(), coordinator))
 	}
-	c.await(time.Minute, "all group snapshots to succeed or fail", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "all group snapshots to succeed or fail", func(context.Context) (bool, error) {
 		return !strings.Contains(c.runCLI("group", "snapshot", "list", "shop").stdout, "creating"), nil
 	})
 	awaitWrites(10)
@@ -65,7 +65,7 @@ func TestGroupSnapshot(t *testing.T) {
 	}
 	c.mustRun(nil, "group", "delete", "shop", "--with-members", "--snapshots", "--yes")
 	// Snapshots that the kills interrupted must leave nothing behind.
-	c.check(c.AwaitEmptyPools(t.Context()))
+	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 }
 
 // writeRoundRobin writes numbered files to the shares in rotation until stop is called. It writes
@@ -89,7 +89,7 @@ func (c *cluster) writeRoundRobin(members []share) (acknowledged *atomic.Int64, 
 	c.t.Cleanup(stop)
 	return acknowledged, func(more int64) {
 		until := acknowledged.Load() + more
-		c.await(time.Minute, "writes", func(context.Context) (bool, error) { return acknowledged.Load() >= until, nil })
+		c.waitUntil(time.Minute, "writes", func(context.Context) (bool, error) { return acknowledged.Load() >= until, nil })
 	}, stop
 }
 
@@ -100,15 +100,15 @@ func (c *cluster) verifyWriteOrder(members []share) int64 {
 	var records []int64
 	for _, s := range members {
 		tree, err := s.files.List(c.t.Context())
-		c.check(err)
+		c.mustSucceed(err)
 		for name := range tree.Files {
 			n, err := strconv.ParseInt(name, 10, 64)
-			c.check(err)
+			c.mustSucceed(err)
 			records = append(records, n)
 		}
 	}
 	newest, err := validate.InOrder(records)
-	c.check(err)
+	c.mustSucceed(err)
 	return newest
 }
 
@@ -142,7 +142,7 @@ func TestGroupPromotion(t *testing.T) {
 		t.Errorf("the members have %d of %d files", newest, acknowledged.Load())
 	}
 	c.mustRun(nil, "schedule", "set", "group/shop", "1h", "--keep", "2")
-	c.await(time.Minute, "a scheduled group snapshot", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "a scheduled group snapshot", func(context.Context) (bool, error) {
 		return strings.Contains(c.runCLI("group", "snapshot", "list", "shop").stdout, "group-"), nil
 	})
 }
@@ -178,9 +178,9 @@ func TestGroupFailover(t *testing.T) {
 	c.mustRun(nil, "group", "snapshot", "create", "shop", "--name", "common")
 	ackedAtSnapshot := acknowledged.Load()
 	awaitWrites(200)
-	c.check(victim.Kill())
+	c.mustSucceed(victim.Kill())
 	stop()
-	c.await(time.Minute, "members that are served elsewhere", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "members that are served elsewhere", func(context.Context) (bool, error) {
 		for _, name := range []string{"docs", "media"} {
 			if o := c.runCLI("replica", "list", name, "--diverged", "-o", "name"); o.code != 0 || !strings.Contains(o.stdout, "snapshot/") {
 				return false, nil

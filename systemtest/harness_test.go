@@ -241,8 +241,8 @@ func (c *cluster) leaderServer() *local.Server {
 	return leader
 }
 
-// await polls the condition until it is true, and fails the test after the time limit.
-func (c *cluster) await(limit time.Duration, what string, condition func(ctx context.Context) (bool, error)) {
+// waitUntil polls the condition until it is true, and fails the test after the time limit.
+func (c *cluster) waitUntil(limit time.Duration, what string, condition func(ctx context.Context) (bool, error)) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), limit)
 	defer cancel()
@@ -251,8 +251,8 @@ func (c *cluster) await(limit time.Duration, what string, condition func(ctx con
 	}
 }
 
-// check fails the test immediately if err is not nil.
-func (c *cluster) check(err error) {
+// mustSucceed fails the test immediately if err is not nil.
+func (c *cluster) mustSucceed(err error) {
 	c.t.Helper()
 	if err != nil {
 		c.t.Fatal(err)
@@ -283,12 +283,12 @@ func (c *cluster) openShare(created *cairnv1.Share) share {
 		c.t.Fatalf("share %s: locations %v, want the preferred one first", name, created.GetLocations())
 	}
 	ca, err := c.CA()
-	c.check(err)
+	c.mustSucceed(err)
 	files, err := dav.New(dav.Config{
 		URL: created.GetLocations()[0].GetUrl(), CA: ca, User: "tester", Password: access.GetPassword().GetPassword(),
 		Connections: 4, Timeout: 20 * time.Second,
 	})
-	c.check(err)
+	c.mustSucceed(err)
 	c.t.Cleanup(files.Close)
 	return share{created, files}
 }
@@ -298,13 +298,13 @@ func (c *cluster) activeServer(s share) *local.Server { return c.Server(s.GetRep
 
 func (c *cluster) putFile(s share, name string, content []byte) {
 	c.t.Helper()
-	c.check(s.files.Put(c.t.Context(), name, bytes.NewReader(content), int64(len(content))))
+	c.mustSucceed(s.files.Put(c.t.Context(), name, bytes.NewReader(content), int64(len(content))))
 }
 
 func (c *cluster) getFile(s share, name string) []byte {
 	c.t.Helper()
 	content, err := readDAVFile(c.t.Context(), s.files, name)
-	c.check(err)
+	c.mustSucceed(err)
 	return content
 }
 

@@ -20,12 +20,12 @@ import (
 // name a project, because the disk below the pools may be full enough to degrade the cluster.
 func (c *cluster) awaitStatus(project string, words ...string) (code int) {
 	c.t.Helper()
-	c.await(time.Minute, fmt.Sprintf("cairn status to show %q", words), func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, fmt.Sprintf("cairn status to show %q", words), func(context.Context) (bool, error) {
 		o := c.runCLI("status", "--project", project)
 		code = o.code
 		for _, word := range words {
 			if !strings.Contains(o.stdout, word) {
-				return false, fmt.Errorf("it shows: %s%s", o.stdout, o.stderr)
+				return false, fmt.Errorf("output: %s%s", o.stdout, o.stderr)
 			}
 		}
 		return true, nil
@@ -52,8 +52,8 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 		t.Skip("needs restic: apt-get install restic")
 	}
 	c := newCluster(t)
-	c.check(c.AddRepository(t.Context()))
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(c.AddRepository(t.Context()))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	server := c.Servers()[0]
 	repository := filepath.Join(filepath.Dir(server.Dir), local.Repository)
 	c.createShare("docs", "16MiB")
@@ -65,7 +65,7 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	c.mustRun(nil, "quota", "set", "web", "--snapshots", "0")
 	c.mustRun(nil, "schedule", "set", "other", "1h", "--keep", "3", "--project", "web")
 	c.mustRun(nil, "backup", "schedule", "docs", "1h", "--keep", "3", "--to", "offsite")
-	c.check(os.Rename(repository, repository+".unplugged"))
+	c.mustSucceed(os.Rename(repository, repository+".unplugged"))
 	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor")
 	if code := c.awaitStatus("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
 		t.Errorf("at risk: exit code %d", code)
@@ -74,7 +74,7 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	c.expectOutput([]string{"share", "list"}, "at_risk")
 	c.expectOutput([]string{"events", "share/docs"}, "backup fails on node")
 
-	c.check(os.Rename(repository+".unplugged", repository))
+	c.mustSucceed(os.Rename(repository+".unplugged", repository))
 	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor again")
 	c.awaitStatus("default", "is healthy")
 	c.expectOutput([]string{"events", "share/docs"}, "backup no longer fails")
@@ -82,7 +82,7 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	if code := c.awaitStatus("web", "is degraded", "share/other", "scheduled snapshot", "quota"); code != 1 {
 		t.Errorf("degraded: exit code %d", code)
 	}
-	c.check(server.Kill())
+	c.mustSucceed(server.Kill())
 	if o := c.runCLI("status", "--timeout", "1s"); o.code != 3 {
 		t.Errorf("no server: exit code %d: %s", o.code, o.stderr)
 	}
@@ -95,9 +95,9 @@ func TestReadOnlyPool(t *testing.T) {
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
 		server, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		mountSmallFS(t, server.PoolDir(), 64<<20)
-		c.check(c.Cluster.Start(t.Context(), 1))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 1))
 		// Simulate ext4's reaction to a disk error under errors=remount-ro.
 		if err := syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT, "abort"); err != nil {
 			t.Skipf("needs ext4 on a loop device: %v", err)
@@ -117,10 +117,10 @@ func TestStalledReplication(t *testing.T) {
 		c := newCluster(t)
 		for range 3 {
 			server, err := c.Prepare()
-			c.check(err)
+			c.mustSucceed(err)
 			mountSmallFS(t, server.PoolDir(), 256<<20)
 		}
-		c.check(c.Cluster.Start(t.Context(), 3))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
 		s := c.createReplicatedWith("auto", "1s", "docs", "64MiB", 2)
 		s.writeFile("large", string(bytes.Repeat([]byte("large "), 4<<20)))
 		s.awaitNoLag()
@@ -132,13 +132,13 @@ func TestStalledReplication(t *testing.T) {
 		s.writeFile("small", "one more")
 		c.awaitStatus("default", "is at risk", "replication fails on node "+active.Name, "space")
 		c.expectOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
-		c.check(os.Remove(ballast))
+		c.mustSucceed(os.Remove(ballast))
 		c.awaitStatus("default", "is healthy")
 
 		var share cairnv1.Share
 		c.mustRun(&share, "share", "show", "docs")
 		standby := c.Server(share.GetReplicas()[1].GetNode())
-		c.check(standby.Kill())
+		c.mustSucceed(standby.Kill())
 		c.awaitStatus("*", "is at risk", "node/"+standby.Name+": unavailable since", "2 of 3 voters", "the standby in pool "+standby.Name)
 	})
 }

@@ -54,14 +54,14 @@ func (l *workloadScenario) checkImports(shares map[string]bool) {
 	for name := range shares {
 		if strings.HasPrefix(name, "volume/imported-") {
 			l.awaitDetached(name) // An export that the kill interrupted may have left an attachment.
-			l.cluster.check(l.verifyImportedImage(l.t.Context(), name))
+			l.cluster.mustSucceed(l.verifyImportedImage(l.t.Context(), name))
 		}
 	}
 }
 
 func (c *cluster) awaitDetached(volume string) {
 	c.t.Helper()
-	c.await(3*cairn.TransferLease, "no attachment of "+volume, func(context.Context) (bool, error) {
+	c.waitUntil(3*cairn.TransferLease, "no attachment of "+volume, func(context.Context) (bool, error) {
 		o := c.runCLI("volume", "attachments", volume, "-o", "name")
 		return o.code == 0 && o.stdout == "", nil
 	})
@@ -73,9 +73,9 @@ func (h *volumeHost) startImageTransfer(temp string, args ...string) (cli *exec.
 	h.t.Helper()
 	cli = exec.Command(binary, args...)
 	cli.Env = append(os.Environ(), "TMPDIR="+temp, "CAIRN_CONFIG="+h.AdminFile())
-	h.check(cli.Start())
+	h.mustSucceed(cli.Start())
 	h.t.Cleanup(func() { _, _ = cli.Process.Kill(), cli.Wait() }) // The process has usually exited already.
-	h.await(time.Minute, "qemu-img", func(context.Context) (bool, error) {
+	h.waitUntil(time.Minute, "qemu-img", func(context.Context) (bool, error) {
 		lists, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", cli.Process.Pid))
 		for _, list := range lists {
 			children, _ := os.ReadFile(list) // The thread may have exited.
@@ -96,7 +96,7 @@ func TestKillDuringImportAndExport(t *testing.T) {
 	t.Parallel()
 	h, temp := startNBD(t), t.TempDir()
 	image := filepath.Join(h.dir, "disk.raw")
-	h.check(os.WriteFile(image, newBootImage(16<<20), 0o600))
+	h.mustSucceed(os.WriteFile(image, newBootImage(16<<20), 0o600))
 	h.mustRun(nil, "type", "create", "slow", "--format", "block", "--spec", cairn.SpecBytes+"=65536")
 	h.mustRun(nil, "volume", "import", "db", image, "--format", "raw")
 	h.mustRun(nil, "volume", "set", "db", "--type", "slow")
@@ -104,16 +104,16 @@ func TestKillDuringImportAndExport(t *testing.T) {
 		return []string{"volume", "import", name, image, "--format", "raw", "--type", "slow"}
 	}
 	awaitDeleted := func(name string) {
-		h.await(3*cairn.TransferLease, "the deletion of "+name, func(context.Context) (bool, error) {
+		h.waitUntil(3*cairn.TransferLease, "the deletion of "+name, func(context.Context) (bool, error) {
 			return h.runCLI("volume", "show", name).code == exitNotFound, nil
 		})
 	}
 
 	interrupted, _ := h.startImageTransfer(temp, importArgs("first")...)
 	server := h.Servers()[0]
-	h.check(server.Kill())
-	h.check(server.Start())
-	h.check(h.AwaitUp(t.Context(), server))
+	h.mustSucceed(server.Kill())
+	h.mustSucceed(server.Start())
+	h.mustSucceed(h.AwaitUp(t.Context(), server))
 	if interrupted.Wait() == nil {
 		t.Error("an import succeeded although its server was killed")
 	}
@@ -125,7 +125,7 @@ func TestKillDuringImportAndExport(t *testing.T) {
 	var orphans []int
 	for _, args := range [][]string{importArgs("second"), {"volume", "export", "db", filepath.Join(temp, "db.qcow2")}} {
 		cli, qemu := h.startImageTransfer(temp, args...)
-		h.check(cli.Process.Kill())
+		h.mustSucceed(cli.Process.Kill())
 		orphans = append(orphans, qemu)
 		if args[1] == "import" {
 			var volume cairnv1.Share
@@ -138,7 +138,7 @@ func TestKillDuringImportAndExport(t *testing.T) {
 	h.awaitDetached("db")
 	for _, pid := range orphans {
 		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(line, []byte("qemu-img")) {
-			t.Errorf("qemu-img (%d) has outlived its command", pid)
+			t.Errorf("qemu-img (PID %d) is still running after the CLI exited", pid)
 		}
 	}
 	if left, err := os.ReadDir(temp); err != nil || len(left) > 0 {

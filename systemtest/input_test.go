@@ -34,7 +34,7 @@ var rejectedCommands = []struct {
 	{"negative size", []string{"share", "create", "x", "--size=-1GiB"}, exitUsage, []string{"more than 0"}},
 	{"size of 5 EiB", []string{"share", "create", "x", "--size", "5EiB"}, exitUsage, []string{"largest share", "1EiB"}},
 	{"size beyond int64", []string{"share", "create", "x", "--size", "99999999999999999999"}, exitUsage, []string{"size"}},
-	{"a size without its unit", []string{"share", "create", "x", "--size", "10"}, exitUsage, []string{"did you mean 10GiB?"}},
+	{"size without a unit", []string{"share", "create", "x", "--size", "10"}, exitUsage, []string{"did you mean 10GiB?"}},
 	{"no size", []string{"share", "create", "x"}, exitUsage, []string{"--size"}},
 	{"name with a slash", []string{"share", "create", "a/b", "--size", "1GiB"}, exitUsage, []string{"'/'"}},
 	{"name ..", []string{"share", "create", "..", "--size", "1GiB"}, exitUsage, []string{`".."`}},
@@ -46,19 +46,19 @@ var rejectedCommands = []struct {
 	{"no CIDR", []string{"access", "allow", "docs", "ip", "nowhere", "rw"}, exitUsage, []string{"nowhere", "CIDR"}},
 	{"CIDR with too many bits", []string{"access", "allow", "docs", "ip", "10.0.0.0/33", "rw"}, exitUsage, []string{"10.0.0.0/33"}},
 	{"CIDR with host bits", []string{"access", "allow", "docs", "ip", "10.0.0.7/8", "rw"}, exitUsage, []string{"did you mean 10.0.0.0/8"}},
-	{"no level", []string{"access", "allow", "docs", "ip", "10.0.0.7", "rwx"}, exitUsage, []string{"rwx"}},
-	{"no kind", []string{"access", "allow", "docs", "dns", "host", "rw"}, exitUsage, []string{"dns"}},
+	{"invalid access level", []string{"access", "allow", "docs", "ip", "10.0.0.7", "rwx"}, exitUsage, []string{"rwx"}},
+	{"invalid rule kind", []string{"access", "allow", "docs", "dns", "host", "rw"}, exitUsage, []string{"dns"}},
 	{"duplicate with another size", []string{"share", "create", "docs", "--size", "2GiB"}, exitConflict, []string{"docs"}},
 	{"duplicate snapshot", []string{"snapshot", "create", "docs", "old"}, exitConflict, []string{"old"}},
-	{"rename to a name that is taken", []string{"share", "rename", "docs", "other"}, exitConflict, []string{"other"}},
+	{"rename to an existing name", []string{"share", "rename", "docs", "other"}, exitConflict, []string{"other"}},
 	{"delete with snapshots", []string{"share", "delete", "docs", "--yes"}, exitConflict, []string{"snapshot"}},
 	{"revert to an older snapshot", []string{"share", "revert", "docs", "old", "--yes"}, exitPrecondition, []string{"newest", "new"}},
 	{"revert without --yes", []string{"share", "revert", "docs", "new"}, exitUsage, []string{"--yes"}},
-	{"revert to what is not there", []string{"share", "revert", "docs", "none", "--yes"}, exitNotFound, []string{"none"}},
-	{"extend that shrinks", []string{"share", "extend", "docs", "1MiB"}, exitUsage, []string{"docs"}},
-	{"quota of shares", []string{"share", "create", "second", "--size", "1MiB", "--project", "small"}, exitPrecondition, []string{"quota", "small"}},
+	{"revert to a missing snapshot", []string{"share", "revert", "docs", "none", "--yes"}, exitNotFound, []string{"none"}},
+	{"extend to a smaller size", []string{"share", "extend", "docs", "1MiB"}, exitUsage, []string{"docs"}},
+	{"share quota exceeded", []string{"share", "create", "second", "--size", "1MiB", "--project", "small"}, exitPrecondition, []string{"quota", "small"}},
 	{"capacity", []string{"share", "create", "x", "--size", "11GiB"}, exitPrecondition, []string{"capacity", "n1/data"}},
-	{"capacity of an extension", []string{"share", "extend", "docs", "11GiB"}, exitPrecondition, []string{"capacity"}},
+	{"extend beyond the pool's capacity", []string{"share", "extend", "docs", "11GiB"}, exitPrecondition, []string{"capacity"}},
 	{"unknown type", []string{"share", "create", "x", "--size", "1GiB", "--type", "gold"}, exitNotFound, []string{"gold"}},
 	{"unknown share", []string{"share", "delete", "nothing", "--yes"}, exitNotFound, []string{"nothing"}},
 	{"unknown command", []string{"share", "destroy", "docs"}, exitUsage, []string{"destroy"}},
@@ -95,11 +95,11 @@ func TestBadInput(t *testing.T) {
 		var again cairnv1.Share
 		c.mustRun(&again, "share", "create", "docs", "--size", "1GiB")
 		if again.GetId() != docs.GetId() {
-			t.Errorf("the same name with the same specification is another share: %s, was %s", again.GetId(), docs.GetId())
+			t.Errorf("repeating the creation returned share %s, want the existing share %s", again.GetId(), docs.GetId())
 		}
 	})
-	t.Run("shrink below use", func(t *testing.T) { testShrinkBelowUsage(t, c.forSubtest(t), docs) })
-	t.Run("manage what is not there", func(t *testing.T) { testManageMissingObject(t, c.forSubtest(t)) })
+	t.Run("shrink below usage", func(t *testing.T) { testShrinkBelowUsage(t, c.forSubtest(t), docs) })
+	t.Run("manage a missing object", func(t *testing.T) { testManageMissingObject(t, c.forSubtest(t)) })
 }
 
 // testManageMissingObject tries to manage an object that does not exist. Only the node can detect
@@ -110,12 +110,12 @@ func testManageMissingObject(t *testing.T, c *cluster) {
 	manage := []string{"share", "manage", "x", "--pool", "n1/data", "--object", "nothing", "--size", "1GiB", "--timeout", "10s"}
 	c.runCLI(manage...).expectFailure(t, exitNotFound, "nothing")
 	c.mustRun(nil, "task", "cancel", "x")
-	c.await(10*time.Second, "the deletion of the share", func(context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "the deletion of the share", func(context.Context) (bool, error) {
 		return c.runCLI("share", "show", "x").code == exitNotFound, nil
 	})
 	c.mustRun(nil, "share", "create", "x", "--size", "1GiB")
 	c.mustRun(nil, "share", "delete", "x", "--yes")
-	c.check(c.awaitConverged())
+	c.mustSucceed(c.awaitConverged())
 }
 
 // awaitConverged waits up to 10 s until the pools match the replicated state.
@@ -132,7 +132,7 @@ func testShrinkBelowUsage(t *testing.T, c *cluster, docs share) {
 	var now cairnv1.Share
 	c.mustRun(&now, "share", "show", "docs")
 	if now.GetSize() != docs.GetSize() || now.GetManilaStatus() != "available" {
-		t.Errorf("after a refused shrink: size %d, status %s; want %d, available", now.GetSize(), now.GetManilaStatus(), docs.GetSize())
+		t.Errorf("after a rejected shrink: size %d, status %s; want %d, available", now.GetSize(), now.GetManilaStatus(), docs.GetSize())
 	}
 	if content := c.getFile(docs, "file"); len(content) != 8<<20 {
 		t.Errorf("the file has %d bytes, want %d", len(content), 8<<20)

@@ -36,24 +36,24 @@ func TestRandomKills(t *testing.T) {
 		random.Shuffle(len(victims), func(i, j int) { victims[i], victims[j] = victims[j], victims[i] })
 		victims = victims[:[]int{1, 1, 1, 1, 2, 3}[random.IntN(6)]]
 		for _, s := range victims {
-			c.check(s.Kill())
+			c.mustSucceed(s.Kill())
 			killed++
 		}
 		sleepContext(t.Context(), time.Duration(random.IntN(500))*time.Millisecond)
 		for _, s := range victims {
-			c.check(s.Start())
+			c.mustSucceed(s.Start())
 		}
 		// In half of the rounds, do not wait, so that the next kill can hit a server during
 		// startup.
 		if random.IntN(2) == 0 {
 			for _, s := range victims {
-				c.check(c.AwaitUp(t.Context(), s))
+				c.mustSucceed(c.AwaitUp(t.Context(), s))
 			}
 		}
 	}
 	files := l.stopAndWait()
 	began := time.Now()
-	c.await(convergenceTimeout, "convergence after the kills", c.isConverged)
+	c.waitUntil(convergenceTimeout, "convergence after the kills", c.isConverged)
 	t.Logf("%d kills, %s; converged after %s", killed, l, time.Since(began).Round(time.Millisecond))
 	for name, content := range files {
 		got, err := readDAVFile(t.Context(), docs.files, name)

@@ -60,18 +60,18 @@ func TestLatencyInjection(t *testing.T) {
 			return err
 		})
 		defer conn.Close()
-		n.check(conn.SetDeadline(time.Now().Add(2 * time.Minute)))
+		n.mustSucceed(conn.SetDeadline(time.Now().Add(2 * time.Minute)))
 		const delay = 100 * time.Millisecond
-		n.check(n.wires.Delay(t.Context(), wires.Address(1), wires.Address(2), delay))
+		n.mustSucceed(n.wires.Delay(t.Context(), wires.Address(1), wires.Address(2), delay))
 		if took := n.measureEcho(conn, 1<<20); took < delay {
 			t.Errorf("the round trip of a megabyte took %s with a one-way delay of %s", took, delay)
 		}
-		n.check(n.wires.Delay(t.Context(), wires.Address(2), wires.Address(1), delay))
+		n.mustSucceed(n.wires.Delay(t.Context(), wires.Address(2), wires.Address(1), delay))
 		if took := n.measureEcho(conn, 1); took < 2*delay {
 			t.Errorf("the round trip of a byte took %s with a delay of %s in each direction", took, delay)
 		}
 		for _, way := range [][2]string{{wires.Address(1), wires.Address(2)}, {wires.Address(2), wires.Address(1)}} {
-			n.check(n.wires.Delay(t.Context(), way[0], way[1], 0))
+			n.mustSucceed(n.wires.Delay(t.Context(), way[0], way[1], 0))
 		}
 		for tries := 1; n.measureEcho(conn, 1) >= delay; tries++ {
 			if tries == 100 {

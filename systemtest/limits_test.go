@@ -14,13 +14,13 @@ func TestIdleConnections(t *testing.T) {
 	for _, address := range []string{server.Address(), server.HTTPAddress()} {
 		for range 1500 {
 			conn, err := net.Dial("tcp", address)
-			c.check(err)
+			c.mustSucceed(err)
 			defer conn.Close()
 		}
 	}
 	docs := c.createShare("docs", "1MiB")
 	c.putFile(docs, "file", []byte("text"))
 	if got := string(c.getFile(docs, "file")); got != "text" {
-		t.Errorf("the file reads %q", got)
+		t.Errorf("unexpected file content %q", got)
 	}
 }

@@ -37,9 +37,9 @@ type loadGenerator struct {
 func startLoad(c *cluster, docs share, seed uint64) *loadGenerator {
 	c.t.Helper()
 	cfg, err := c.ClientConfig(c.Servers()...)
-	c.check(err)
+	c.mustSucceed(err)
 	api, err := client.Dial(cfg)
-	c.check(err)
+	c.mustSucceed(err)
 	l := &loadGenerator{c: c, api: api, docs: docs, stop: make(chan struct{}), progress: make(chan struct{}), written: map[string]string{}}
 	for i := range loadClients {
 		random := rand.New(rand.NewPCG(seed, uint64(i+1)))

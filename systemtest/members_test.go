@@ -58,13 +58,13 @@ func (c *cluster) readCounter(ctx context.Context, s *local.Server, share string
 func TestVotersAndNonVoters(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 7)
-	c.await(time.Minute, "the versions of all nodes", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the versions of all nodes", func(context.Context) (bool, error) {
 		list := c.runCLI("node", "list", "-o", "json").stdout
 		return strings.Count(list, `"version": "`) == 7 && !strings.Contains(list, `"version": ""`), nil
 	})
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	status, err := c.Status(t.Context(), c.Servers()[0])
-	c.check(err)
+	c.mustSucceed(err)
 	nonVoters := 0
 	for _, m := range status.GetMembers() {
 		if m.GetRole() == "non-voter" {
@@ -75,16 +75,16 @@ func TestVotersAndNonVoters(t *testing.T) {
 		t.Fatalf("%d voters and %d non-voters, want 5 and 2: %v", len(voters), nonVoters, status.GetMembers())
 	}
 	for _, s := range c.Servers() { // Every node accepts requests, including non-voters.
-		c.check(c.writeCounterAt(t.Context(), s, "docs", 1))
+		c.mustSucceed(c.writeCounterAt(t.Context(), s, "docs", 1))
 	}
 	victim := c.pickFollower(c.runningServersExcept(nil, "docs"))
 	c.mustRun(nil, "node", "remove", victim.Name)
-	c.await(20*time.Second, "the removed server to exit", func(context.Context) (bool, error) { return !victim.Running(), nil })
-	c.check(c.AwaitVoters(t.Context(), 5))
+	c.waitUntil(20*time.Second, "the removed server to exit", func(context.Context) (bool, error) { return !victim.Running(), nil })
+	c.mustSucceed(c.AwaitVoters(t.Context(), 5))
 	for range 2 {
-		c.check(c.pickVoter(c.runningServersExcept(nil, "docs")).Kill())
+		c.mustSucceed(c.pickVoter(c.runningServersExcept(nil, "docs")).Kill())
 	}
-	c.await(20*time.Second, "a write with three of five voters", func(ctx context.Context) (bool, error) {
+	c.waitUntil(20*time.Second, "a write with three of five voters", func(ctx context.Context) (bool, error) {
 		err := c.writeCounter(ctx, "docs", 2)
 		return err == nil, err
 	})
@@ -111,7 +111,7 @@ func (c *cluster) pickFollower(among []*local.Server) *local.Server {
 func (c *cluster) pickVoter(among []*local.Server) *local.Server {
 	c.t.Helper()
 	status, err := c.Status(c.t.Context(), c.leaderServer())
-	c.check(err)
+	c.mustSucceed(err)
 	for _, s := range among {
 		if slices.Contains(local.Voters(status), s.Name) {
 			return s
@@ -131,27 +131,27 @@ func TestWholeClusterRestart(t *testing.T) {
 	c.mustRun(nil, "snapshot", "create", "docs", "s")
 	before := c.awaitSameState()
 	for _, s := range c.Servers() {
-		c.check(s.Kill())
+		c.mustSucceed(s.Kill())
 	}
 	for _, s := range c.Servers() {
-		c.check(s.Start())
+		c.mustSucceed(s.Start())
 	}
 	for _, s := range c.Servers() {
-		c.check(c.AwaitUp(t.Context(), s))
+		c.mustSucceed(c.AwaitUp(t.Context(), s))
 	}
-	c.await(30*time.Second, "the file", func(ctx context.Context) (bool, error) {
+	c.waitUntil(30*time.Second, "the file", func(ctx context.Context) (bool, error) {
 		content, err := readDAVFile(ctx, docs.files, "file")
 		if err == nil && string(content) != "acknowledged" {
-			return false, local.Fatal(fmt.Errorf("the file holds %q", content))
+			return false, local.Fatal(fmt.Errorf("unexpected file content %q", content))
 		}
 		return err == nil, err
 	})
 	if after := c.awaitSameState(); after.Index < before.Index {
-		t.Errorf("entry %d after the restart, was at %d before", after.Index, before.Index)
+		t.Errorf("log index after the restart = %d, was %d before", after.Index, before.Index)
 	}
 	c.mustRun(nil, "snapshot", "delete", "docs", "s")
 	c.mustRun(nil, "share", "delete", "docs", "--yes")
-	c.check(c.AwaitEmptyPools(t.Context()))
+	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 }
 
 // TestCatchUpAfterLongDowntime checks that a node which missed many changes soon reaches the same
@@ -162,18 +162,18 @@ func TestCatchUpAfterLongDowntime(t *testing.T) {
 	c := startCluster(t, 3)
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	lagging := c.pickFollower(c.runningServersExcept(nil, "docs"))
-	c.check(lagging.Kill())
+	c.mustSucceed(lagging.Kill())
 	const changes = 3000
 	for n := range changes {
-		c.check(c.writeCounter(t.Context(), "docs", n))
+		c.mustSucceed(c.writeCounter(t.Context(), "docs", n))
 	}
-	c.check(lagging.Start())
-	c.check(c.AwaitUp(t.Context(), lagging))
+	c.mustSucceed(lagging.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), lagging))
 	c.awaitSameState()
 	n, err := c.readCounter(t.Context(), lagging, "docs")
-	c.check(err)
+	c.mustSucceed(err)
 	if n != changes-1 {
-		t.Errorf("the node that was away reads change %d, want %d", n, changes-1)
+		t.Errorf("the restarted node reads change %d, want %d", n, changes-1)
 	}
 }
 
@@ -185,19 +185,19 @@ func TestRemovedNodeExits(t *testing.T) {
 	removed := c.pickFollower(c.Servers())
 	c.mustRun(nil, "node", "remove", removed.Name)
 	for _, when := range []string{"when it is removed", "when it is started again"} {
-		c.await(20*time.Second, "the removed server to exit "+when, func(context.Context) (bool, error) { return !removed.Running(), nil })
+		c.waitUntil(20*time.Second, "the removed server to exit "+when, func(context.Context) (bool, error) { return !removed.Running(), nil })
 		if line := removed.LastLine(); !bytes.Contains([]byte(line), []byte("removed")) {
-			t.Errorf("%s its log ends with: %s", when, line)
+			t.Errorf("%s: unexpected last log line: %s", when, line)
 		}
 		if when == "when it is removed" {
-			c.check(removed.Start())
+			c.mustSucceed(removed.Start())
 		}
 	}
 	c.runCLI("node", "show", removed.Name).expectFailure(t, exitNotFound, removed.Name)
 	replacement, err := c.Join(t.Context())
-	c.check(err)
-	c.check(c.AwaitVoters(t.Context(), 3))
-	t.Logf("%s has taken its place", replacement.Name)
+	c.mustSucceed(err)
+	c.mustSucceed(c.AwaitVoters(t.Context(), 3))
+	t.Logf("%s replaced the removed node", replacement.Name)
 }
 
 // TestRollingRestart restarts the servers one at a time while a client writes. The client may see
@@ -207,15 +207,15 @@ func TestRollingRestart(t *testing.T) {
 	c := startCluster(t, 3)
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	cfg, err := c.ClientConfig(c.Servers()...)
-	c.check(err)
+	c.mustSucceed(err)
 	w := startMetadataWriter(t, cfg, "docs")
 	for _, s := range c.Servers() {
 		w.awaitWrites(50)
-		c.check(s.Stop(t.Context()))
+		c.mustSucceed(s.Stop(t.Context()))
 		w.awaitWrites(50)
-		c.check(s.Start())
-		c.check(c.AwaitUp(t.Context(), s))
-		c.check(c.AwaitVoters(t.Context(), 3))
+		c.mustSucceed(s.Start())
+		c.mustSucceed(c.AwaitUp(t.Context(), s))
+		c.mustSucceed(c.AwaitVoters(t.Context(), 3))
 		c.awaitCatchUp(s)
 	}
 	written, slowest := w.stopAndWait()
@@ -225,7 +225,7 @@ func TestRollingRestart(t *testing.T) {
 	t.Logf("%d writes, none failed, the slowest took %s", written, slowest)
 	c.awaitSameState()
 	n, err := c.readCounter(t.Context(), c.Servers()[2], "docs")
-	c.check(err)
+	c.mustSucceed(err)
 	if n != written {
 		t.Errorf("the last write that can be read is %d, want %d", n, written)
 	}
@@ -236,8 +236,8 @@ func TestRollingRestart(t *testing.T) {
 func (c *cluster) awaitCatchUp(s *local.Server) {
 	c.t.Helper()
 	target, err := c.Status(c.t.Context(), c.leaderServer())
-	c.check(err)
-	c.await(20*time.Second, s.Name+" to catch up", func(ctx context.Context) (bool, error) {
+	c.mustSucceed(err)
+	c.waitUntil(20*time.Second, s.Name+" to catch up", func(ctx context.Context) (bool, error) {
 		status, err := c.Status(ctx, s)
 		return status.GetAppliedIndex() >= target.GetAppliedIndex(), err
 	})

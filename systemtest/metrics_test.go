@@ -28,17 +28,17 @@ func TestMetricsEndpoint(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	_, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	restricted, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	config, err := os.ReadFile(restricted.File)
-	c.check(err)
-	c.check(os.WriteFile(restricted.File, append(config, "\n[metrics]\nallow = [\"192.0.2.1\"]\n"...), 0o600))
-	c.check(c.Start(t.Context(), 3))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(restricted.File, append(config, "\n[metrics]\nallow = [\"192.0.2.1\"]\n"...), 0o600))
+	c.mustSucceed(c.Start(t.Context(), 3))
 	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 3)
 	files, err := s.dialActive(t.Context())
-	c.check(err)
-	c.check(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, 3<<20)), 3<<20))
+	c.mustSucceed(err)
+	c.mustSucceed(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, 3<<20)), 3<<20))
 
 	open := c.Servers()[0]
 	code, common := c.scrapeMetrics(open, false)
@@ -49,7 +49,7 @@ func TestMetricsEndpoint(t *testing.T) {
 		t.Errorf("from an address that is not allowed: %d, %s", code, text)
 	}
 	var all string
-	c.await(time.Minute, "all metrics", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "all metrics", func(context.Context) (bool, error) {
 		all = ""
 		for _, server := range c.Servers() {
 			code, text := c.scrapeMetrics(server, true)
@@ -75,17 +75,17 @@ func TestMetricsEndpoint(t *testing.T) {
 	})
 	_, text := c.scrapeMetrics(open, true)
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
-	c.check(err)
+	c.mustSucceed(err)
 	for _, p := range problems {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}
 	known := labelsByMetric(all)
 	for _, file := range []struct{ name, unit string }{{"deploy/monitoring/alerts.yaml", "- alert:"}, {"deploy/monitoring/dashboard.json", `"id":`}, {"docs/operations/monitoring.md", "\n|"}} {
 		content, err := os.ReadFile("../" + file.name)
-		c.check(err)
+		c.mustSucceed(err)
 		for unit := range strings.SplitSeq(string(content), file.unit) {
 			for _, unknown := range findUnknownMetrics(unit, known) {
-				t.Errorf("%s: there is no %s; in: %s", file.name, unknown, unit)
+				t.Errorf("%s: unknown metrics or labels %s in: %s", file.name, unknown, unit)
 			}
 		}
 	}
@@ -142,22 +142,22 @@ func findUnknownMetrics(text string, known map[string][]string) (unknown []strin
 func (c *cluster) scrapeMetrics(server *local.Server, asAdmin bool) (code int, text string) {
 	c.t.Helper()
 	admin, err := c.ClientConfig(server)
-	c.check(err)
+	c.mustSucceed(err)
 	trusted := x509.NewCertPool()
 	trusted.AppendCertsFromPEM(admin.CA)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}
 	defer transport.CloseIdleConnections()
 	if asAdmin {
 		certificate, err := tls.X509KeyPair(admin.Certificate, admin.Key)
-		c.check(err)
+		c.mustSucceed(err)
 		transport.TLSClientConfig.Certificates = []tls.Certificate{certificate}
 	}
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+server.HTTPAddress()+"/metrics", nil)
-	c.check(err)
+	c.mustSucceed(err)
 	response, err := transport.RoundTrip(request)
-	c.check(err)
+	c.mustSucceed(err)
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
-	c.check(err)
+	c.mustSucceed(err)
 	return response.StatusCode, string(body)
 }

@@ -23,15 +23,15 @@ func TestStartWithMissingDisk(t *testing.T) {
 	disk := filepath.Join(s.Dir, "disk2")
 	away := disk + "-away"
 	config, err := os.ReadFile(s.File)
-	c.check(err)
+	c.mustSucceed(err)
 	more := fmt.Sprintf("[[pool]]\nname = \"second\"\ndriver = \"dir\"\npath = %q\n", disk)
-	c.check(errors.Join(os.WriteFile(s.File, append(config, more...), 0o600), os.Mkdir(disk, 0o755)))
+	c.mustSucceed(errors.Join(os.WriteFile(s.File, append(config, more...), 0o600), os.Mkdir(disk, 0o755)))
 	restart := func(before func() error) {
 		t.Helper()
-		c.check(errors.Join(s.Stop(t.Context()), before(), s.Start(), c.AwaitUp(t.Context(), s)))
+		c.mustSucceed(errors.Join(s.Stop(t.Context()), before(), s.Start(), c.AwaitUp(t.Context(), s)))
 	}
 	restart(func() error { return nil })
-	c.await(10*time.Second, "the new pool", func(context.Context) (bool, error) { return c.runCLI("pool", "freeze", "n1/second").code == 0, nil })
+	c.waitUntil(10*time.Second, "the new pool", func(context.Context) (bool, error) { return c.runCLI("pool", "freeze", "n1/second").code == 0, nil })
 	c.mustRun(nil, "share", "create", "healthy", "--size", "1MiB")
 	c.mustRun(nil, "pool", "thaw", "n1/second")
 	c.mustRun(nil, "pool", "freeze", "n1/data")
@@ -39,33 +39,33 @@ func TestStartWithMissingDisk(t *testing.T) {
 
 	unplug := func() error { return errors.Join(os.Rename(disk, away), os.Mkdir(disk, 0o755)) }
 	restart(unplug)
-	c.check(c.AwaitServed(t.Context(), "healthy"))
-	c.await(10*time.Second, "the pool to be known as missing", func(context.Context) (bool, error) {
+	c.mustSucceed(c.AwaitServed(t.Context(), "healthy"))
+	c.waitUntil(10*time.Second, "the pool to be reported as missing", func(context.Context) (bool, error) {
 		out := c.runCLI("pool", "show", "n1/second")
 		return strings.Contains(out.stdout, "cairn pool replace n1/second"), nil
 	})
 	if made, err := os.ReadDir(disk); err != nil || len(made) > 0 {
-		t.Errorf("in the empty mount point: %v, %v", made, err)
+		t.Errorf("the server created files in the empty mount point: %v, %v", made, err)
 	}
 	c.runCLI("pool", "replace", "n1/data", "--yes").expectFailure(t, exitPrecondition, "healthy")
 	c.runCLI("pool", "replace", "n1/second").expectFailure(t, exitUsage, "lost, because there is no other replica: default/gone", "--yes")
-	c.check(errors.Join(os.Remove(disk), os.Rename(away, disk)))
-	c.check(c.AwaitServed(t.Context(), "gone"))
+	c.mustSucceed(errors.Join(os.Remove(disk), os.Rename(away, disk)))
+	c.mustSucceed(c.AwaitServed(t.Context(), "gone"))
 
 	restart(unplug)
-	c.await(10*time.Second, "the new disk", func(context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "the new disk", func(context.Context) (bool, error) {
 		return c.runCLI("pool", "replace", "n1/second", "--yes").code == 0, nil
 	})
-	c.await(10*time.Second, "the fault of the share that is lost", func(context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "the lost share to report a fault", func(context.Context) (bool, error) {
 		return strings.Contains(c.runCLI("share", "show", "gone").stdout, "missing"), nil
 	})
 	c.mustRun(nil, "share", "create", "new", "--size", "1MiB")
 
-	c.check(os.WriteFile(s.File, append([]byte(strings.NewReplacer(s.Zone(), "attic", s.HTTPAddress(), s.Host+":1").Replace(string(config))), more...), 0o600))
-	c.check(s.Signal(syscall.SIGHUP))
-	c.await(10*time.Second, "the new zone, and a line about what needs a restart", func(context.Context) (bool, error) {
+	c.mustSucceed(os.WriteFile(s.File, append([]byte(strings.NewReplacer(s.Zone(), "attic", s.HTTPAddress(), s.Host+":1").Replace(string(config))), more...), 0o600))
+	c.mustSucceed(s.Signal(syscall.SIGHUP))
+	c.waitUntil(10*time.Second, "the new zone, and a log line about the settings that need a restart", func(context.Context) (bool, error) {
 		log, err := os.ReadFile(s.Log)
 		return strings.Contains(c.runCLI("node", "show", "n1").stdout, "attic") && strings.Contains(string(log), "need_restart=http"), err
 	})
-	c.check(c.AwaitServed(t.Context(), "healthy"))
+	c.mustSucceed(c.AwaitServed(t.Context(), "healthy"))
 }

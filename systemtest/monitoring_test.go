@@ -32,13 +32,13 @@ func TestDocumentedPrometheusSetup(t *testing.T) {
 
 	dir := t.TempDir()
 	admin, err := c.ClientConfig()
-	c.check(err)
-	c.check(os.WriteFile(filepath.Join(dir, "admin.toml"), admin.TOML(), 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(filepath.Join(dir, "admin.toml"), admin.TOML(), 0o600))
 	alerts, err := os.ReadFile("../deploy/monitoring/alerts.yaml")
-	c.check(err)
-	c.check(os.WriteFile(filepath.Join(dir, "alerts.yaml"), alerts, 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(filepath.Join(dir, "alerts.yaml"), alerts, 0o600))
 	page, err := os.ReadFile("../docs/operations/monitoring.md")
-	c.check(err)
+	c.mustSucceed(err)
 	var targets []string
 	for _, server := range c.Servers() {
 		targets = append(targets, fmt.Sprintf("%q", server.HTTPAddress()))
@@ -50,7 +50,7 @@ func TestDocumentedPrometheusSetup(t *testing.T) {
 	for _, block := range blocks {
 		if block[1] == "yaml" {
 			config := regexp.MustCompile(`targets: \[.*\]`).ReplaceAllString(block[2], "targets: ["+strings.Join(targets, ", ")+"]")
-			c.check(os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte("global: {scrape_interval: 1s, evaluation_interval: 1s}\n"+config), 0o600))
+			c.mustSucceed(os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte("global: {scrape_interval: 1s, evaluation_interval: 1s}\n"+config), 0o600))
 			continue
 		}
 		runShell(t, dir, strings.Replace(block[2], "cp /usr/share/cairn/alerts.yaml .", ":", 1), "CAIRN_CONFIG=admin.toml")
@@ -66,7 +66,7 @@ func (c *cluster) awaitPrometheusAlert(dir, address string, targets int) {
 	var log bytes.Buffer
 	server := exec.CommandContext(ctx, "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address="+address)
 	server.Dir, server.Stdout, server.Stderr = dir, &log, &log
-	c.check(server.Start())
+	c.mustSucceed(server.Start())
 	defer func() {
 		cancel()
 		_ = server.Wait() // Wait returns an error because the process was killed.
@@ -74,7 +74,7 @@ func (c *cluster) awaitPrometheusAlert(dir, address string, targets int) {
 			c.t.Logf("the log of Prometheus:\n%s", &log)
 		}
 	}()
-	c.await(time.Minute, "Prometheus to see the share", func(ctx context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "Prometheus to see the share", func(ctx context.Context) (bool, error) {
 		var up struct{ Data struct{ Result []any } }
 		if err := getJSON(ctx, "http://"+address+"/api/v1/query?query=up==1", &up); err != nil || len(up.Data.Result) != targets {
 			return false, fmt.Errorf("%d of %d nodes are reached: %w", len(up.Data.Result), targets, err)

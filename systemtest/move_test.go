@@ -38,7 +38,7 @@ func TestMoveShareBetweenNodes(t *testing.T) {
 	}
 	c.mustRun(nil, "share", "move", "docs", "--to", old+"/"+s.activePool(), "--cut-over=manual")
 	c.runCLI("share", "move", "docs").expectFailure(t, 4, "is moving to pool "+old)
-	c.await(time.Minute, "an estimate of how long clients will wait", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "an estimate of how long clients will wait", func(context.Context) (bool, error) {
 		var move cairnv1.Task
 		c.mustRun(&move, "task", "show", "docs")
 		return move.GetPauseMs() > 0, nil
@@ -58,12 +58,12 @@ func TestMoveShareBetweenNodes(t *testing.T) {
 		s.expectFile(fmt.Sprint("file-", i), fmt.Sprint("text ", i))
 	}
 	share, err := s.getShare(t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	if len(share.GetReplicas()) > 2 || share.GetMove().GetState() != "cancelled" {
 		t.Errorf("after the moves there are %v, and the last move is %v", share.GetReplicas(), share.GetMove())
 	}
 	if o := c.runCLI("snapshot", "list", "docs", "-H"); !strings.Contains(o.stdout, "monday") || !strings.Contains(o.stdout, "available") {
-		t.Errorf("the snapshot has not moved along: %s", o.stdout)
+		t.Errorf("the snapshot did not move with the share: %s", o.stdout)
 	}
 }
 
@@ -74,12 +74,12 @@ func TestMoveOnOneNode(t *testing.T) {
 	c := startCluster(t, 1)
 	server := c.Servers()[0]
 	text, err := os.ReadFile(server.File)
-	c.check(err)
+	c.mustSucceed(err)
 	more := t.TempDir()
-	c.check(os.WriteFile(server.File, fmt.Appendf(text, "[[pool]]\nname = \"more\"\ndriver = \"dir\"\npath = %q\n", more), 0o600))
-	c.check(server.Kill())
-	c.check(server.Start())
-	c.await(time.Minute, "the new pool", func(context.Context) (bool, error) {
+	c.mustSucceed(os.WriteFile(server.File, fmt.Appendf(text, "[[pool]]\nname = \"more\"\ndriver = \"dir\"\npath = %q\n", more), 0o600))
+	c.mustSucceed(server.Kill())
+	c.mustSucceed(server.Start())
+	c.waitUntil(time.Minute, "the new pool", func(context.Context) (bool, error) {
 		return c.runCLI("pool", "show", server.Name+"/more").code == 0, nil
 	})
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
@@ -119,7 +119,7 @@ func TestDrainAndRebalanceRoles(t *testing.T) {
 		return strings.Count(c.runCLI("share", "list", "-H").stdout, " "+node+"/data")
 	}
 	c.mustRun(nil, "node", "drain", "n1")
-	c.await(time.Minute, "n1 to serve nothing", func(context.Context) (bool, error) { return countActive("n1") == 0, nil })
+	c.waitUntil(time.Minute, "n1 to serve nothing", func(context.Context) (bool, error) { return countActive("n1") == 0, nil })
 	c.mustRun(nil, "node", "drain", "n1", "--undo")
 	c.mustRun(nil, "rebalance", "--roles")
 	if n1, n2 := countActive("n1"), countActive("n2"); n1 != 2 || n2 != 2 {
@@ -146,12 +146,12 @@ func TestRebalanceOutlivesTheLeader(t *testing.T) {
 	}
 	c.mustRun(nil, "pool", "thaw", empty)
 	started := c.runCLI("rebalance", "--wait=false", "-H")
-	c.check(leader.Kill())
+	c.mustSucceed(leader.Kill())
 	planned := strings.Count(started.stdout, empty)
 	if started.code != 0 || planned < 2 {
 		t.Fatalf("want a task with several moves: %s%s", started.stdout, started.stderr)
 	}
-	c.await(time.Minute, "the rebalance", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the rebalance", func(context.Context) (bool, error) {
 		return strings.Contains(strings.Join(strings.Fields(c.runCLIAt(others, "task", "list", "--all", "--project", "*").stdout), " "), "rebalance succeeded"), nil
 	})
 	if list := c.runCLIAt(others, "share", "list", "-H").stdout; strings.Count(list, " "+empty) != planned {
@@ -174,31 +174,31 @@ func TestDrainMovesUnreplicatedShares(t *testing.T) {
 	c.mustRun(nil, "pool", "thaw", "n2/data")
 	c.mustRun(nil, "share", "create", "there", "--size", "6GiB")
 	api, err := c.API()
-	c.check(err)
+	c.mustSucceed(err)
 	drained, err := api.Nodes().DrainNode(t.Context(), &cairnv1.DrainNodeRequest{Node: "n1"})
-	c.check(err)
+	c.mustSucceed(err)
 	if staying := drained.GetStaying(); len(staying) != 1 || !strings.Contains(staying[0], "share/huge: cannot move") {
-		t.Errorf("what cannot leave the node: %q", staying)
+		t.Errorf("shares that stay on the node = %q, want only share/huge", staying)
 	}
-	c.await(time.Minute, "the small shares away from n1", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the small shares to move off n1", func(context.Context) (bool, error) {
 		out := c.runCLI("share", "list", "-H").stdout
 		return strings.Count(out, "n2/data") == 4 && strings.Count(out, "n1/data") == 1, nil
 	})
 	response, err := api.Replicas().ListReplicas(t.Context(), &cairnv1.ListReplicasRequest{Share: "huge"})
-	c.check(err)
+	c.mustSucceed(err)
 	if !strings.Contains(response.GetWaits(), "its node is draining, and no pool fits") {
-		t.Errorf("the share that fits in no pool waits for: %q", response.GetWaits())
+		t.Errorf("unexpected wait reason of the share that fits in no pool: %q", response.GetWaits())
 	}
 	c.mustRun(nil, "pool", "thaw", "n3/data")
-	c.await(time.Minute, "n1 to be free to stop", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "n1 to be safe to stop", func(context.Context) (bool, error) {
 		out := c.runCLI("node", "ok-to-stop", "n1")
 		return out.code == 0, nil
 	})
-	c.check(c.Server("n1").Kill())
+	c.mustSucceed(c.Server("n1").Kill())
 	out := c.runCLI("share", "list", "-H").stdout
 	// The leading space skips replicas on n1 that await deletion, which are listed after a comma.
 	if strings.Count(out, "default") != 5 || strings.Contains(out, " n1/data") || strings.Contains(out, "node_down") {
-		t.Errorf("with n1 switched off: %s", out)
+		t.Errorf("unexpected share list after n1 was stopped: %s", out)
 	}
 }
 
@@ -206,7 +206,7 @@ func TestDrainMovesUnreplicatedShares(t *testing.T) {
 func (s *replicatedShare) activePool() string {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	return share.GetReplicas()[0].GetPool()
 }
 
@@ -231,14 +231,14 @@ func (c *cluster) startBackgroundClient(do func(ctx context.Context, i int) erro
 		for slowest := time.Duration(0); ; w.completed.Add(1) {
 			select {
 			case <-stopped.Done():
-				c.t.Logf("%d times, the slowest took %s", w.completed.Load(), slowest.Round(time.Millisecond))
+				c.t.Logf("%d operations, the slowest took %s", w.completed.Load(), slowest.Round(time.Millisecond))
 				return
 			case <-time.After(10 * time.Millisecond):
 			}
 			began := time.Now()
 			if err := do(ctx, int(w.completed.Load())); err != nil {
 				if ctx.Err() == nil { // Ignore errors that the end of the test causes.
-					c.t.Errorf("number %d: %v", w.completed.Load(), err)
+					c.t.Errorf("operation %d: %v", w.completed.Load(), err)
 				}
 				return
 			}
@@ -252,10 +252,10 @@ func (c *cluster) startBackgroundClient(do func(ctx context.Context, i int) erro
 func (w *backgroundClient) awaitProgress() {
 	w.t.Helper()
 	until := w.completed.Load() + 2
-	w.await(time.Minute, "the client to make progress", func(context.Context) (bool, error) {
+	w.waitUntil(time.Minute, "the client to make progress", func(context.Context) (bool, error) {
 		select {
 		case <-w.done:
-			return false, local.Fatal(errors.New("it has failed"))
+			return false, local.Fatal(errors.New("the client has failed"))
 		default:
 			return w.completed.Load() >= until, nil
 		}
@@ -267,9 +267,9 @@ func (w *backgroundClient) awaitProgress() {
 func (s *replicatedShare) startReadWriteClient() *backgroundClient {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	files, err := s.dialURL(share.GetLocations()[0].GetUrl())
-	s.check(err)
+	s.mustSucceed(err)
 	s.t.Cleanup(files.Close)
 	return s.startBackgroundClient(func(ctx context.Context, i int) error {
 		name, text := fmt.Sprint("file-", i), fmt.Sprint("text ", i)

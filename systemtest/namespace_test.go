@@ -57,7 +57,7 @@ func withNamespaces(t *testing.T, flags uintptr, body func(t *testing.T)) {
 		}
 		t.Fatalf("%v\n%s", err, out)
 	}
-	t.Logf("in namespaces of its own:\n%s", out)
+	t.Logf("output of the child process:\n%s", out)
 }
 
 // mountSmallFS mounts a file system of the given size on dir. It prefers ext4 on a loop device,

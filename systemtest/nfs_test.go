@@ -38,13 +38,13 @@ func startNFS(t *testing.T) *nfsShare {
 	}
 	c := newCluster(t)
 	s, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	port := freePort(t)
 	nfs := fmt.Sprintf("[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n\n[[pool]]", port)
 	text, err := os.ReadFile(s.File)
-	c.check(err)
-	c.check(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", nfs, 1)), 0o600))
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", nfs, 1)), 0o600))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	var created cairnv1.Share
 	c.mustRun(&created, "share", "create", "docs", "--size", "1GiB", "--proto", "nfs")
 	if len(created.GetLocations()) != 1 {
@@ -94,7 +94,7 @@ func (s *nfsShare) fileURL(file string) string { return fmt.Sprintf(s.url, file)
 // during its grace period.
 func (s *nfsShare) awaitFileContent(file, want string) {
 	s.t.Helper()
-	s.await(time.Minute, "a read of "+file, func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "a read of "+file, func(ctx context.Context) (bool, error) {
 		out, err := runProgram(ctx, "nfs-cat", s.fileURL(file))
 		return out == want, err
 	})
@@ -115,76 +115,76 @@ func TestShareOverNFS(t *testing.T) {
 	s.expectNFSError("a read without a rule", "nfs-cat", s.fileURL("file"))
 	s.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.0/8", "rw")
 	local := filepath.Join(t.TempDir(), "file")
-	s.check(os.WriteFile(local, []byte("over NFS"), 0o600))
-	s.await(time.Minute, "a file written over NFS", func(ctx context.Context) (bool, error) {
+	s.mustSucceed(os.WriteFile(local, []byte("over NFS"), 0o600))
+	s.waitUntil(time.Minute, "a file written over NFS", func(ctx context.Context) (bool, error) {
 		_, err := runProgram(ctx, "nfs-cp", local, s.fileURL("file"))
 		return err == nil, err
 	})
 	s.awaitFileContent("file", "over NFS")
 	host := s.Server(s.GetReplicas()[0].GetNode())
 	found, err := filepath.Glob(filepath.Join(host.PoolDir(), s.GetReplicas()[0].GetId(), "*", "file"))
-	s.check(err)
+	s.mustSucceed(err)
 	if len(found) != 1 {
 		t.Fatalf("the file is in %v, want it once in the pool's directory", found)
 	}
 	if got, err := os.ReadFile(found[0]); err != nil || string(got) != "over NFS" {
-		t.Errorf("the pool holds %q (%v)", got, err)
+		t.Errorf("the file in the pool contains %q (%v)", got, err)
 	}
 
-	s.testChaosClient(filepath.Dir(found[0]))
-	s.testSquashing(local, found[0], 1234, 1235)
+	s.testChaosNFSClient(filepath.Dir(found[0]))
+	s.testRootSquash(local, found[0], 1234, 1235)
 
 	s.mustRun(nil, "access", "deny", "docs", "ip", "127.0.0.0/8")
-	s.expectNFSError("a read after the rule was taken away", "nfs-cat", s.fileURL("file"))
+	s.expectNFSError("a read after the rule was deleted", "nfs-cat", s.fileURL("file"))
 	s.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.1", "ro")
 	s.awaitFileContent("file", "over NFS")
 	s.expectNFSError("a write with an ro rule", "nfs-cp", local, s.fileURL("other"))
 
-	s.check(host.Kill())
-	s.check(host.Start())
-	s.check(s.AwaitUp(t.Context(), host))
+	s.mustSucceed(host.Kill())
+	s.mustSucceed(host.Start())
+	s.mustSucceed(s.AwaitUp(t.Context(), host))
 	s.awaitFileContent("file", "over NFS")
 	s.mustRun(nil, "share", "delete", "docs", "--yes")
-	s.check(s.AwaitEmptyPools(t.Context()))
+	s.mustSucceed(s.AwaitEmptyPools(t.Context()))
 }
 
-// testChaosClient writes, lists and reads files with the NFS client that chaos runs use.
-func (s *nfsShare) testChaosClient(root string) {
+// testChaosNFSClient writes, lists and reads files with the NFS client that chaos runs use.
+func (s *nfsShare) testChaosNFSClient(root string) {
 	s.t.Helper()
 	location, err := url.Parse(s.GetLocations()[0].GetUrl())
-	s.check(err)
+	s.mustSucceed(err)
 	client := nfs.New(nfs.Config{Address: location.Host, Path: location.Path, Name: "records", Timeout: time.Minute})
 	defer client.Close()
-	s.check(client.Put(s.t.Context(), "empty", nil))
-	s.check(client.Put(s.t.Context(), "long", bytes.Repeat([]byte("0123456789"), 20_000)))
-	s.check(client.Put(s.t.Context(), "long", bytes.Repeat([]byte("abcdefghij"), 20_000)))
+	s.mustSucceed(client.Put(s.t.Context(), "empty", nil))
+	s.mustSucceed(client.Put(s.t.Context(), "long", bytes.Repeat([]byte("0123456789"), 20_000)))
+	s.mustSucceed(client.Put(s.t.Context(), "long", bytes.Repeat([]byte("abcdefghij"), 20_000)))
 	names, err := client.List(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	slices.Sort(names)
 	if want := []string{"empty", "file", "long"}; !slices.Equal(names, want) {
-		s.t.Errorf("the share holds %q, want %q", names, want)
+		s.t.Errorf("files in the share = %q, want %q", names, want)
 	}
 	for _, name := range names {
 		got, err := client.Get(s.t.Context(), name)
-		s.check(err)
+		s.mustSucceed(err)
 		if onDisk, err := os.ReadFile(filepath.Join(root, name)); err != nil || !bytes.Equal(got, onDisk) {
-			s.t.Errorf("%s is read with %d bytes, and %d are on the disk (%v)", name, len(got), len(onDisk), err)
+			s.t.Errorf("%s: read %d bytes, but the file on disk has %d (%v)", name, len(got), len(onDisk), err)
 		}
 	}
 	if _, err := client.Get(s.t.Context(), "nothing"); err == nil {
-		s.t.Error("a file that is not there is read")
+		s.t.Error("reading a missing file succeeded")
 	}
-	s.check(client.Put(s.t.Context(), "after", []byte("on a connection of its own, since the last one ended with the error")))
+	s.mustSucceed(client.Put(s.t.Context(), "after", []byte("on a connection of its own, since the last one ended with the error")))
 }
 
-// testSquashing changes the share's squash metadata while it is exported, and checks that files
+// testRootSquash changes the share's squash metadata while it is exported, and checks that files
 // which a client's root user writes get the given owner.
-func (s *nfsShare) testSquashing(local, first string, uid, gid uint32) {
+func (s *nfsShare) testRootSquash(local, first string, uid, gid uint32) {
 	s.t.Helper()
-	s.check(os.Chmod(filepath.Dir(first), 0o777)) // The share's root directory belongs to root.
+	s.mustSucceed(os.Chmod(filepath.Dir(first), 0o777)) // The share's root directory belongs to root.
 	s.mustRun(nil, "share", "set", "docs", "nfs:squash=all", fmt.Sprintf("nfs:anonuid=%d", uid), fmt.Sprintf("nfs:anongid=%d", gid))
 	attempt := 0
-	s.await(time.Minute, "a file owned by the squashed user", func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "a file owned by the squashed user", func(ctx context.Context) (bool, error) {
 		attempt++
 		name := fmt.Sprintf("squashed-%d", attempt)
 		if _, err := runProgram(ctx, "nfs-cp", local, s.fileURL(name)); err != nil {

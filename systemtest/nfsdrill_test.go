@@ -13,14 +13,14 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// testDrill runs a failover drill. During the drill, the standby's Ganesha exports a clone to its
-// own node.
-func (s *fencedNFS) testDrill() {
+// testFailoverDrill runs a failover drill. During the drill, the standby's Ganesha exports a clone
+// to its own node.
+func (s *fencedNFS) testFailoverDrill() {
 	s.t.Helper()
 	s.writeRecords(3)
 	s.awaitNoLag()
 	var d cairnv1.DrillShareResponse
-	s.await(time.Minute, "a drill over NFS", func(context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "a drill over NFS", func(context.Context) (bool, error) {
 		o := s.runCLI("drill", "docs", "-o", "json")
 		// Retry, because Ganesha may have read the subvolume list before the clone existed.
 		if o.code != 0 {
@@ -33,7 +33,7 @@ func (s *fencedNFS) testDrill() {
 	}
 	_, standby := s.activeAndStandby()
 	if left := s.listDrillClones(standby); len(left) > 0 {
-		s.t.Errorf("left on %s: %v", standby.Name, left)
+		s.t.Errorf("drill clones left on %s: %v", standby.Name, left)
 	}
 	served, err := os.ReadFile(filepath.Join(standby.DataDir(), "ganesha", "ganesha.conf"))
 	if err != nil || strings.Contains(string(served), "drill-") {

@@ -50,7 +50,7 @@ func TestNFSFailover(t *testing.T) {
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		s := startFencedNFS(t, n)
-		s.testDrill()
+		s.testFailoverDrill()
 		s.testUnmanagedServer()
 		s.testKillActive()
 		s.testSuspendActive()
@@ -113,7 +113,7 @@ func startFencedNFS(t *testing.T, n *networkCluster) *fencedNFS {
 func (n *networkCluster) startWithGanesha(servers int, extraConfig string) {
 	n.t.Helper()
 	exposeSubvolumes(n.t, n.prepareOnBtrfs(servers, extraConfig+"[nfs]\nserver = \"ganesha\"\ngrace = \"3s\"\nsubvolumes = true\n\n"))
-	n.check(n.Start(n.t.Context(), servers))
+	n.mustSucceed(n.Start(n.t.Context(), servers))
 }
 
 // prepareOnBtrfs prepares servers that each have a btrfs pool, and returns the pool directories.
@@ -122,10 +122,10 @@ func (n *networkCluster) prepareOnBtrfs(servers int, extraConfig string) (pools 
 	n.t.Helper()
 	for range servers {
 		s, err := n.Prepare()
-		n.check(err)
+		n.mustSucceed(err)
 		text, err := os.ReadFile(s.File)
-		n.check(err)
-		n.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", extraConfig+"[[pool]]", `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
+		n.mustSucceed(err)
+		n.mustSucceed(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", extraConfig+"[[pool]]", `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
 		mountBtrfs(n.t, s.PoolDir())
 		pools = append(pools, s.PoolDir())
 	}
@@ -171,11 +171,11 @@ func (s *fencedNFS) testKillActive() {
 	s.awaitNoLag()
 	old := s.activeServer()
 	stale := s.startStaleNFSClient(old)
-	s.check(old.Kill())
+	s.mustSucceed(old.Kill())
 	orphan := s.startOrphanedGanesha(old)
 	s.expectFailover(old, stale, "kill -9")
-	s.check(orphan.Kill())
-	s.check(old.Start())
+	s.mustSucceed(orphan.Kill())
+	s.mustSucceed(old.Start())
 	s.expectRejoin(old, stale)
 }
 
@@ -186,9 +186,9 @@ func (s *fencedNFS) testSuspendActive() {
 	s.awaitNoLag()
 	old := s.activeServer()
 	stale := s.startStaleNFSClient(old)
-	s.check(old.Signal(syscall.SIGSTOP))
+	s.mustSucceed(old.Signal(syscall.SIGSTOP))
 	s.expectFailover(old, stale, "SIGSTOP")
-	s.check(old.Signal(syscall.SIGCONT))
+	s.mustSucceed(old.Signal(syscall.SIGCONT))
 	s.expectRejoin(old, stale)
 }
 
@@ -205,7 +205,7 @@ func (s *fencedNFS) expectFailover(old *local.Server, stale *staleNFSClient, wha
 	for i := range synced {
 		s.expectRecord(i)
 	}
-	s.await(time.Minute, "the NFS server that still runs on "+old.Name, func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "the NFS server that still runs on "+old.Name, func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, old.Name, "nfs-cat", s.fileURL("127.0.0.1", s.records[0]))
 		return out == recordContent(0), err
 	})
@@ -224,7 +224,7 @@ func (s *replicatedShare) awaitActiveMoved(old *local.Server) {
 		if other == old {
 			continue
 		}
-		s.await(time.Minute, other.Name+" to know of the share away from "+old.Name, func(ctx context.Context) (bool, error) {
+		s.waitUntil(time.Minute, other.Name+" to see the active replica leave "+old.Name, func(ctx context.Context) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
 			api, err := s.API(other)
@@ -241,14 +241,14 @@ func (s *replicatedShare) awaitActiveMoved(old *local.Server) {
 // acknowledged no write of the stale client after the failover.
 func (s *fencedNFS) expectRejoin(old *local.Server, stale *staleNFSClient) {
 	s.t.Helper()
-	s.check(s.AwaitUp(s.t.Context(), old))
+	s.mustSucceed(s.AwaitUp(s.t.Context(), old))
 	s.awaitSync(2)
 	stale.awaitAttempts(1)
 	if lastAcked := stale.stopAndWait(); lastAcked.After(stale.failedOverAt) {
 		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(stale.failedOverAt))
 	}
 	if s.activeServer() == old {
-		s.t.Errorf("the share is at %s again", old.Name)
+		s.t.Errorf("the active replica is on %s again", old.Name)
 	}
 	for i := range s.records {
 		s.expectRecord(i)
@@ -260,13 +260,13 @@ func (s *fencedNFS) startOrphanedGanesha(old *local.Server) *tool.Process {
 	s.t.Helper()
 	dir := filepath.Join(old.DataDir(), "ganesha")
 	log, err := os.Create(filepath.Join(s.t.TempDir(), "orphan.log"))
-	s.check(err)
+	s.mustSucceed(err)
 	defer log.Close()
 	orphan, err := tool.Start(tool.Spec{
 		Name: "ip", Args: []string{"netns", "exec", old.Name, "ganesha.nfsd", "-F", "-f", filepath.Join(dir, "ganesha.conf"), "-p", filepath.Join(dir, "ganesha.pid"), "-L", "STDERR"},
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
-	s.check(err)
+	s.mustSucceed(err)
 	s.t.Cleanup(func() {
 		if err := orphan.Kill(); err != nil {
 			s.t.Error(err)
@@ -288,9 +288,9 @@ func (s *fencedNFS) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
 		file := filepath.Join(s.t.TempDir(), "record")
-		s.check(os.WriteFile(file, []byte(recordContent(len(s.records))), 0o600))
+		s.mustSucceed(os.WriteFile(file, []byte(recordContent(len(s.records))), 0o600))
 		name, attempts := "", 0
-		s.await(time.Minute, fmt.Sprint("a write of record ", len(s.records)), func(ctx context.Context) (bool, error) {
+		s.waitUntil(time.Minute, fmt.Sprint("a write of record ", len(s.records)), func(ctx context.Context) (bool, error) {
 			attempts++
 			name = fmt.Sprintf("record-%d-%d", len(s.records), attempts)
 			_, err := runClientInNamespace(ctx, clientName, "nfs-cp", file, s.fileURL(serviceAddress, name))
@@ -304,10 +304,10 @@ func (s *fencedNFS) writeRecords(n int) {
 // if the content is wrong.
 func (s *fencedNFS) expectRecord(record int) {
 	s.t.Helper()
-	s.await(time.Minute, fmt.Sprint("a read of record ", record), func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, fmt.Sprint("a read of record ", record), func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, clientName, "nfs-cat", s.fileURL(serviceAddress, s.records[record]))
 		if err == nil && out != recordContent(record) {
-			err = local.Fatal(fmt.Errorf("it is %q", out))
+			err = local.Fatal(fmt.Errorf("unexpected content %q", out))
 		}
 		return err == nil, err
 	})
@@ -335,7 +335,7 @@ type staleNFSClient struct {
 func (s *fencedNFS) startStaleNFSClient(at *local.Server) *staleNFSClient {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "split")
-	s.check(os.WriteFile(file, []byte("x"), 0o600))
+	s.mustSucceed(os.WriteFile(file, []byte("x"), 0o600))
 	ctx, stop := context.WithCancel(s.t.Context())
 	c := &staleNFSClient{stop: stop, tried: make(chan struct{})}
 	acknowledged := make(chan struct{}, 1)

@@ -23,14 +23,14 @@ func (s *fencedNFS) testUnmanagedServer() {
 	s.writeRecords(1)
 	active := s.activeServer()
 	server := s.replaceGanesha(active)
-	s.await(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
 		open, err := isNFSFenceOpen(ctx, active)
 		return !open, err
 	})
 	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
 	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
 	open, err := isNFSFenceOpen(s.t.Context(), active)
-	s.check(server.Kill())
+	s.mustSucceed(server.Kill())
 	s.awaitReadable(clientName, serviceAddress)
 	switch {
 	case s.activeServer() != active:
@@ -47,7 +47,7 @@ func (s *fencedNFS) testUnmanagedServer() {
 // address. The timeout is long because NFS servers restart with backoff and have a grace period.
 func (s *fencedNFS) awaitReadable(namespace, address string) {
 	s.t.Helper()
-	s.await(3*time.Minute, "a read in "+namespace+" at "+address, func(ctx context.Context) (bool, error) {
+	s.waitUntil(3*time.Minute, "a read in "+namespace+" at "+address, func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, namespace, "nfs-cat", s.fileURL(address, s.records[0]))
 		return out == recordContent(0), err
 	})
@@ -59,11 +59,11 @@ func (s *fencedNFS) replaceGanesha(active *local.Server) *tool.Process {
 	s.t.Helper()
 	own, dir := filepath.Join(active.DataDir(), "ganesha"), s.t.TempDir()
 	text, err := os.ReadFile(filepath.Join(own, "ganesha.conf"))
-	s.check(err)
+	s.mustSucceed(err)
 	config := filepath.Join(dir, "ganesha.conf")
-	s.check(os.WriteFile(config, []byte(strings.ReplaceAll(string(text), filepath.Join(own, "recovery"), dir)), 0o600))
+	s.mustSucceed(os.WriteFile(config, []byte(strings.ReplaceAll(string(text), filepath.Join(own, "recovery"), dir)), 0o600))
 	var server *tool.Process
-	s.await(time.Minute, "another server on the port", func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "another server on the port", func(ctx context.Context) (bool, error) {
 		if err := killGanesha(filepath.Join(own, "ganesha.pid")); err != nil {
 			return false, err
 		}

@@ -23,7 +23,7 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 	old := filepath.Join(s.Dir, "old")
 	restart := func(before func() error) {
 		t.Helper()
-		c.check(errors.Join(s.Stop(t.Context()), before(), s.Start(), c.AwaitUp(t.Context(), s)))
+		c.mustSucceed(errors.Join(s.Stop(t.Context()), before(), s.Start(), c.AwaitUp(t.Context(), s)))
 	}
 	restart(func() error { return exec.Command("cp", "-a", s.DataDir(), old).Run() })
 	docs := c.createShare("docs", "1GiB")
@@ -35,19 +35,19 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 	restart(func() error { return errors.Join(os.RemoveAll(s.DataDir()), os.Rename(old, s.DataDir())) })
 
 	var listed string
-	c.await(20*time.Second, "two orphans", func(context.Context) (bool, error) {
+	c.waitUntil(20*time.Second, "two orphans", func(context.Context) (bool, error) {
 		listed = c.runCLI("pool", "list", "--unmanaged").stdout
 		return strings.Contains(listed, "share (orphan)") && strings.Contains(listed, "volume (orphan)"), nil
 	})
 	_, command, _ := strings.Cut(listed, "cairn share manage docs ")
 	command, _, ok := strings.Cut(command, "\n")
 	if !ok || !strings.Contains(command, docs.GetReplicas()[0].GetId()) {
-		t.Fatalf("pool list --unmanaged says %q, want the command for docs", listed)
+		t.Fatalf("pool list --unmanaged printed %q, want the command that manages docs", listed)
 	}
 	var adopted cairnv1.Share
 	c.mustRun(&adopted, append([]string{"share", "manage", "docs"}, strings.Fields(command)...)...)
 	if got := c.getFile(c.openShare(&adopted), "file"); string(got) != "two" {
-		t.Errorf("the file reads %q, want what was written last", got)
+		t.Errorf("file content = %q, want the last write", got)
 	}
 	found := strings.TrimPrefix(strings.TrimSpace(c.runCLI("snapshot", "list", "docs", "-o", "name").stdout), "snapshot/")
 	var before cairnv1.Share

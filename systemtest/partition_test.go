@@ -19,7 +19,7 @@ import (
 func TestPartitionFencesOldActive(t *testing.T) {
 	t.Parallel()
 	withNetwork(t, 3, func(t *testing.T, n *networkCluster) {
-		n.check(n.Start(t.Context(), 3))
+		n.mustSucceed(n.Start(t.Context(), 3))
 		s := n.createReplicated("docs", 3)
 		for _, p := range []struct {
 			name           string
@@ -40,18 +40,18 @@ func TestPartitionFencesOldActive(t *testing.T) {
 			failedOverAt := time.Now()
 			client.awaitAttempts(10)
 			if p.restartedAlone {
-				n.check(old.Kill())
-				n.check(old.Start())
+				n.mustSucceed(old.Kill())
+				n.mustSucceed(old.Start())
 				client.awaitAttempts(40)
 			}
 			if lastAcked := client.stopAndWait(); lastAcked.After(failedOverAt) {
 				t.Errorf("%s: %s acknowledged a write that began %s after another server had acknowledged one", p.name, old.Name, lastAcked.Sub(failedOverAt))
 			}
-			n.check(heal(t.Context()))
+			n.mustSucceed(heal(t.Context()))
 			s.awaitSync(3)
 			s.awaitNoLag()
 			s.expectFile(p.name, "after")
-			t.Logf("%s: written elsewhere after %s", p.name, failedOverAt.Sub(startedAt).Round(time.Millisecond))
+			t.Logf("%s: first write to another node after %s", p.name, failedOverAt.Sub(startedAt).Round(time.Millisecond))
 		}
 	})
 }
@@ -65,7 +65,7 @@ func (n *networkCluster) partitionServer(s *local.Server, mute, deaf bool) (heal
 		}
 	}
 	heal, err := n.wires.Cut(n.t.Context(), wires.WiresOf(s.Host, others, mute, deaf))
-	n.check(err)
+	n.mustSucceed(err)
 	return heal
 }
 
@@ -88,7 +88,7 @@ func (s *replicatedShare) writeAfterFailover(old *local.Server, name, content st
 			others = append(others, other)
 		}
 	}
-	s.await(time.Minute, "a write elsewhere than at "+old.Name, func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, "a write to a node other than "+old.Name, func(ctx context.Context) (bool, error) {
 		api, err := s.API(others[0])
 		if err != nil {
 			return false, err
@@ -119,12 +119,12 @@ type staleClient struct {
 func (s *replicatedShare) startStaleClient(at *local.Server) *staleClient {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	if share.GetReplicas()[0].GetNode() != at.Name {
 		s.t.Fatalf("share %s is not at %s", s.name, at.Name)
 	}
 	files, err := s.dialURL(share.GetLocations()[0].GetUrl())
-	s.check(err)
+	s.mustSucceed(err)
 	c := &staleClient{files: files, stop: make(chan struct{}), tried: make(chan struct{})}
 	c.group.Go(func() { c.writeLoop(s.t.Context()) })
 	return c

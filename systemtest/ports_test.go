@@ -26,7 +26,7 @@ func TestAllPortsAreEncrypted(t *testing.T) {
 	c := startCluster(t, 1)
 	server := c.Servers()[0]
 	list, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "ss", Args: []string{"-Htlnp"}})
-	c.check(err)
+	c.mustSucceed(err)
 	kinds := map[string]int{}
 	for line := range strings.Lines(string(list.Stdout)) {
 		if !strings.Contains(line, fmt.Sprintf("pid=%d,", server.Pid())) {
@@ -41,7 +41,7 @@ func TestAllPortsAreEncrypted(t *testing.T) {
 		case c.isGossipJoinRejected(address):
 			kinds["gossip"]++
 		default:
-			t.Errorf("%s talks without encryption", address)
+			t.Errorf("%s accepts unencrypted connections", address)
 		}
 	}
 	if kinds["TLS"] != 2 || kinds["NBD"] != 1 || kinds["gossip"] != 1 {
@@ -87,8 +87,8 @@ func (c *cluster) isGossipJoinRejected(address string) bool {
 	config := memberlist.DefaultLocalConfig()
 	config.Name, config.BindAddr, config.BindPort, config.Logger = "stranger", "127.0.0.1", 0, log.New(io.Discard, "", 0)
 	stranger, err := memberlist.Create(config)
-	c.check(err)
-	defer func() { c.check(stranger.Shutdown()) }()
+	c.mustSucceed(err)
+	defer func() { c.mustSucceed(stranger.Shutdown()) }()
 	joined, err := stranger.Join([]string{address})
 	return err != nil && joined == 0 && stranger.NumMembers() == 1
 }

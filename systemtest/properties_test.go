@@ -17,7 +17,7 @@ func TestPromotionKeepsETagsAndProperties(t *testing.T) {
 	c := startCluster(t, 2)
 	s := c.createReplicated("docs", 2)
 	ca, err := c.CA()
-	c.check(err)
+	c.mustSucceed(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}, Timeout: 20 * time.Second}
@@ -25,10 +25,10 @@ func TestPromotionKeepsETagsAndProperties(t *testing.T) {
 	send := func(method, body string) (tag, text string) {
 		t.Helper()
 		request, err := http.NewRequestWithContext(t.Context(), method, "https://"+c.Servers()[0].HTTPAddress()+"/files/default/docs/file", strings.NewReader(body))
-		c.check(err)
+		c.mustSucceed(err)
 		request.SetBasicAuth("tester", s.password)
 		response, err := client.Do(request)
-		c.check(err)
+		c.mustSucceed(err)
 		defer response.Body.Close()
 		all, err := io.ReadAll(response.Body)
 		if err != nil || response.StatusCode >= 300 {

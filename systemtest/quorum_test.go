@@ -27,11 +27,11 @@ func TestNoQuorum(t *testing.T) {
 	var dead []*local.Server
 	for _, s := range c.Servers() {
 		if s != survivor {
-			c.check(s.Kill())
+			c.mustSucceed(s.Kill())
 			dead = append(dead, s)
 		}
 	}
-	c.await(10*time.Second, "the end of the last leader's term", func(ctx context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "the end of the last leader's term", func(ctx context.Context) (bool, error) {
 		status, err := c.Status(ctx, survivor)
 		return status.GetLeader() == "", err
 	})
@@ -56,28 +56,28 @@ func TestNoQuorum(t *testing.T) {
 	if status := c.runCLI("cluster", "status"); status.code != 0 || !strings.Contains(status.stdout, "none") {
 		t.Errorf("%s: exit %d: %s%s", status.command, status.code, status.stdout, status.stderr)
 	}
-	c.await(15*time.Second, "the dead nodes to be reported as down", func(ctx context.Context) (bool, error) {
+	c.waitUntil(15*time.Second, "the dead nodes to be reported as down", func(ctx context.Context) (bool, error) {
 		status, err := c.Status(ctx, survivor)
 		down := slices.DeleteFunc(status.GetMembers(), func(m *cairnv1.Member) bool { return m.GetState() != "down" })
 		return len(down) == len(dead), err
 	})
 	if pools := c.runCLI("pool", "list", "--stale"); strings.Count(pools.stdout, "node_down") != len(dead) {
-		t.Errorf("%s: exit %d: %s%s; want the pools of %d dead nodes to say so", pools.command, pools.code, pools.stdout, pools.stderr, len(dead))
+		t.Errorf("%s: exit %d: %s%s; want the pools of %d dead nodes reported as node_down", pools.command, pools.code, pools.stdout, pools.stderr, len(dead))
 	}
 	c.putFile(docs, "file", []byte("during"))
 	if got := c.getFile(docs, "file"); string(got) != "during" {
-		t.Errorf("the share reads %q, want what was written without a quorum", got)
+		t.Errorf("file content = %q, want the data written without a quorum", got)
 	}
-	c.check(dead[0].Start())
-	c.await(30*time.Second, "a write with a quorum again", func(ctx context.Context) (bool, error) {
+	c.mustSucceed(dead[0].Start())
+	c.waitUntil(30*time.Second, "a write with a quorum again", func(ctx context.Context) (bool, error) {
 		err := c.writeCounter(ctx, "docs", 1)
 		return err == nil, err
 	})
 	if after := c.awaitSameState(); after.Index <= before.Index {
-		t.Errorf("entry %d, want more than %d", after.Index, before.Index)
+		t.Errorf("log index = %d, want more than %d", after.Index, before.Index)
 	}
 	if o := c.runCLI("share", "show", "x"); o.code != exitNotFound {
-		t.Errorf("the share that was refused without a quorum: exit %d, want %d: %s", o.code, exitNotFound, o.stderr)
+		t.Errorf("share whose creation was rejected without a quorum: exit %d, want %d: %s", o.code, exitNotFound, o.stderr)
 	}
 }
 
@@ -87,9 +87,9 @@ func TestSuspendedLeaderServesNoStaleReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
-	c.check(c.writeCounter(t.Context(), "docs", 0))
+	c.mustSucceed(c.writeCounter(t.Context(), "docs", 0))
 	old := c.leaderServer()
-	c.check(old.Signal(syscall.SIGSTOP))
+	c.mustSucceed(old.Signal(syscall.SIGSTOP))
 	t.Cleanup(func() { _ = old.Signal(syscall.SIGCONT) })
 	others := make([]*local.Server, 0, 2)
 	for _, s := range c.Servers() {
@@ -98,18 +98,18 @@ func TestSuspendedLeaderServesNoStaleReads(t *testing.T) {
 		}
 	}
 	stopped := time.Now()
-	c.await(10*time.Second, "a write while the leader is suspended", func(ctx context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "a write while the leader is suspended", func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		err := c.writeCounterAt(ctx, others[0], "docs", 1)
 		return err == nil, err
 	})
 	t.Logf("first committed write %s after SIGSTOP of %s", time.Since(stopped), old.Name)
-	c.check(old.Signal(syscall.SIGCONT))
+	c.mustSucceed(old.Signal(syscall.SIGCONT))
 	// These reads race with the old leader's discovery that it has lost leadership.
 	for n := 1; n < 200; n++ {
 		c.expectFreshRead(old, n)
-		c.check(c.writeCounterAt(t.Context(), others[n%2], "docs", n+1))
+		c.mustSucceed(c.writeCounterAt(t.Context(), others[n%2], "docs", n+1))
 	}
 	c.awaitSameState()
 }
@@ -118,7 +118,7 @@ func TestSuspendedLeaderServesNoStaleReads(t *testing.T) {
 // n.
 func (c *cluster) expectFreshRead(s *local.Server, n int) {
 	c.t.Helper()
-	c.await(10*time.Second, "a read through "+s.Name, func(ctx context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "a read through "+s.Name, func(ctx context.Context) (bool, error) {
 		got, err := c.readCounter(ctx, s, "docs")
 		if err == nil && got < n {
 			return false, local.Fatal(fmt.Errorf("stale read: %s answers with change %d after change %d was committed", s.Name, got, n))

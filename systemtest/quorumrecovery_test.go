@@ -26,17 +26,17 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		return c.runLocalCommand("", append([]string{"cluster", "recover", "--config", survivor.File, "--lost", names}, more...)...)
 	}
 	runRecover("--yes").expectFailure(t, exitConflict, "stop the server")
-	c.check(survivor.Stop(t.Context()))
+	c.mustSucceed(survivor.Stop(t.Context()))
 	runRecover("--yes").expectFailure(t, exitPrecondition, "answers")
 	for _, s := range lost {
-		c.check(s.Kill())
+		c.mustSucceed(s.Kill())
 	}
 	runRecover().expectFailure(t, exitUsage, "--yes")
 	if o := runRecover("--yes"); o.code != 0 {
 		t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	c.check(survivor.Start())
-	c.await(30*time.Second, "the share on the server that is left", func(ctx context.Context) (bool, error) {
+	c.mustSucceed(survivor.Start())
+	c.waitUntil(30*time.Second, "the share to be active on the surviving server", func(ctx context.Context) (bool, error) {
 		files, err := docs.dialActive(ctx)
 		if err != nil {
 			return false, err

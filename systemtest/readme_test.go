@@ -34,7 +34,7 @@ func TestQuickStart(t *testing.T) {
 		// Pass on this test's build flags, so that the build reuses the compiled packages.
 		"RELEASE_FLAGS=-buildvcs=false "+goEnv(t, "GOFLAGS"))
 	if !strings.Contains(out, "\nsame\n") {
-		t.Error("the quick start did not say that the file which it read is the one that it wrote")
+		t.Error("the quick start did not confirm that the downloaded file equals the uploaded one")
 	}
 }
 
@@ -88,7 +88,7 @@ func extractQuickStartBlocks(t *testing.T, readme string) []string {
 		block, ok := strings.CutPrefix(strings.TrimLeft(part, "\n"), "```sh\n")
 		block, _, ended := strings.Cut(block, "\n```")
 		if !ok || !ended {
-			t.Fatalf("README.md: a mark %q is not followed by a fenced sh block", quickStartMarker)
+			t.Fatalf("README.md: marker %q is not followed by a fenced sh block", quickStartMarker)
 		}
 		if regexp.MustCompile(`(?m)(^|\s)#`).MatchString(block) {
 			t.Errorf("README.md: interactive zsh does not accept comments:\n%s", block)

@@ -50,5 +50,5 @@ func TestRestoreFromRecycleBin(t *testing.T) {
 	}
 	c.mustRun(nil, "share", "delete", "large", "--yes")
 	c.mustRun(nil, "share", "delete", "large", "--now", "--yes")
-	c.check(c.AwaitEmptyPools(t.Context()))
+	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 }

@@ -24,10 +24,10 @@ func TestRejoinAfterLostSystemDisk(t *testing.T) {
 	c.putFile(docs, "file", []byte("before"))
 	c.runCLI("node", "token", "create", "--name", s.Name, "--rejoin").expectFailure(t, exitPrecondition, "is up")
 	c.runCLI("node", "token", "create", "--name", "n9", "--rejoin").expectFailure(t, exitNotFound, "n9")
-	c.check(s.Kill())
+	c.mustSucceed(s.Kill())
 
 	var token string
-	c.await(20*time.Second, "a token for a node that is down", func(context.Context) (bool, error) {
+	c.waitUntil(20*time.Second, "a token for a node that is down", func(context.Context) (bool, error) {
 		o := c.runCLIAt(others, "node", "token", "create", "--name", s.Name, "--rejoin")
 		token = o.stdout
 		return o.code == 0, nil
@@ -35,28 +35,28 @@ func TestRejoinAfterLostSystemDisk(t *testing.T) {
 	join := func() cliResult { return c.runLocalCommand(token, "node", "join", "-", "--config", s.File) }
 	join().expectFailure(t, exitConflict, "move it away")
 	disk, away := s.PoolDir(), s.PoolDir()+"-away"
-	c.check(errors.Join(os.RemoveAll(s.DataDir()), os.Rename(disk, away), os.Mkdir(disk, 0o700)))
+	c.mustSucceed(errors.Join(os.RemoveAll(s.DataDir()), os.Rename(disk, away), os.Mkdir(disk, 0o700)))
 	for range 2 { // The join must be repeatable, because its response may be lost.
 		if o := join(); o.code != 0 {
 			t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 		}
 	}
-	c.check(errors.Join(s.Start(), c.AwaitUp(t.Context(), s)))
-	c.await(20*time.Second, "the pool to be known as missing", func(context.Context) (bool, error) {
+	c.mustSucceed(errors.Join(s.Start(), c.AwaitUp(t.Context(), s)))
+	c.waitUntil(20*time.Second, "the pool to be reported as missing", func(context.Context) (bool, error) {
 		return strings.Contains(c.runCLI("pool", "show", s.Name+"/data").stdout, "cairn pool replace "+s.Name+"/data"), nil
 	})
 	if made, err := os.ReadDir(disk); err != nil || len(made) > 0 {
-		t.Errorf("in the empty mount point: %v, %v", made, err)
+		t.Errorf("the server created files in the empty mount point: %v, %v", made, err)
 	}
-	c.check(errors.Join(os.Remove(disk), os.Rename(away, disk)))
-	c.check(c.AwaitServed(t.Context(), "docs"))
+	c.mustSucceed(errors.Join(os.Remove(disk), os.Rename(away, disk)))
+	c.mustSucceed(c.AwaitServed(t.Context(), "docs"))
 	if got := c.getFile(docs, "file"); string(got) != "before" {
-		t.Errorf("the file has %q", got)
+		t.Errorf("unexpected file content %q", got)
 	}
 
-	c.check(c.AwaitVoters(t.Context(), 3))
-	c.check(others[1].Kill())
-	c.await(20*time.Second, "a change by two of three voters", func(ctx context.Context) (bool, error) {
+	c.mustSucceed(c.AwaitVoters(t.Context(), 3))
+	c.mustSucceed(others[1].Kill())
+	c.waitUntil(20*time.Second, "a change by two of three voters", func(ctx context.Context) (bool, error) {
 		err := c.writeCounter(ctx, "docs", 1)
 		return err == nil, err
 	})

@@ -53,7 +53,7 @@ func (c *cluster) createReplicatedOfType(replication, failover, interval, name, 
 // awaitSync waits until exactly the given number of replicas are active or in sync.
 func (s *replicatedShare) awaitSync(replicas int) {
 	s.t.Helper()
-	s.await(30*time.Second, "all replicas in sync", func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, "all replicas in sync", func(ctx context.Context) (bool, error) {
 		good, states := 0, []string{}
 		share, err := s.getShare(ctx)
 		for _, r := range share.GetReplicas() {
@@ -87,7 +87,7 @@ func getShareAt(ctx context.Context, api *client.Client, share string) (*cairnv1
 func (s *replicatedShare) activeServer() *local.Server {
 	s.t.Helper()
 	share, err := s.getShare(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	return s.Server(share.GetReplicas()[0].GetNode())
 }
 
@@ -98,7 +98,7 @@ func (s *replicatedShare) dialActive(ctx context.Context) (*dav.Client, error) {
 		return nil, err
 	}
 	if len(share.GetLocations()) == 0 {
-		return nil, fmt.Errorf("share %s is served nowhere", s.name)
+		return nil, fmt.Errorf("share %s has no export location", s.name)
 	}
 	return s.dialURL(share.GetLocations()[0].GetUrl())
 }
@@ -116,7 +116,7 @@ func (s *replicatedShare) dialURL(url string) (*dav.Client, error) {
 func (s *replicatedShare) writeFile(name, content string) time.Duration {
 	s.t.Helper()
 	startedAt := time.Now()
-	s.await(30*time.Second, "a write of "+name, func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, "a write of "+name, func(ctx context.Context) (bool, error) {
 		files, err := s.dialActive(ctx)
 		if err != nil {
 			return false, err
@@ -132,7 +132,7 @@ func (s *replicatedShare) writeFile(name, content string) time.Duration {
 func (s *replicatedShare) expectFile(name, content string) {
 	s.t.Helper()
 	files, err := s.dialActive(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	defer files.Close()
 	if got, err := readDAVFile(s.t.Context(), files, name); err != nil || string(got) != content {
 		s.t.Errorf("%s reads %q (%v), want %q", name, got, err, content)
@@ -145,7 +145,7 @@ func (s *replicatedShare) expectFile(name, content string) {
 func (s *replicatedShare) awaitNoLag() {
 	s.t.Helper()
 	startedAt := time.Now()
-	s.await(20*time.Second, "standbys without lag", func(ctx context.Context) (bool, error) {
+	s.waitUntil(20*time.Second, "standbys without lag", func(ctx context.Context) (bool, error) {
 		api, err := s.API()
 		if err != nil {
 			return false, err
@@ -171,10 +171,10 @@ type lockedDocument struct {
 func (s *replicatedShare) lockDocument() lockedDocument {
 	s.t.Helper()
 	files, err := s.dialActive(s.t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	defer files.Close()
 	token, err := files.Lock(s.t.Context(), "document", time.Hour)
-	s.check(err)
+	s.mustSucceed(err)
 	return lockedDocument{s, token}
 }
 
@@ -182,7 +182,7 @@ func (s *replicatedShare) lockDocument() lockedDocument {
 // token can write, or if the server has forgotten the lock.
 func (d lockedDocument) saveWithLock(content string) {
 	d.t.Helper()
-	d.await(30*time.Second, "a response to a write of the locked document", func(ctx context.Context) (bool, error) {
+	d.waitUntil(30*time.Second, "a response to a write of the locked document", func(ctx context.Context) (bool, error) {
 		files, err := d.dialActive(ctx)
 		if err != nil {
 			return false, err
@@ -218,21 +218,21 @@ func TestPromoteAndFailover(t *testing.T) {
 	s.writeFile("synced", "two")
 	s.awaitNoLag()
 	old := s.activeServer()
-	s.check(old.Kill())
+	s.mustSucceed(old.Kill())
 	took := s.writeFile("after", "three")
 	t.Logf("kill -9 of the active replica's node to the next write: %s", took.Round(time.Millisecond))
 	if s.activeServer().Name == old.Name {
-		t.Error("the share is still at the node that was killed")
+		t.Error("the active replica is still on the killed node")
 	}
 	s.expectFile("synced", "two")
 	open.saveWithLock("after a failover")
-	s.check(old.Start())
+	s.mustSucceed(old.Start())
 	s.awaitSync(3)
 	s.awaitNoLag()
 	s.mustRun(nil, "share", "promote", "docs", "--to", old.Name)
 	s.expectFile("after", "three")
-	s.check(old.Kill())
-	s.check(old.Start())
+	s.mustSucceed(old.Kill())
+	s.mustSucceed(old.Start())
 	open.saveWithLock("after a restart")
 }
 
@@ -247,13 +247,13 @@ func TestSuspendedActiveIsFenced(t *testing.T) {
 	s.awaitNoLag()
 	old := s.activeServer()
 	share, err := s.getShare(t.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	stale, err := s.dialURL(share.GetLocations()[0].GetUrl())
-	s.check(err)
+	s.mustSucceed(err)
 	defer stale.Close()
-	s.check(old.Signal(syscall.SIGSTOP))
+	s.mustSucceed(old.Signal(syscall.SIGSTOP))
 	s.writeFile("elsewhere", "two")
-	s.check(old.Signal(syscall.SIGCONT))
+	s.mustSucceed(old.Signal(syscall.SIGCONT))
 	var accepted []string
 	for i := range 20 {
 		name := fmt.Sprint("late-", i)
@@ -276,7 +276,7 @@ func TestDrainPromotesStandby(t *testing.T) {
 	s.writeFile("file", "one")
 	host := s.activeServer()
 	s.mustRun(nil, "node", "drain", host.Name)
-	s.await(30*time.Second, "the share away from the node that drains", func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, "the active replica to leave the draining node", func(ctx context.Context) (bool, error) {
 		share, err := s.getShare(ctx)
 		return err == nil && share.GetReplicas()[0].GetNode() != host.Name && share.GetTask().GetState() == "succeeded", err
 	})

@@ -36,7 +36,7 @@ func TestChangeShareType(t *testing.T) {
 	if o := c.runCLI("share", "set", "docs", "--type", "there"); o.code != 0 || !strings.Contains(o.stdout+o.stderr, to.Name) {
 		t.Fatalf("%s: exit %d: %s%s", o.command, o.code, o.stdout, o.stderr)
 	}
-	c.await(time.Minute, "the new type", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the new type", func(context.Context) (bool, error) {
 		c.mustRun(&now, "share", "show", "docs")
 		return now.GetType() == "there", nil
 	})

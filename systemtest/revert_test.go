@@ -23,12 +23,12 @@ func TestReadRightAfterRevert(t *testing.T) {
 		c.putFile(docs, fmt.Sprintf("new-%d", round), []byte("x"))
 		c.mustRun(nil, "share", "revert", "docs", "s", "--yes")
 		if got := c.getFile(docs, "file"); string(got) != "before" {
-			t.Fatalf("round %d: the file reads %q after the revert, want what the snapshot holds", round, got)
+			t.Fatalf("round %d: file content after the revert = %q, want the snapshot's content", round, got)
 		}
 		tree, err := docs.files.List(t.Context())
-		c.check(err)
+		c.mustSucceed(err)
 		if len(tree.Files) != 1+others {
-			t.Fatalf("round %d: the share holds %d files after the revert, want %d", round, len(tree.Files), 1+others)
+			t.Fatalf("round %d: the share contains %d files after the revert, want %d", round, len(tree.Files), 1+others)
 		}
 	}
 }

@@ -25,8 +25,8 @@ func runCLIAs(ctx context.Context, config string, args ...string) cliResult {
 	return cliResult{command: "cairn " + strings.Join(args, " "), stdout: stdout.String(), stderr: stderr.String(), code: code}
 }
 
-// helpByCommand returns the help of every command below path that has no subcommands.
-func helpByCommand(t *testing.T, path ...string) map[string]string {
+// collectCommandHelp returns the help of every command below path that has no subcommands.
+func collectCommandHelp(t *testing.T, path ...string) map[string]string {
 	help := runCLIAs(t.Context(), "", append([]string{"help"}, path...)...).stdout
 	_, list, isGroup := strings.Cut(help, "\nCommands:\n")
 	if !isGroup {
@@ -35,7 +35,7 @@ func helpByCommand(t *testing.T, path ...string) map[string]string {
 	all := map[string]string{}
 	list, _, _ = strings.Cut(list, "\n\n")
 	for line := range strings.Lines(list) {
-		maps.Copy(all, helpByCommand(t, append(slices.Clone(path), strings.Fields(line)[0])...))
+		maps.Copy(all, collectCommandHelp(t, append(slices.Clone(path), strings.Fields(line)[0])...))
 	}
 	return all
 }
@@ -53,7 +53,7 @@ func (c commandCase) commandName(helps map[string]string) string {
 
 // TestEveryCommandHasRoles fails when a command is missing from the table of TestCommandsByRole.
 func TestEveryCommandHasRoles(t *testing.T) {
-	helps, covered := helpByCommand(t), localCommands()
+	helps, covered := collectCommandHelp(t), localCommands()
 	for _, c := range commandCases() {
 		if c.commandName(helps) == "" {
 			t.Errorf("%s: no such command", c.line)
@@ -85,8 +85,8 @@ func TestCommandsByRole(t *testing.T) {
 			t.Skipf("needs %s: apt-get install restic qemu-utils", program)
 		}
 	}
-	c.check(c.AddRepository(t.Context()))
-	c.check(c.Start(t.Context(), 2))
+	c.mustSucceed(c.AddRepository(t.Context()))
+	c.mustSucceed(c.Start(t.Context(), 2))
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "snapshot_support=true", "--spec", "cairn:replication_interval=300ms")
 	dir := t.TempDir()
 	create := func(name string, args ...string) string {
@@ -114,7 +114,7 @@ func TestCommandsByRole(t *testing.T) {
 }
 
 func (c *cluster) runCommandCases(project string, withFlag bool, users []roleUser) {
-	helps, values := helpByCommand(c.t), map[string]string{"DIR": c.t.TempDir(), "PROJECT": project}
+	helps, values := collectCommandHelp(c.t), map[string]string{"DIR": c.t.TempDir(), "PROJECT": project}
 	for _, tc := range commandCases() {
 		if strings.Contains(tc.line, "$STANDBY") {
 			values["STANDBY"] = c.standbyNode("ha", project)
@@ -140,7 +140,7 @@ func (c *cluster) runCommandCases(project string, withFlag bool, users []roleUse
 				continue
 			}
 			if tc.eventually {
-				c.await(time.Minute, o.command, func(ctx context.Context) (bool, error) {
+				c.waitUntil(time.Minute, o.command, func(ctx context.Context) (bool, error) {
 					if o.code != 0 {
 						o = runCLIAs(ctx, user.config, args...)
 					}

@@ -16,7 +16,7 @@ func (s *secretTracker) expectNoSecrets(name, text string) {
 	s.t.Helper()
 	for where, secret := range s.byOrigin {
 		if !s.isFreeText[where] && strings.Contains(text, secret) {
-			s.t.Errorf("%s has the secret of %s", name, where)
+			s.t.Errorf("%s leaks a secret (%s)", name, where)
 		}
 	}
 }
@@ -31,7 +31,7 @@ func (s *secretTracker) scanRunningServer(server *local.Server) {
 	}
 	s.expectNoSecrets("/metrics", metrics)
 	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
-	s.check(err)
+	s.mustSucceed(err)
 	for _, process := range processes {
 		if line, err := os.ReadFile(process); err == nil { // An error means that the process has exited.
 			s.expectNoSecrets("the command line "+strings.ReplaceAll(string(line), "\x00", " "), string(line))
@@ -45,7 +45,7 @@ func (s *secretTracker) scanServerFiles() {
 	s.t.Helper()
 	description := false
 	for _, server := range s.Servers() {
-		s.check(filepath.WalkDir(server.Dir, func(path string, entry fs.DirEntry, err error) error {
+		s.mustSucceed(filepath.WalkDir(server.Dir, func(path string, entry fs.DirEntry, err error) error {
 			switch {
 			case err != nil:
 				return err

@@ -22,7 +22,7 @@ func writeModifiedConfig(t *testing.T, s *local.Server, old, changed string) str
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(text), old) {
-		t.Fatalf("%s does not hold %q", s.File, old)
+		t.Fatalf("%s does not contain %q", s.File, old)
 	}
 	path := filepath.Join(t.TempDir(), "cairn.toml")
 	if err := os.WriteFile(path, []byte(strings.ReplaceAll(string(text), old, changed)), 0o600); err != nil {
@@ -48,7 +48,7 @@ func TestServerStartupErrors(t *testing.T) {
 	c := startCluster(t, 1)
 	first := c.Servers()[0]
 	second, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	before := c.awaitSameState()
 
 	t.Run("unknown key", func(t *testing.T) {
@@ -65,18 +65,18 @@ func TestServerStartupErrors(t *testing.T) {
 		o := c.runLocalCommand("", "cluster", "init", "--config", first.File, "--out", filepath.Join(t.TempDir(), "admin"))
 		o.expectFailure(t, exitConflict, first.DataDir())
 	})
-	t.Run("join of a member", func(t *testing.T) {
+	t.Run("join by an existing member", func(t *testing.T) {
 		c := c.forSubtest(t)
 		token, err := c.Token(t.Context(), "n9")
-		c.check(err)
+		c.mustSucceed(err)
 		file := writeModifiedConfig(t, first, `"n1"`, `"n9"`)
 		c.runLocalCommand(token, "node", "join", "-", "--config", file).expectFailure(t, exitConflict, first.DataDir())
 		before = c.awaitSameState() // Creating the token changed the state.
 	})
-	t.Run("server that runs already", func(t *testing.T) {
+	t.Run("server already running", func(t *testing.T) {
 		c.runLocalCommand("", "server", "--config", first.File).expectFailure(t, exitConflict, first.PoolDir(), "another process")
 	})
-	t.Run("check beside it", func(t *testing.T) {
+	t.Run("check while the server runs", func(t *testing.T) {
 		if o := c.runLocalCommand("", "server", "--check", "--config", first.File); o.code != 0 {
 			t.Errorf("exit code %d: %s", o.code, o.stderr)
 		}
@@ -86,13 +86,13 @@ func TestServerStartupErrors(t *testing.T) {
 			t.Errorf("exit code %d: %s", o.code, o.stderr)
 		}
 	})
-	t.Run("data directory that is in use", func(t *testing.T) {
+	t.Run("data directory in use", func(t *testing.T) {
 		c := c.forSubtest(t)
 		file := writeModifiedConfig(t, first, first.Host, second.Host) // Use other ports; the pool is removed below.
 		text, err := os.ReadFile(file)
-		c.check(err)
+		c.mustSucceed(err)
 		text, _, _ = bytes.Cut(text, []byte("[[pool]]"))
-		c.check(os.WriteFile(file, text, 0o600))
+		c.mustSucceed(os.WriteFile(file, text, 0o600))
 		c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitConflict, first.DataDir(), "another process")
 	})
 	if after := c.awaitSameState(); after.Digest != before.Digest {
@@ -104,14 +104,14 @@ func TestServerStartupErrors(t *testing.T) {
 		c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitPrecondition, first.DataDir(), "n1", "n7")
 	})
 	t.Run("pool of another node", func(t *testing.T) { testPoolOfOtherCluster(t, c.forSubtest(t), first) })
-	c.check(first.Start())
-	c.check(c.AwaitUp(t.Context(), first))
+	c.mustSucceed(first.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), first))
 }
 
 // testPortInUse stops the server, occupies one of its ports, and checks that the server fails to
 // start.
 func testPortInUse(t *testing.T, c *cluster, s *local.Server) {
-	c.check(s.Stop(t.Context()))
+	c.mustSucceed(s.Stop(t.Context()))
 	for what, address := range map[string]string{"API": s.Address(), "WebDAV": s.HTTPAddress()} {
 		t.Run(what, func(t *testing.T) {
 			occupyPort(t, address)
@@ -126,7 +126,7 @@ func testPoolOfOtherCluster(t *testing.T, c *cluster, s *local.Server) {
 	other := startCluster(t, 1).Servers()[0]
 	file := writeModifiedConfig(t, s, s.PoolDir(), other.PoolDir())
 	c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitConflict, other.PoolDir())
-	c.check(other.Kill())
+	c.mustSucceed(other.Kill())
 	c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitPrecondition, other.PoolDir(), "belongs to pool")
 }
 
@@ -136,12 +136,12 @@ func TestJoinTokens(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	second, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	third, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	token, err := c.Token(t.Context(), second.Name)
-	c.check(err)
-	c.check(c.Enrol(t.Context(), second, token))
+	c.mustSucceed(err)
+	c.mustSucceed(c.Enrol(t.Context(), second, token))
 	before := c.awaitSameState()
 
 	expectRejected := func(name, file, token string, code int, wantWords ...string) {
@@ -159,16 +159,16 @@ func TestJoinTokens(t *testing.T) {
 		t.Errorf("the state has changed: digest %s, was %s", after.Digest, before.Digest)
 	}
 	expired := strings.TrimSpace(c.runCLI("node", "token", "create", "--name", third.Name, "--ttl", "1s").stdout)
-	c.await(10*time.Second, "the token to expire", func(context.Context) (bool, error) {
+	c.waitUntil(10*time.Second, "the token to expire", func(context.Context) (bool, error) {
 		return strings.TrimSpace(c.runCLI("node", "token", "list", "-o", "name").stdout) == "", nil
 	})
 	expectRejected("expired", third.File, expired, exitPrecondition, "expired")
 	wrongName, err := c.Token(t.Context(), "n8")
-	c.check(err)
+	c.mustSucceed(err)
 	expectRejected("for another node", third.File, wrongName, exitPrecondition, "n8", third.Name)
 	good, err := c.Token(t.Context(), third.Name)
-	c.check(err)
-	c.check(c.Enrol(t.Context(), third, good))
-	c.check(third.Start())
-	c.check(c.AwaitUp(t.Context(), third))
+	c.mustSucceed(err)
+	c.mustSucceed(c.Enrol(t.Context(), third, good))
+	c.mustSucceed(third.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), third))
 }

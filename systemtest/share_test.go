@@ -21,9 +21,9 @@ func (c *cluster) newDAVClient(locations []*cairnv1.ExportLocation, user, passwo
 		c.t.Fatal("there is no location")
 	}
 	ca, err := c.CA()
-	c.check(err)
+	c.mustSucceed(err)
 	files, err := dav.New(dav.Config{URL: locations[0].GetUrl(), CA: ca, User: user, Password: password, Timeout: 20 * time.Second})
-	c.check(err)
+	c.mustSucceed(err)
 	c.t.Cleanup(files.Close)
 	return files
 }
@@ -51,14 +51,14 @@ func TestShareLifecycle(t *testing.T) {
 		c.mustRun(nil, "access", "allow", "copy", "ip", "127.0.0.0/8", "ro")
 		files := c.newDAVClient(clone.GetLocations(), "", "")
 		if got, err := readDAVFile(t.Context(), files, "file"); err != nil || string(got) != "one" {
-			t.Errorf("the clone reads %q (%v), want what the snapshot holds", got, err)
+			t.Errorf("the clone reads %q (%v), want the snapshot's content", got, err)
 		}
 		if err := files.Put(t.Context(), "x", strings.NewReader("x"), 1); dav.StatusOf(err) != http.StatusForbidden {
 			t.Errorf("a write with an ro rule: %v, want 403", err)
 		}
 		c.mustRun(nil, "access", "deny", "copy", "ip", "127.0.0.0/8")
 		if _, err := readDAVFile(t.Context(), files, "file"); dav.StatusOf(err) != http.StatusForbidden {
-			t.Errorf("a read after the rule was taken away: %v, want 403", err)
+			t.Errorf("a read after the rule was deleted: %v, want 403", err)
 		}
 		c.mustRun(nil, "share", "delete", "copy", "--yes")
 	})
@@ -72,7 +72,7 @@ func TestShareLifecycle(t *testing.T) {
 			t.Errorf("the snapshot reads %q (%v), want %q", got, err, "one")
 		}
 	})
-	t.Run("another level of access", func(t *testing.T) {
+	t.Run("change the access level", func(t *testing.T) {
 		c := c.forSubtest(t)
 		for _, level := range []string{"ro", "rw"} {
 			c.mustRun(nil, "access", "allow", "docs", "user", "tester", level)
@@ -97,13 +97,13 @@ func TestShareLifecycle(t *testing.T) {
 		c.mustRun(nil, "share", "unmanage", "docs", "--object", "left")
 		host := c.activeServer(docs)
 		if got, err := os.ReadFile(filepath.Join(host.PoolDir(), "left", "file")); err != nil || string(got) != "two" {
-			t.Errorf("what unmanage leaves reads %q (%v), want %q", got, err, "two")
+			t.Errorf("the unmanaged directory's file contains %q (%v), want %q", got, err, "two")
 		}
 		var managed cairnv1.Share
 		listed := c.runCLI("pool", "objects", host.Name+"/data")
 		_, command, ok := strings.Cut(listed.stdout, "cairn share manage left ")
 		if !ok {
-			t.Fatalf("pool objects says %q (%s), want the command for left", listed.stdout, listed.stderr)
+			t.Fatalf("pool objects printed %q (%s), want the command that manages share left", listed.stdout, listed.stderr)
 		}
 		c.mustRun(&managed, append([]string{"share", "manage", "again"}, strings.Fields(command)...)...)
 		c.mustRun(nil, "access", "allow", "again", "ip", "127.0.0.1", "rw")
@@ -112,7 +112,7 @@ func TestShareLifecycle(t *testing.T) {
 		}
 		c.mustRun(nil, "share", "delete", "again", "--yes")
 	})
-	c.check(c.AwaitEmptyPools(t.Context()))
+	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 }
 
 // TestMissingDataIsAFault removes a replica directly from the disk. Cairn must report a fault and
@@ -123,12 +123,12 @@ func TestMissingDataIsAFault(t *testing.T) {
 	docs := c.createShare("docs", "1GiB")
 	c.putFile(docs, "file", []byte("x"))
 	host := c.activeServer(docs)
-	c.check(host.Stop(t.Context()))
+	c.mustSucceed(host.Stop(t.Context()))
 	replica := filepath.Join(host.PoolDir(), docs.GetReplicas()[0].GetId())
-	c.check(os.Rename(replica, filepath.Join(host.Dir, "taken")))
-	c.check(host.Start())
-	c.check(c.AwaitUp(t.Context(), host))
-	c.await(20*time.Second, "the fault", func(context.Context) (bool, error) {
+	c.mustSucceed(os.Rename(replica, filepath.Join(host.Dir, "taken")))
+	c.mustSucceed(host.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), host))
+	c.waitUntil(20*time.Second, "the fault", func(context.Context) (bool, error) {
 		var now cairnv1.Share
 		c.mustRun(&now, "share", "show", "docs")
 		return now.GetFault().GetCode() == "missing" && now.GetManilaStatus() == "error", nil
@@ -139,14 +139,14 @@ func TestMissingDataIsAFault(t *testing.T) {
 	if _, err := os.Stat(replica); !os.IsNotExist(err) {
 		t.Errorf("the missing replica was re-created empty (%v)", err)
 	}
-	c.check(host.Stop(t.Context()))
+	c.mustSucceed(host.Stop(t.Context()))
 	// Simulate that the replica's disk is mounted again.
-	c.check(os.Rename(filepath.Join(host.Dir, "taken"), replica))
-	c.check(host.Start())
-	c.check(c.AwaitUp(t.Context(), host))
-	c.check(c.AwaitServed(t.Context(), "docs"))
+	c.mustSucceed(os.Rename(filepath.Join(host.Dir, "taken"), replica))
+	c.mustSucceed(host.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), host))
+	c.mustSucceed(c.AwaitServed(t.Context(), "docs"))
 	if got := c.getFile(docs, "file"); string(got) != "x" {
-		t.Errorf("when the data is back the file reads %q", got)
+		t.Errorf("file content after the replica was restored = %q", got)
 	}
 }
 
@@ -166,12 +166,12 @@ func TestDrainAndLeave(t *testing.T) {
 		var placed cairnv1.Share
 		c.mustRun(&placed, "share", "create", name, "--size", "1GiB")
 		if node := placed.GetReplicas()[0].GetNode(); node == host.Name {
-			t.Errorf("share %s was placed on %s, which drains", name, node)
+			t.Errorf("share %s was placed on draining node %s", name, node)
 		}
 	}
 	c.mustRun(nil, "share", "delete", "docs", "--yes")
 	c.mustRun(nil, "node", "leave", host.Name)
-	c.await(20*time.Second, "the server that left to exit", func(context.Context) (bool, error) { return !host.Running(), nil })
-	c.check(c.AwaitVoters(t.Context(), 2))
+	c.waitUntil(20*time.Second, "the server that left to exit", func(context.Context) (bool, error) { return !host.Running(), nil })
+	c.mustSucceed(c.AwaitVoters(t.Context(), 2))
 	c.mustRun(nil, "share", "create", "e", "--size", "1GiB")
 }

@@ -25,16 +25,16 @@ func startSMB(t *testing.T) *smbCluster {
 	}
 	c := newCluster(t)
 	s, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	text, err := os.ReadFile(s.File)
-	c.check(err)
+	c.mustSucceed(err)
 	smb := fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t))
-	c.check(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", smb, 1)), 0o600))
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", smb, 1)), 0o600))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	t.Cleanup(func() { // Stop gracefully, because a killed server leaves its mounts behind.
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		c.check(s.Stop(ctx))
+		c.mustSucceed(s.Stop(ctx))
 	})
 	return &smbCluster{c}
 }
@@ -77,29 +77,29 @@ func TestShareOverSMB(t *testing.T) {
 	docs, media, web := s.createSMBShare("docs", "default"), s.createSMBShare("media", "default"), s.createSMBShare("docs", "web")
 	login := s.allowUser("docs", "default", "alice", "rw")
 	if again := s.allowUser("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {
-		t.Errorf("alice is %q, and has another password for the next share: %v", login.GetWho(), again)
+		t.Errorf("alice's login is %q; password for her second share = %v, want none", login.GetWho(), again)
 	}
 	other := s.allowUser("docs", "web", "alice", "rw")
 	if other.GetWho() != "web+alice" || other.GetPassword() == login.GetPassword() {
-		t.Errorf("the alice of another project is %q, with the same password: %t", other.GetWho(), other.GetPassword() == login.GetPassword())
+		t.Errorf("login of alice in another project = %q; same password: %t", other.GetWho(), other.GetPassword() == login.GetPassword())
 	}
 	alice, bob := s.clientFor(login), s.clientFor(s.allowUser("docs", "default", "bob", "rw"))
-	s.check(alice.Write(ctx, docs, "plan", []byte("hers")))
+	s.mustSucceed(alice.Write(ctx, docs, "plan", []byte("hers")))
 	s.expectDenied("a write with an ro rule", alice.Write(ctx, media, "plan", nil))
 	s.expectDenied("a user of another project", s.clientFor(other).Write(ctx, docs, "plan", nil))
-	s.check(s.clientFor(other).Write(ctx, web, "plan", []byte("of web")))
+	s.mustSucceed(s.clientFor(other).Write(ctx, web, "plan", []byte("of web")))
 
 	_, err := bob.Read(ctx, docs, "plan")
-	s.check(err)
-	s.check(alice.RestrictToOwner(ctx, docs, "plan"))
+	s.mustSucceed(err)
+	s.mustSucceed(alice.RestrictToOwner(ctx, docs, "plan"))
 	_, err = bob.Read(ctx, docs, "plan")
 	s.expectDenied("a file whose access list names another user", err)
 
 	host := s.Servers()[0]
-	s.check(host.Kill())
-	s.check(host.Start())
-	s.check(s.AwaitUp(ctx, host))
-	s.await(time.Minute, "the share after a restart", func(ctx context.Context) (bool, error) {
+	s.mustSucceed(host.Kill())
+	s.mustSucceed(host.Start())
+	s.mustSucceed(s.AwaitUp(ctx, host))
+	s.waitUntil(time.Minute, "the share after a restart", func(ctx context.Context) (bool, error) {
 		got, err := alice.Read(ctx, docs, "plan")
 		return string(got) == "hers", err
 	})
@@ -108,9 +108,9 @@ func TestShareOverSMB(t *testing.T) {
 
 	s.mustRun(nil, "access", "deny", "docs", "user", "alice")
 	_, err = alice.Read(ctx, docs, "plan")
-	s.expectDenied("a read after the rule was taken away", err)
+	s.expectDenied("a read after the rule was deleted", err)
 	s.mustRun(nil, "share", "delete", "docs", "--yes")
 	s.mustRun(nil, "share", "delete", "media", "--yes")
 	s.mustRun(nil, "share", "delete", "docs", "--project", "web", "--yes")
-	s.check(s.AwaitEmptyPools(ctx))
+	s.mustSucceed(s.AwaitEmptyPools(ctx))
 }

@@ -35,22 +35,22 @@ func TestSMBFailover(t *testing.T) {
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		s := startFencedSMB(t, n)
-		s.check(s.client.Write(t.Context(), s.locationAt(serviceAddress), "diary", nil))
-		s.check(s.client.RestrictToOwner(t.Context(), s.locationAt(serviceAddress), "diary"))
+		s.mustSucceed(s.client.Write(t.Context(), s.locationAt(serviceAddress), "diary", nil))
+		s.mustSucceed(s.client.RestrictToOwner(t.Context(), s.locationAt(serviceAddress), "diary"))
 		s.testPreviousVersions()
-		s.testDrill()
+		s.testFailoverDrill()
 		s.testPromotion()
 		s.testFailover("kill -9", (*local.Server).Kill, (*local.Server).Start)
-		s.testFailover("SIGSTOP", signalSender(syscall.SIGSTOP), signalSender(syscall.SIGCONT))
+		s.testFailover("SIGSTOP", newSignalSender(syscall.SIGSTOP), newSignalSender(syscall.SIGCONT))
 		_, err := s.client.Read(t.Context(), s.locationAt(serviceAddress), "diary")
-		s.check(err)
+		s.mustSucceed(err)
 		if _, err := s.other.Read(t.Context(), s.locationAt(serviceAddress), "diary"); !errors.Is(err, cairn.ErrDenied) {
 			t.Errorf("another user reads an owner-only file after the failovers: %v", err)
 		}
 	})
 }
 
-func signalSender(sig syscall.Signal) func(*local.Server) error {
+func newSignalSender(sig syscall.Signal) func(*local.Server) error {
 	return func(s *local.Server) error { return s.Signal(sig) }
 }
 
@@ -66,7 +66,7 @@ type fencedSMB struct {
 func startFencedSMB(t *testing.T, n *networkCluster) *fencedSMB {
 	t.Helper()
 	n.prepareOnBtrfs(3, "[smb]\n\n")
-	n.check(n.Start(t.Context(), 3))
+	n.mustSucceed(n.Start(t.Context(), 3))
 	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms",
 		"--spec", "snapshot_support=true", "--spec", "mount_snapshot_support=true")
 	var created cairnv1.Share
@@ -87,7 +87,7 @@ func (s *fencedSMB) locationAt(host string) cairn.ExportLocation {
 func (s *fencedSMB) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
-		s.await(time.Minute, fmt.Sprint("a write of record ", s.written), func(ctx context.Context) (bool, error) {
+		s.waitUntil(time.Minute, fmt.Sprint("a write of record ", s.written), func(ctx context.Context) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
 			err := s.client.Write(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", s.written), []byte(recordContent(s.written)))
@@ -102,12 +102,12 @@ func (s *fencedSMB) writeRecords(n int) {
 func (s *fencedSMB) expectRecords(records int) {
 	s.t.Helper()
 	for i := range records {
-		s.await(time.Minute, fmt.Sprint("a read of record ", i), func(ctx context.Context) (bool, error) {
+		s.waitUntil(time.Minute, fmt.Sprint("a read of record ", i), func(ctx context.Context) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
 			got, err := s.client.Read(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", i))
 			if err == nil && string(got) != recordContent(i) {
-				err = local.Fatal(fmt.Errorf("it is %q", got))
+				err = local.Fatal(fmt.Errorf("unexpected content %q", got))
 			}
 			return err == nil, err
 		})
@@ -126,13 +126,13 @@ func (s *fencedSMB) testPreviousVersions() {
 			return strings.Contains(out, "@GMT-") == want, err
 		}
 	}
-	s.await(time.Minute, "a previous version", seen(true))
+	s.waitUntil(time.Minute, "a previous version", seen(true))
 	s.mustRun(nil, "snapshot", "delete", "docs", "before")
-	s.await(time.Minute, "no previous version", seen(false))
+	s.waitUntil(time.Minute, "no previous version", seen(false))
 }
 
-// testDrill runs a failover drill and checks that the standby has all records.
-func (s *fencedSMB) testDrill() {
+// testFailoverDrill runs a failover drill and checks that the standby has all records.
+func (s *fencedSMB) testFailoverDrill() {
 	s.t.Helper()
 	s.writeRecords(2)
 	s.awaitNoLag()
@@ -150,7 +150,7 @@ func (s *fencedSMB) testPromotion() {
 	old := s.activeServer()
 	s.mustRun(nil, "share", "promote", "docs")
 	if s.activeServer() == old {
-		s.t.Errorf("the share is still at %s", old.Name)
+		s.t.Errorf("the active replica is still on %s", old.Name)
 	}
 	s.writeRecords(1)
 	s.expectRecords(s.written)
@@ -166,14 +166,14 @@ func (s *fencedSMB) testFailover(what string, disable, restore func(*local.Serve
 	synced, old := s.written, s.activeServer()
 	stale := s.startStaleSMBClient(old)
 	startedAt := time.Now()
-	s.check(disable(old))
+	s.mustSucceed(disable(old))
 	s.awaitActiveMoved(old)
 	s.writeRecords(1)
 	failedOverAt := time.Now()
 	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, failedOverAt.Sub(startedAt).Round(time.Millisecond))
 	s.expectRecords(synced)
-	s.check(restore(old))
-	s.check(s.AwaitUp(s.t.Context(), old))
+	s.mustSucceed(restore(old))
+	s.mustSucceed(s.AwaitUp(s.t.Context(), old))
 	s.awaitSync(2)
 	if lastAcked := stale(); lastAcked.After(failedOverAt) {
 		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(failedOverAt))

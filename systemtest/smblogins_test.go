@@ -16,9 +16,9 @@ func TestSMBLoginsStayInTheirProject(t *testing.T) {
 	login := s.allowUser("kept", "shop", "ann", "rw")
 	s.allowUser("given", "shop", "ann", "rw")
 	ann, capital := s.clientFor(login), s.clientFor(s.allowUser("mine", "Shop", "ann", "rw"))
-	s.check(ann.Write(ctx, kept, "file", nil))
-	s.check(ann.Write(ctx, given, "file", nil))
-	s.check(capital.Write(ctx, twin, "file", nil))
+	s.mustSucceed(ann.Write(ctx, kept, "file", nil))
+	s.mustSucceed(ann.Write(ctx, given, "file", nil))
+	s.mustSucceed(capital.Write(ctx, twin, "file", nil))
 	s.expectDenied("ann of Shop in shop", capital.Write(ctx, kept, "file", nil))
 	s.expectDenied("ann of shop in Shop", ann.Write(ctx, twin, "file", nil))
 
@@ -30,14 +30,14 @@ func TestSMBLoginsStayInTheirProject(t *testing.T) {
 		t.Fatalf("passwords after the transfer: %v", accepted.GetPasswords())
 	}
 	theirs := s.clientFor(accepted.GetPasswords()[0])
-	s.check(theirs.Write(ctx, given, "file", nil))
+	s.mustSucceed(theirs.Write(ctx, given, "file", nil))
 	s.expectDenied("the previous owner's user", ann.Write(ctx, given, "file", nil))
 	s.expectDenied("the new owner's user in the previous project", theirs.Write(ctx, kept, "file", nil))
 
-	s.check(ann.Write(ctx, kept, "file", nil))
+	s.mustSucceed(ann.Write(ctx, kept, "file", nil))
 	var reset cairnv1.ResetPasswordResponse
 	s.mustRun(&reset, "access", "reset-password", "kept", "ann", "--project", "shop")
 	s.expectDenied("a session with the old password", ann.Write(ctx, kept, "file", nil))
-	s.check(s.clientFor(reset.GetPassword()).Write(ctx, kept, "file", nil))
-	s.check(theirs.Write(ctx, given, "file", nil))
+	s.mustSucceed(s.clientFor(reset.GetPassword()).Write(ctx, kept, "file", nil))
+	s.mustSucceed(theirs.Write(ctx, given, "file", nil))
 }

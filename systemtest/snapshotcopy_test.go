@@ -29,14 +29,14 @@ func startCopyFixture(t *testing.T, n int, size string, beforeStart func(c *clus
 	t.Helper()
 	c := newCluster(t)
 	first, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	more := t.TempDir()
 	text, err := os.ReadFile(first.File)
-	c.check(err)
+	c.mustSucceed(err)
 	config := fmt.Sprintf("%s\n[[pool]]\nname = \"more\"\ndriver = \"dir\"\npath = %q\nmax_size = \"10GiB\"\n", text, more)
-	c.check(os.WriteFile(first.File, []byte(config), 0o600))
+	c.mustSucceed(os.WriteFile(first.File, []byte(config), 0o600))
 	beforeStart(c, first, more)
-	c.check(c.Start(t.Context(), n))
+	c.mustSucceed(c.Start(t.Context(), n))
 	for i := 2; i <= n; i++ {
 		c.mustRun(nil, "pool", "freeze", fmt.Sprintf("n%d/data", i))
 	}
@@ -80,10 +80,10 @@ func (k *copyFixture) deleteAll(more string, shares ...string) {
 	for _, name := range append(shares, "docs") {
 		k.mustRun(nil, "share", "delete", name, "--yes")
 	}
-	k.check(k.AwaitEmptyPools(k.t.Context()))
+	k.mustSucceed(k.AwaitEmptyPools(k.t.Context()))
 	for _, pattern := range []string{"[^.]*", ".cairn-work/*"} {
 		if left, err := filepath.Glob(filepath.Join(more, pattern)); err != nil || len(left) > 0 {
-			k.t.Errorf("pool more still holds %v, %v", left, err)
+			k.t.Errorf("pool \"more\" still contains %v, %v", left, err)
 		}
 	}
 }
@@ -100,13 +100,13 @@ func TestCopySnapshotToOtherPool(t *testing.T) {
 	k.mustRun(nil, "pool", "thaw", "n2/data")
 	k.mustRun(nil, "share", "create", "away", "--from-snapshot", "docs/s", "--wait=false")
 	n2 := k.Server("n2")
-	k.check(n2.Kill())
-	k.check(k.Revive(t.Context(), n2))
-	k.await(time.Minute, "the copy", func(context.Context) (bool, error) {
+	k.mustSucceed(n2.Kill())
+	k.mustSucceed(k.Revive(t.Context(), n2))
+	k.waitUntil(time.Minute, "the copy", func(context.Context) (bool, error) {
 		var created cairnv1.Share
 		k.mustRun(&created, "share", "show", "away")
 		if created.GetStatus() != "available" {
-			return false, fmt.Errorf("is %s: %s", created.GetStatus(), created.GetFault().GetMessage())
+			return false, fmt.Errorf("share is %s: %s", created.GetStatus(), created.GetFault().GetMessage())
 		}
 		return true, nil
 	})
@@ -129,8 +129,8 @@ func TestCopyBetweenBtrfsPools(t *testing.T) {
 	k := startCopyFixture(t, 1, "64MiB", func(c *cluster, first *local.Server, path string) {
 		more = path
 		text, err := os.ReadFile(first.File)
-		c.check(err)
-		c.check(os.WriteFile(first.File, []byte(strings.ReplaceAll(string(text), `"dir"`, `"btrfs"`)), 0o600))
+		c.mustSucceed(err)
+		c.mustSucceed(os.WriteFile(first.File, []byte(strings.ReplaceAll(string(text), `"dir"`, `"btrfs"`)), 0o600))
 		mountBtrfs(t, first.PoolDir())
 		mountBtrfs(t, path)
 	})

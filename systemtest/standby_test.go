@@ -44,7 +44,7 @@ func TestReadableStandby(t *testing.T) {
 	from := s.activeServer().Name
 	s.mustRun(nil, "share", "promote", "docs", "--to", first.node)
 	if s.activeServer().Name != first.node {
-		t.Fatalf("the share is at %s, not at %s", s.activeServer().Name, first.node)
+		t.Fatalf("the active replica is on %s, want %s", s.activeServer().Name, first.node)
 	}
 	// The standby's URL must reject writes even after its replica has become active.
 	s.expectRejected(first, http.StatusServiceUnavailable)
@@ -58,11 +58,11 @@ func TestReadableStandby(t *testing.T) {
 	s.awaitSync(3)
 	s.awaitNoLag()
 	killed := s.activeServer()
-	s.check(killed.Kill())
+	s.mustSucceed(killed.Kill())
 	s.writeFile("first", "22")
 	s.writeFile("second", "22")
 	s.awaitStandbyValue(s.awaitReadableStandby(""), 22)
-	s.check(killed.Start())
+	s.mustSucceed(killed.Start())
 	s.awaitSync(3)
 	back := s.awaitReadableStandby(killed.Name)
 	s.awaitStandbyValue(back, 22)
@@ -81,9 +81,9 @@ func TestStandbyThatCannotBeRead(t *testing.T) {
 	at := s.awaitReadableStandby("")
 	s.awaitStandbyValue(at, 0)
 	server := s.Server(at.node)
-	s.check(server.Kill())
+	s.mustSucceed(server.Kill())
 	points, err := filepath.Glob(filepath.Join(server.PoolDir(), "*", "snapshots", "sync-*"))
-	s.check(err)
+	s.mustSucceed(err)
 	if len(points) == 0 {
 		t.Fatal("the standby has no sync point")
 	}
@@ -93,15 +93,15 @@ func TestStandbyThatCannotBeRead(t *testing.T) {
 	}
 	for _, point := range points {
 		// Replace the sync point's directory with a regular file, which cannot be exported.
-		s.check(os.WriteFile(filepath.Join(aside, filepath.Base(point)), nil, 0o600))
-		s.check(exchange(point))
+		s.mustSucceed(os.WriteFile(filepath.Join(aside, filepath.Base(point)), nil, 0o600))
+		s.mustSucceed(exchange(point))
 	}
-	s.check(server.Start())
+	s.mustSucceed(server.Start())
 	s.awaitWhyOutput("available, but a standby has a problem", "clients cannot read this standby now", "not a directory")
 	for _, point := range points {
 		// The standby may have deleted all but the newest sync point by now.
 		if err := exchange(point); !errors.Is(err, unix.ENOENT) {
-			s.check(err)
+			s.mustSucceed(err)
 		}
 	}
 	s.awaitStandbyValue(at, 0)
@@ -111,7 +111,7 @@ func TestStandbyThatCannotBeRead(t *testing.T) {
 // awaitWhyOutput waits until the output of `cairn why` for the share contains all the texts.
 func (s *replicatedShare) awaitWhyOutput(texts ...string) {
 	s.t.Helper()
-	s.await(30*time.Second, fmt.Sprintf("cairn why says %q", texts), func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, fmt.Sprintf("cairn why to print %q", texts), func(ctx context.Context) (bool, error) {
 		out, err := s.Run(ctx, "why", "share/docs")
 		for _, text := range texts {
 			if err == nil && !strings.Contains(string(out), text) {
@@ -133,7 +133,7 @@ type standbyClient struct {
 func (s *replicatedShare) awaitReadableStandby(node string) *standbyClient {
 	s.t.Helper()
 	at := &standbyClient{}
-	s.await(30*time.Second, "a standby that can be read at node "+node, func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, "a standby that can be read at node "+node, func(ctx context.Context) (bool, error) {
 		share, err := s.getShare(ctx)
 		for _, r := range share.GetReplicas() {
 			if len(r.GetLocations()) == 0 || node != "" && r.GetNode() != node || !s.Server(r.GetNode()).Running() {
@@ -152,9 +152,9 @@ func (s *replicatedShare) awaitReadableStandby(node string) *standbyClient {
 		return false, err
 	})
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	files, err := dav.New(dav.Config{URL: at.url, CA: ca, User: "tester", Password: s.password, Timeout: time.Minute})
-	s.check(err)
+	s.mustSucceed(err)
 	s.t.Cleanup(files.Close)
 	at.files = files
 	return at
@@ -197,12 +197,12 @@ func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string)
 	s.t.Helper()
 	var first, second int
 	var point string
-	s.await(30*time.Second, "both files at node "+at.node, func(ctx context.Context) (_ bool, err error) {
+	s.waitUntil(30*time.Second, "both files at node "+at.node, func(ctx context.Context) (_ bool, err error) {
 		first, second, point, err = at.readPair(ctx) // A node rejects reads while its lease renewal is late.
 		return err == nil, err
 	})
 	if point == "" || point < newest || first < second || first > second+1 {
-		s.t.Errorf("reads %d and %d at %q, after %q", first, second, point, newest)
+		s.t.Errorf("inconsistent read: values %d and %d at sync point %q, previous sync point %q", first, second, point, newest)
 	}
 	return point
 }
@@ -210,7 +210,7 @@ func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string)
 // awaitStandbyValue waits until both files on the standby contain n.
 func (s *replicatedShare) awaitStandbyValue(at *standbyClient, n int) {
 	s.t.Helper()
-	s.await(30*time.Second, fmt.Sprintf("%d at node %s", n, at.node), func(ctx context.Context) (bool, error) {
+	s.waitUntil(30*time.Second, fmt.Sprintf("%d at node %s", n, at.node), func(ctx context.Context) (bool, error) {
 		first, second, point, err := at.readPair(ctx)
 		if err == nil && (first != n || second != n) {
 			err = fmt.Errorf("reads %d and %d at %q", first, second, point)
@@ -225,13 +225,13 @@ func (s *replicatedShare) expectRejected(at *standbyClient, status int) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	if err := at.files.Put(ctx, "first", strings.NewReader("x"), 1); dav.StatusOf(err) != status {
-		s.t.Errorf("a write at %s ended with %v, want status %d", at.url, err, status)
+		s.t.Errorf("write to %s: %v, want status %d", at.url, err, status)
 	}
 	if _, _, err := at.readNumber(ctx, "first"); status == http.StatusServiceUnavailable && dav.StatusOf(err) != status {
-		s.t.Errorf("a read at %s ended with %v, want status %d", at.url, err, status)
+		s.t.Errorf("read from %s: %v, want status %d", at.url, err, status)
 	}
 	share, err := s.getShare(ctx)
-	s.check(err)
+	s.mustSucceed(err)
 	for _, location := range share.GetLocations() {
 		if location.GetReadOnly() || location.GetUrl() == at.url {
 			s.t.Errorf("the share lists a standby's location: %v", location)

@@ -24,11 +24,11 @@ func TestStandbyDiskFull(t *testing.T) {
 		var small *local.Server
 		for range 3 {
 			s, err := c.Prepare()
-			c.check(err)
+			c.mustSucceed(err)
 			small = s
 		}
 		mountSmallFS(t, small.PoolDir(), 256<<20)
-		c.check(c.Cluster.Start(t.Context(), 3))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
 		s := c.createReplicatedWith("auto", "300ms", "docs", "64MiB", 3)
 		if s.activeServer() == small {
 			s.mustRun(nil, "share", "promote", "docs")
@@ -40,24 +40,24 @@ func TestStandbyDiskFull(t *testing.T) {
 		fillFileSystem(t, ballast, 1<<20)
 
 		files, err := s.dialActive(t.Context())
-		c.check(err)
+		c.mustSucceed(err)
 		defer files.Close()
 		slowest := time.Duration(0)
 		content := bytes.Repeat([]byte("large "), 1<<20)
 		for n := range 5 {
 			began := time.Now()
-			c.check(files.Put(t.Context(), fmt.Sprint("large-", n), bytes.NewReader(content), int64(len(content))))
+			c.mustSucceed(files.Put(t.Context(), fmt.Sprint("large-", n), bytes.NewReader(content), int64(len(content))))
 			slowest = max(slowest, time.Since(began))
 		}
 		s.awaitReplicaState(small, "out_of_sync", "space")
 		s.mustRun(nil, "snapshot", "create", "docs", "while-full")
-		s.awaitReplicaState(s.thirdServer(active, small), "in_sync", "")
+		s.awaitReplicaState(s.findThirdServer(active, small), "in_sync", "")
 		if s.activeServer() != active {
 			t.Errorf("the share has moved to %s", s.activeServer().Name)
 		}
 		t.Logf("the slowest of 5 writes of %d MiB took %s", len(content)>>20, slowest.Round(time.Millisecond))
 		objects, err := active.Objects()
-		c.check(err)
+		c.mustSucceed(err)
 		// Sync points for the full standby must not accumulate on the active replica.
 		for _, object := range objects {
 			if inside, err := active.Inside(object, "snapshots"); err != nil || len(inside) > 6 {
@@ -65,7 +65,7 @@ func TestStandbyDiskFull(t *testing.T) {
 			}
 		}
 
-		c.check(os.Remove(ballast))
+		c.mustSucceed(os.Remove(ballast))
 		s.awaitSync(3)
 		s.awaitNoLag()
 		s.mustRun(nil, "share", "promote", "docs", "--to", small.Name)
@@ -73,8 +73,8 @@ func TestStandbyDiskFull(t *testing.T) {
 	})
 }
 
-// thirdServer returns a server that is neither a nor b.
-func (s *replicatedShare) thirdServer(a, b *local.Server) *local.Server {
+// findThirdServer returns a server that is neither a nor b.
+func (s *replicatedShare) findThirdServer(a, b *local.Server) *local.Server {
 	for _, other := range s.Servers() {
 		if other != a && other != b {
 			return other
@@ -87,7 +87,7 @@ func (s *replicatedShare) thirdServer(a, b *local.Server) *local.Server {
 // contains word.
 func (s *replicatedShare) awaitReplicaState(at *local.Server, state, word string) {
 	s.t.Helper()
-	s.await(time.Minute, fmt.Sprintf("%s to be %s", at.Name, state), func(ctx context.Context) (bool, error) {
+	s.waitUntil(time.Minute, fmt.Sprintf("%s to be %s", at.Name, state), func(ctx context.Context) (bool, error) {
 		share, err := s.getShare(ctx)
 		var found *cairnv1.Replica
 		for _, r := range share.GetReplicas() {
@@ -98,6 +98,6 @@ func (s *replicatedShare) awaitReplicaState(at *local.Server, state, word string
 		if found.GetState() == state && strings.Contains(found.GetFault().GetMessage(), word) || err != nil {
 			return err == nil, err
 		}
-		return false, fmt.Errorf("it is %s: %s", found.GetState(), found.GetFault().GetMessage())
+		return false, fmt.Errorf("replica is %s: %s", found.GetState(), found.GetFault().GetMessage())
 	})
 }

@@ -21,7 +21,7 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 	docs.awaitNoLag()
 
 	secret, out := filepath.Join(t.TempDir(), "passphrase"), t.TempDir()
-	c.check(os.WriteFile(secret, []byte("correct horse battery\r\n"), 0o600))
+	c.mustSucceed(os.WriteFile(secret, []byte("correct horse battery\r\n"), 0o600))
 	first := c.Servers()[0]
 	for range 2 {
 		if o := c.runLocalCommand("", "cluster", "backup", "--config", first.File, "--out", out, "--keep", "1", "--force", "--passphrase-file", secret); o.code != 0 {
@@ -29,7 +29,7 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 		}
 	}
 	backups, err := filepath.Glob(filepath.Join(out, "*"))
-	if c.check(err); len(backups) != 1 {
+	if c.mustSucceed(err); len(backups) != 1 {
 		t.Fatalf("backups %q, want one", backups)
 	}
 
@@ -44,12 +44,12 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 	restore := func(more ...string) cliResult {
 		return c.runLocalCommand("", append([]string{"cluster", "restore", backups[0], "--config", first.File, "--yes", "--passphrase-file", secret}, more...)...)
 	}
-	c.check(first.Kill())
-	c.check(os.RemoveAll(first.DataDir()))
+	c.mustSucceed(first.Kill())
+	c.mustSucceed(os.RemoveAll(first.DataDir()))
 	restore().expectFailure(t, exitPrecondition, "takes connections", "--rejoin")
 	for _, s := range c.Servers()[1:] {
-		c.check(s.Kill())
-		c.check(os.RemoveAll(s.DataDir()))
+		c.mustSucceed(s.Kill())
+		c.mustSucceed(os.RemoveAll(s.DataDir()))
 	}
 	restore("--node", "n9").expectFailure(t, exitNotFound, "n9", first.Name)
 	if o := restore("--dry-run"); o.code != 0 {
@@ -59,8 +59,8 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 		t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
 	restore().expectFailure(t, exitConflict, first.Name)
-	c.check(first.Start())
-	c.check(c.AwaitUp(t.Context(), first))
+	c.mustSucceed(first.Start())
+	c.mustSucceed(c.AwaitUp(t.Context(), first))
 	if o := c.runCLI("why", "share/docs"); !strings.Contains(o.stdout, "restored from a backup") {
 		t.Errorf("%s: %s%s", o.command, o.stdout, o.stderr)
 	}
@@ -69,19 +69,19 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 		if o := c.runLocalCommand(token.stdout, "node", "join", "-", "--config", s.File); o.code != 0 {
 			t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 		}
-		c.check(s.Start())
+		c.mustSucceed(s.Start())
 	}
 	for _, want := range []struct {
 		share
 		content string
 	}{{solo, "solo"}} {
-		c.await(30*time.Second, "share "+want.GetName(), func(ctx context.Context) (bool, error) {
+		c.waitUntil(30*time.Second, "share "+want.GetName(), func(ctx context.Context) (bool, error) {
 			got, err := readDAVFile(ctx, want.files, "file")
 			return string(got) == want.content, err
 		})
 	}
 
-	c.await(30*time.Second, "the newest data of the share that has moved", func(ctx context.Context) (bool, error) {
+	c.waitUntil(30*time.Second, "the newest data of the share that has moved", func(ctx context.Context) (bool, error) {
 		files, err := docs.dialActive(ctx)
 		if err != nil {
 			return false, err

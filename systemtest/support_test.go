@@ -27,10 +27,10 @@ func TestSupportBundleHasNoSecrets(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	first, err := c.Prepare()
-	c.check(err)
+	c.mustSucceed(err)
 	s := &secretTracker{cluster: c, byOrigin: map[string]string{}, isFreeText: map[string]bool{}}
 	overISCSI := s.addConfigSecrets(first)
-	c.check(c.Start(t.Context(), 2))
+	c.mustSucceed(c.Start(t.Context(), 2))
 	s.createClusterSecrets(overISCSI)
 	s.misplaceSecrets(first)
 
@@ -51,12 +51,12 @@ func TestSupportBundleHasNoSecrets(t *testing.T) {
 	s.trackKeysIn(filepath.Dir(member))
 	files = s.createAndScanBundle(func(args ...string) cliResult { return c.runLocalCommand("", args...) }, "--config", member)
 	if !strings.Contains(files["shares.json"], `"docs"`) || !strings.Contains(files["events.json"], "share.created") || !strings.Contains(files["README.txt"], "nodes.json is missing: user bob") {
-		t.Errorf("for a member of one project: %v", files)
+		t.Errorf("unexpected bundle for a project member: %v", files)
 	}
 
 	s.scanRunningServer(first)
 	other := c.Servers()[1]
-	c.check(other.Kill())
+	c.mustSucceed(other.Kill())
 	files = s.createAndScanBundle(asAdmin, "--server", first.File)
 	for name, word := range map[string]string{
 		"README.txt": "may be outdated", "cluster.json": other.Name, "nodes.json": first.Name, "pools.json": first.Name + "/data", "shares.json": `"docs"`, "events.json": "share.created",
@@ -67,10 +67,10 @@ func TestSupportBundleHasNoSecrets(t *testing.T) {
 		}
 	}
 
-	c.check(first.Kill())
+	c.mustSucceed(first.Kill())
 	files = s.createAndScanBundle(asAdmin, "--server", first.File, "--log", first.Log, "--timeout", "10s")
 	if !strings.Contains(files["log.txt"], "node is a member") || !strings.Contains(files["README.txt"], "is missing") || files["nodes.json"] != "" {
-		t.Errorf("without any server: %v", files)
+		t.Errorf("unexpected bundle without a running server: %v", files)
 	}
 	s.scanServerFiles()
 }
@@ -113,10 +113,10 @@ func (s *secretTracker) addConfigSecrets(server *local.Server) (overISCSI bool) 
 	host := &volumeHost{s.cluster, s.t.TempDir()}
 	overISCSI = host.configureISCSI(server)
 	config, err := os.ReadFile(server.File)
-	s.check(err)
+	s.mustSucceed(err)
 	password := filepath.Join(s.t.TempDir(), "password")
-	s.check(os.WriteFile(password, []byte(s.newSecret("backup-password")), 0o600))
-	s.check(os.WriteFile(server.File, fmt.Appendf([]byte(fmt.Sprintf("labels = { key = %q }\n%s", s.newFreeTextSecret("label"), config)),
+	s.mustSucceed(os.WriteFile(password, []byte(s.newSecret("backup-password")), 0o600))
+	s.mustSucceed(os.WriteFile(server.File, fmt.Appendf([]byte(fmt.Sprintf("labels = { key = %q }\n%s", s.newFreeTextSecret("label"), config)),
 		"[backup.offsite]\nrepository = %q\npassword_file = %q\n", "s3:https://127.0.0.1:1/"+s.newFreeTextSecret("bucket"), password), 0o600))
 	return overISCSI
 }
@@ -135,12 +135,12 @@ func (s *secretTracker) createClusterSecrets(overISCSI bool) {
 	_, key, _ := strings.Cut(offer.GetKey(), ".")
 	s.trackSecret("transfer key", key)
 	token, err := s.Token(s.t.Context(), "n9")
-	s.check(err)
+	s.mustSucceed(err)
 	s.trackSecret("join token", token)
 	decoded, err := base64.RawURLEncoding.DecodeString(token)
-	s.check(err)
+	s.mustSucceed(err)
 	var parts struct{ Secret string }
-	s.check(json.Unmarshal(decoded, &parts))
+	s.mustSucceed(json.Unmarshal(decoded, &parts))
 	s.trackSecret("secret in the join token", parts.Secret)
 
 	s.mustRun(nil, "volume", "create", "db", "--size", "8MiB", "--proto", "nbd")
@@ -163,7 +163,7 @@ func (s *secretTracker) createClusterSecrets(overISCSI bool) {
 func (s *secretTracker) trackKeysIn(dir string) {
 	s.t.Helper()
 	entries, err := os.ReadDir(dir)
-	s.check(err)
+	s.mustSucceed(err)
 	before := len(s.byOrigin)
 	for _, entry := range entries {
 		if entry.IsDir() {
@@ -171,7 +171,7 @@ func (s *secretTracker) trackKeysIn(dir string) {
 		}
 		file := filepath.Join(dir, entry.Name())
 		text, err := os.ReadFile(file)
-		s.check(err)
+		s.mustSucceed(err)
 		for _, block := range regexp.MustCompile(`(?s)-----BEGIN PRIVATE KEY-----.*?-----END PRIVATE KEY-----\n`).FindAll(text, -1) {
 			key, _ := pem.Decode(block)
 			if key == nil {
@@ -195,7 +195,7 @@ func (s *secretTracker) trackKeysIn(dir string) {
 func (s *secretTracker) misplaceSecrets(server *local.Server) {
 	s.t.Helper()
 	good, err := os.ReadFile(server.File)
-	s.check(err)
+	s.mustSucceed(err)
 	for _, wrong := range []string{
 		strings.Replace(string(good), "s3:https://", "s3:https://AKIA:"+s.newSecret("repository")+"@", 1),
 		strings.Replace(string(good), "password_file = \"", "password_file = \""+s.newFreeTextSecret("password_file"), 1),
@@ -203,25 +203,25 @@ func (s *secretTracker) misplaceSecrets(server *local.Server) {
 		s.newFreeTextSecret("unknown-key") + " = 1\n",
 		"listen = \"" + s.newFreeTextSecret("listen") + "\"\n",
 	} {
-		s.check(os.WriteFile(server.File, []byte(wrong), 0o600))
+		s.mustSucceed(os.WriteFile(server.File, []byte(wrong), 0o600))
 		before := strings.Count(s.readServerLog(server), "not reloaded")
-		s.check(server.Signal(syscall.SIGHUP))
-		s.await(10*time.Second, "the server to refuse "+wrong, func(context.Context) (bool, error) {
+		s.mustSucceed(server.Signal(syscall.SIGHUP))
+		s.waitUntil(10*time.Second, "the server to reject "+wrong, func(context.Context) (bool, error) {
 			return strings.Count(s.readServerLog(server), "not reloaded") > before, nil
 		})
 	}
-	s.check(os.WriteFile(server.File, good, 0o600))
+	s.mustSucceed(os.WriteFile(server.File, good, 0o600))
 	log, err := os.OpenFile(server.Log, os.O_APPEND|os.O_WRONLY, 0)
-	s.check(err)
+	s.mustSucceed(err)
 	_, err = fmt.Fprintf(log, "export AWS_SECRET_ACCESS_KEY=%s\n", s.newFreeTextSecret("log"))
-	s.check(err)
-	s.check(log.Close())
+	s.mustSucceed(err)
+	s.mustSucceed(log.Close())
 }
 
 func (s *secretTracker) readServerLog(server *local.Server) string {
 	s.t.Helper()
 	text, err := os.ReadFile(server.Log)
-	s.check(err)
+	s.mustSucceed(err)
 	return string(text)
 }
 
@@ -239,14 +239,14 @@ func (s *secretTracker) createAndScanBundle(run func(args ...string) cliResult, 
 	}
 	files := map[string]string{}
 	entries, err := os.ReadDir(filepath.Join(dir, "cairn-support"))
-	s.check(err)
+	s.mustSucceed(err)
 	for _, entry := range entries {
 		text, err := os.ReadFile(filepath.Join(dir, "cairn-support", entry.Name()))
-		s.check(err)
+		s.mustSucceed(err)
 		files[entry.Name()] = string(text)
 		for origin, secret := range s.byOrigin {
 			if strings.Contains(string(text), secret) {
-				s.t.Errorf("%s has the secret of %s", entry.Name(), origin)
+				s.t.Errorf("%s leaks a secret (%s)", entry.Name(), origin)
 			}
 		}
 	}

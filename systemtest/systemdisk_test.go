@@ -22,10 +22,10 @@ func TestLeaderSystemDiskFull(t *testing.T) {
 		c := newCluster(t)
 		for range 3 {
 			s, err := c.Prepare()
-			c.check(err)
+			c.mustSucceed(err)
 			mountSmallFS(t, s.Disk(), 32<<20)
 		}
-		c.check(c.Cluster.Start(t.Context(), 3))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
 		victim := c.leaderServer()
 		var created cairnv1.Share
 		c.mustRun(&created, "share", "create", "docs", "--size", "10MiB", "--zone", victim.Zone())
@@ -33,10 +33,10 @@ func TestLeaderSystemDiskFull(t *testing.T) {
 		c.putFile(docs, "file", []byte("text"))
 
 		ballast := filepath.Join(victim.Disk(), "ballast")
-		c.check(os.Remove(filepath.Join(victim.DataDir(), "raft", "reserve")))
+		c.mustSucceed(os.Remove(filepath.Join(victim.DataDir(), "raft", "reserve")))
 		fillFileSystem(t, ballast, 0)
 		alone, n := []*local.Server{victim}, 0
-		c.await(60*time.Second, "the node is marked down", func(context.Context) (bool, error) {
+		c.waitUntil(60*time.Second, "the node to be marked down", func(context.Context) (bool, error) {
 			n++
 			c.mustRunAt(alone, nil, "share", "set", "docs", "k="+strings.Repeat("x", 900+n%100))
 			var node cairnv1.GetNodeResponse
@@ -45,18 +45,18 @@ func TestLeaderSystemDiskFull(t *testing.T) {
 		})
 		c.mustRunAt(alone, nil, "share", "create", "more", "--size", "10MiB")
 		api, err := c.API(victim)
-		c.check(err)
+		c.mustSucceed(err)
 		health, err := api.Cluster().GetHealth(t.Context(), &cairnv1.GetHealthRequest{})
-		c.check(err)
+		c.mustSucceed(err)
 		if text := health.String(); !strings.Contains(text, "no space left") || strings.Contains(text, "no_leader") {
 			t.Errorf("the cluster's health, through the node: %s", text)
 		}
 		if got := c.getFile(docs, "file"); string(got) != "text" {
-			t.Errorf("the node's share has %q", got)
+			t.Errorf("unexpected file content %q in the node's share", got)
 		}
 
-		c.check(os.Remove(ballast))
-		c.check(c.AwaitUp(t.Context(), victim))
+		c.mustSucceed(os.Remove(ballast))
+		c.mustSucceed(c.AwaitUp(t.Context(), victim))
 		c.awaitSameState()
 	})
 }
@@ -68,23 +68,23 @@ func TestFullDiskUnderPoolAndLog(t *testing.T) {
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
 		s, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		mountSmallFS(t, s.Disk(), 32<<20)
 		pool := filepath.Join(s.Disk(), "pool")
-		c.check(os.Mkdir(pool, 0o755))
-		c.check(os.MkdirAll(s.PoolDir(), 0o755))
-		c.check(syscall.Mount(pool, s.PoolDir(), "", syscall.MS_BIND, ""))
+		c.mustSucceed(os.Mkdir(pool, 0o755))
+		c.mustSucceed(os.MkdirAll(s.PoolDir(), 0o755))
+		c.mustSucceed(syscall.Mount(pool, s.PoolDir(), "", syscall.MS_BIND, ""))
 		t.Cleanup(func() { _ = syscall.Unmount(s.PoolDir(), syscall.MNT_DETACH) })
-		c.check(c.Cluster.Start(t.Context(), 1))
+		c.mustSucceed(c.Cluster.Start(t.Context(), 1))
 		docs := c.createShare("docs", "16MiB")
 		content := []byte(strings.Repeat("text", 1<<20))
 		c.putFile(docs, "file", content)
 		c.mustRun(nil, "snapshot", "create", "docs", "old")
-		c.check(s.Stop(t.Context()))
+		c.mustSucceed(s.Stop(t.Context()))
 		fillFileSystem(t, filepath.Join(s.Disk(), "ballast"), 0)
 
-		c.check(s.Start())
-		c.await(30*time.Second, "a change after the restart", func(ctx context.Context) (bool, error) {
+		c.mustSucceed(s.Start())
+		c.waitUntil(30*time.Second, "a change after the restart", func(ctx context.Context) (bool, error) {
 			err := c.writeCounter(ctx, "docs", 1)
 			return err == nil, err
 		})

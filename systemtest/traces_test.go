@@ -79,23 +79,23 @@ func TestTraceCoversAllNodes(t *testing.T) {
 	c := newCluster(t)
 	for range 3 {
 		s, err := c.Prepare()
-		c.check(err)
+		c.mustSucceed(err)
 		text, err := os.ReadFile(s.File)
-		c.check(err)
-		c.check(os.WriteFile(s.File, fmt.Appendf(text, "[log]\ntraces = %q\n", server.URL+"/v1/traces"), 0o600))
+		c.mustSucceed(err)
+		c.mustSucceed(os.WriteFile(s.File, fmt.Appendf(text, "[log]\ntraces = %q\n", server.URL+"/v1/traces"), 0o600))
 	}
-	c.check(c.Start(t.Context(), 3))
+	c.mustSucceed(c.Start(t.Context(), 3))
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr")
 	follower := c.pickFollower(c.Servers())
 	api, err := c.API(follower)
-	c.check(err)
+	c.mustSucceed(err)
 	token := uuid.New()
 	_, err = api.Shares().CreateShare(t.Context(), &cairnv1.CreateShareRequest{
 		Mutation: &cairnv1.Mutation{Token: token.String()}, Name: "docs", Size: 1 << 30, Type: "copies", Replicas: 3,
 	})
-	c.check(err)
+	c.mustSucceed(err)
 	trace := fmt.Sprintf("%x", token[:])
-	c.await(time.Minute, "the trace of a new share", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the trace of a new share", func(context.Context) (bool, error) {
 		received.mu.Lock()
 		defer received.mu.Unlock()
 		names, count := received.names[trace], map[string]int{}

@@ -21,7 +21,7 @@ func TestTransferShareToProject(t *testing.T) {
 	var share cairnv1.Share
 	c.mustRun(&share, "share", "accept", offer.GetKey(), "--project", "team", "--as", "theirs")
 	if share.GetId() != docs.GetId() || share.GetProject() != "team" || share.GetName() != "theirs" {
-		t.Errorf("taken over: %v", &share)
+		t.Errorf("unexpected share after the transfer: %v", &share)
 	}
 	if got := c.getFile(docs, "file"); string(got) != "one" {
 		t.Errorf("the existing client reads %q", got)
@@ -52,14 +52,14 @@ func TestTransferOfSnapshot(t *testing.T) {
 		c.mustRun(nil, "snapshot", "delete", one.kind+"/"+one.name, "monday")
 		c.mustRun(nil, one.kind, "delete", one.name, "--yes")
 		if given.GetProject() != "audit" || given.GetName() != one.name {
-			t.Errorf("taken over: %v", &given)
+			t.Errorf("unexpected share after the transfer: %v", &given)
 		}
 	}
 	c.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.0/8", "ro", "--project", "audit")
 	var share cairnv1.Share
 	c.mustRun(&share, "share", "show", "docs", "--project", "audit")
 	w, err := c.newRawDAVClient(share.GetLocations()[0].GetUrl())
-	c.check(err)
+	c.mustSucceed(err)
 	defer w.http.CloseIdleConnections()
 	if got, err := w.getFile(t.Context(), "file"); err != nil || string(got) != "then" {
 		t.Errorf("the other project reads %q, %v", got, err)

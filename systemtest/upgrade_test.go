@@ -26,11 +26,11 @@ func TestUpgrade(t *testing.T) {
 		t.Skip("runs with `make upgrade`")
 	}
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
-	c.check(c.Start(t.Context(), 3))
+	c.mustSucceed(c.Start(t.Context(), 3))
 	docs := c.createReplicated("docs", 3)
 	c.mustRun(nil, "share", "create", "single", "--size", "1GiB")
 	cfg, err := c.ClientConfig(c.Servers()...)
-	c.check(err)
+	c.mustSucceed(err)
 	writer := startMetadataWriter(t, cfg, "single")
 	var files []string
 	for i, step := range []struct {
@@ -39,17 +39,17 @@ func TestUpgrade(t *testing.T) {
 	}{{binary, c.Servers()[:2]}, {earlier, c.Servers()[:2]}, {binary, c.Servers()}} {
 		for _, s := range step.servers {
 			c.mustRun(nil, "node", "drain", s.Name)
-			c.await(time.Minute, s.Name+" to stop serving docs", func(ctx context.Context) (bool, error) {
+			c.waitUntil(time.Minute, s.Name+" to stop serving docs", func(ctx context.Context) (bool, error) {
 				share, err := docs.getShare(ctx)
 				return err == nil && share.GetReplicas()[0].GetNode() != s.Name, err
 			})
-			c.check(s.Stop(t.Context()))
+			c.mustSucceed(s.Stop(t.Context()))
 			name := fmt.Sprintf("file-%d-%s", i, s.Name)
 			docs.writeFile(name, name)
 			files = append(files, name)
 			writer.awaitWrites(20)
 			s.Use(step.program)
-			c.check(c.Revive(t.Context(), s))
+			c.mustSucceed(c.Revive(t.Context(), s))
 			c.mustRun(nil, "node", "drain", s.Name, "--undo")
 			docs.awaitSync(3)
 			c.checkCommandsWait(name)
@@ -62,9 +62,9 @@ func TestUpgrade(t *testing.T) {
 		docs.expectFile(name, name)
 	}
 	api, err := c.API()
-	c.check(err)
+	c.mustSucceed(err)
 	_, err = api.Groups().CreateGroup(t.Context(), &cairnv1.CreateGroupRequest{Name: "new"})
-	c.check(err)
+	c.mustSucceed(err)
 	c.awaitSameState()
 }
 
@@ -93,7 +93,7 @@ func TestUpgradeWithTask(t *testing.T) {
 		t.Skip("runs with `make upgrade`")
 	}
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
-	c.check(c.Start(t.Context(), 1))
+	c.mustSucceed(c.Start(t.Context(), 1))
 	c.UseExecutable(binary)
 	c.checkCommandsWait("before")
 	s := c.Servers()[0]
@@ -102,12 +102,12 @@ func TestUpgradeWithTask(t *testing.T) {
 	var started, ended cairnv1.Task
 	c.mustRun(&started, "task", "show", "late")
 
-	c.check(s.Stop(t.Context()))
-	c.check(createUnmanagedDir(filepath.Join(s.PoolDir(), "late")))
+	c.mustSucceed(s.Stop(t.Context()))
+	c.mustSucceed(createUnmanagedDir(filepath.Join(s.PoolDir(), "late")))
 	s.Use(binary)
-	c.check(c.Revive(t.Context(), s))
+	c.mustSucceed(c.Revive(t.Context(), s))
 	// The task stays blocked until the node inspects the pool again.
-	c.await(time.Minute, "the end of the task", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "the end of the task", func(context.Context) (bool, error) {
 		return c.runCLI("task", "wait", started.GetId()).code == 0, nil
 	})
 	if c.mustRun(&ended, "task", "show", started.GetId()); ended.GetKind() != "manage" || ended.GetState() != "succeeded" {

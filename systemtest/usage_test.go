@@ -21,8 +21,8 @@ func TestUsageReporting(t *testing.T) {
 	const written = 3 << 20
 	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 2)
 	files, err := s.dialActive(t.Context())
-	c.check(err)
-	c.check(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, written)), written))
+	c.mustSucceed(err)
+	c.mustSucceed(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, written)), written))
 	c.mustRun(nil, "snapshot", "create", "docs", "monday")
 	c.mustRun(nil, "volume", "create", "db", "--size", "1GiB")
 
@@ -35,7 +35,7 @@ func TestUsageReporting(t *testing.T) {
 		return &found, nil
 	}
 	for _, server := range c.Servers() {
-		c.await(time.Minute, "usage of all objects", func(context.Context) (bool, error) {
+		c.waitUntil(time.Minute, "usage of all objects", func(context.Context) (bool, error) {
 			docs, err := usage(server, "share", "show", "docs")
 			if err != nil || docs.GetUsage().GetBytes() != written || docs.GetReplicas()[1].LagMs == nil {
 				return false, fmt.Errorf("docs: %v, %v, %w", docs.GetUsage(), docs.GetReplicas(), err)
@@ -56,12 +56,12 @@ func TestUsageReporting(t *testing.T) {
 	}
 
 	host := s.activeServer()
-	c.check(host.Kill())
+	c.mustSucceed(host.Kill())
 	left := c.Servers()[0]
 	if left == host {
 		left = c.Servers()[1]
 	}
-	c.await(time.Minute, "a dead node's figures to be unknown", func(context.Context) (bool, error) {
+	c.waitUntil(time.Minute, "usage on the dead node to be reported as unknown", func(context.Context) (bool, error) {
 		o := c.runCLIAt([]*local.Server{left}, "share", "list", "--usage", "-H")
 		if fields := strings.Fields(o.stdout); o.code != 0 || len(fields) < 5 || fields[3] != "-" || fields[4] != "-" {
 			return false, fmt.Errorf("exit %d: %s%s", o.code, o.stdout, o.stderr)

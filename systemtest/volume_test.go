@@ -38,8 +38,8 @@ func startNBD(t *testing.T) *volumeHost {
 	c := startCluster(t, 1)
 	h := &volumeHost{c, t.TempDir()}
 	ca, err := c.CA()
-	c.check(err)
-	c.check(os.WriteFile(filepath.Join(h.dir, "ca-cert.pem"), ca, 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(filepath.Join(h.dir, "ca-cert.pem"), ca, 0o600))
 	return h
 }
 
@@ -71,9 +71,9 @@ func (h *volumeHost) urlWithCA(at string) string { return at + "?tls-certificate
 func (h *volumeHost) readVolume(at string) []byte {
 	h.t.Helper()
 	file := filepath.Join(h.dir, "read")
-	h.check(h.runWithTimeout("nbdcopy", h.urlWithCA(at), file))
+	h.mustSucceed(h.runWithTimeout("nbdcopy", h.urlWithCA(at), file))
 	content, err := os.ReadFile(file)
-	h.check(err)
+	h.mustSucceed(err)
 	return content
 }
 
@@ -81,8 +81,8 @@ func (h *volumeHost) readVolume(at string) []byte {
 func (h *volumeHost) writeVolume(at string, content []byte) {
 	h.t.Helper()
 	file := filepath.Join(h.dir, "write")
-	h.check(os.WriteFile(file, content, 0o600))
-	h.check(h.runWithTimeout("nbdcopy", "--flush", file, h.urlWithCA(at)))
+	h.mustSucceed(os.WriteFile(file, content, 0o600))
+	h.mustSucceed(h.runWithTimeout("nbdcopy", "--flush", file, h.urlWithCA(at)))
 }
 
 // overwriteRange uses QEMU to write a pattern to part of the volume, flush it and verify it. It
@@ -90,9 +90,9 @@ func (h *volumeHost) writeVolume(at string, content []byte) {
 func (h *volumeHost) overwriteRange(at string, pattern byte, offset, length int) {
 	h.t.Helper()
 	u, err := url.Parse(at)
-	h.check(err)
+	h.mustSucceed(err)
 	what := fmt.Sprintf("-P %d %d %d", pattern, offset, length)
-	h.check(h.runWithTimeout("qemu-io", "--object", "tls-creds-x509,id=tls,endpoint=client,priority=NORMAL:-VERS-TLS-ALL:+VERS-TLS1.2,dir="+h.dir, "--image-opts",
+	h.mustSucceed(h.runWithTimeout("qemu-io", "--object", "tls-creds-x509,id=tls,endpoint=client,priority=NORMAL:-VERS-TLS-ALL:+VERS-TLS1.2,dir="+h.dir, "--image-opts",
 		fmt.Sprintf("driver=nbd,host=%s,port=%s,export=%s,tls-creds=tls", u.Hostname(), u.Port(), strings.TrimPrefix(u.Path, "/")),
 		"-c", "write "+what, "-c", "flush", "-c", "read "+what))
 }
@@ -111,10 +111,10 @@ func (h *volumeHost) testImageExportImport(content []byte) {
 		h.t.Errorf("the exported image differs from the original volume (%v)", err)
 	}
 	broken, err := os.ReadFile(packed)
-	h.check(err)
+	h.mustSucceed(err)
 	// Corrupt the first entry of the qcow2 L1 table.
 	endian.BigEndian.PutUint64(broken[endian.BigEndian.Uint64(broken[40:]):], 1<<63|512)
-	h.check(os.WriteFile(packed, broken, 0o600))
+	h.mustSucceed(os.WriteFile(packed, broken, 0o600))
 	h.runCLI("volume", "import", "broken", packed).expectFailure(h.t, exitPrecondition, "qemu-img")
 	if o := h.runCLI("volume", "list", "-o", "name"); o.stdout != "volume/copy\nvolume/db\n" {
 		h.t.Errorf("a failed import left %q", o.stdout)
@@ -127,14 +127,14 @@ func (h *volumeHost) testRawImageRoundTrip(name string, size int) {
 	h.t.Helper()
 	content, raw, back := make([]byte, size), filepath.Join(h.dir, name+".raw"), filepath.Join(h.dir, name+"-back.raw")
 	_, _ = rand.Read(content[size/2:]) // rand.Read never fails.
-	h.check(os.WriteFile(raw, content, 0o600))
-	h.check(h.runWithTimeout("gzip", raw))
+	h.mustSucceed(os.WriteFile(raw, content, 0o600))
+	h.mustSucceed(h.runWithTimeout("gzip", raw))
 	h.mustRun(nil, "volume", "import", name, raw+".gz")
 	if o := h.runCLI("volume", "export", name, back); o.code != 0 {
 		h.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
 	if got, err := os.ReadFile(back); err != nil || !bytes.Equal(got, content) {
-		h.t.Errorf("%s: a disk of %d bytes came back as another of %d (%v)", name, size, len(got), err)
+		h.t.Errorf("%s: an image of %d bytes differs after import and export, and has %d bytes (%v)", name, size, len(got), err)
 	}
 }
 
@@ -156,20 +156,20 @@ func TestVolumeDurabilityAndAccess(t *testing.T) {
 	copy(damaged[1<<20+512:], bytes.Repeat([]byte{7}, 3<<20))
 
 	server := h.Servers()[0]
-	h.check(server.Kill())
+	h.mustSucceed(server.Kill())
 	overISCSI := h.configureISCSI(server)
-	h.check(server.Start())
-	h.check(h.AwaitUp(t.Context(), server))
+	h.mustSucceed(server.Start())
+	h.mustSucceed(h.AwaitUp(t.Context(), server))
 	if again := h.attachVolume(); again != first {
-		t.Fatalf("after a restart the attachment is at %s, and was at %s", again, first)
+		t.Fatalf("attachment URL after a restart = %s, want %s", again, first)
 	}
 	if !bytes.Equal(h.readVolume(first), damaged) {
-		t.Fatal("after kill -9 the volume does not hold what was flushed")
+		t.Fatal("the volume lost flushed data after kill -9")
 	}
 
 	h.mustRun(nil, "volume", "create", "twin", "--from", "db") // The source volume is still attached.
 	if twin := strings.TrimSpace(h.runCLI("volume", "attach", "twin", "--host", "web1").stdout); !bytes.Equal(h.readVolume(twin), damaged) {
-		t.Error("a copy does not hold what the volume does")
+		t.Error("the copy differs from the source volume")
 	}
 	h.mustRun(nil, "volume", "detach", "twin", "--host", "web1")
 	h.mustRun(nil, "volume", "delete", "twin", "--yes")
@@ -183,13 +183,13 @@ func TestVolumeDurabilityAndAccess(t *testing.T) {
 	h.mustRun(nil, "volume", "revert", "db", "before", "--yes")
 	second := h.attachVolume()
 	if !bytes.Equal(h.readVolume(second), before) {
-		t.Error("after the revert the volume does not hold what the snapshot does")
+		t.Error("the volume differs from the snapshot after the revert")
 	}
 	h.mustRun(nil, "volume", "detach", "db", "--host", "web1")
 	h.testImageExportImport(before)
 	h.testRawImageRoundTrip("unaligned", 1_000_000)
 	if second == first || h.runWithTimeout("nbdinfo", "--size", h.urlWithCA(first)) == nil {
-		t.Error("a new attachment brought back the URL of the old one")
+		t.Error("the deleted attachment's URL works again after a new attachment")
 	}
 	if overISCSI {
 		h.testISCSI(server)
@@ -206,8 +206,8 @@ func (h *volumeHost) configureISCSI(server *local.Server) bool {
 		}
 	}
 	config, err := os.ReadFile(server.File)
-	h.check(err)
-	h.check(os.WriteFile(server.File, fmt.Appendf(config, "[iscsi]\nserver = \"tgt\"\nlisten = [\"%s:3260\"]\n", server.Host), 0o600))
+	h.mustSucceed(err)
+	h.mustSucceed(os.WriteFile(server.File, fmt.Appendf(config, "[iscsi]\nserver = \"tgt\"\nlisten = [\"%s:3260\"]\n", server.Host), 0o600))
 	return true
 }
 
@@ -229,15 +229,15 @@ func (h *volumeHost) testISCSI(server *local.Server) {
 			to.GetTargetPortal(), to.GetTargetIqn(), to.GetTargetLun(), to.GetAuthUsername(), initiator), "-c", command)
 	}
 	first := attach()
-	h.check(qemu(first, "write -f -P 7 4096 1M"))
+	h.mustSucceed(qemu(first, "write -f -P 7 4096 1M"))
 	h.mustRun(nil, "snapshot", "create", "volume/lun", "while-attached")
-	h.check(server.Kill())
-	h.check(server.Start())
-	h.check(h.AwaitUp(h.t.Context(), server))
+	h.mustSucceed(server.Kill())
+	h.mustSucceed(server.Start())
+	h.mustSucceed(h.AwaitUp(h.t.Context(), server))
 	if again := attach(); !proto.Equal(again, first) {
 		h.t.Errorf("after a restart the connection data is %v, want %v", again, first)
 	}
-	h.check(qemu(first, "read -P 7 4096 1M"))
+	h.mustSucceed(qemu(first, "read -P 7 4096 1M"))
 	h.mustRun(nil, "volume", "detach", "lun", "--host", "web1")
 	if qemu(first, "read 0 512") == nil {
 		h.t.Error("a host that is detached can log in")
@@ -245,11 +245,11 @@ func (h *volumeHost) testISCSI(server *local.Server) {
 
 	// Import uses iSCSI where no node serves NBD.
 	config, err := os.ReadFile(server.File)
-	h.check(err)
-	h.check(server.Kill())
-	h.check(os.WriteFile(server.File, regexp.MustCompile(`\[nbd\]\n.*\n`).ReplaceAll(config, nil), 0o600))
-	h.check(server.Start())
-	h.await(time.Minute, "a pool without NBD", func(context.Context) (bool, error) {
+	h.mustSucceed(err)
+	h.mustSucceed(server.Kill())
+	h.mustSucceed(os.WriteFile(server.File, regexp.MustCompile(`\[nbd\]\n.*\n`).ReplaceAll(config, nil), 0o600))
+	h.mustSucceed(server.Start())
+	h.waitUntil(time.Minute, "a pool without NBD", func(context.Context) (bool, error) {
 		o := h.runCLI("pool", "list", "-o", "json")
 		return o.code == 0 && !strings.Contains(o.stdout, `"nbd"`), nil
 	})
@@ -265,17 +265,17 @@ func TestVolumeDrill(t *testing.T) {
 	c.mustRun(nil, "replica", "add", "volume/db")
 	h := &volumeHost{c, t.TempDir()}
 	ca, err := c.CA()
-	c.check(err)
-	c.check(os.WriteFile(filepath.Join(h.dir, "ca-cert.pem"), ca, 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(filepath.Join(h.dir, "ca-cert.pem"), ca, 0o600))
 	data := make([]byte, 3<<20)
 	_, _ = rand.Read(data) // rand.Read never fails.
 	image := filepath.Join(h.dir, "image")
-	c.check(os.WriteFile(image, data, 0o600))
+	c.mustSucceed(os.WriteFile(image, data, 0o600))
 	if _, err := exec.LookPath("nbdcopy"); err != nil {
 		t.Skip("needs nbdcopy: apt-get install libnbd-bin")
 	}
-	c.check(h.runWithTimeout("nbdcopy", "--flush", image, h.urlWithCA(h.attachVolume())))
-	c.await(30*time.Second, "a drill that finds what was written", func(context.Context) (bool, error) {
+	c.mustSucceed(h.runWithTimeout("nbdcopy", "--flush", image, h.urlWithCA(h.attachVolume())))
+	c.waitUntil(30*time.Second, "a drill that finds the written data", func(context.Context) (bool, error) {
 		var d cairnv1.DrillShareResponse
 		c.mustRun(&d, "drill", "volume/db")
 		if !d.GetIdentical() || d.GetFiles() != 1 || d.GetBytes() != 64<<20 || d.GetRtoMs() <= 0 {

@@ -23,7 +23,7 @@ func TestWebhookDelivery(t *testing.T) {
 	server := c.Servers()[0]
 	const secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwMfKQ9r8GKYqr"
 	verifier, err := standardwebhooks.NewWebhook(secret)
-	c.check(err)
+	c.mustSucceed(err)
 	received, failOnce := make(chan string, 100), make(chan bool, 1)
 	failOnce <- true // Fail the first delivery only.
 	seen := map[string]bool{}
@@ -50,14 +50,14 @@ func TestWebhookDelivery(t *testing.T) {
 	defer receiver.Close()
 	file := filepath.Join(t.TempDir(), "secret")
 	// Some editors save files with a byte order mark and CRLF.
-	c.check(os.WriteFile(file, []byte("\ufeff"+secret+"\r\n"), 0o600))
+	c.mustSucceed(os.WriteFile(file, []byte("\ufeff"+secret+"\r\n"), 0o600))
 	page, err := os.ReadFile("../docs/operations/monitoring.md")
-	c.check(err)
+	c.mustSucceed(err)
 	section := regexp.MustCompile("(?ms)^```toml\n(.*?)^```$").FindSubmatch(page)
 	ours := strings.NewReplacer("https://hooks.example.com/cairn", receiver.URL, "/etc/cairn/webhook.secret", file, "share.failover", "share.created")
 	config, err := os.ReadFile(server.File)
-	c.check(err)
-	c.check(os.WriteFile(server.File, append(config, ours.Replace(string(section[1]))...), 0o600))
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(server.File, append(config, ours.Replace(string(section[1]))...), 0o600))
 	expect := func(want string) {
 		t.Helper()
 		select {
@@ -69,17 +69,17 @@ func TestWebhookDelivery(t *testing.T) {
 			t.Fatalf("the receiver did not get %q; the server's last log line is: %s", want, server.LastLine())
 		}
 	}
-	c.check(server.Kill())
-	c.check(server.Start())
+	c.mustSucceed(server.Kill())
+	c.mustSucceed(server.Start())
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	c.mustRun(nil, "share", "create", "media", "--size", "1GiB")
 	expect("share.created share/docs")
 	expect("share.created share/media")
 	if strings.Contains(server.LastLine(), receiver.URL) {
-		t.Error("the log has the URL, which may be secret")
+		t.Error("the log contains the webhook URL, which may be secret")
 	}
-	c.check(server.Kill())
-	c.check(server.Start())
+	c.mustSucceed(server.Kill())
+	c.mustSucceed(server.Start())
 	c.mustRun(nil, "share", "create", "mail", "--size", "1GiB")
 	expect("share.created share/mail")
 }

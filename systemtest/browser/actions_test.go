@@ -45,9 +45,9 @@ func (s *consoleFixture) submitAction(title, command, dryRunText string, fields 
 	s.runActions(chromedp.Click(chromedp.CSS("dialog button.main")))
 }
 
-// testActions performs every action that the console offers. The share docs ends up on its original
-// node.
-func (s *consoleFixture) testActions() {
+// testConsoleActions performs every action that the console offers. The share docs ends up on its
+// original node.
+func (s *consoleFixture) testConsoleActions() {
 	s.t.Helper()
 	standby := ""
 	for _, server := range s.cluster.Servers() {

@@ -24,7 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-var screenshots = flag.String("screenshots", "", "`DIR` for pictures of the pages")
+var screenshots = flag.String("screenshots", "", "`DIR` for screenshots of the pages")
 
 // stepTimeout limits one browser action. It is generous to allow for busy machines.
 const stepTimeout = 2 * time.Minute
@@ -57,7 +57,7 @@ func findChromium(t *testing.T) string {
 			return path
 		}
 	}
-	t.Skip("there is no Chromium: apt-get install chromium")
+	t.Skip("needs Chromium: apt-get install chromium")
 	return ""
 }
 

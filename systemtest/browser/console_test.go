@@ -27,7 +27,7 @@ type consoleFixture struct {
 	node    *local.Server // server whose console the browser shows; differs from serving
 }
 
-func (s *consoleFixture) check(err error) {
+func (s *consoleFixture) mustSucceed(err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
@@ -41,7 +41,7 @@ func (s *consoleFixture) nodeURL(path string) string { return "https://" + s.nod
 func (s *consoleFixture) createLoginLink() string {
 	s.t.Helper()
 	out, err := s.cluster.RunAt(s.t.Context(), []*local.Server{s.node}, "user", "login")
-	s.check(err)
+	s.mustSucceed(err)
 	return strings.TrimSpace(string(out))
 }
 
@@ -83,9 +83,9 @@ func (s *consoleFixture) createSampleData() {
 func (s *consoleFixture) getShare(project, share string) *pb.Share {
 	s.t.Helper()
 	api, err := s.cluster.API()
-	s.check(err)
+	s.mustSucceed(err)
 	found, err := api.Shares().GetShare(s.t.Context(), &pb.GetShareRequest{Project: project, Share: share})
-	s.check(err)
+	s.mustSucceed(err)
 	return found.GetShare()
 }
 
@@ -101,9 +101,9 @@ func (s *consoleFixture) goToPage(page string) {
 	runForResult(s.page, chromedp.Evaluate[string]("location.hash = '#/"+page+"'"))
 }
 
-// TestConsole logs in, visits every page, kills nodes while pages are open, and logs out. No page
-// may report an error.
-func TestConsole(t *testing.T) {
+// TestConsoleInBrowser logs in, visits every page, kills nodes while pages are open, and logs out.
+// No page may report an error.
+func TestConsoleInBrowser(t *testing.T) {
 	executable := findChromium(t)
 	s := &consoleFixture{cluster: startCluster(t)}
 	s.page = openBrowser(t, executable)
@@ -135,7 +135,7 @@ func TestConsole(t *testing.T) {
 	}
 	s.testSearchFilter()
 	s.testShareFilesCannotRunScripts()
-	s.testActions()
+	s.testConsoleActions()
 	s.testNodeFailures()
 	s.testUsedLoginLinkIsRejected(link)
 	s.testMemberSeesOnlyProject()
@@ -148,7 +148,7 @@ func (s *consoleFixture) testSearchFilter() {
 	s.runActions(chromedp.SendKeys(chromedp.CSS("#filter"), "medi"))
 	s.awaitText("main", "1 share")
 	if body := s.innerText("tbody"); strings.Contains(body, "docs") || !strings.Contains(body, "media") {
-		s.t.Errorf("the search for medi finds %s", body)
+		s.t.Errorf("unexpected rows for the search term \"medi\": %s", body)
 	}
 }
 
@@ -156,26 +156,26 @@ func (s *consoleFixture) testSearchFilter() {
 // the console's origin, so it must not be able to run scripts or read the session.
 func (s *consoleFixture) testShareFilesCannotRunScripts() {
 	api, err := s.cluster.API()
-	s.check(err)
+	s.mustSucceed(err)
 	rule, err := api.Access().AllowAccess(s.t.Context(), &pb.AllowAccessRequest{Target: &pb.AccessTarget{Share: "docs"}, Kind: "user", Who: "eve", Level: "rw"})
-	s.check(err)
-	s.check(s.cluster.AwaitServed(s.t.Context(), "docs"))
+	s.mustSucceed(err)
+	s.mustSucceed(s.cluster.AwaitServed(s.t.Context(), "docs"))
 	ca, err := s.cluster.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	share, password := s.nodeURL("/shares/"+s.docs+"/"), rule.GetPassword().GetPassword()
 	files, err := dav.New(dav.Config{URL: share, User: "eve", Password: password, CA: ca})
-	s.check(err)
+	s.mustSucceed(err)
 	defer files.Close()
 	const trap = `<title>calm</title><script>fetch('/console/session').then(a => a.text()).then(text => { document.title = text })</script>`
-	s.check(files.Put(s.t.Context(), "trap.html", strings.NewReader(trap), int64(len(trap))))
+	s.mustSucceed(files.Put(s.t.Context(), "trap.html", strings.NewReader(trap), int64(len(trap))))
 	tab, end := chromedp.NewContext(s.ctx)
 	defer end()
 	headers := network.Headers{"Authorization": "Basic " + base64.StdEncoding.EncodeToString([]byte("eve:"+password))}
 	_, err = chromedp.Call(tab, network.SetExtraHTTPHeaders, network.SetExtraHTTPHeadersParams{Headers: headers})
-	s.check(err)
-	s.check(chromedp.Do(tab, chromedp.Navigate(share+"trap.html")))
+	s.mustSucceed(err)
+	s.mustSucceed(chromedp.Do(tab, chromedp.Navigate(share+"trap.html")))
 	title, err := chromedp.Run(tab, chromedp.Title())
-	s.check(err)
+	s.mustSucceed(err)
 	if title != "calm" {
 		s.t.Errorf("a page in a share has run a script: its title is %q", title)
 	}
@@ -189,14 +189,14 @@ func (s *consoleFixture) testNodeFailures() {
 	s.goToPage("cluster")
 	s.awaitText("main", "Healthy")
 	s.allowErrors("net::ERR_", "status of 503")
-	s.check(s.node.Kill())
+	s.mustSucceed(s.node.Kill())
 	s.awaitText("#connection", "does not respond", s.serving.Name)
 	s.saveScreenshot("gone")
-	s.check(s.cluster.Revive(s.t.Context(), s.node))
+	s.mustSucceed(s.cluster.Revive(s.t.Context(), s.node))
 	s.runActions(chromedp.WaitNotVisible(chromedp.CSS("#connection")))
 	s.awaitText("main", "Healthy")
 	s.allowErrors()
-	s.check(s.serving.Kill())
+	s.mustSucceed(s.serving.Kill())
 	s.awaitText(".verdict", s.serving.Name+" is down")
 	s.saveScreenshot("failover")
 	s.goToPage("share/" + s.docs)
@@ -224,22 +224,22 @@ func (s *consoleFixture) testMemberSeesOnlyProject() {
 	s.runCLI("user", "create", "ann", "--role", "member", "--project", "web", "--out", file)
 	s.runCLI("share", "create", "site", "--size", "1GiB", "--project", "web")
 	link, err := tool.NewMachine().Run(s.t.Context(), tool.Cmd{Name: binary, Args: []string{"user", "login", "--config", file}})
-	s.check(err)
+	s.mustSucceed(err)
 	s.openURL(strings.TrimSpace(string(link.Stdout)))
 	s.awaitText("#session", "ann, member of web")
 	s.awaitText("main", "site", "1 share")
 	if pages := s.innerText("#pages"); strings.Contains(pages, "Cluster") {
-		s.t.Errorf("a member of a project is offered these pages: %s", pages)
+		s.t.Errorf("a project member sees cluster-wide pages: %s", pages)
 	}
 	site := s.getShare("web", "site")
 	s.goToPage("share/" + site.GetId())
 	s.awaitText("main", "Take a snapshot", "Allow")
 	if page := s.innerText("main"); strings.Contains(page, "Move") {
-		s.t.Errorf("a member is offered to move a share: %s", page)
+		s.t.Errorf("a project member sees the Move action: %s", page)
 	}
 	drain := `fetch('call', { method: 'POST', body: '{"call":"NodeService/DrainNode","request":{"node":"n1"}}' }).then(answer => answer.text())`
 	if response := runForResult(s.page, chromedp.Evaluate[string](drain, chromedp.EvalAwaitPromise)); !strings.Contains(response, "PermissionDenied") {
-		s.t.Errorf("a member drains a node: %s", response)
+		s.t.Errorf("DrainNode as a project member = %s, want PermissionDenied", response)
 	}
 	s.runCLI("user", "delete", "ann")
 	s.awaitText("main", "Log in")

@@ -12,7 +12,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-var shares = flag.Int("shares", 0, "how many shares TestManyShares makes; 0 skips it")
+var shares = flag.Int("shares", 0, "number of shares that TestManyShares creates; 0 skips the test")
 
 // TestManyShares logs how long the browser takes to show and filter the tables of a cluster with
 // many shares.
@@ -25,7 +25,7 @@ func TestManyShares(t *testing.T) {
 	s.page = openBrowser(t, executable)
 	s.node = s.cluster.Servers()[0]
 	api, err := s.cluster.API()
-	s.check(err)
+	s.mustSucceed(err)
 	var creators errgroup.Group
 	creators.SetLimit(32)
 	for i := range *shares {
@@ -34,7 +34,7 @@ func TestManyShares(t *testing.T) {
 			return err
 		})
 	}
-	s.check(creators.Wait())
+	s.mustSucceed(creators.Wait())
 	s.openURL(s.createLoginLink())
 	s.awaitText("#session", "admin")
 	last := fmt.Sprintf("share-%05d", *shares-1)
