@@ -49,11 +49,11 @@ func BenchmarkCairn(b *testing.B) {
 	switch mode := os.Getenv("CAIRN_BENCH_PAGE"); {
 	case b.Failed():
 	case mode == "write":
-		check(b, os.WriteFile("../../docs/images/cost.svg", []byte(plotSVG(r.curves)), 0o644))
-		check(b, os.WriteFile(pageFile, []byte(r.renderPage(cpuModelName(b))), 0o644))
+		mustSucceed(b, os.WriteFile("../../docs/images/cost.svg", []byte(plotSVG(r.curves)), 0o644))
+		mustSucceed(b, os.WriteFile(pageFile, []byte(r.renderPage(cpuModelName(b))), 0o644))
 	case mode == "compare":
 		page, err := os.ReadFile(pageFile)
-		check(b, err)
+		mustSucceed(b, err)
 		for _, regression := range r.findRegressions(string(page)) {
 			b.Error(regression)
 		}
@@ -109,7 +109,7 @@ func newAPIFixture(b *testing.B) *apiFixture {
 	if err != nil {
 		b.Fatal(err)
 	}
-	l.cluster.await("the share to be available", func(ctx context.Context) (bool, error) {
+	l.cluster.waitUntil("the share to be available", func(ctx context.Context) (bool, error) {
 		response, err := l.leader.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: keptShare})
 		created.Share = response.GetShare()
 		return response.GetShare().GetStatus() == string(cairn.StatusAvailable), err
@@ -159,8 +159,8 @@ func measureInterleaved(b *testing.B, clients, calls int, prepare func(), worklo
 // n > 0.
 type workload func(round int) func(ctx context.Context, n int) error
 
-// fixedWorkload returns a workload that makes the same call in every round.
-func fixedWorkload(call func(ctx context.Context, n int) error) workload {
+// newFixedWorkload returns a workload that makes the same call in every round.
+func newFixedWorkload(call func(ctx context.Context, n int) error) workload {
 	return func(int) func(ctx context.Context, n int) error { return call }
 }
 
@@ -181,11 +181,11 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 		return err
 	}
 	samples := measureInterleaved(b, 1, writesOne, func() { l.cluster.deleteSharesExcept(keptShare) },
-		fixedWorkload(echo), fixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newFixedWorkload(echo), newFixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("one%d", round))
 		})
 	one := row{
-		title: "committed creation, 1 client: time against an echo plus raw Raft", unit: "×", goal: atMost(1.25), missAnchor: "changes-with-one-client",
+		title: "committed creation, 1 client: time against an echo plus raw Raft", unit: "×", goal: goalAtMost(1.25), missAnchor: "changes-with-one-client",
 		detail: fmt.Sprintf("%v; echo: %v; raw Raft: %v", medianSample(samples[2]), medianSample(samples[0]), medianSample(samples[1])),
 	}
 	for i := range rounds {
@@ -197,7 +197,7 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 func (r *report) benchCreateManyClients(b *testing.B, l *apiFixture) {
 	calls := min(writesMany, maxShares(b))
 	samples := measureInterleaved(b, manyClients, calls, func() { l.cluster.deleteSharesExcept(keptShare) },
-		fixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newFixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("many%d", round))
 		})
 	r.addRow(compareRates("committed creation, "+formatClientCount(manyClients), samples[1], "raw Raft", samples[0]))
@@ -212,11 +212,11 @@ func (r *report) benchGet(b *testing.B, l *apiFixture, clients, calls int) {
 			return err
 		}
 	}
-	samples := measureInterleaved(b, clients, calls, func() {}, fixedWorkload(read(l.echo)), fixedWorkload(read(l.leader.Shares())), fixedWorkload(read(l.cluster.anyServer.Shares())))
+	samples := measureInterleaved(b, clients, calls, func() {}, newFixedWorkload(read(l.echo)), newFixedWorkload(read(l.leader.Shares())), newFixedWorkload(read(l.cluster.anyServer.Shares())))
 	for i, where := range []string{"the leader", "any node"} {
 		one := compareRates(fmt.Sprintf("linearizable get at %s, %s", where, formatClientCount(clients)), samples[i+1], "an echo", samples[0])
 		if clients == 1 {
-			one.goal, one.missAnchor = atLeast([]float64{0.6, 0.4}[i]), "reads-with-one-client"
+			one.goal, one.missAnchor = goalAtLeast([]float64{0.6, 0.4}[i]), "reads-with-one-client"
 		}
 		r.addRow(one)
 	}
@@ -244,7 +244,7 @@ func (r *report) benchGetAfterWrite(b *testing.B, l *apiFixture) {
 		b.Fatal(err)
 	}
 	r.addRow(row{
-		title: "get at a follower right after a change", figures: mapToFloats(slices.Collect(slices.Chunk(reads, writesOne)), median), unit: "ms", goal: atMost(1),
+		title: "get at a follower right after a change", figures: mapToFloats(slices.Collect(slices.Chunk(reads, writesOne)), median), unit: "ms", goal: goalAtMost(1),
 		detail: "both calls: " + result.String(),
 	})
 }
@@ -278,7 +278,7 @@ func (r *report) benchIdleActors(b *testing.B) {
 	}
 	heapAfter, goroutinesAfter := measureMemory()
 	bytes, more := (heapAfter-heap)/idleActors, goroutinesAfter-goroutines
-	r.addRow(row{title: "idle actor", figures: []float64{bytes}, unit: "bytes", goal: atMost(200), detail: fmt.Sprintf("%d of them add %.0f goroutines", idleActors, max(0, more))})
+	r.addRow(row{title: "idle actor", figures: []float64{bytes}, unit: "bytes", goal: goalAtMost(200), detail: fmt.Sprintf("%d of them add %.0f goroutines", idleActors, max(0, more))})
 	if err := runtime.Close(b.Context()); err != nil {
 		b.Fatal(err)
 	}
@@ -315,7 +315,7 @@ func (r *report) benchLeaderFailover(b *testing.B) {
 		}
 	}
 	r.addRow(row{
-		title: "kill -9 of the leader to the next committed change", figures: mapToFloats(took, time.Duration.Seconds), unit: "s", goal: atMost(1),
+		title: "kill -9 of the leader to the next committed change", figures: mapToFloats(took, time.Duration.Seconds), unit: "s", goal: goalAtMost(1),
 		detail: "heartbeat time-out: " + heartbeatTimeout().String(),
 	})
 }

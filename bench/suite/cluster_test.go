@@ -43,12 +43,12 @@ func newInProcessCluster(b *testing.B, dir string) *inProcessCluster {
 	p.serving, ctx = errgroup.WithContext(ctx)
 	b.Cleanup(p.close)
 	layout, err := local.New(local.Config{Dir: dir})
-	p.check(err)
+	p.mustSucceed(err)
 	for i := range 3 {
 		server, err := layout.Prepare()
-		p.check(err)
+		p.mustSucceed(err)
 		config, err := node.LoadConfig(server.File)
-		p.check(err)
+		p.mustSucceed(err)
 		p.configs = append(p.configs, config)
 		if i == 0 {
 			p.initCluster()
@@ -59,16 +59,16 @@ func newInProcessCluster(b *testing.B, dir string) *inProcessCluster {
 		p.reconnectClients()
 		p.awaitUp(config.Name)
 	}
-	p.await("three voters", func(ctx context.Context) (bool, error) {
+	p.waitUntil("three voters", func(ctx context.Context) (bool, error) {
 		status, err := p.anyServer.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 		return len(local.Voters(status)) == 3, err
 	})
 	_, err = p.anyServer.Types().CreateType(context.Background(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: string(cairn.FormatFiles)}})
-	p.check(err)
+	p.mustSucceed(err)
 	return p
 }
 
-func (p *inProcessCluster) check(err error) {
+func (p *inProcessCluster) mustSucceed(err error) {
 	p.b.Helper()
 	if err != nil {
 		p.b.Fatal(err)
@@ -77,20 +77,20 @@ func (p *inProcessCluster) check(err error) {
 
 func (p *inProcessCluster) initCluster() {
 	bundle, err := node.InitCluster(p.configs[0], "bench", 1)
-	p.check(err)
+	p.mustSucceed(err)
 	p.admin, err = client.ParseConfig(bundle)
-	p.check(err)
+	p.mustSucceed(err)
 }
 
 func (p *inProcessCluster) joinNode(config node.Config) {
 	response, err := p.anyServer.Nodes().CreateNodeToken(context.Background(), &cairnv1.CreateNodeTokenRequest{Name: config.Name})
-	p.check(err)
-	p.check(node.Join(context.Background(), config, response.GetToken()))
+	p.mustSucceed(err)
+	p.mustSucceed(node.Join(context.Background(), config, response.GetToken()))
 }
 
 func (p *inProcessCluster) startNode(ctx context.Context, config node.Config) {
 	n, err := node.Open(ctx, config, noopDrivers(config), slog.New(slog.DiscardHandler))
-	p.check(err)
+	p.mustSucceed(err)
 	p.serving.Go(func() error { return n.Serve(ctx) })
 }
 
@@ -103,12 +103,12 @@ func (p *inProcessCluster) reconnectClients() {
 		one := p.admin
 		one.Addresses = []string{config.Listen}
 		c, err := client.Dial(one)
-		p.check(err)
+		p.mustSucceed(err)
 		p.perServer = append(p.perServer, c)
 	}
 	var err error
 	p.anyServer, err = client.Dial(p.admin)
-	p.check(err)
+	p.mustSucceed(err)
 }
 
 func (p *inProcessCluster) closeClients() {
@@ -129,13 +129,13 @@ func (p *inProcessCluster) close() {
 	}
 }
 
-func (p *inProcessCluster) await(what string, condition func(ctx context.Context) (bool, error)) {
+func (p *inProcessCluster) waitUntil(what string, condition func(ctx context.Context) (bool, error)) {
 	p.b.Helper()
-	p.check(local.Await(context.Background(), what, condition))
+	p.mustSucceed(local.Await(context.Background(), what, condition))
 }
 
 func (p *inProcessCluster) awaitUp(name string) {
-	p.await(name+" to be up", func(ctx context.Context) (bool, error) {
+	p.waitUntil(name+" to be up", func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		response, err := p.anyServer.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
@@ -149,7 +149,7 @@ func (p *inProcessCluster) followerClient() *client.Client { return p.awaitClien
 
 func (p *inProcessCluster) awaitClientByRole(wantLeader bool) *client.Client {
 	var found *client.Client
-	p.await("a leader", func(ctx context.Context) (bool, error) {
+	p.waitUntil("a leader", func(ctx context.Context) (bool, error) {
 		for i, c := range p.perServer {
 			status, err := c.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 			if err != nil {
@@ -177,7 +177,7 @@ func newCreateShareCall(c *client.Client, round string) func(ctx context.Context
 // frees the file descriptors that the exporter holds for each share.
 func (p *inProcessCluster) deleteSharesExcept(keep string) {
 	p.b.Helper()
-	p.await("the deletion of all shares", func(ctx context.Context) (bool, error) {
+	p.waitUntil("the deletion of all shares", func(ctx context.Context) (bool, error) {
 		list, err := p.anyServer.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{})
 		if err != nil {
 			return false, err

@@ -38,7 +38,7 @@ func (r *report) benchNBD(b *testing.B) {
 	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
 		metric := runPackageBenchmark(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
 		r.addRow(row{
-			title: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9), missAnchor: "volumes",
+			title: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: goalAtLeast(0.9), missAnchor: "volumes",
 			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: formatFigure(metric("iops")[0]) + "/s; median of nine rounds",
 		})
 	}
@@ -50,7 +50,7 @@ func (r *report) benchReplicationStream(b *testing.B) {
 	}
 	metric := runPackageBenchmark(b, "./replication", "Btrfs", rounds)
 	r.addRow(row{
-		title: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: atLeast(0.8), missAnchor: "streams-between-btrfs",
+		title: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: goalAtLeast(0.8), missAnchor: "streams-between-btrfs",
 		detail: formatFigure(median(metric("MiB/s"))) + " MiB/s",
 	})
 	r.addRow(row{

@@ -22,7 +22,7 @@ func freeAddresses(b *testing.B, n int) (addresses []string) {
 	b.Helper()
 	for range n {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		check(b, err)
+		mustSucceed(b, err)
 		defer listener.Close()
 		addresses = append(addresses, listener.Addr().String())
 	}
@@ -44,13 +44,13 @@ func startEtcd(b *testing.B) *etcd.Client {
 			"--listen-client-urls", "http://"+clients[i], "--advertise-client-urls", "http://"+clients[i],
 			"--listen-peer-urls", "http://"+peers[i], "--initial-advertise-peer-urls", "http://"+peers[i], "--initial-cluster", strings.Join(members, ","))
 		server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		check(b, server.Start())
+		mustSucceed(b, server.Start())
 		b.Cleanup(func() { _ = server.Wait() }) // Wait returns an error because the process was killed.
 	}
 	client, err := etcd.New(etcd.Config{Endpoints: clients, Logger: zap.NewNop()})
-	check(b, err)
-	b.Cleanup(func() { check(b, client.Close()) })
-	check(b, local.Await(b.Context(), "a leader of etcd", func(ctx context.Context) (bool, error) {
+	mustSucceed(b, err)
+	b.Cleanup(func() { mustSucceed(b, client.Close()) })
+	mustSucceed(b, local.Await(b.Context(), "a leader of etcd", func(ctx context.Context) (bool, error) {
 		for _, address := range clients {
 			status, err := client.Status(ctx, address)
 			if err != nil {
@@ -108,7 +108,7 @@ func (r *report) benchAgainstEtcd(b *testing.B) {
 	s.awaitAvailable()
 	for _, write := range []func(context.Context, int) error{v.etcdPut, v.updateShare} {
 		_, err := runLoad(b.Context(), manyClients, len(v.keys), write)
-		check(b, err)
+		mustSucceed(b, err)
 	}
 	compare := func(what string, clients, calls int, want goal, theirs, ours workload) {
 		b.Run(fmt.Sprint(what, "-", clients), func(b *testing.B) {
@@ -121,11 +121,11 @@ func (r *report) benchAgainstEtcd(b *testing.B) {
 	loads := []struct {
 		clients, calls int
 		changes        goal
-	}{{1, 500, atLeast(1.2)}, {16, 2500, atLeast(1.2)}, {128, 8000, atLeast(3)}, {512, 10_000, atLeast(3)}}
+	}{{1, 500, goalAtLeast(1.2)}, {16, 2500, goalAtLeast(1.2)}, {128, 8000, goalAtLeast(3)}, {512, 10_000, goalAtLeast(3)}}
 	for _, l := range loads {
-		compare("committed change", l.clients, l.calls, l.changes, fixedWorkload(v.etcdPut), fixedWorkload(v.updateShare))
+		compare("committed change", l.clients, l.calls, l.changes, newFixedWorkload(v.etcdPut), newFixedWorkload(v.updateShare))
 	}
 	for _, l := range loads {
-		compare("linearizable get", l.clients, 2*l.calls, atLeast(3), fixedWorkload(v.etcdGet), fixedWorkload(v.getShare))
+		compare("linearizable get", l.clients, 2*l.calls, goalAtLeast(3), newFixedWorkload(v.etcdGet), newFixedWorkload(v.getShare))
 	}
 }

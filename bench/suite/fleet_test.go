@@ -49,10 +49,10 @@ func newFleet(b *testing.B, n int) *fleet {
 	// the fewest active replicas.
 	for _, other := range f.Servers()[1:] {
 		_, err := f.clientFor(other).Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "ballast-" + other.Name, Size: 20 << 30, Zone: other.Zone()})
-		f.check(err)
+		f.mustSucceed(err)
 	}
 	api, err := f.API() // This client reaches whichever server is the leader.
-	f.check(err)
+	f.mustSucceed(err)
 	group, ctx := errgroup.WithContext(b.Context())
 	group.SetLimit(fleetClients)
 	for i := range n {
@@ -69,7 +69,7 @@ func newFleet(b *testing.B, n int) *fleet {
 			return err
 		})
 	}
-	f.check(group.Wait())
+	f.mustSucceed(group.Wait())
 	return f
 }
 
@@ -78,7 +78,7 @@ func newFleet(b *testing.B, n int) *fleet {
 func (f *fleet) awaitSettled(n int) {
 	f.b.Helper()
 	first := f.Servers()[0]
-	f.check(local.Await(f.b.Context(), "all shares in sync", func(ctx context.Context) (bool, error) {
+	f.mustSucceed(local.Await(f.b.Context(), "all shares in sync", func(ctx context.Context) (bool, error) {
 		seen := 0
 		for page := ""; ; {
 			response, err := f.clientFor(first).Shares().ListShares(ctx, &cairnv1.ListSharesRequest{PageToken: page, Read: &cairnv1.Read{Stale: true}})
@@ -110,7 +110,7 @@ func (f *fleet) awaitSettled(n int) {
 func (s *processCluster) newHTTPClient() *http.Client {
 	s.b.Helper()
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	return &http.Client{
@@ -140,7 +140,7 @@ func (f *fleet) writeToAllShares(startedAt time.Time, through *local.Server) []t
 			return fmt.Errorf("share %s: not writable anywhere: %w", id, err)
 		})
 	}
-	f.check(group.Wait())
+	f.mustSucceed(group.Wait())
 	return took
 }
 
@@ -173,12 +173,12 @@ func (r *report) benchFleetFailover(b *testing.B) {
 	baseline := slices.Max(f.writeToAllShares(startedAt, observer))
 	f.awaitSettled(n)
 	startedAt = time.Now()
-	f.check(old.Kill())
+	f.mustSucceed(old.Kill())
 	took := f.writeToAllShares(startedAt, observer)
 	all := slices.Max(took)
 	down, decided, promoted := f.failoverMilestones(observer, startedAt)
 	r.addRow(row{
-		title: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: atMost(15),
+		title: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: goalAtMost(15),
 		detail: fmt.Sprintf("lease over after %v, decided after %v, taken over after %v; the writes alone: %v", down, decided, promoted, baseline.Round(time.Millisecond)),
 	})
 }
@@ -191,12 +191,12 @@ func (f *fleet) failoverMilestones(observer *local.Server, startedAt time.Time) 
 		events, err := f.clientFor(observer).Events().ListEvents(f.b.Context(), &cairnv1.ListEventsRequest{
 			Project: "*", Since: startedAt.UTC().Format(time.RFC3339Nano), After: after, Read: &cairnv1.Read{Stale: true},
 		})
-		f.check(err)
+		f.mustSucceed(err)
 		more = len(events.GetEvents()) > 0
 		for _, event := range events.GetEvents() {
 			after = event.GetSeq()
 			at, err := time.Parse(time.RFC3339Nano, event.GetAt())
-			f.check(err)
+			f.mustSucceed(err)
 			took := at.Sub(startedAt).Round(time.Millisecond)
 			switch event.GetKind() {
 			case "node.down":

@@ -50,21 +50,21 @@ const (
 func startServers(b *testing.B, n int, poolSize string, kind poolKind) *processCluster {
 	b.Helper()
 	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolSize: poolSize})
-	check(b, err)
-	b.Cleanup(func() { check(b, c.Close()) })
+	mustSucceed(b, err)
+	b.Cleanup(func() { mustSucceed(b, c.Close()) })
 	self, err := os.Executable()
-	check(b, err)
+	mustSucceed(b, err)
 	for range n {
 		server, err := c.Prepare()
-		check(b, err)
+		mustSucceed(b, err)
 		if kind == noopPools {
 			server.Use(self)
 		}
 	}
-	check(b, c.Start(b.Context(), n))
+	mustSucceed(b, c.Start(b.Context(), n))
 	s := &processCluster{Cluster: c, b: b}
 	_, err = s.leaderClient().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: "files"}})
-	check(b, err)
+	mustSucceed(b, err)
 	return s
 }
 
@@ -73,7 +73,7 @@ func startServers(b *testing.B, n int, poolSize string, kind poolKind) *processC
 func buildProgram(b *testing.B, dir, program string) string {
 	b.Helper()
 	binary, err := filepath.Abs(filepath.Join("..", "..", "bin", "bench", program))
-	check(b, err)
+	mustSucceed(b, err)
 	if out, err := exec.CommandContext(b.Context(), "go", "build", "-C", dir, "-o", binary, program).CombinedOutput(); err != nil {
 		b.Fatalf("build of %s: %v\n%s", program, err, out)
 	}
@@ -83,7 +83,7 @@ func buildProgram(b *testing.B, dir, program string) string {
 func (s *processCluster) leaderClient() *client.Client {
 	s.b.Helper()
 	leader, err := s.Leader(s.b.Context())
-	s.check(err)
+	s.mustSucceed(err)
 	return s.clientFor(leader)
 }
 
@@ -96,7 +96,7 @@ func (s *processCluster) createShares(n int) (ids []string) {
 			batch.Shares = append(batch.Shares, &cairnv1.CreateShareRequest{Name: fmt.Sprint("share-", len(ids)+i), Size: 1 << 20, Type: shareType})
 		}
 		response, err := api.Shares().CreateShares(s.b.Context(), batch)
-		s.check(err)
+		s.mustSucceed(err)
 		for _, created := range response.GetShares() {
 			ids = append(ids, created.GetShare().GetId())
 		}
@@ -108,7 +108,7 @@ func (s *processCluster) createShares(n int) (ids []string) {
 func (s *processCluster) awaitAvailable() {
 	s.b.Helper()
 	for api, token, more := s.leaderClient(), "", true; more; more = token != "" {
-		s.check(local.Await(s.b.Context(), "available shares", func(ctx context.Context) (bool, error) {
+		s.mustSucceed(local.Await(s.b.Context(), "available shares", func(ctx context.Context) (bool, error) {
 			page, err := api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{PageToken: token, PageSize: 200})
 			if err != nil || slices.ContainsFunc(page.GetShares(), func(s *cairnv1.Share) bool { return s.GetStatus() != "available" }) {
 				return false, err
@@ -124,7 +124,7 @@ func cpuTime(b *testing.B, pid int) time.Duration {
 	b.Helper()
 	const scheduled = 2 // selects the process CPU clock, encoded as in clock_getcpuclockid(3)
 	var used unix.Timespec
-	check(b, unix.ClockGettime(^int32(pid)<<3|scheduled, &used))
+	mustSucceed(b, unix.ClockGettime(^int32(pid)<<3|scheduled, &used))
 	return time.Duration(used.Nano())
 }
 

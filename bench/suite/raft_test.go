@@ -174,10 +174,10 @@ func (r *report) benchRaftLog(b *testing.B) {
 	command := sampleCommand(b)
 	appending := func(journal bool) workload {
 		log, err := raftlog.Open(b.TempDir(), func() bool { return journal })
-		check(b, err)
-		b.Cleanup(func() { check(b, log.Close()) })
+		mustSucceed(b, err)
+		b.Cleanup(func() { mustSucceed(b, log.Close()) })
 		index := uint64(0)
-		return fixedWorkload(func(context.Context, int) error {
+		return newFixedWorkload(func(context.Context, int) error {
 			index++
 			return log.StoreLog(&raft.Log{Index: index, Term: 1, Data: command})
 		})

@@ -16,8 +16,8 @@ type goal struct {
 	bound    float64
 }
 
-func atLeast(bound float64) goal { return goal{"≥", bound} }
-func atMost(bound float64) goal  { return goal{"≤", bound} }
+func goalAtLeast(bound float64) goal { return goal{"≥", bound} }
+func goalAtMost(bound float64) goal  { return goal{"≤", bound} }
 
 func (g goal) isMissedBy(figure float64) bool {
 	return g.relation == "≥" && figure < g.bound || g.relation == "≤" && figure > g.bound
@@ -97,7 +97,7 @@ func (r *report) renderPage(processor string) string {
 
 func cpuModelName(b *testing.B) string {
 	info, err := os.ReadFile("/proc/cpuinfo")
-	check(b, err)
+	mustSucceed(b, err)
 	for line := range strings.Lines(string(info)) {
 		if name, found := strings.CutPrefix(line, "model name"); found {
 			return strings.Trim(name, "\t: \n")

@@ -29,7 +29,7 @@ func (r *report) benchBatchCreate(b *testing.B) {
 		})
 	}
 	r.addRow(row{
-		title: "10,000 shares created in batches", figures: committed, unit: "s", goal: atMost(3),
+		title: "10,000 shares created in batches", figures: committed, unit: "s", goal: goalAtMost(3),
 		detail: fmt.Sprintf("all are available after %s s", formatFigure(median(available))),
 	})
 }
@@ -41,19 +41,19 @@ func (r *report) benchWatchers(b *testing.B) {
 	api, share := s.leaderClient(), s.createShares(1)[0]
 	s.awaitAvailable()
 	leader, err := s.Leader(b.Context())
-	check(b, err)
+	mustSucceed(b, err)
 	idle := measureRounds(func() float64 { return measureIdleCPU(b, leader, 2*time.Second) })
-	r.addRow(row{title: "idle leader of three nodes", figures: idle, unit: "% of a core", goal: atMost(2), missAnchor: "idle-nodes"})
+	r.addRow(row{title: "idle leader of three nodes", figures: idle, unit: "% of a core", goal: goalAtMost(2), missAnchor: "idle-nodes"})
 	var delivered []float64
 	longest := measureRounds(func() float64 {
 		now, err := api.Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: share})
-		check(b, err)
+		mustSucceed(b, err)
 		ctx, cancel := context.WithTimeout(b.Context(), time.Minute)
 		defer cancel()
 		var following errgroup.Group
 		for range watchers {
 			stream, err := api.Events().FollowEvents(ctx, &cairnv1.FollowEventsRequest{Id: share, After: now.GetEvent()})
-			check(b, err)
+			mustSucceed(b, err)
 			following.Go(func() error { return receiveEvents(stream, changes) })
 		}
 		began := time.Now()
@@ -61,7 +61,7 @@ func (r *report) benchWatchers(b *testing.B) {
 			_, err := api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: share, Name: new(fmt.Sprint("name-", n))})
 			return err
 		})
-		check(b, errors.Join(err, following.Wait()))
+		mustSucceed(b, errors.Join(err, following.Wait()))
 		delivered = append(delivered, watchers*changes/time.Since(began).Seconds())
 		return toMilliseconds(result.p99)
 	})
@@ -97,24 +97,24 @@ func (r *report) benchRestart(b *testing.B) {
 		_, err := api.Access().AllowAccess(ctx, &cairnv1.AllowAccessRequest{Target: &cairnv1.AccessTarget{Share: ids[i]}, Kind: "ip", Who: "127.0.0.0/8", Level: "ro"})
 		return err
 	})
-	check(b, err)
+	mustSucceed(b, err)
 	took := measureRounds(func() float64 {
-		check(b, server.Kill())
+		mustSucceed(b, server.Kill())
 		began := time.Now()
-		check(b, server.Start())
+		mustSucceed(b, server.Start())
 		_, err := runLoad(b.Context(), uploaders, n, func(ctx context.Context, i int) error {
 			return awaitExport(ctx, web, "https://"+server.HTTPAddress()+"/shares/"+ids[i]+"/")
 		})
-		check(b, err)
+		mustSucceed(b, err)
 		return time.Since(began).Seconds()
 	})
 	r.addRow(row{
-		title: fmt.Sprintf("node with %d replicas, from its start until all are served", n), figures: took, unit: "s", goal: atMost(5 * float64(n) / goalReplicas),
+		title: fmt.Sprintf("node with %d replicas, from its start until all are served", n), figures: took, unit: "s", goal: goalAtMost(5 * float64(n) / goalReplicas),
 		detail: "the goal is 5 s for 10,000; the limit of open files decides how many are tried", missAnchor: "large-states",
 	})
 	// Measure for over a minute, because each replica is checked once a minute.
 	idle := measureIdleCPU(b, server, 70*time.Second)
-	r.addRow(row{title: "that node, idle", figures: []float64{idle}, unit: "% of a core", goal: atMost(2), missAnchor: "idle-nodes"})
+	r.addRow(row{title: "that node, idle", figures: []float64{idle}, unit: "% of a core", goal: goalAtMost(2), missAnchor: "idle-nodes"})
 }
 
 // awaitExport waits until a share can be read.

@@ -69,7 +69,7 @@ func (s *processCluster) commitWarmupChanges(ctx context.Context, api *client.Cl
 			return nil
 		})
 	}
-	s.check(filling.Wait())
+	s.mustSucceed(filling.Wait())
 }
 
 // resourceUsage holds the quantities that must not grow under a steady workload.
@@ -96,9 +96,9 @@ func readAnonymousRSS(pid int) (float64, error) {
 func (s *processCluster) measureUsage(ctx context.Context, web *http.Client, server *local.Server) (now resourceUsage) {
 	s.b.Helper()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+server.HTTPAddress()+"/metrics", nil)
-	s.check(err)
+	s.mustSucceed(err)
 	response, err := web.Do(request)
-	s.check(err)
+	s.mustSucceed(err)
 	defer response.Body.Close()
 	lines := bufio.NewScanner(response.Body)
 	for lines.Scan() {
@@ -111,10 +111,10 @@ func (s *processCluster) measureUsage(ctx context.Context, web *http.Client, ser
 			now.goroutines = value
 		}
 	}
-	s.check(lines.Err())
+	s.mustSucceed(lines.Err())
 	now.memory, err = readAnonymousRSS(server.Pid())
-	s.check(err)
-	s.check(filepath.WalkDir(server.DataDir(), func(_ string, entry fs.DirEntry, err error) error {
+	s.mustSucceed(err)
+	s.mustSucceed(filepath.WalkDir(server.DataDir(), func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {
 			return err
 		}
@@ -179,15 +179,15 @@ func (r *report) benchSoak(b *testing.B) {
 	s := startWithReplicatedShare(b)
 	active, _ := s.awaitInSync()
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	share, err := s.clientFor(active).Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: "bench"})
-	s.check(err)
+	s.mustSucceed(err)
 	files, err := dav.New(dav.Config{URL: share.GetShare().GetLocations()[0].GetUrl(), CA: ca, User: "bench", Password: s.password, Connections: 1})
-	s.check(err)
+	s.mustSucceed(err)
 	defer files.Close()
 	s.commitWarmupChanges(b.Context(), s.clientFor(active))
 	before, err := s.Status(b.Context(), active)
-	s.check(err)
+	s.mustSucceed(err)
 	startBusyLoops(b, busyPerCPU*runtime.NumCPU())
 	ctx, cancel := context.WithTimeout(b.Context(), duration)
 	defer cancel()
@@ -198,10 +198,10 @@ func (r *report) benchSoak(b *testing.B) {
 	all := s.sampleUsage(ctx, duration/soakSamples)
 	working.Wait()
 	after, err := s.Status(b.Context(), active)
-	s.check(err)
+	s.mustSucceed(err)
 	title := fmt.Sprintf("%v of %d operations beside %d busy processes on %d CPUs: ", duration, done, busyPerCPU*runtime.NumCPU(), runtime.NumCPU())
 	elections := after.GetTerm() - before.GetTerm()
-	r.addRow(row{title: title + "elections and failed operations", figures: []float64{float64(elections) + float64(failed)}, goal: atMost(0), detail: fmt.Sprint(elections, " elections")})
+	r.addRow(row{title: title + "elections and failed operations", figures: []float64{float64(elections) + float64(failed)}, goal: goalAtMost(0), detail: fmt.Sprint(elections, " elections")})
 	for _, what := range []struct {
 		name  string
 		value func(resourceUsage) float64

@@ -63,13 +63,13 @@ func startSingleVoter(b *testing.B, shares int) *singleVoter {
 	state := buildState(b, shares).machine.Snapshot()
 	after, _ := measureMemory()
 	l.builtHeap = after - before
-	check(b, consensus.BootstrapFromSnapshot(l.dir, state, 1, raft.Server{ID: singleVoterID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
+	mustSucceed(b, consensus.BootstrapFromSnapshot(l.dir, state, 1, raft.Server{ID: singleVoterID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
 	for range rounds - 1 {
 		l.restoreAndLead(b)
-		check(b, l.engine.Close())
+		mustSucceed(b, l.engine.Close())
 	}
 	l.restoreAndLead(b)
-	b.Cleanup(func() { check(b, l.engine.Close()) })
+	b.Cleanup(func() { mustSucceed(b, l.engine.Close()) })
 	api := server.New(server.Config{State: l, Leadership: l, Storage: server.Storage{PoolFree: func(cairn.PoolID) int64 { return -1 }}})
 	l.shares = serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
 		g := grpc.NewServer(api.Options(creds)...)
@@ -83,7 +83,7 @@ func startSingleVoter(b *testing.B, shares int) *singleVoter {
 // durations.
 func (l *singleVoter) restoreAndLead(b *testing.B) {
 	port, err := net.Listen("tcp", "127.0.0.1:0")
-	check(b, err)
+	mustSucceed(b, err)
 	l.machine, l.engine = fsm.New(), nil
 	debug.FreeOSMemory() // A new process must also get its memory from the kernel.
 	began := time.Now()
@@ -91,9 +91,9 @@ func (l *singleVoter) restoreAndLead(b *testing.B) {
 		Dir: l.dir, ID: singleVoterID, Machine: l.machine, Clock: lease.Boottime, Logger: slog.New(slog.DiscardHandler),
 		Streams: func() raft.StreamLayer { return noPeers{port} },
 	}, nil)
-	check(b, err)
+	mustSucceed(b, err)
 	l.restores = append(l.restores, time.Since(began).Seconds())
-	check(b, local.Await(b.Context(), "the leader", func(ctx context.Context) (bool, error) {
+	mustSucceed(b, local.Await(b.Context(), "the leader", func(ctx context.Context) (bool, error) {
 		err := l.engine.BeginTerm(ctx)
 		return err == nil, err
 	}))
@@ -117,14 +117,14 @@ func (r *report) benchStateSize(b *testing.B) {
 				return
 			}
 			for _, one := range []row{
-				{title: "live heap", figures: []float64{(after - before) / (1 << 30)}, unit: "GiB", goal: atMost(1.5), detail: "each has two copies, a rule and a snapshot: 7 rows"},
-				{title: "live heap without a restart", figures: []float64{l.builtHeap / (1 << 30)}, unit: "GiB", goal: atMost(1.5), detail: "pages are less full than after a restore"},
+				{title: "live heap", figures: []float64{(after - before) / (1 << 30)}, unit: "GiB", goal: goalAtMost(1.5), detail: "each has two copies, a rule and a snapshot: 7 rows"},
+				{title: "live heap without a restart", figures: []float64{l.builtHeap / (1 << 30)}, unit: "GiB", goal: goalAtMost(1.5), detail: "pages are less full than after a restore"},
 				{title: r.curves[0].name, figures: get, unit: "ms"},
-				{title: r.curves[1].name, figures: page, unit: "ms", goal: atMost(5)},
+				{title: r.curves[1].name, figures: page, unit: "ms", goal: goalAtMost(5)},
 				{title: r.curves[2].name, figures: create, unit: "ms"},
-				{title: "slowest change during a snapshot of the state", figures: measureRounds(func() float64 { return l.measureSnapshotStall(b) }), unit: "ms", goal: atMost(20)},
-				{title: "restore of each million rows", figures: mapToFloats(l.restores, func(s float64) float64 { return s / rowsPerShare }), unit: "s", goal: atMost(1)},
-				{title: "from the start until the node leads", figures: l.starts, unit: "s", goal: atMost(3)},
+				{title: "slowest change during a snapshot of the state", figures: measureRounds(func() float64 { return l.measureSnapshotStall(b) }), unit: "ms", goal: goalAtMost(20)},
+				{title: "restore of each million rows", figures: mapToFloats(l.restores, func(s float64) float64 { return s / rowsPerShare }), unit: "s", goal: goalAtMost(1)},
+				{title: "from the start until the node leads", figures: l.starts, unit: "s", goal: goalAtMost(3)},
 			} {
 				one.title, one.missAnchor = "a million shares: "+one.title, "large-states"
 				r.addRow(one)
@@ -137,7 +137,7 @@ func (r *report) benchStateSize(b *testing.B) {
 // milliseconds.
 func (l *singleVoter) measureLatencies(b *testing.B, shares int) (get, page, create []float64) {
 	p50 := func(calls int, call func(context.Context, int) error) []float64 {
-		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, fixedWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
+		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, newFixedWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
 	}
 	get = p50(1000, func(ctx context.Context, _ int) error {
 		_, err := l.shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: shareName(rand.N(shares))})
@@ -167,9 +167,9 @@ func (l *singleVoter) measureSnapshotStall(b *testing.B) (longest float64) {
 	for len(written) == 0 {
 		began := time.Now()
 		_, err := l.shares.UpdateShare(b.Context(), &cairnv1.UpdateShareRequest{Share: shareName(0), Description: new(began.String())})
-		check(b, err)
+		mustSucceed(b, err)
 		longest = max(longest, toMilliseconds(time.Since(began)))
 	}
-	check(b, <-written)
+	mustSucceed(b, <-written)
 	return longest
 }

@@ -38,11 +38,11 @@ func startWithReplicatedShare(b *testing.B) *processCluster {
 	s := startFailoverCluster(b, "10GiB")
 	api := s.clientFor(s.Servers()[0])
 	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 1 << 30, Type: "copies", Replicas: 3})
-	s.check(err)
+	s.mustSucceed(err)
 	access, err := api.Access().AllowAccess(b.Context(), &cairnv1.AllowAccessRequest{
 		Target: &cairnv1.AccessTarget{Share: "bench"}, Kind: "user", Who: "bench", Level: "rw",
 	})
-	s.check(err)
+	s.mustSucceed(err)
 	s.password = access.GetPassword().GetPassword()
 	return s
 }
@@ -54,11 +54,11 @@ func startFailoverCluster(b *testing.B, poolSize string) *processCluster {
 	_, err := s.leaderClient().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 		Name: "copies", Format: "files", Specs: map[string]string{"replication_type": "dr", "failover": "auto"},
 	}})
-	s.check(err)
+	s.mustSucceed(err)
 	return s
 }
 
-func (s *processCluster) check(err error) {
+func (s *processCluster) mustSucceed(err error) {
 	s.b.Helper()
 	if err != nil {
 		s.b.Fatal(err)
@@ -68,7 +68,7 @@ func (s *processCluster) check(err error) {
 func (s *processCluster) clientFor(server *local.Server) *client.Client {
 	s.b.Helper()
 	api, err := s.API(server)
-	s.check(err)
+	s.mustSucceed(err)
 	return api
 }
 
@@ -76,7 +76,7 @@ func (s *processCluster) clientFor(server *local.Server) *client.Client {
 // replica's server and a standby's server.
 func (s *processCluster) awaitInSync() (active, other *local.Server) {
 	s.b.Helper()
-	s.check(local.Await(s.b.Context(), "three replicas in sync", func(ctx context.Context) (bool, error) {
+	s.mustSucceed(local.Await(s.b.Context(), "three replicas in sync", func(ctx context.Context) (bool, error) {
 		response, err := s.clientFor(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
 		replicas := response.GetShare().GetReplicas()
 		for _, r := range replicas {
@@ -97,7 +97,7 @@ func (s *processCluster) awaitInSync() (active, other *local.Server) {
 func (s *processCluster) awaitWritable(observer, old *local.Server) time.Time {
 	s.b.Helper()
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	ctx, cancel := context.WithTimeout(s.b.Context(), time.Minute)
 	defer cancel()
 	last := errors.New("the share did not move")
@@ -110,7 +110,7 @@ func (s *processCluster) awaitWritable(observer, old *local.Server) time.Time {
 		files, err := dav.New(dav.Config{
 			URL: share.GetLocations()[0].GetUrl(), CA: ca, User: "bench", Password: s.password, Connections: 1, Timeout: 500 * time.Millisecond,
 		})
-		s.check(err)
+		s.mustSucceed(err)
 		last = files.Put(ctx, "record", strings.NewReader("x"), 1)
 		files.Close()
 		if last == nil {
@@ -130,15 +130,15 @@ func (s *processCluster) measureTakeover() takeoverPhases {
 	s.b.Helper()
 	old, observer := s.awaitInSync()
 	began := time.Now()
-	s.check(old.Kill())
+	s.mustSucceed(old.Kill())
 	p := takeoverPhases{writable: s.awaitWritable(observer, old).Sub(began)}
 	events, err := s.clientFor(observer).Events().ListEvents(s.b.Context(), &cairnv1.ListEventsRequest{
 		Project: "*", Since: began.UTC().Format(time.RFC3339Nano), Read: &cairnv1.Read{Stale: true},
 	})
-	s.check(err)
+	s.mustSucceed(err)
 	for _, event := range events.GetEvents() {
 		at, err := time.Parse(time.RFC3339Nano, event.GetAt())
-		s.check(err)
+		s.mustSucceed(err)
 		switch event.GetKind() { // All event times come from this machine's clock.
 		case "node.down":
 			p.down = at.Sub(began)
@@ -148,7 +148,7 @@ func (s *processCluster) measureTakeover() takeoverPhases {
 			p.promoted = at.Sub(began)
 		}
 	}
-	s.check(s.Revive(s.b.Context(), old))
+	s.mustSucceed(s.Revive(s.b.Context(), old))
 	return p
 }
 
@@ -164,11 +164,11 @@ func (r *report) benchTakeover(b *testing.B) {
 		return mapToFloats(all, func(p takeoverPhases) float64 { return phase(p).Seconds() })
 	}
 	r.addRow(row{
-		title: "kill -9 of a share's node to a write elsewhere", figures: part(func(p takeoverPhases) time.Duration { return p.writable }), unit: "s", goal: atMost(5),
+		title: "kill -9 of a share's node to a write elsewhere", figures: part(func(p takeoverPhases) time.Duration { return p.writable }), unit: "s", goal: goalAtMost(5),
 		detail: fmt.Sprintf("lease over after %.2f s, decided after %.2f s, taken over after %.2f s", median(part(func(p takeoverPhases) time.Duration { return p.down })),
 			median(part(func(p takeoverPhases) time.Duration { return p.decided })), median(part(func(p takeoverPhases) time.Duration { return p.promoted }))),
 	})
-	r.addRow(row{title: "planned promotion of an idle share to a write at its new place", figures: measureRounds(s.measurePromotion), unit: "s", goal: atMost(1)})
+	r.addRow(row{title: "planned promotion of an idle share to a write at its new place", figures: measureRounds(s.measurePromotion), unit: "s", goal: goalAtMost(1)})
 }
 
 // measurePromotion returns the seconds from a planned promotion until the share is writable again.
@@ -177,6 +177,6 @@ func (s *processCluster) measurePromotion() float64 {
 	old, _ := s.awaitInSync()
 	began := time.Now()
 	_, err := s.clientFor(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
-	s.check(err)
+	s.mustSucceed(err)
 	return s.awaitWritable(old, old).Sub(began).Seconds()
 }

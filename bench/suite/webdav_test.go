@@ -49,7 +49,7 @@ func (r *report) benchWebDAV(b *testing.B) {
 			var up, down []workload
 			for n, config := range []dav.Config{peer, direct, forwarded} {
 				files, err := dav.New(config)
-				check(b, err)
+				mustSucceed(b, err)
 				defer files.Close()
 				t := &transfers{files: files, prefix: fmt.Sprint(i, "-", n), size: c.size}
 				if n == 0 {
@@ -60,7 +60,7 @@ func (r *report) benchWebDAV(b *testing.B) {
 			for n, workloads := range [][]workload{up, down} {
 				what, samples := "WebDAV "+[]string{"upload", "download"}[n]+" of "+c.name, measureInterleaved(b, c.clients, c.files, func() {}, workloads...)
 				here, there := compareRates(what, samples[1], "Apache", samples[0]), compareRates(what+", through another node", samples[2], "Apache", samples[0])
-				here.goal, here.missAnchor, there.goal, there.missAnchor = atLeast(c.goal), c.why, atLeast(0.9), c.why
+				here.goal, here.missAnchor, there.goal, there.missAnchor = goalAtLeast(c.goal), c.why, goalAtLeast(0.9), c.why
 				r.addRow(here)
 				r.addRow(there)
 			}
@@ -75,15 +75,15 @@ func startWebDAVShare(b *testing.B) (direct, forwarded dav.Config) {
 	s := startFailoverCluster(b, "10GiB")
 	api := s.clientFor(s.Servers()[0])
 	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 8 << 30})
-	s.check(err)
+	s.mustSucceed(err)
 	access, err := api.Access().AllowAccess(b.Context(), &cairnv1.AllowAccessRequest{
 		Target: &cairnv1.AccessTarget{Share: "bench"}, Kind: "user", Who: "bench", Level: "rw",
 	})
-	s.check(err)
+	s.mustSucceed(err)
 	ca, err := s.CA()
-	s.check(err)
+	s.mustSucceed(err)
 	var locations []*cairnv1.ExportLocation
-	s.check(local.Await(b.Context(), "a share", func(ctx context.Context) (bool, error) {
+	s.mustSucceed(local.Await(b.Context(), "a share", func(ctx context.Context) (bool, error) {
 		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
 		locations = response.GetShare().GetLocations()
 		return len(locations) > 1, err
@@ -191,25 +191,25 @@ KeepAliveTimeout 600
 func startApache(b *testing.B) (config dav.Config, dir string) {
 	b.Helper()
 	home, err := os.MkdirTemp("", "cairn-bench-apache") // Apache's user cannot access b.TempDir.
-	check(b, err)
-	b.Cleanup(func() { check(b, os.RemoveAll(home)) })
+	mustSucceed(b, err)
+	b.Cleanup(func() { mustSucceed(b, os.RemoveAll(home)) })
 	dir = filepath.Join(home, "files")
-	check(b, errors.Join(os.Mkdir(dir, 0o777), os.Chmod(home, 0o777), os.Chmod(dir, 0o777)))
+	mustSucceed(b, errors.Join(os.Mkdir(dir, 0o777), os.Chmod(home, 0o777), os.Chmod(dir, 0o777)))
 	ca := writeCertificate(b, home)
 	// The password is "secret", hashed as by htpasswd -s.
-	check(b, os.WriteFile(filepath.Join(home, "users"), []byte("bench:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"), 0o644))
+	mustSucceed(b, os.WriteFile(filepath.Join(home, "users"), []byte("bench:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"), 0o644))
 	address := freeAddresses(b, 1)[0]
 	user := ""
 	if os.Getuid() == 0 {
 		user = "User www-data\nGroup www-data"
 	}
 	file := filepath.Join(home, "httpd.conf")
-	check(b, os.WriteFile(file, fmt.Appendf(nil, apacheConfig, home, address, user), 0o644))
+	mustSucceed(b, os.WriteFile(file, fmt.Appendf(nil, apacheConfig, home, address, user), 0o644))
 	server := exec.CommandContext(b.Context(), "apache2", "-f", file, "-DFOREGROUND")
 	server.Cancel = func() error { return server.Process.Signal(syscall.SIGTERM) }
-	check(b, server.Start())
+	mustSucceed(b, server.Start())
 	b.Cleanup(func() { _ = server.Wait() }) // Cancelling the context has already sent SIGTERM.
-	check(b, local.Await(b.Context(), "Apache", func(ctx context.Context) (bool, error) {
+	mustSucceed(b, local.Await(b.Context(), "Apache", func(ctx context.Context) (bool, error) {
 		connection, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 		if err == nil {
 			err = connection.Close()
@@ -219,7 +219,7 @@ func startApache(b *testing.B) (config dav.Config, dir string) {
 	return dav.Config{URL: "https://" + address + "/", CA: ca, User: "bench", Password: "secret", Connections: uploaders, Timeout: time.Minute}, dir
 }
 
-func check(b *testing.B, err error) {
+func mustSucceed(b *testing.B, err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
@@ -232,9 +232,9 @@ func writeCertificate(b *testing.B, dir string) []byte {
 	b.Helper()
 	created, _ := newSelfSignedCert(b)
 	secret, err := x509.MarshalPKCS8PrivateKey(created.PrivateKey)
-	check(b, err)
+	mustSucceed(b, err)
 	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: created.Certificate[0]})
-	check(b, os.WriteFile(filepath.Join(dir, "cert.pem"), cert, 0o644))
-	check(b, os.WriteFile(filepath.Join(dir, "key.pem"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
+	mustSucceed(b, os.WriteFile(filepath.Join(dir, "cert.pem"), cert, 0o644))
+	mustSucceed(b, os.WriteFile(filepath.Join(dir, "key.pem"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 	return cert
 }

@@ -42,11 +42,11 @@ func (r *report) benchZoneFailure(b *testing.B) {
 	for node := range l.View().Nodes() {
 		if node.Zone == "zone-0" {
 			result, err := l.Apply(b.Context(), newAdminMeta(), &fsm.SetNodeState{Node: node.ID, State: cairn.NodeDown})
-			check(b, errors.Join(err, result.Err))
+			mustSucceed(b, errors.Join(err, result.Err))
 		}
 	}
 	down := time.Since(began)
-	check(b, local.Await(b.Context(), "all failovers", func(context.Context) (bool, error) { return decider.Failovers() == shares/stateZones, nil }))
+	mustSucceed(b, local.Await(b.Context(), "all failovers", func(context.Context) (bool, error) { return decider.Failovers() == shares/stateZones, nil }))
 	r.addRow(row{
 		title: "loss of 50 of 200 nodes with 100,000 shares: the leader commits 25,000 failovers", figures: []float64{time.Since(began).Seconds()}, unit: "s",
 		detail: fmt.Sprintf("all 50 are committed as down after %.1f s", down.Seconds()),

@@ -20,9 +20,9 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Members of the group. The test starts with those on one node and then adds those on other nodes.
-// Other combinations are tested in package barrier (WebDAV, and NBD on dir and btrfs) or in chaos
-// runs (NFS on btrfs).
+// These lists define the shares and volumes of the consistency group. The test starts with the
+// members on one node, and then adds the members on other nodes. Package barrier (WebDAV, and NBD
+// on dir and btrfs) and chaos runs (NFS on btrfs) test other combinations.
 var (
 	membersOnOneNode = []member{
 		{node: "n1", driver: "zfs", protocol: cairn.ProtocolNFS},
@@ -71,7 +71,8 @@ type group struct {
 
 func newGroup(t *testing.T) *group {
 	g := &group{lan: newLAN(t, ""), lvm: createLVMPools(t), dirs: map[string]string{"btrfs": createBtrfsPool(t), "dir": t.TempDir()}}
-	g.timeoutScale = 30 // clients stay quiesced while the tools run, which is slow in the lab
+	// Clients stay quiesced while the storage tools run, which is slow in the lab VM.
+	g.timeoutScale = 30
 	startInitiator(t)
 	g.makePrivateMounts("/etc/exports.d", "/srv/cairn")
 	g.createNetwork()
@@ -159,7 +160,7 @@ func (g *group) waitForMoreWrites() {
 // to its newest one, and every record acknowledged before the request.
 func (g *group) snapshotAndVerify() {
 	g.Helper()
-	g.writer.start(g.members)
+	g.writer.startWriting(g.members)
 	g.waitForMoreWrites()
 	var snapshot cairnv1.GroupSnapshot
 	var before int64
@@ -178,7 +179,7 @@ func (g *group) snapshotAndVerify() {
 		return false, err
 	}))
 	g.waitForMoreWrites()
-	mustSucceed(g.T, g.writer.stop())
+	mustSucceed(g.T, g.writer.stopWriting())
 	g.logPhase(fmt.Sprintf("snapshot %s, clients were quiesced for %d ms", snapshot.GetName(), snapshot.GetHeldUs()/1000))
 	var records []int64
 	for _, memberSnapshot := range snapshot.GetMembers() {
@@ -261,7 +262,7 @@ func (g *group) readSnapshotRecords(m *member, snapshot string) []int64 {
 		volume, on := "labvg/"+m.replica+"+"+snapshot, g.net.Nodes[0]
 		on.Must("lvchange", "--devices", g.lvm, "-ay", "-K", volume)
 		defer on.Must("lvchange", "--devices", g.lvm, "-an", volume)
-		// Use the kernel's own name for the device.
+		// Use the kernel's device-mapper name for the logical volume.
 		device := "/dev/dm-" + strings.TrimSpace(on.Must("lvs", "--devices", g.lvm, "--noheadings", "-o", "lv_kernel_minor", volume))
 		if m.isVolume() {
 			return g.readVolumeRecords(device)

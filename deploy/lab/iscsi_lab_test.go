@@ -118,7 +118,7 @@ func (w *fileWriter) writeDuring(what string, do func() error) {
 	w.Helper()
 	done, before := make(chan error, 1), w.count
 	go func() { done <- do() }()
-	pace := time.NewTicker(500 * time.Millisecond) // the host and the servers share one CPU
+	pace := time.NewTicker(500 * time.Millisecond) // Write slowly, because the host and the servers share one CPU.
 	defer pace.Stop()
 	for busy := true; busy; w.count++ {
 		select {

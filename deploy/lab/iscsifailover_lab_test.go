@@ -28,7 +28,8 @@ func TestLabISCSIFailover(t *testing.T) {
 	s.files.writeDuring("a promotion", func() error {
 		return local.Await(t.Context(), "a promotion", func(ctx context.Context) (bool, error) {
 			_, err := s.cluster.Run(ctx, "share", "promote", "volume/db", "--to", "n2", "--yes", "--timeout", "5m")
-			if err != nil && !strings.Contains(err.Error(), "was cancelled") { // can happen on a busy machine
+			// A busy machine can cancel the promotion.
+			if err != nil && !strings.Contains(err.Error(), "was cancelled") {
 				err = local.Fatal(err)
 			}
 			return err == nil, err
@@ -56,7 +57,7 @@ func TestLabISCSIFailover(t *testing.T) {
 		case strings.Contains(err.Error(), "unmount it first"):
 			return true, nil
 		}
-		return false, err // the old attachment must expire first
+		return false, err // The old attachment must expire first.
 	}))
 	runCommand(t, "umount", s.dir)
 	device = s.attachVolume()

@@ -19,8 +19,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestLabKernel loads each required kernel module and checks that it works.
-func TestLabKernel(t *testing.T) {
+// TestLabKernelModulesWork loads each required kernel module and checks that it works.
+func TestLabKernelModulesWork(t *testing.T) {
 	for _, test := range []struct {
 		module string
 		verify func(t *testing.T)
@@ -38,7 +38,7 @@ func TestLabKernel(t *testing.T) {
 		{"iscsi_target_mod", func(t *testing.T) {
 			const fabric = "/sys/kernel/config/target/iscsi"
 			if err := os.Mkdir(fabric, 0o755); errors.Is(err, fs.ErrExist) {
-				return // a server has already created it
+				return // A server has already created the configfs directory.
 			} else if err != nil {
 				t.Fatal(err)
 			}
@@ -66,8 +66,8 @@ func TestLabKernel(t *testing.T) {
 	}
 }
 
-// TestLabPrograms checks that the lab's image contains every required program.
-func TestLabPrograms(t *testing.T) {
+// TestLabRequiredProgramsExist checks that the lab's image contains every required program.
+func TestLabRequiredProgramsExist(t *testing.T) {
 	for _, program := range []string{
 		"cairn", "zfs", "zpool", "exportfs", "rpc.mountd", "rpc.nfsd", "rpcbind", "mount.nfs", "ganesha.nfsd", "lvcreate", "thin_check",
 		"iscsiadm", "tgtd", "tgtadm", "ip", "tc", "nft", "arping", "mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "quotacheck", "xfs_quota",
@@ -100,6 +100,6 @@ func readFile(t *testing.T, path string) string {
 func assertContains(t *testing.T, text, word string) {
 	t.Helper()
 	if !strings.Contains(text, word) {
-		t.Errorf("no %q in:\n%s", word, text)
+		t.Errorf("output lacks %q:\n%s", word, text)
 	}
 }

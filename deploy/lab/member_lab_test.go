@@ -138,18 +138,18 @@ type writer struct {
 	stopped  chan error
 }
 
-func (w *writer) start(members []*member) {
+func (w *writer) startWriting(members []*member) {
 	w.stopping, w.stopped = make(chan struct{}), make(chan error, 1)
-	go func() { w.stopped <- w.run(members) }()
+	go func() { w.stopped <- w.writeRecords(members) }()
 }
 
-// stop stops the writer and returns the error of a failed write, if any.
-func (w *writer) stop() error {
+// stopWriting stops the writer and returns the error of a failed write, if any.
+func (w *writer) stopWriting() error {
 	close(w.stopping)
 	return <-w.stopped
 }
 
-func (w *writer) run(members []*member) error {
+func (w *writer) writeRecords(members []*member) error {
 	for n := w.written.Load() + 1; ; n++ {
 		select {
 		case <-w.stopping:

@@ -207,7 +207,8 @@ func (s *nfsFailover) startStaleWriter(at *local.Server) *staleWriter {
 			select {
 			case c.tried <- struct{}{}:
 			case <-ctx.Done():
-			case <-time.After(500 * time.Millisecond): // the test is not waiting for attempts
+			case <-time.After(500 * time.Millisecond):
+				// Pause between writes while the test is not waiting for attempts.
 			}
 		}
 	})

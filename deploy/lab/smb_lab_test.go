@@ -106,6 +106,6 @@ func (w *smbWriter) verifyRecords() {
 		want += fmt.Sprintf("record %4d\n", i)
 	}
 	if string(text) != want {
-		w.Errorf("the file holds\n%s", text)
+		w.Errorf("unexpected file content:\n%s", text)
 	}
 }

@@ -57,7 +57,7 @@ func TestLabVolume(t *testing.T) {
 	}
 	runCommand(t, "mount", device, mounted)
 	if got := readFile(t, filepath.Join(mounted, "one")); got != "by nbd-client" {
-		t.Errorf("the disk has %q", got)
+		t.Errorf("unexpected file content %q", got)
 	}
 	if _, err := c.Run(t.Context(), "volume", "detach", "db", "--here"); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("detach of a mounted disk: %v", err)
@@ -77,7 +77,8 @@ func TestLabVolume(t *testing.T) {
 	written := writeFileAsync(t, mounted, "two", "without a server")
 	mustSucceed(t, c.Revive(t.Context(), server))
 	mustSucceed(t, <-written)
-	runCommand(t, "pkill", "-9", "-f", "volume disk") // the relay between the kernel and the server
+	// Kill the process that relays between the kernel's NBD client and the server.
+	runCommand(t, "pkill", "-9", "-f", "volume disk")
 	written = writeFileAsync(t, mounted, "three", "without the relay")
 	if again := strings.TrimSpace(o.runCLI("volume", "attach", "db", "--here")); again != device {
 		t.Errorf("attached as %s, and again as %s", device, again)
@@ -92,7 +93,7 @@ func TestLabVolume(t *testing.T) {
 	runCommand(t, "fsck.ext4", "-fn", device)
 	runCommand(t, "mount", "-o", "ro", device, mounted)
 	if got := readFile(t, filepath.Join(mounted, "two")) + ", " + readFile(t, filepath.Join(mounted, "three")); got != "without a server, without the relay" {
-		t.Errorf("the disk has %q", got)
+		t.Errorf("unexpected file content %q", got)
 	}
 	runCommand(t, "umount", mounted)
 	o.runCLI("volume", "detach", "db", "--here")

@@ -31,7 +31,7 @@ func TestLabPartition(t *testing.T) {
 	before := countEchoRequests(t, b)
 	assertReachable(t, a, b, false)
 	if after := countEchoRequests(t, b); after == before {
-		t.Error("b to a is cut, and nothing of a reaches b either: the cut is not one-way")
+		t.Error("blocking b to a also blocked a to b, want a one-way partition")
 	}
 	assertReachable(t, a, c, true)
 	assertReachable(t, b, c, true)
@@ -41,7 +41,7 @@ func TestLabPartition(t *testing.T) {
 	before = countEchoRequests(t, b)
 	assertReachable(t, a, b, false)
 	if after := countEchoRequests(t, b); after != before {
-		t.Errorf("a to b is cut, and %d requests of a reached b", after-before)
+		t.Errorf("a to b is blocked, but %d requests from a reached b", after-before)
 	}
 	net.Heal()
 	assertReachable(t, a, b, true)
@@ -60,7 +60,7 @@ func TestLabLinkFaults(t *testing.T) {
 	a, b := net.Nodes[0], net.Nodes[1]
 	const delay = 900 * time.Millisecond
 	if rtt := minRoundTrip(t, a, b); rtt >= delay {
-		t.Fatalf("a round trip takes %v on a good link: too long to see a delay of %v", rtt, delay)
+		t.Fatalf("a round trip takes %v on a healthy link: too long to detect a delay of %v", rtt, delay)
 	}
 	a.SetLink(netlab.Link{Delay: delay})
 	if rtt := minRoundTrip(t, a, b); rtt < delay {
@@ -72,7 +72,7 @@ func TestLabLinkFaults(t *testing.T) {
 	assertReachable(t, b, a, false)
 	a.SetLink(netlab.Link{})
 	if rtt := minRoundTrip(t, a, b); rtt >= delay {
-		t.Errorf("a round trip takes %v after the link was made good", rtt)
+		t.Errorf("a round trip takes %v after the link faults were removed", rtt)
 	}
 }
 
@@ -82,10 +82,10 @@ func TestLabNodeIsolation(t *testing.T) {
 	shared := t.TempDir()
 	for _, node := range net.Nodes {
 		if got := node.Must("hostname"); got != node.Name {
-			t.Errorf("node %s calls itself %s", node.Name, got)
+			t.Errorf("node %s has host name %s", node.Name, got)
 		}
 		if ids := node.Must("pgrep", "-x", "sleep"); ids != "1" {
-			t.Errorf("node %s sees the processes %q; it has one of its own, 1", node.Name, ids)
+			t.Errorf("node %s sees processes %q, want only PID 1", node.Name, ids)
 		}
 	}
 
@@ -95,7 +95,7 @@ func TestLabNodeIsolation(t *testing.T) {
 			t.Errorf("%s of node a is seen on node b", private)
 		}
 		if _, err := os.Lstat(private); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s of node a: on the host: %v; want that it does not exist", private, err)
+			t.Errorf("%s of node a: stat on the host = %v, want not exist", private, err)
 		}
 	}
 
@@ -141,7 +141,7 @@ func TestLabNodesAreCleanedUp(t *testing.T) {
 
 func assertReachable(t *testing.T, from, to *netlab.Node, want bool) {
 	t.Helper()
-	timeout := 2 // seconds; a longer wait would not help across a partition
+	timeout := 2 // The timeout is in seconds. A longer wait would not help across a partition.
 	if want {
 		timeout = 60
 	}
@@ -160,7 +160,7 @@ func ping(t *testing.T, from *netlab.Node, args ...string) (string, error) {
 	result, err := from.Run(ctx, tool.Cmd{Name: "ping", Args: append([]string{"-n"}, args...)})
 	var exit *tool.ExitError
 	if err != nil && !(errors.As(err, &exit) && exit.Code == 1) {
-		t.Fatal(err) // exit code 1 only means no reply
+		t.Fatal(err) // Only exit code 1 means that no reply arrived; any other error fails the test.
 	}
 	return string(result.Stdout), err
 }
