@@ -58,8 +58,8 @@ func TestFaults(t *testing.T) {
 // runFaultTests runs the fault cases that zfs and zpool alone can set up on any machine.
 func runFaultTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "other pool ID": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
-		"busy": testBusyDatasetIsInUse, "unmanaged snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
+		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "another pool's": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
+		"busy": testBusyDatasetIsInUse, "others' snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
 		"specs": testExtraSpecs, "encrypted": testEncryptedReplica, "not encrypted": testEncryptedSpecRejectsPlainSource, "dependents": testCloneBlocksDeletionOfOrigin, "holds left": testStaleHoldsAreReleased,
 		"one transaction group": testGroupSnapshotIsAtomic,
 	} {
