@@ -39,7 +39,7 @@ func TestSupportedProtocols(t *testing.T) {
 		want   []cairn.Protocol
 		note   string
 	}{
-		"a file system each":              {kernel, drivers.LayoutFileSystem, filesystem, []cairn.Protocol{overNFS}, "over webdav: a replica has no directory beside it"},
+		"a file system each":              {kernel, drivers.LayoutFileSystem, filesystem, []cairn.Protocol{overNFS}, "over webdav: the pool has no staging directory"},
 		"directories, kernel":             {kernel, drivers.LayoutDirectory, filesystem, []cairn.Protocol{overWebDAV}, "over nfs: the kernel's NFS server needs a file system"},
 		"directories, Ganesha":            {sized, drivers.LayoutDirectory, filesystem, []cairn.Protocol{overNFS, overWebDAV}, ""},
 		"directories that nothing limits": {sized, drivers.LayoutDirectory, exporter, []cairn.Protocol{overWebDAV}, "over nfs: the size of a share is not enforced there"},
