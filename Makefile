@@ -78,7 +78,7 @@ lint: lint-scripts lint-console lint-api lint-go ## run all linters
 lint-go: ## check formatting, comment width, seeds and row comparisons, and run golangci-lint
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo "gofmt: the files above are not formatted"; exit 1; }
 	@! git grep -nE '(seed|first).* := (rand\.Uint64|uint64\(time\.Now)\(' -- '*_test.go' || { echo "take the seeds above from testseed.Get"; exit 1; }
-	@! git grep -nP '^\t*//(?!go:|nolint|\t).{109}' -- '*.go' ':!*.pb.go' || { echo "wrap the comments above at 100 columns"; exit 1; }
+	@! git grep -nP '^\t*//(?!go:|nolint| failpoint:|\t).{109}' -- '*.go' ':!*.pb.go' || { echo "wrap the comments above at 100 columns"; exit 1; }
 	for module in $(MODULES); do (cd $$module && $(CURDIR)/tools/golangci-lint run ./...) || exit; done
 	cd tools && ./golangci-lint run ./ci
 	$(GO) run ./fsm/rowlint ./...

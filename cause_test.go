@@ -76,7 +76,7 @@ func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 	}
 	command := regexp.MustCompile("\\bcairn [a-z%]|[ (`]--[a-z%]")
 	inspectServerCode(t, func(at token.Position, n ast.Node) bool {
-		if method := calledMethod(n); method != nil && slices.Contains([]string{"add", "Info", "Warn"}, method.Sel.Name) {
+		if method := calledMethod(n); method != nil && slices.Contains([]string{"addLine", "Info", "Warn"}, method.Sel.Name) {
 			return false // Skip log lines and the output of "cairn why".
 		}
 		if text, ok := n.(*ast.BasicLit); ok && command.MatchString(text.Value) {
