@@ -25,17 +25,17 @@ type SetAccess struct {
 }
 
 func (*AllowAccess) opCode() Op { return OpAllowAccess }
-func (c *AllowAccess) targetKey() string {
-	return accessTarget(c.Rule.Share, c.Rule.Snapshot) + "/" + string(c.Rule.Kind) + "/" + c.Rule.Who
+func (c *AllowAccess) idempotencyTarget() string {
+	return ruleIdempotencyTarget(c.Rule.Share, c.Rule.Snapshot) + "/" + string(c.Rule.Kind) + "/" + c.Rule.Who
 }
 
-func (*DenyAccess) opCode() Op          { return OpDenyAccess }
-func (c *DenyAccess) targetKey() string { return "access/" + string(c.Rule) }
+func (*DenyAccess) opCode() Op                  { return OpDenyAccess }
+func (c *DenyAccess) idempotencyTarget() string { return "access/" + string(c.Rule) }
 
-func (*SetAccess) opCode() Op          { return OpSetAccess }
-func (c *SetAccess) targetKey() string { return accessTarget(c.Share, c.Snapshot) }
+func (*SetAccess) opCode() Op                  { return OpSetAccess }
+func (c *SetAccess) idempotencyTarget() string { return ruleIdempotencyTarget(c.Share, c.Snapshot) }
 
-func accessTarget(share cairn.ShareID, snapshot cairn.SnapshotID) string {
+func ruleIdempotencyTarget(share cairn.ShareID, snapshot cairn.SnapshotID) string {
 	if snapshot != "" {
 		return "snapshot/" + string(snapshot)
 	}
@@ -62,11 +62,11 @@ func (to ruleTarget) snapshotID() cairn.SnapshotID {
 	return ""
 }
 
-// servingReplica returns the replica that exports the target and enforces its access rules. That is
-// the active replica or, for a diverged snapshot, the first replica that has the snapshot.
-func (tx *Tx) servingReplica(to ruleTarget) cairn.ReplicaID {
+// replicaEnforcingRules returns the replica that exports the target and enforces its access rules.
+// That is the active replica or, for a diverged snapshot, the first replica that has the snapshot.
+func (tx *Tx) replicaEnforcingRules(to ruleTarget) cairn.ReplicaID {
 	if to.snapshot != nil && to.snapshot.Diverged {
-		if i := first(tx.InstancesOf(to.snapshot.ID)); i != nil {
+		if i := firstRow(tx.InstancesOf(to.snapshot.ID)); i != nil {
 			return i.Replica
 		}
 	}
@@ -143,7 +143,7 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, err := tx.admitTask(c.Rule.Share, cairn.TaskAllow); err != nil {
+	if _, err := tx.shareIfTaskCanStart(c.Rule.Share, cairn.TaskAllow); err != nil {
 		return "", err
 	}
 	rule := c.Rule
@@ -178,7 +178,7 @@ func checkRule(to ruleTarget, r *cairn.AccessRule) error {
 	case to.share.IsVolume() && r.Kind != cairn.AccessHost:
 		return wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
 	case to.share.IsVolume():
-		return checkHost(to, r)
+		return checkAttachmentHost(to, r)
 	}
 	r.Initiator = ""
 	switch r.Kind {
@@ -206,7 +206,7 @@ func checkRule(to ruleTarget, r *cairn.AccessRule) error {
 
 // findRule returns the existing rule with the same target, kind and client, or nil.
 func (tx *Tx) findRule(to ruleTarget, r *cairn.AccessRule) *cairn.AccessRule {
-	return first(tx.rules.scanIndex(rulesByTarget, ruleTargetKey(to.share.ID, to.snapshotID())+string(r.Kind)+"\x00"+r.Who+"\x00"))
+	return firstRow(tx.rules.scanIndex(rulesByTarget, ruleTargetKey(to.share.ID, to.snapshotID())+string(r.Kind)+"\x00"+r.Who+"\x00"))
 }
 
 // grantRule ensures that the rule is enforced or will be. A denied rule whose row still exists is
@@ -218,7 +218,7 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 		return "", false, wrapf(cairn.ErrExists, "access %s: that identifier is taken", rule.ID)
 	case old != nil && !old.State.Denied() && old.State != cairn.RuleError:
 		return old.ID, false, nil
-	case old != nil && old.State == cairn.RuleError && !tx.hasForeignLogin(old):
+	case old != nil && old.State == cairn.RuleError && !tx.hasLoginOfOtherProject(old):
 		row = *old
 	case rule.Kind.HasSecret() && !isValidSecret(rule.Secret):
 		return "", false, wrapf(cairn.ErrInvalid, "%s: a new %s rule needs a secret", to.ref(), rule.Kind)
@@ -279,7 +279,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	if to.share.IsVolume() {
 		return "", wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
 	}
-	if _, err := tx.admitTask(c.Share, cairn.TaskAllow); err != nil {
+	if _, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskAllow); err != nil {
 		return "", err
 	}
 	before := slices.Collect(tx.RulesOf(c.Share, c.Snapshot))

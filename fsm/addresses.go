@@ -21,11 +21,11 @@ type SetServiceAddress struct {
 	Address string
 }
 
-func (*CreateFencedShare) opCode() Op          { return OpCreateFencedShare }
-func (c *CreateFencedShare) targetKey() string { return c.Create.targetKey() }
+func (*CreateFencedShare) opCode() Op                  { return OpCreateFencedShare }
+func (c *CreateFencedShare) idempotencyTarget() string { return c.Create.idempotencyTarget() }
 
-func (*SetServiceAddress) opCode() Op          { return OpSetServiceAddress }
-func (c *SetServiceAddress) targetKey() string { return "share/" + string(c.Share) }
+func (*SetServiceAddress) opCode() Op                  { return OpSetServiceAddress }
+func (c *SetServiceAddress) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *CreateFencedShare) apply(tx *Tx) (string, error) { return c.createFencedShare(tx, "") }
 
@@ -92,7 +92,7 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	case !address.IsGlobalUnicast() || address.Is4In6() || prefix.Bits() == 0:
 		return wrapf(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
 	}
-	if other := first(tx.addresses.scanIndex(addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
+	if other := firstRow(tx.addresses.scanIndex(addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
 		return wrapf(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
 	}
 	putRow(tx, tx.addresses, &cairn.ServiceAddress{Share: share.ID, Address: text})

@@ -22,11 +22,13 @@ type CreateAPIToken struct {
 // DeleteAPIToken revokes a token and the tokens that were created with it.
 type DeleteAPIToken struct{ ID cairn.TokenID }
 
-func (*CreateAPIToken) opCode() Op          { return OpCreateAPIToken }
-func (c *CreateAPIToken) targetKey() string { return "apitoken/" + c.Token.User + "/" + c.Token.Name }
+func (*CreateAPIToken) opCode() Op { return OpCreateAPIToken }
+func (c *CreateAPIToken) idempotencyTarget() string {
+	return "apitoken/" + c.Token.User + "/" + c.Token.Name
+}
 
-func (*DeleteAPIToken) opCode() Op          { return OpDeleteAPIToken }
-func (c *DeleteAPIToken) targetKey() string { return "apitoken/" + string(c.ID) }
+func (*DeleteAPIToken) opCode() Op                  { return OpDeleteAPIToken }
+func (c *DeleteAPIToken) idempotencyTarget() string { return "apitoken/" + string(c.ID) }
 
 func (c *CreateAPIToken) apply(tx *Tx) (string, error) {
 	row, user := c.Token, tx.User(c.Token.User)

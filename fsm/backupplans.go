@@ -9,8 +9,8 @@ type PlanBackups struct {
 	Plan  cairn.BackupPlan
 }
 
-func (*PlanBackups) opCode() Op          { return OpPlanBackups }
-func (c *PlanBackups) targetKey() string { return "share/" + string(c.Share) }
+func (*PlanBackups) opCode() Op                  { return OpPlanBackups }
+func (c *PlanBackups) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *PlanBackups) apply(tx *Tx) (string, error) {
 	plan := c.Plan

@@ -31,8 +31,8 @@ type StartRestore struct {
 	Fallback int64
 }
 
-func (*StartRestore) opCode() Op          { return OpStartRestore }
-func (c *StartRestore) targetKey() string { return c.Create.targetKey() }
+func (*StartRestore) opCode() Op                  { return OpStartRestore }
+func (c *StartRestore) idempotencyTarget() string { return c.Create.idempotencyTarget() }
 
 func (c *StartRestore) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
@@ -88,7 +88,7 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		}
 		change = func(w *cairn.ReplicaWant) { w.Size = task.Size }
 	case fault.Code == cairn.FaultNoSpace && task.Fallback > 0 && task.Attempts < MaxAttempts:
-		if err := tx.withSavepoint(func() error { return tx.reserveGrowth(share, task.Fallback-share.Size) }); err != nil {
+		if err := tx.withSavepoint(func() error { return tx.reserveSpaceForExtension(share, task.Fallback-share.Size) }); err != nil {
 			fault.Message = truncateMessage("backup " + task.Backup + ": does not fit into " + cairn.FormatSize(share.Size) + ", and the share cannot be larger: " + err.Error())
 			return tx.failRestore(task, fault)
 		}
@@ -120,14 +120,15 @@ func (r *report) advanceRestore() {
 		row.Result = string(r.share.ID)
 		r.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
 		return
-	case task.Step == RestoreCreating && r.isServed():
+	case task.Step == RestoreCreating && r.isReplicaPresentAndHealthy():
 		row.Step = RestoreReady
 	case task.Step == RestoreCleaning && have.Presence != cairn.Present && have.Fault.Healthy():
 		row.Step, r.replica.Want.Presence, r.desiredChanged = RestoreCreating, cairn.Present, true
-	case task.Step == RestoreShrinking && r.isServed() && have.Size == task.Size:
-		r.releaseGrowth(&r.share, r.share.Size-task.Size)
+	case task.Step == RestoreShrinking && r.isReplicaPresentAndHealthy() && have.Size == task.Size:
+		r.releaseReservedBytes(&r.share, r.share.Size-task.Size)
 		row.Step, r.share.Size, r.desiredChanged = RestoreExporting, task.Size, true
-	case task.Step == RestoreShrinking && !have.Fault.Healthy(): // The data is complete, so keep the share.
+	case task.Step == RestoreShrinking && !have.Fault.Healthy():
+		// The shrink failed, but the data is complete, so keep the share at its larger size.
 		warning := "the share has " + cairn.FormatSize(r.share.Size) + " instead of " + cairn.FormatSize(task.Size) + ": " + have.Fault.Message
 		row.Step, row.Warnings = RestoreExporting, strings.TrimSpace(task.Warnings+"\n"+warning)
 		r.replica.Want.Size, r.replica.Have.Fault, r.desiredChanged = r.share.Size, cairn.Fault{}, true
@@ -161,8 +162,9 @@ func (tx *Tx) failRestore(task *cairn.Task, fault cairn.Fault) error {
 	return tx.startDeletion(share)
 }
 
-// discardRestore deletes the share of a restore that is aborted: it must never become available.
-func (tx *Tx) discardRestore(task *cairn.Task) {
+// deleteShareOfAbortedRestore deletes the share of a restore that is aborted: it must never become
+// available.
+func (tx *Tx) deleteShareOfAbortedRestore(task *cairn.Task) {
 	if share := tx.Share(task.Share); task.Kind == cairn.TaskRestore && share != nil && share.Status == cairn.StatusCreating {
 		_ = tx.startDeletion(share) // Deleting a share that is being created cannot fail.
 		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)

@@ -40,15 +40,15 @@ type EndAttempt struct {
 }
 
 func (*StartBackup) opCode() Op { return OpStartBackup }
-func (c *StartBackup) targetKey() string {
+func (c *StartBackup) idempotencyTarget() string {
 	return "share/" + string(c.Share) + "/backup/" + c.Repository
 }
 
-func (*StartAttempt) opCode() Op          { return OpStartAttempt }
-func (c *StartAttempt) targetKey() string { return "task/" + string(c.Task) }
+func (*StartAttempt) opCode() Op                  { return OpStartAttempt }
+func (c *StartAttempt) idempotencyTarget() string { return "task/" + string(c.Task) }
 
-func (*EndAttempt) opCode() Op          { return OpEndAttempt }
-func (c *EndAttempt) targetKey() string { return "task/" + string(c.Task) }
+func (*EndAttempt) opCode() Op                  { return OpEndAttempt }
+func (c *EndAttempt) idempotencyTarget() string { return "task/" + string(c.Task) }
 
 func (tx *Tx) checkNewBackupOrRestore(task cairn.TaskID, repository string) error {
 	if err := checkID(cairn.KindTask, task); err != nil {
@@ -64,7 +64,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 	if err := tx.checkNewBackupOrRestore(c.Task, c.Repository); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.Share, cairn.TaskBackup)
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskBackup)
 	if err != nil {
 		return "", err
 	}
@@ -79,7 +79,8 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
-// BackupsOf returns the running backups of a share, in the order in which its node processes them.
+// RunningBackupsOf returns the running backups of a share, in the order in which its node processes
+// them.
 func (v *View) BackupsOf(id cairn.ShareID) []*cairn.Task {
 	return slices.Collect(v.running.scanIndex(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
 }
@@ -125,7 +126,8 @@ func (c *EndAttempt) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
 	case !c.Fault.Healthy():
 		tx.endTask(task, cairn.TaskFailed, tx.mergeFault(cairn.Fault{}, c.Fault))
-		// A schedule retries every minute and reports failures as a health condition.
+		// Emit no event for a scheduled backup, which is retried every minute and reports its
+		// failures as a health condition.
 		if !task.Planned {
 			tx.emitEvent("backup.failed", share.Project, share.Ref(), share.Ref(), truncateMessage(c.Fault.Message))
 		}

@@ -72,8 +72,9 @@ func advanceBackupsAndRestores(t rapid.TB, m *Machine) (hasStepped bool) {
 // restoreHistory maps each share to its newest restore task in a random history.
 type restoreHistory map[cairn.ShareID]cairn.TaskID
 
-// checkAvailability verifies that a restored share is available only if its restore has succeeded.
-func (seen restoreHistory) checkAvailability(t rapid.TB, v *View) {
+// checkAvailableOnlyAfterRestore verifies that a restored share is available only if its restore
+// has succeeded.
+func (seen restoreHistory) checkAvailableOnlyAfterRestore(t rapid.TB, v *View) {
 	for _, task := range runningBackupsAndRestores(v) {
 		if task.Kind == cairn.TaskRestore {
 			seen[task.Share] = task.ID

@@ -18,9 +18,9 @@ type CreateShares struct{ Shares []CreateFromSnapshot }
 
 func (*CreateShares) opCode() Op { return OpCreateShares }
 
-// targetKey hashes the projects and names of the shares. It omits their formats, because a retried
-// request can determine those only while the share types still exist.
-func (c *CreateShares) targetKey() string {
+// idempotencyTarget hashes the projects and names of the shares. It omits their formats, because a
+// retried request can determine the formats only while the share types still exist.
+func (c *CreateShares) idempotencyTarget() string {
 	names := xxhash.New()
 	for i := range c.Shares {
 		share := &c.Shares[i].Create.Create.Share

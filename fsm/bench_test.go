@@ -15,7 +15,7 @@ func newLargeMachine(b *testing.B) *Machine {
 	b.Helper()
 	m := newSmallMachine(b)
 	for i := range benchShares {
-		applyNext(b, m, encodeCreateShare(b, i))
+		applyNextLogEntry(b, m, encodeCreateShare(b, i))
 	}
 	return m
 }
@@ -29,7 +29,7 @@ func encodeCreateShare(b *testing.B, i int) []byte {
 	return data
 }
 
-func applyNext(b *testing.B, m *Machine, data []byte) {
+func applyNextLogEntry(b *testing.B, m *Machine, data []byte) {
 	if r := m.Apply(m.live.index+1, data); r.Err != nil {
 		b.Fatal(r.Err)
 	}
@@ -44,7 +44,7 @@ func BenchmarkApplyCreateShare(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for _, data := range entries {
-		applyNext(b, m, data)
+		applyNextLogEntry(b, m, data)
 	}
 }
 
@@ -58,7 +58,7 @@ func BenchmarkViewAfterApply(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for _, data := range entries {
-		applyNext(b, m, data)
+		applyNextLogEntry(b, m, data)
 		m.View()
 	}
 }
@@ -76,7 +76,7 @@ func BenchmarkApplyReplicaReport(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for i := range b.N {
-		applyNext(b, m, entries[i%2])
+		applyNextLogEntry(b, m, entries[i%2])
 	}
 }
 

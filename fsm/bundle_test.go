@@ -60,7 +60,7 @@ func TestBundleFormat(t *testing.T) {
 		}
 		var out strings.Builder
 		for _, c := range commands {
-			fmt.Fprintf(&out, "%T %s\n", c.Command, c.targetKey())
+			fmt.Fprintf(&out, "%T %s\n", c.Command, c.idempotencyTarget())
 		}
 		return out.String()
 	})
@@ -106,7 +106,7 @@ func FuzzEntry(f *testing.F) {
 		if len(commands) > 1 && !slices.ContainsFunc(result.Bundle, func(r Result) bool { return !refused(r) }) && m.View().Digest() != before.Digest() {
 			t.Fatal("all commands were rejected, but the state changed")
 		}
-		checkState(t, m)
+		checkMachineInvariants(t, m)
 	})
 }
 
@@ -137,7 +137,7 @@ func TestBundleEqualsSeparateEntries(t *testing.T) {
 		if got, want := renderRowsWithoutIndex(t, bundled), renderRowsWithoutIndex(t, h.a); !slices.Equal(got, want) {
 			t.Fatalf("rows\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
-		checkState(t, bundled)
+		checkMachineInvariants(t, bundled)
 	})
 }
 
@@ -255,12 +255,12 @@ func TestBundleIsAtomic(t *testing.T) {
 	if notifications != bundles {
 		t.Errorf("got %d notifications for %d bundles", notifications, bundles)
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 }
 
-// TestCheckpointInABundle checks that a checkpoint records the digest after the whole entry, even
-// if the entry has two checkpoints.
-func TestCheckpointInABundle(t *testing.T) {
+// TestBundledCheckpointDigestsWholeLogEntry checks that a checkpoint records the digest after the
+// whole entry, even if the entry has two checkpoints.
+func TestBundledCheckpointDigestsWholeLogEntry(t *testing.T) {
 	m := newSmallMachine(t)
 	check := encodeCommand(t, &Checkpoint{})
 	index := m.live.index + 1

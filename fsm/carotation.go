@@ -28,14 +28,14 @@ type RefreshUser struct {
 	Authority string // fingerprint of the signing CA
 }
 
-func (*ReplaceAuthority) opCode() Op        { return OpReplaceAuthority }
-func (*ReplaceAuthority) targetKey() string { return "cluster" }
+func (*ReplaceAuthority) opCode() Op                { return OpReplaceAuthority }
+func (*ReplaceAuthority) idempotencyTarget() string { return "cluster" }
 
-func (*FinishAuthority) opCode() Op        { return OpFinishAuthority }
-func (*FinishAuthority) targetKey() string { return "cluster" }
+func (*FinishAuthority) opCode() Op                { return OpFinishAuthority }
+func (*FinishAuthority) idempotencyTarget() string { return "cluster" }
 
-func (*RefreshUser) opCode() Op          { return OpRefreshUser }
-func (c *RefreshUser) targetKey() string { return "user/" + c.Name }
+func (*RefreshUser) opCode() Op                  { return OpRefreshUser }
+func (c *RefreshUser) idempotencyTarget() string { return "user/" + c.Name }
 
 func (c *ReplaceAuthority) apply(tx *Tx) (string, error) {
 	cluster := tx.Cluster()
@@ -77,7 +77,8 @@ func (c *FinishAuthority) apply(tx *Tx) (string, error) {
 	row.CAFingerprint, row.NextCA = cluster.NextCA, ""
 	putRow(tx, tx.clusters, &row)
 	for _, token := range slices.Collect(tx.Tokens()) {
-		if len(token.UsedBy) == 0 { // An unused join token names the old CA.
+		// Delete the unused join tokens, because they name the old CA.
+		if len(token.UsedBy) == 0 {
 			removeRow(tx, tx.tokens, string(token.ID))
 			tx.emitEvent("token.deleted", "", tokenRef(token), token.Name)
 		}

@@ -8,8 +8,8 @@ type Checkpoint struct {
 	PrevDigest uint64
 }
 
-func (*Checkpoint) opCode() Op        { return OpCheckpoint }
-func (*Checkpoint) targetKey() string { return "cluster" }
+func (*Checkpoint) opCode() Op                { return OpCheckpoint }
+func (*Checkpoint) idempotencyTarget() string { return "cluster" }
 
 func (*Checkpoint) apply(tx *Tx) (string, error) {
 	tx.expireTasks(maxExpiredPerCheckpoint)

@@ -9,8 +9,8 @@ type InitCluster struct {
 	Admin   cairn.User
 }
 
-func (*InitCluster) opCode() Op          { return OpInitCluster }
-func (c *InitCluster) targetKey() string { return "cluster/" + string(c.Cluster.ID) }
+func (*InitCluster) opCode() Op                  { return OpInitCluster }
+func (c *InitCluster) idempotencyTarget() string { return "cluster/" + string(c.Cluster.ID) }
 
 func (c *InitCluster) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindCluster, c.Cluster.ID); err != nil {

@@ -13,18 +13,18 @@ import (
 // BenchmarkCodecLibraries compares this package's codec with msgpack/v5 on the same values.
 // DESIGN.md has the results.
 func BenchmarkCodecLibraries(b *testing.B) {
-	b.Run("share", compareLibraries[cairn.Share](true))
-	b.Run("replica", compareLibraries[cairn.Replica](true))
-	b.Run("command", compareLibraries[CreateShare](false))
+	b.Run("share", newCodecBenchmark[cairn.Share](true))
+	b.Run("replica", newCodecBenchmark[cairn.Replica](true))
+	b.Run("command", newCodecBenchmark[CreateShare](false))
 }
 
-// compareLibraries returns a benchmark of both codecs on the golden files' value of T. Only rows
+// newCodecBenchmark returns a benchmark of both codecs on the golden files' value of T. Only rows
 // are decoded without copying their strings.
-func compareLibraries[T any](isRow bool) func(*testing.B) {
+func newCodecBenchmark[T any](isRow bool) func(*testing.B) {
 	return func(b *testing.B) {
 		var value T
 		v, l := reflect.ValueOf(&value).Elem(), layoutOf(reflect.TypeFor[T]())
-		fillDistinct(v, new(int))
+		fillWithDistinctValues(v, new(int))
 		data := l.appendEncoded(nil, v)
 
 		var out bytes.Buffer
@@ -35,7 +35,8 @@ func compareLibraries[T any](isRow bool) func(*testing.B) {
 		if err := encoder.Encode(&value); err != nil {
 			b.Fatal(err)
 		}
-		padded := bytes.Clone(out.Bytes()) // This includes the trailing zero fields that layout omits.
+		// The library's encoding includes the trailing zero fields that this package's codec omits.
+		padded := bytes.Clone(out.Bytes())
 		measure := func(name string, do func() error) {
 			b.Run(name, func(b *testing.B) {
 				b.ReportAllocs()

@@ -246,9 +246,9 @@ var ops = map[Op]func() Command{
 // Command is one change to the replicated state. Only this package implements it.
 type Command interface {
 	opCode() Op
-	// targetKey identifies the object of the command by a string that stays the same when the
-	// request is retried. It prevents reuse of an idempotency token for another object.
-	targetKey() string
+	// idempotencyTarget identifies the object of the command by a string that stays the same when
+	// the request is retried. It prevents reuse of an idempotency token for another object.
+	idempotencyTarget() string
 	// apply validates the command and changes the state, or returns an error that wraps a sentinel
 	// of package cairn.
 	apply(tx *Tx) (id string, err error)
@@ -266,8 +266,8 @@ type Meta struct {
 	// Task is the ID for the command's task, if NeedsTaskID reports true. A command that carries
 	// its own task ID keeps that ID.
 	Task cairn.TaskID `since:"8"`
-	// Project is set if the request is confined to one project. The limits of members then apply
-	// to it, whatever the role of the user.
+	// Project is set if the request is confined to one project. The limits for project members then
+	// apply to the request, whatever the role of the user.
 	Project cairn.ProjectID `since:"8"`
 	// Fingerprint is a hash of the request's values, or 0. A retry must have the same fingerprint.
 	Fingerprint uint64 `since:"8"`

@@ -12,12 +12,12 @@ import (
 type MarkCorrupt struct {
 	Node    cairn.NodeID
 	Replica cairn.ReplicaID
-	Epoch   uint64 // epoch in which the drill started
+	Epoch   uint64 // epoch in which the failover test started
 	Finding string
 }
 
-func (*MarkCorrupt) opCode() Op          { return OpMarkCorrupt }
-func (c *MarkCorrupt) targetKey() string { return "replica/" + string(c.Replica) }
+func (*MarkCorrupt) opCode() Op                  { return OpMarkCorrupt }
+func (c *MarkCorrupt) idempotencyTarget() string { return "replica/" + string(c.Replica) }
 
 func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 	old := tx.Replica(c.Replica)
@@ -43,8 +43,9 @@ func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 	return string(c.Replica), nil
 }
 
-// discardCorrupt makes a corrupt standby delete its data, unless some of it exists only there.
-func (tx *Tx) discardCorrupt(r *cairn.Replica) error {
+// discardCorruptStandbyData makes a corrupt standby delete its data, unless some of it exists only
+// there.
+func (tx *Tx) discardCorruptStandbyData(r *cairn.Replica) error {
 	share := tx.Share(r.Share)
 	if err := tx.checkNoUniqueData(share, r); err != nil {
 		return err
@@ -57,13 +58,14 @@ func (tx *Tx) discardCorrupt(r *cairn.Replica) error {
 	return nil
 }
 
-// finishDiscard clears the corrupt mark of a standby that has deleted its data, so that it is
-// copied again. The node receives nothing before this step, so no corrupt data outlives the mark.
-func (r *report) finishDiscard() {
+// finishCorruptDataDiscard clears the corruption fault of a standby that has deleted its data, so
+// that the standby is copied again. The node receives no data before this step, so a standby
+// without the fault never has corrupt data.
+func (r *report) finishCorruptDataDiscard() {
 	if !r.replica.Want.Discard || r.replica.Have.Presence != cairn.Absent {
 		return
 	}
-	clearCorrupt(&r.replica)
+	clearCorruptionFault(&r.replica)
 	r.desiredChanged = true
 	for _, old := range slices.Collect(r.InstancesOn(r.replica.ID)) {
 		if snap := r.Snapshot(old.Snapshot); snap != nil && !snap.Diverged {
@@ -74,7 +76,7 @@ func (r *report) finishDiscard() {
 	}
 }
 
-func clearCorrupt(r *cairn.Replica) {
+func clearCorruptionFault(r *cairn.Replica) {
 	r.Corrupt, r.Want.Discard = cairn.Fault{}, false
 	if r.Have.Fault.Code == cairn.FaultCorrupt {
 		r.Have.Fault = cairn.Fault{}

@@ -28,18 +28,18 @@ type RestoreShare struct {
 	Name string
 }
 
-func (*DeleteShare) opCode() Op          { return OpDeleteShare }
-func (c *DeleteShare) targetKey() string { return "share/" + string(c.ID) }
+func (*DeleteShare) opCode() Op                  { return OpDeleteShare }
+func (c *DeleteShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*RestoreShare) opCode() Op          { return OpRestoreShare }
-func (c *RestoreShare) targetKey() string { return "share/" + string(c.ID) }
+func (*RestoreShare) opCode() Op                  { return OpRestoreShare }
+func (c *RestoreShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *DeleteShare) apply(tx *Tx) (string, error) {
-	old, err := tx.admitTask(c.ID, cairn.TaskDelete)
+	old, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskDelete)
 	if err != nil {
 		return "", err
 	}
-	// A share that is being deleted here can have only a restore or import running.
+	// Cancel any running task. The lock check above lets only a restore or an import through.
 	if task := tx.Task(c.ID); task.Running() {
 		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 		old = tx.Share(c.ID)
@@ -74,7 +74,9 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	switch err := tx.checkDetached(old); {
-	case err == nil, tx.isDetachStuck(old) && retainFor == 0: // The node removes the export first.
+	case err == nil, tx.isDetachStuck(old) && retainFor == 0:
+		// Proceed. A stuck detach does not block a permanent deletion, because the node removes the
+		// export first.
 	case tx.isDetachStuck(old):
 		return "", cairn.CauseDetachStuck.Wrap(wrapf(cairn.ErrInUse, "%s: cannot finish detaching because of its fault (%s); repair it, or delete it permanently", old.Ref(), old.Fault.Message))
 	default:
@@ -175,7 +177,8 @@ func (tx *Tx) recycleRetention(s *cairn.Share) time.Duration {
 		return 0
 	}
 	length, err := cairn.RecycleRetention(tx.Type(s.Type).Specs)
-	if err != nil { // CreateType rejects an invalid spec.
+	// This cannot happen, because CreateType rejects an invalid retention.
+	if err != nil {
 		return 0
 	}
 	return length
@@ -203,18 +206,19 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 	}
 	tx.refundQuota(old, tx.quotaUsageOf(old))
 	for r := range tx.ReplicasOf(old.ID) {
-		tx.addProvisioned(r.Pool, -reservedBytes(old, r), reservedBytes(old, r))
+		tx.addProvisionedBytes(r.Pool, -reservedBytes(old, r), reservedBytes(old, r))
 	}
 	row := *old
 	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.meta.At + int64(retainFor)}
 	putRow(tx, tx.shares, &row)
-	removeRow(tx, tx.addresses, string(row.ID)) // Another share may reuse the address.
+	// Release the service address, so that another share can use it.
+	removeRow(tx, tx.addresses, string(row.ID))
 	tx.updateAllDesiredStates(row.ID, nil)
 }
 
-// updateBinState records that all nodes have unexported a recycled share, or that a restored share
-// is exported again.
-func (tx *Tx) updateBinState(id cairn.ShareID) {
+// updateRecycleBinState records that all nodes have unexported a recycled share, or that a restored
+// share is exported again.
+func (tx *Tx) updateRecycleBinState(id cairn.ShareID) {
 	old := tx.Share(id)
 	if old != nil && old.Bin.Opened && tx.Replica(old.Active).Settled() {
 		row := *old
@@ -249,9 +253,9 @@ func (tx *Tx) purgeShare(old *cairn.Share) error {
 	return nil
 }
 
-// purgeClones purges the recycled clones of a snapshot that is being deleted, in pools where linked
-// clones would block that deletion.
-func (tx *Tx) purgeClones(snap *cairn.Snapshot) {
+// purgeRecycledClones purges the recycled clones of a snapshot that is being deleted, in pools
+// where linked clones would block that deletion.
+func (tx *Tx) purgeRecycledClones(snap *cairn.Snapshot) {
 	for _, clone := range slices.Collect(tx.SharesFrom(snap.ID)) {
 		if clone.Bin.At != 0 && clone.Status == cairn.StatusAvailable && slices.Contains(tx.Pool(tx.Replica(clone.Active).Pool).Capabilities, cairn.CapLinkedClone) {
 			_ = tx.withSavepoint(func() error { return tx.purgeShare(clone) })
@@ -259,9 +263,9 @@ func (tx *Tx) purgeClones(snap *cairn.Snapshot) {
 	}
 }
 
-// purgeForSpace purges shares from the recycle bin, oldest first, until the remaining ones fit into
-// the pool.
-func (tx *Tx) purgeForSpace(pool *cairn.Pool) {
+// purgeRecycledToFreeSpace purges shares from the recycle bin, oldest first, until the remaining
+// ones fit into the pool.
+func (tx *Tx) purgeRecycledToFreeSpace(pool *cairn.Pool) {
 	provisioned := tx.provisioned.get(string(pool.ID))
 	if provisioned.Binned == 0 || provisioned.Binned <= pool.Available(provisioned.Bytes) {
 		return
@@ -280,17 +284,17 @@ func (tx *Tx) purgeForSpace(pool *cairn.Pool) {
 		if size <= pool.Available(provisioned.Bytes) {
 			return
 		}
-		// The purge fails if another share is being created from this one.
+		// Skip a share that cannot be purged because another share is being created from it.
 		if s := tx.Share(r.Share); tx.withSavepoint(func() error { return tx.purgeShare(s) }) == nil {
 			size -= reservedBytes(s, r)
 		}
 	}
 }
 
-// purgeRecycledOn purges the recycled shares whose active replica is among the given replicas,
-// which are about to be lost. It reports whether all those replicas belong to deleted shares and
-// can be dropped.
-func (tx *Tx) purgeRecycledOn(replicas iter.Seq[*cairn.Replica]) bool {
+// purgeRecycledOnLostReplicas purges the recycled shares whose active replica is among the given
+// replicas, which are about to be lost. It reports whether all those replicas belong to deleted
+// shares and can be dropped.
+func (tx *Tx) purgeRecycledOnLostReplicas(replicas iter.Seq[*cairn.Replica]) bool {
 	all := slices.Collect(replicas)
 	for _, r := range all {
 		if s := tx.Share(r.Share); s.Bin.At != 0 && s.Status == cairn.StatusAvailable && s.Active == r.ID {
@@ -334,7 +338,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		if now := tx.Provisioned(r.Pool); size > pool.Available(now) {
 			return "", wrapf(cairn.ErrCapacity, "%s: cannot be restored: pool %s already has %s of %s provisioned", old.Ref(), tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(pool.Provisionable()))
 		}
-		tx.addProvisioned(r.Pool, size, -size)
+		tx.addProvisionedBytes(r.Pool, size, -size)
 	}
 	putRow(tx, tx.shares, &row)
 	tx.dispatchQueuedRules(&row)

@@ -8,7 +8,7 @@ import (
 
 // A pool's data is rolled back when its machine or disk is restored from an older image. Standbys
 // may then have newer data than the active replica, within the same epoch. Two commands protect
-// that data: GiveWay before the active replica is served, and PutAside afterwards.
+// that data: GiveWay before the active replica is exported, and PutAside afterwards.
 
 // GiveWay hands the active role to a standby that has newer data than the active replica. The
 // active replica's node proposes it before serving the share. No operator is needed, because no
@@ -33,11 +33,11 @@ type PutAside struct {
 	Keep cairn.Divergence
 }
 
-func (*GiveWay) opCode() Op          { return OpGiveWay }
-func (c *GiveWay) targetKey() string { return "share/" + string(c.To.Share) }
+func (*GiveWay) opCode() Op                  { return OpGiveWay }
+func (c *GiveWay) idempotencyTarget() string { return "share/" + string(c.To.Share) }
 
-func (*PutAside) opCode() Op          { return OpPutAside }
-func (c *PutAside) targetKey() string { return "replica/" + string(c.Replica) }
+func (*PutAside) opCode() Op                  { return OpPutAside }
+func (c *PutAside) idempotencyTarget() string { return "replica/" + string(c.Replica) }
 
 func (c *GiveWay) apply(tx *Tx) (string, error) {
 	f := c.To
@@ -118,7 +118,7 @@ func (tx *Tx) preserveLostSnapshots(share *cairn.Share, standby *cairn.Replica) 
 			continue
 		}
 		removeRow(tx, tx.instances, instanceKey(lost.Snapshot, lost.Replica))
-		tx.markDiverged(snap)
+		tx.markSnapshotDiverged(snap)
 		found = true
 		tx.emitEvent("snapshot.diverged/restored", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(tx.Replica(share.Active).Node).Name, tx.Node(standby.Node).Name)
 	}

@@ -16,10 +16,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestGoldenBytes compares the encoding of every command with testdata/encoding.txt. A released
-// line never changes, because the logs of older releases contain those bytes. A new command adds a
-// line. Fields that were added to a command later are zero in these lines.
-func TestGoldenBytes(t *testing.T) {
+// TestCommandEncodingMatchesGoldenFile compares the encoding of every command with
+// testdata/encoding.txt. A released line never changes, because the logs of older releases contain
+// those bytes. A new command adds a line. Fields that were added to a command later are zero in
+// these lines.
+func TestCommandEncodingMatchesGoldenFile(t *testing.T) {
 	golden := readGolden(t)
 	for op := range Op(255) {
 		construct, ok := ops[op]
@@ -34,8 +35,8 @@ func TestGoldenBytes(t *testing.T) {
 			t.Errorf("op %d constructs a %T, whose opCode() is %d", op, c, c.opCode())
 		}
 		meta, n := Meta{}, 0
-		fillDistinct(reflect.ValueOf(&meta).Elem(), &n)
-		fillDistinct(reflect.ValueOf(c).Elem(), &n)
+		fillWithDistinctValues(reflect.ValueOf(&meta).Elem(), &n)
+		fillWithDistinctValues(reflect.ValueOf(c).Elem(), &n)
 		data := Encode(meta, c)
 		line := fmt.Sprintf("%d %s %s", op, reflect.TypeOf(c).Elem().Name(), hex.EncodeToString(data))
 		switch golden[op] {
@@ -69,9 +70,9 @@ func readGolden(t *testing.T) map[Op]string {
 	return golden
 }
 
-// TestGoldenRows compares the encoding of every table's rows with testdata/rows.txt, because state
-// snapshots contain those bytes.
-func TestGoldenRows(t *testing.T) {
+// TestRowEncodingMatchesGoldenFile compares the encoding of every table's rows with
+// testdata/rows.txt, because state snapshots contain those bytes.
+func TestRowEncodingMatchesGoldenFile(t *testing.T) {
 	data, err := os.ReadFile(filepath.Join("testdata", "rows.txt"))
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +85,7 @@ func TestGoldenRows(t *testing.T) {
 	for _, table := range newView().tables() {
 		name := string(table.tableName())
 		row, n := reflect.New(rowType(table)).Elem(), 0
-		fillDistinct(row, &n)
+		fillWithDistinctValues(row, &n)
 		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).appendEncoded(nil, row)); line != golden[name] {
 			t.Errorf("rows of %s are encoded differently from what older snapshots hold:\n got %s\nwant %s", name, line, golden[name])
 		}
@@ -101,27 +102,27 @@ func rowType(table anyTable) reflect.Type {
 	return key.Type.In(0).Elem()
 }
 
-// fillDistinct gives every first-release field a distinct value, so that swapped fields are
-// detected. Later fields stay zero.
-func fillDistinct(v reflect.Value, n *int) {
+// fillWithDistinctValues gives every first-release field a distinct value, so that swapped fields
+// are detected. Later fields stay zero.
+func fillWithDistinctValues(v reflect.Value, n *int) {
 	*n++
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if _, later := v.Type().Field(i).Tag.Lookup("since"); !later {
-				fillDistinct(v.Field(i), n)
+				fillWithDistinctValues(v.Field(i), n)
 			}
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
 		for i := range v.Len() {
-			fillDistinct(v.Index(i), n)
+			fillWithDistinctValues(v.Index(i), n)
 		}
 	case reflect.Map:
 		v.Set(reflect.ValueOf(map[string]string{"z": "1", "a": "2", "m": "3"}).Convert(v.Type()))
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		fillDistinct(v.Elem(), n)
+		fillWithDistinctValues(v.Elem(), n)
 	case reflect.String:
 		v.SetString(fmt.Sprintf("v%d", *n))
 	case reflect.Bool:
@@ -129,14 +130,16 @@ func fillDistinct(v reflect.Value, n *int) {
 	case reflect.Uint8, reflect.Uint32, reflect.Uint64:
 		v.SetUint(uint64(*n))
 	case reflect.Int64:
-		v.SetInt(int64(*n) << (*n % 40)) // The shift covers all encoded widths.
+		// Shift the value so that the fields cover all of msgpack's integer widths.
+		v.SetInt(int64(*n) << (*n % 40))
 	default:
 		panic("fillDistinct: unsupported field type: " + v.Type().String())
 	}
 }
 
-// TestMapsAreSorted checks that commands contain only the map type whose keys the encoder sorts.
-func TestMapsAreSorted(t *testing.T) {
+// TestCommandsUseOnlySortableMaps checks that commands contain only the map type whose keys the
+// encoder sorts.
+func TestCommandsUseOnlySortableMaps(t *testing.T) {
 	var visit func(path string, typ reflect.Type)
 	visit = func(path string, typ reflect.Type) {
 		switch typ.Kind() {
@@ -196,7 +199,7 @@ func TestDecodeRejectsMalformedInput(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	for op := range ops {
 		c, n := ops[op](), 0
-		fillDistinct(reflect.ValueOf(c).Elem(), &n)
+		fillWithDistinctValues(reflect.ValueOf(c).Elem(), &n)
 		data := Encode(Meta{}, c)
 		f.Add(data)
 	}
@@ -216,12 +219,13 @@ func FuzzDecode(f *testing.F) {
 		if result.Err != nil && m.View().Digest() != before.Digest() {
 			t.Fatalf("command was rejected (%v), but the state changed", result.Err)
 		}
-		checkState(t, m)
+		checkMachineInvariants(t, m)
 	})
 }
 
 // newSmallMachine returns a machine with one node, pool, share, snapshot and access rule. Where
-// possible, their IDs are those that fillDistinct gives to the commands of the fuzz corpus.
+// possible, their IDs are those that fillWithDistinctValues gives to the commands of the fuzz
+// corpus.
 func newSmallMachine(t rapid.TB) *Machine {
 	t.Helper()
 	m := New()

@@ -49,11 +49,11 @@ func (tx *Tx) emitEventForShare(share cairn.ShareID, name string, project cairn.
 		return
 	}
 	if !tx.hasVersion(tenancyVersion) {
-		removeRow(tx, tx.events, numberKey(tx.FirstEvent()))
+		removeRow(tx, tx.events, sortableNumberKey(tx.FirstEvent()))
 		return
 	}
 	if old := rowToEvict(tx.events, retention{eventsKept, maxEvents}, eventsByProject, row, func(e *cairn.Event) uint64 { return e.Seq }); old != nil {
-		removeRow(tx, tx.events, numberKey(old.Seq))
+		removeRow(tx, tx.events, sortableNumberKey(old.Seq))
 		putRow(tx, tx.horizons, &horizon{old.Project, old.Seq})
 	}
 }
@@ -61,11 +61,11 @@ func (tx *Tx) emitEventForShare(share cairn.ShareID, name string, project cairn.
 // EventsOf is like Events but yields the events of one project. "" selects the events of the
 // cluster itself.
 func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.Event] {
-	return v.events.scanIndexFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), numberKey(after+1)))
+	return v.events.scanIndexFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), sortableNumberKey(after+1)))
 }
 
-// EventHorizon returns the Seq after which no event of the project has been evicted. "" selects all
-// projects and the cluster.
+// LastEvictedEvent returns the Seq after which no event of the project has been evicted. "" selects
+// all projects and the cluster.
 func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
 	seq := max(v.FirstEvent(), 1) - 1
 	if project == "" {
@@ -79,7 +79,7 @@ func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
 }
 
 // HasEvent reports whether the event with this sequence number is still retained.
-func (v *View) HasEvent(seq uint64) bool { return v.events.get(numberKey(seq)) != nil }
+func (v *View) HasEvent(seq uint64) bool { return v.events.get(sortableNumberKey(seq)) != nil }
 
 // owningShare returns the share of a snapshot or replica, or "" for any other resource.
 func (tx *Tx) owningShare(ref cairn.Ref) cairn.ShareID {

@@ -41,9 +41,12 @@ type UnmanageShare struct {
 	Release string
 }
 
-// StopTask cancels a task of a share, if that is still possible: an unfinished resize, a promotion
-// whose target is not served, a move whose roles have not changed, a revert that has not started,
-// or a manage task, which leaves the object under its original name.
+// StopTask cancels a task of a share, if that is still possible. It can cancel:
+//   - an unfinished resize;
+//   - a promotion whose target does not serve clients yet;
+//   - a move whose replicas have not changed roles;
+//   - a revert that has not started;
+//   - a manage task, which leaves the storage object under its original name.
 type StopTask struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -56,23 +59,23 @@ type StopTask struct {
 // logs.
 type CancelTask struct{ Share cairn.ShareID }
 
-func (*SetSize) opCode() Op          { return OpSetSize }
-func (c *SetSize) targetKey() string { return "share/" + string(c.ID) }
+func (*SetSize) opCode() Op                  { return OpSetSize }
+func (c *SetSize) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*ResizeShare) opCode() Op          { return OpResizeShare }
-func (c *ResizeShare) targetKey() string { return "share/" + string(c.ID) }
+func (*ResizeShare) opCode() Op                  { return OpResizeShare }
+func (c *ResizeShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*RevertShare) opCode() Op          { return OpRevertShare }
-func (c *RevertShare) targetKey() string { return "share/" + string(c.ID) }
+func (*RevertShare) opCode() Op                  { return OpRevertShare }
+func (c *RevertShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*UnmanageShare) opCode() Op          { return OpUnmanageShare }
-func (c *UnmanageShare) targetKey() string { return "share/" + string(c.ID) }
+func (*UnmanageShare) opCode() Op                  { return OpUnmanageShare }
+func (c *UnmanageShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*StopTask) opCode() Op          { return OpStopTask }
-func (c *StopTask) targetKey() string { return "share/" + string(c.Share) }
+func (*StopTask) opCode() Op                  { return OpStopTask }
+func (c *StopTask) idempotencyTarget() string { return "share/" + string(c.Share) }
 
-func (*CancelTask) opCode() Op          { return OpCancelTask }
-func (c *CancelTask) targetKey() string { return "share/" + string(c.Share) }
+func (*CancelTask) opCode() Op                  { return OpCancelTask }
+func (c *CancelTask) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *ResizeShare) apply(tx *Tx) (string, error) {
 	next := SetSize{c.ID, cairn.TaskShrink, c.Size, c.Task}
@@ -89,18 +92,20 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	kind := cairn.TaskExtend // checkDirection rejects other kinds.
+	// Treat an unknown kind as an extension; checkResizeDirection rejects it below.
+	kind := cairn.TaskExtend
 	if c.Kind == cairn.TaskShrink {
 		kind = c.Kind
 	}
-	share, err := tx.admitTask(c.ID, kind)
+	share, err := tx.shareIfTaskCanStart(c.ID, kind)
 	if err != nil {
 		return "", err
 	}
-	if err := c.checkDirection(share); err != nil {
+	if err := c.checkResizeDirection(share); err != nil {
 		return "", err
 	}
-	if clone := tx.copyAwaitingSnapshot(share); clone != nil { // The copy was sized for the share's current size.
+	// Reject the resize, because a pending copy of the share was created with the current size.
+	if clone := tx.copyAwaitingSnapshot(share); clone != nil {
 		return "", tx.copyInProgressError(share, clone)
 	}
 	if share.IsVolume() && c.Kind == cairn.TaskShrink {
@@ -114,7 +119,7 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	}
 	task := &cairn.Task{ID: c.Task, Kind: c.Kind, Size: c.Size}
 	if growth := c.Size - share.Size; growth > 0 {
-		if err := tx.reserveGrowth(share, growth); err != nil {
+		if err := tx.reserveSpaceForExtension(share, growth); err != nil {
 			return "", err
 		}
 	}
@@ -124,9 +129,9 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// checkDirection rejects an extension that would shrink the share, and vice versa. No resize is
-// running, so the share's size is also its desired size.
-func (c *SetSize) checkDirection(share *cairn.Share) error {
+// checkResizeDirection rejects an extension to a smaller size and a shrink to a larger size. No
+// resize is running, so the share's size is also its desired size.
+func (c *SetSize) checkResizeDirection(share *cairn.Share) error {
 	has, wants := cairn.FormatSize(share.Size), cairn.FormatSize(c.Size)
 	switch {
 	case c.Size == share.Size:
@@ -146,10 +151,12 @@ var resizeVerb = map[cairn.TaskKind]struct{ running, done string }{
 	cairn.TaskShrink: {"shrinking", "shrunk"},
 }
 
-// reserveGrowth reserves quota and capacity before an extension starts, so that it cannot run out
-// of them halfway.
-func (tx *Tx) reserveGrowth(s *cairn.Share, growth int64) error {
-	for _, r := range slices.Collect(tx.ReplicasOf(s.ID)) { // Reserving capacity may purge other shares.
+// reserveSpaceForExtension reserves quota and capacity before an extension starts, so that it
+// cannot run out of them halfway.
+func (tx *Tx) reserveSpaceForExtension(s *cairn.Share, growth int64) error {
+	// Collect the replicas first, because reserving capacity may purge other shares during the
+	// loop.
+	for _, r := range slices.Collect(tx.ReplicasOf(s.ID)) {
 		if tx.countsAgainstQuota(r) {
 			if err := tx.chargeQuota(s, cairn.Limits{Bytes: growth}); err != nil {
 				return err
@@ -162,8 +169,8 @@ func (tx *Tx) reserveGrowth(s *cairn.Share, growth int64) error {
 	return nil
 }
 
-// releaseGrowth releases growth bytes of quota and capacity for each replica of a share.
-func (tx *Tx) releaseGrowth(s *cairn.Share, growth int64) {
+// releaseReservedBytes releases growth bytes of quota and capacity for each replica of a share.
+func (tx *Tx) releaseReservedBytes(s *cairn.Share, growth int64) {
 	for r := range tx.ReplicasOf(s.ID) {
 		if tx.countsAgainstQuota(r) {
 			tx.refundQuota(s, cairn.Limits{Bytes: growth})
@@ -216,16 +223,16 @@ func (tx *Tx) finishResizeIfComplete(id cairn.ShareID) {
 // only now, because the space was in use until now.
 func (tx *Tx) finishResize(share *cairn.Share, task *cairn.Task) {
 	if freed := share.Size - task.Size; freed > 0 {
-		tx.releaseGrowth(share, freed)
+		tx.releaseReservedBytes(share, freed)
 	}
 	share.Size = task.Size
 	tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 	tx.emitEvent("share."+resizeVerb[task.Kind].done, share.Project, share.Ref(), share.Name, share.Size)
 }
 
-// taskFault returns the fault that blocks a task: that of the active replica, or else that of
-// another replica that the task waits for.
-func (tx *Tx) taskFault(s *cairn.Share, t *cairn.Task) cairn.Fault {
+// faultBlockingTask returns the fault that blocks a task: that of the active replica, or else that
+// of another replica that the task waits for.
+func (tx *Tx) faultBlockingTask(s *cairn.Share, t *cairn.Task) cairn.Fault {
 	if fault := tx.Replica(s.Active).Have.Fault; !fault.Healthy() {
 		return fault
 	}
@@ -242,7 +249,7 @@ func (c *RevertShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.ID, cairn.TaskRevert)
+	share, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskRevert)
 	if err != nil {
 		return "", err
 	}
@@ -287,7 +294,7 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if err := checkObjectName(c.Release); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.ID, cairn.TaskUnmanage)
+	share, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskUnmanage)
 	if err != nil {
 		return "", err
 	}
@@ -297,7 +304,7 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if err := tx.checkNoSnapshots(share); err != nil {
 		return "", err
 	}
-	if first(tx.InstancesOn(share.Active)) != nil { // The temporary snapshot of a copy is still being deleted.
+	if firstRow(tx.InstancesOn(share.Active)) != nil { // The temporary snapshot of a copy is still being deleted.
 		return "", wrapf(cairn.ErrBusy, "%s: was copied just now; try again in a moment", share.Ref())
 	}
 	if err := tx.checkDetached(share); err != nil {
@@ -315,14 +322,14 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.shares, &row)
 	tx.startTask(&row, &cairn.Task{ID: c.Task, Kind: cairn.TaskUnmanage})
-	tx.releaseObjects(c.ID, c.Release)
+	tx.requestUnmanageOfReplicas(c.ID, c.Release)
 	tx.emitEvent("share.unmanaging", row.Project, row.Ref(), row.Name, c.Release)
 	return string(c.Task), nil
 }
 
-// releaseObjects requests that a share's objects stay in their pools under the given name, without
-// the ownership tag.
-func (tx *Tx) releaseObjects(share cairn.ShareID, name string) {
+// requestUnmanageOfReplicas requests that a share's objects stay in their pools under the given
+// name, without the ownership tag.
+func (tx *Tx) requestUnmanageOfReplicas(share cairn.ShareID, name string) {
 	tx.updateAllDesiredStates(share, func(w *cairn.ReplicaWant) { w.Presence, w.Release = cairn.Released, name })
 }
 
@@ -367,8 +374,8 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 		row.Group = ""
 		putRow(tx, tx.shares, &row)
 		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
-		if active := tx.Replica(row.Active); !wasOrphan(active) {
-			tx.releaseObjects(row.ID, active.Want.Adopt)
+		if active := tx.Replica(row.Active); !wasAdoptedFromOrphan(active) {
+			tx.requestUnmanageOfReplicas(row.ID, active.Want.Adopt)
 		} else if err := tx.cancelOrphanAdoption(&row); err != nil {
 			return "", err
 		}
@@ -394,7 +401,7 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 // and dispatches the queued access rule changes.
 func (tx *Tx) undoResize(s *cairn.Share, task *cairn.Task) {
 	if growth := task.Size - s.Size; growth > 0 {
-		tx.releaseGrowth(s, growth)
+		tx.releaseReservedBytes(s, growth)
 	}
 	tx.dispatchQueuedRules(s)
 	tx.updateAllDesiredStates(s.ID, func(w *cairn.ReplicaWant) { w.Size = s.Size })

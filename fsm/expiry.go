@@ -28,11 +28,11 @@ type ExpireTask struct {
 	Overdue int64
 }
 
-func (*ExpireShare) opCode() Op          { return OpExpireShare }
-func (c *ExpireShare) targetKey() string { return "share/" + string(c.ID) }
+func (*ExpireShare) opCode() Op                  { return OpExpireShare }
+func (c *ExpireShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
-func (*ExpireTask) opCode() Op          { return OpExpireTask }
-func (c *ExpireTask) targetKey() string { return "share/" + string(c.Share) }
+func (*ExpireTask) opCode() Op                  { return OpExpireTask }
+func (c *ExpireTask) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *ExpireShare) apply(tx *Tx) (string, error) {
 	share, err := tx.findShareActiveOn(c.ID, c.Node)

@@ -28,8 +28,8 @@ type Failover struct {
 	// and whether the active replica's node is up.
 	Forced bool
 	// Missing is set if the active replica's node reports its pool as missing; the node itself may
-	// be up. The node does not touch the pool until it has reported the pool's return, and by then
-	// it has seen this failover.
+	// be up. The failover is safe: the node must report the pool's return before using it again,
+	// and by then has seen the failover.
 	Missing bool `since:"3"`
 	// Back, if set, reverts the share to the user snapshot Back.Base before it is served. Newer
 	// data is preserved as the snapshot Back.Snapshot.
@@ -37,7 +37,7 @@ type Failover struct {
 }
 
 func (*FailoverShares) opCode() Op { return OpFailoverShares }
-func (c *FailoverShares) targetKey() string {
+func (c *FailoverShares) idempotencyTarget() string {
 	if len(c.Failovers) == 1 {
 		return "share/" + string(c.Failovers[0].Share)
 	}
@@ -48,7 +48,7 @@ func (c *FailoverShares) apply(tx *Tx) (string, error) {
 	for i := range c.Failovers {
 		tx.each = append(tx.each, tx.withSavepoint(func() error { return c.Failovers[i].apply(tx) }))
 	}
-	return c.targetKey(), nil
+	return c.idempotencyTarget(), nil
 }
 
 func (f *Failover) apply(tx *Tx) error {
@@ -86,7 +86,7 @@ func (f *Failover) findShareAndTarget(tx *Tx) (share *cairn.Share, to *cairn.Rep
 
 // promoteTarget validates the failover and makes the target replica active.
 func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) error {
-	if err := f.checkSnapshots(tx, share); err != nil {
+	if err := f.checkFailoverSnapshots(tx, share); err != nil {
 		return err
 	}
 	if err := f.checkAllowed(tx, share, tx.Replica(share.Active), to); err != nil {
@@ -96,26 +96,26 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	}
 	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	tx.switchActive(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
+	tx.switchActiveReplica(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.detachAllHosts(tx.Share(f.Share))
-	// A task that still runs here is a user's revert to another snapshot, which takes precedence
-	// over the failover's revert.
+	// Skip the failover's rollback if a task is still running. That task is a user's revert to
+	// another snapshot, which takes precedence.
 	if task := tx.Task(share.ID); f.Back != (cairn.Divergence{}) && !task.Running() {
 		tx.updateDesiredState(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
 }
 
-// checkSnapshots rejects a failover that lacks a valid sync point to start from, or an unused ID
-// for a snapshot that preserves newer data.
-func (f *Failover) checkSnapshots(tx *Tx, share *cairn.Share) error {
+// checkFailoverSnapshots rejects a failover that lacks a valid sync point to start from, or an
+// unused ID for a snapshot that preserves newer data.
+func (f *Failover) checkFailoverSnapshots(tx *Tx, share *cairn.Share) error {
 	if err := checkID(cairn.KindSnapshot, f.Snapshot); err != nil {
 		return err
 	}
 	switch {
 	case f.Back != (cairn.Divergence{}) && (f.Back.Snapshot == "" || f.Back.Snapshot == f.Keep || tx.Snapshot(f.Back.Snapshot) != nil):
 		return wrapf(cairn.ErrInvalid, "%s: an unused snapshot ID is required to preserve the data that is newer than snapshot %s", share.Ref(), f.Back.Base)
-	case f.Back != (cairn.Divergence{}) && !tx.hasSnapshot(f.Replica, f.Back.Base):
+	case f.Back != (cairn.Divergence{}) && !tx.replicaHasUsableSnapshot(f.Replica, f.Back.Base):
 		return wrapf(cairn.ErrStale, "%s: replica %s does not have snapshot %s", share.Ref(), f.Replica, f.Back.Base)
 	case f.Window < 0:
 		return wrapf(cairn.ErrInvalid, "%s: the sync point is in the future", share.Ref())
@@ -125,9 +125,9 @@ func (f *Failover) checkSnapshots(tx *Tx, share *cairn.Share) error {
 	return nil
 }
 
-// hasSnapshot reports whether the replica has the user snapshot, and that snapshot is available and
-// not diverged.
-func (v *View) hasSnapshot(id cairn.ReplicaID, snapshot cairn.SnapshotID) bool {
+// replicaHasUsableSnapshot reports whether the replica has the user snapshot, and that snapshot is
+// available and not diverged.
+func (v *View) replicaHasUsableSnapshot(id cairn.ReplicaID, snapshot cairn.SnapshotID) bool {
 	snap, instance := v.Snapshot(snapshot), v.Instance(snapshot, id)
 	return snap != nil && snap.Status == cairn.StatusAvailable && !snap.Diverged && instance != nil && instance.Have == cairn.Present
 }

@@ -53,10 +53,10 @@ var fitRules = []struct {
 		return "the node is " + string(n.State)
 	}},
 	{"draining", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
-		return reasonUnless(!n.Draining, "the node is draining")
+		return reasonUnlessFits(!n.Draining, "the node is draining")
 	}},
 	{"frozen", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
-		return reasonUnless(!p.Frozen, "takes no new replicas until it is thawed")
+		return reasonUnlessFits(!p.Frozen, "takes no new replicas until it is thawed")
 	}},
 	{"fault", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
 		if p.Fault.Healthy() {
@@ -84,7 +84,7 @@ func (f *Fit) checkRules(node *cairn.Node, pool *cairn.Pool, supportsVersion fun
 	return nil
 }
 
-func reasonUnless(fits bool, reason string) string {
+func reasonUnlessFits(fits bool, reason string) string {
 	if fits {
 		return ""
 	}

@@ -11,7 +11,8 @@ import (
 // recycled ones), snapshots, access rules, attachments, groups and group snapshots. Every other row
 // of a project belongs to a record, and each record has a bounded number of such rows.
 
-// Default footprint limits, for a project whose quota does not set them.
+// Default limits on a project's number of records and bytes of metadata, for a project whose quota
+// does not set them.
 const (
 	DefaultMaxRecords       = 100_000
 	DefaultMaxMetadataBytes = 32 << 20
@@ -57,8 +58,9 @@ func metadataBytes(name, description string, metadata map[string]string) int {
 	return n
 }
 
-// memberProjects returns the projects in which the user who requested the command acts as a member.
-func (tx *Tx) memberProjects() (projects []cairn.ProjectID) {
+// projectsWhereCallerIsMember returns the projects in which the user who requested the command acts
+// as a member.
+func (tx *Tx) projectsWhereCallerIsMember() (projects []cairn.ProjectID) {
 	if tx.meta.Project != "" {
 		return []cairn.ProjectID{tx.meta.Project}
 	}
@@ -97,10 +99,10 @@ func (tx *Tx) hasMember(project cairn.ProjectID) bool {
 	return tx.meta.Project == project
 }
 
-// projectsWithFootprintLimits returns the projects whose footprint limits apply to the command. The
-// limits apply to all commands of a project member, and to scheduled snapshots, because a member
-// can set schedules.
-func (tx *Tx) projectsWithFootprintLimits(c Command) []cairn.ProjectID {
+// projectsWithMetadataLimits returns the projects whose limits on records and metadata apply to the
+// command. The limits apply to all commands of a project member, and to scheduled snapshots,
+// because a member can set schedules.
+func (tx *Tx) projectsWithMetadataLimits(c Command) []cairn.ProjectID {
 	if !tx.hasVersion(tenancyVersion) {
 		return nil
 	}
@@ -114,27 +116,28 @@ func (tx *Tx) projectsWithFootprintLimits(c Command) []cairn.ProjectID {
 			return []cairn.ProjectID{group.Project}
 		}
 	}
-	return tx.memberProjects()
+	return tx.projectsWhereCallerIsMember()
 }
 
-// applyWithFootprintLimits applies a command, and rejects it if it leaves a project both larger
-// than before and over a footprint limit. Comparing states covers every command, including future
-// ones.
-func (tx *Tx) applyWithFootprintLimits(c Command) (id string, err error) {
-	projects := tx.projectsWithFootprintLimits(c)
+// applyWithMetadataLimits applies a command, and rejects it if a project's records or metadata have
+// grown and now exceed a limit. Comparing the states before and after covers every command,
+// including future ones.
+func (tx *Tx) applyWithMetadataLimits(c Command) (id string, err error) {
+	projects := tx.projectsWithMetadataLimits(c)
 	before := make([]Footprint, len(projects))
 	for i, project := range projects {
 		before[i] = tx.Footprint(project)
 	}
 	id, err = c.apply(tx)
 	for i := 0; err == nil && i < len(projects); i++ {
-		err = tx.checkFootprint(projects[i], before[i])
+		err = tx.checkMetadataLimits(projects[i], before[i])
 	}
 	return id, err
 }
 
-// checkFootprint returns an error if the project has grown beyond a limit.
-func (tx *Tx) checkFootprint(project cairn.ProjectID, before Footprint) error {
+// checkMetadataLimits returns an error if the project's records or metadata have grown beyond a
+// limit.
+func (tx *Tx) checkMetadataLimits(project cairn.ProjectID, before Footprint) error {
 	after, limits := tx.Footprint(project), MaxFootprint(tx.Quota(project))
 	for _, r := range [...]struct {
 		name, flag           string
@@ -155,7 +158,7 @@ func (tx *Tx) checkFootprint(project cairn.ProjectID, before Footprint) error {
 // checkRuleCount rejects a member's command that has added rules to a share and left it with more
 // than maxRulesPerShare. before is the total number of rules before the command.
 func (tx *Tx) checkRuleCount(s *cairn.Share, before int) error {
-	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.memberProjects()) == 0 {
+	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.projectsWhereCallerIsMember()) == 0 {
 		return nil
 	}
 	n := 0

@@ -38,7 +38,7 @@ func newIPRule(n int) cairn.AccessRule {
 	return cairn.AccessRule{ID: cairn.RuleID(fmt.Sprint("a", n)), Share: "s1", Kind: cairn.AccessIP, Who: fmt.Sprintf("10.0.%d.%d", n/256, n%256), Level: cairn.AccessRW}
 }
 
-func TestRecordLimits(t *testing.T) {
+func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 	member, admin, node := Meta{At: 2, Actor: "user/mia"}, Meta{At: 2, Actor: "user/alice"}, Meta{At: 2, Actor: "node/n1"}
 	text, hourly := "longer", cairn.Schedule{When: "1h", Keep: "3"}
 	snapshot := cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}
@@ -87,7 +87,7 @@ func TestRecordLimits(t *testing.T) {
 			if err := tryApply(t, m, test.by, test.command).Err; err != nil {
 				t.Errorf("without the limit: %v", err)
 			}
-			checkState(t, m)
+			checkMachineInvariants(t, m)
 		})
 	}
 }
@@ -110,9 +110,9 @@ func TestMetadataIsLimitedWithoutAQuota(t *testing.T) {
 	t.Error("no group was rejected")
 }
 
-// TestRecycleBinCountsAsRecords checks that a member can always delete a share, but that a recycled
-// share still counts as a record.
-func TestRecycleBinCountsAsRecords(t *testing.T) {
+// TestRecycledSharesCountAgainstRecordLimit checks that a member can always delete a share, but
+// that a recycled share still counts as a record.
+func TestRecycledSharesCountAgainstRecordLimit(t *testing.T) {
 	m, member := newMachineWithMember(t), Meta{At: 2, Actor: "user/mia"}
 	createAvailableShare(t, m, newCreateShare("s2", 1<<30))
 	before := m.View().Footprint("web")

@@ -20,11 +20,13 @@ type RevokeRole struct {
 	Project cairn.ProjectID
 }
 
-func (*GrantRole) opCode() Op          { return OpGrantRole }
-func (c *GrantRole) targetKey() string { return "role/" + c.Grant.User + "/" + string(c.Grant.Project) }
+func (*GrantRole) opCode() Op { return OpGrantRole }
+func (c *GrantRole) idempotencyTarget() string {
+	return "role/" + c.Grant.User + "/" + string(c.Grant.Project)
+}
 
-func (*RevokeRole) opCode() Op          { return OpRevokeRole }
-func (c *RevokeRole) targetKey() string { return "role/" + c.User + "/" + string(c.Project) }
+func (*RevokeRole) opCode() Op                  { return OpRevokeRole }
+func (c *RevokeRole) idempotencyTarget() string { return "role/" + c.User + "/" + string(c.Project) }
 
 func (c *GrantRole) apply(tx *Tx) (string, error) {
 	row, user := c.Grant, tx.User(c.Grant.User)

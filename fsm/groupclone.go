@@ -16,7 +16,7 @@ type CreateGroupFrom struct {
 }
 
 func (*CreateGroupFrom) opCode() Op { return OpCreateGroupFrom }
-func (c *CreateGroupFrom) targetKey() string {
+func (c *CreateGroupFrom) idempotencyTarget() string {
 	return "group/" + string(c.Group.Project) + "/" + c.Group.Name
 }
 

@@ -21,8 +21,8 @@ type MemberPromotion struct {
 	Task    cairn.TaskID
 }
 
-func (*PromoteGroup) opCode() Op          { return OpPromoteGroup }
-func (c *PromoteGroup) targetKey() string { return "group/" + string(c.Group) }
+func (*PromoteGroup) opCode() Op                  { return OpPromoteGroup }
+func (c *PromoteGroup) idempotencyTarget() string { return "group/" + string(c.Group) }
 
 // apply starts an ordinary promotion for each member. The roles change only when all members have
 // caught up. Until then no member accepts writes, and all promotions can be cancelled.
@@ -40,7 +40,7 @@ func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 	}
 	promoted := false
 	for _, m := range c.Members {
-		share, err := tx.admitTask(m.Share, cairn.TaskPromote)
+		share, err := tx.shareIfTaskCanStart(m.Share, cairn.TaskPromote)
 		if err != nil {
 			return "", err
 		}

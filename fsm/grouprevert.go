@@ -13,8 +13,8 @@ type RevertGroup struct {
 	Tasks    []cairn.TaskID
 }
 
-func (*RevertGroup) opCode() Op          { return OpRevertGroup }
-func (c *RevertGroup) targetKey() string { return "groupsnapshot/" + string(c.Snapshot) }
+func (*RevertGroup) opCode() Op                  { return OpRevertGroup }
+func (c *RevertGroup) idempotencyTarget() string { return "groupsnapshot/" + string(c.Snapshot) }
 
 func (c *RevertGroup) apply(tx *Tx) (string, error) {
 	groupSnap := tx.GroupSnapshot(c.Snapshot)

@@ -28,7 +28,8 @@ type UpdateGroup struct {
 }
 
 // DeleteGroup deletes a group. It rejects a group with members unless Members is set, in which case
-// it deletes them too. Snapshots does the same for the snapshots of the group and its members.
+// it deletes them too. Likewise, it rejects a group if the group or its members have snapshots,
+// unless Snapshots is set.
 type DeleteGroup struct {
 	ID        cairn.GroupID
 	Members   bool
@@ -38,15 +39,15 @@ type DeleteGroup struct {
 }
 
 func (*CreateGroup) opCode() Op { return OpCreateGroup }
-func (c *CreateGroup) targetKey() string {
+func (c *CreateGroup) idempotencyTarget() string {
 	return "group/" + string(c.Group.Project) + "/" + c.Group.Name
 }
 
-func (*UpdateGroup) opCode() Op          { return OpUpdateGroup }
-func (c *UpdateGroup) targetKey() string { return "group/" + string(c.ID) }
+func (*UpdateGroup) opCode() Op                  { return OpUpdateGroup }
+func (c *UpdateGroup) idempotencyTarget() string { return "group/" + string(c.ID) }
 
-func (*DeleteGroup) opCode() Op          { return OpDeleteGroup }
-func (c *DeleteGroup) targetKey() string { return "group/" + string(c.ID) }
+func (*DeleteGroup) opCode() Op                  { return OpDeleteGroup }
+func (c *DeleteGroup) idempotencyTarget() string { return "group/" + string(c.ID) }
 
 func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	row := c.Group
@@ -62,7 +63,7 @@ func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	row.CreatedAt = tx.meta.At
 	putRow(tx, tx.groups, &row)
 	tx.emitEvent("group.created", row.Project, row.Ref(), row.Name)
-	return string(row.ID), tx.addMembers(&row, c.Members)
+	return string(row.ID), tx.addSharesToGroup(&row, c.Members)
 }
 
 func checkGroup(g *cairn.Group) error {
@@ -100,7 +101,7 @@ func (c *CreateGroup) checkMatchesExisting(tx *Tx, old *cairn.Group) error {
 	return nil
 }
 
-func (tx *Tx) addMembers(g *cairn.Group, ids []cairn.ShareID) error {
+func (tx *Tx) addSharesToGroup(g *cairn.Group, ids []cairn.ShareID) error {
 	for _, id := range ids {
 		share := tx.Share(id)
 		if share == nil {
@@ -191,7 +192,7 @@ func (c *UpdateGroup) apply(tx *Tx) (string, error) {
 		tx.setGroup(share, "")
 		tx.emitEvent("group.removed", row.Project, share.Ref(), share.Ref(), row.Name)
 	}
-	return string(c.ID), tx.addMembers(&row, c.Add)
+	return string(c.ID), tx.addSharesToGroup(&row, c.Add)
 }
 
 func (c *DeleteGroup) apply(tx *Tx) (string, error) {

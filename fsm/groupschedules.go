@@ -20,11 +20,11 @@ type ExpireGroupSnapshot struct {
 	ID   cairn.GroupSnapshotID
 }
 
-func (*CutScheduledGroup) opCode() Op          { return OpCutScheduledGroup }
-func (c *CutScheduledGroup) targetKey() string { return "group/" + string(c.Snapshot.Group) }
+func (*CutScheduledGroup) opCode() Op                  { return OpCutScheduledGroup }
+func (c *CutScheduledGroup) idempotencyTarget() string { return "group/" + string(c.Snapshot.Group) }
 
-func (*ExpireGroupSnapshot) opCode() Op          { return OpExpireGroupSnapshot }
-func (c *ExpireGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
+func (*ExpireGroupSnapshot) opCode() Op                  { return OpExpireGroupSnapshot }
+func (c *ExpireGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
 func (c *SetSchedule) applyToGroup(tx *Tx) (string, error) {
 	old := tx.Group(c.Group)
@@ -62,7 +62,7 @@ func (c *CutScheduledGroup) apply(tx *Tx) (string, error) {
 // GroupCoordinator returns the node that runs a group's snapshot schedule: the node of its first
 // member's active replica. It returns "" for an empty group.
 func (v *View) GroupCoordinator(id cairn.GroupID) cairn.NodeID {
-	member := first(v.Members(id))
+	member := firstRow(v.Members(id))
 	if member == nil {
 		return ""
 	}

@@ -69,21 +69,21 @@ type FailGroupSnapshot struct {
 type DeleteGroupSnapshot struct{ ID cairn.GroupSnapshotID }
 
 func (*CreateGroupSnapshot) opCode() Op { return OpCreateGroupSnapshot }
-func (c *CreateGroupSnapshot) targetKey() string {
+func (c *CreateGroupSnapshot) idempotencyTarget() string {
 	return "group/" + string(c.Snapshot.Group) + "/snapshot/" + c.Snapshot.Name
 }
 
-func (*CutGroupSnapshot) opCode() Op          { return OpCutGroupSnapshot }
-func (c *CutGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
+func (*CutGroupSnapshot) opCode() Op                  { return OpCutGroupSnapshot }
+func (c *CutGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*CommitGroupSnapshot) opCode() Op          { return OpCommitGroupSnapshot }
-func (c *CommitGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
+func (*CommitGroupSnapshot) opCode() Op                  { return OpCommitGroupSnapshot }
+func (c *CommitGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*FailGroupSnapshot) opCode() Op          { return OpFailGroupSnapshot }
-func (c *FailGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
+func (*FailGroupSnapshot) opCode() Op                  { return OpFailGroupSnapshot }
+func (c *FailGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
-func (*DeleteGroupSnapshot) opCode() Op          { return OpDeleteGroupSnapshot }
-func (c *DeleteGroupSnapshot) targetKey() string { return "groupsnapshot/" + string(c.ID) }
+func (*DeleteGroupSnapshot) opCode() Op                  { return OpDeleteGroupSnapshot }
+func (c *DeleteGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
 func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot

@@ -34,7 +34,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		})
 		break // Report only one snapshot: thousands may have the same fault.
 	}
-	return v.withLoopConditions(s.Ref(), s.Project, all)
+	return v.appendLoopFailureConditions(s.Ref(), s.Project, all)
 }
 
 // faultCondition returns the health condition for the fault of a share's active replica.
@@ -50,7 +50,8 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 			c.Health = cairn.HealthDegraded // A change failed, but clients are still served.
 		}
 	}
-	if s.Deleted() { // No client depends on a deleted share.
+	// A deleted share has no clients, so its fault counts only as degraded.
+	if s.Deleted() {
 		c.Health = cairn.HealthDegraded
 	}
 	return c
@@ -77,9 +78,11 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		case r.State == cairn.ReplicaInSync:
 			protected = true
 			continue
-		case move.Running() && move.To == r.ID && !move.Lost: // The target of a move is an extra replica.
+		case move.Running() && move.To == r.ID && !move.Lost:
+			// The target of a move is an extra replica, so its lag is not a health problem.
 			continue
-		default: // The replication loop reports a standby that cannot catch up.
+		default:
+			// The standby is catching up. If it cannot, the replication loop reports the failure.
 			c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync
 			c.Message, c.Since = standby+" is not in sync yet", cmp.Or(r.OutOfSyncAt, r.CreatedAt)
 		}
@@ -111,7 +114,7 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 		}
 		all = append(all, c)
 	}
-	return v.withLoopConditions(v.poolRef(p), "", all)
+	return v.appendLoopFailureConditions(v.poolRef(p), "", all)
 }
 
 // NodeConditions returns the health problems of a node, worst first.
@@ -125,19 +128,20 @@ func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 		}
 		all = append(all, down)
 	}
-	return v.withLoopConditions(n.Ref(), "", all)
+	return v.appendLoopFailureConditions(n.Ref(), "", all)
 }
 
 func nodeDownCondition(n *cairn.Node) cairn.Condition {
 	return cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt}
 }
 
-// withLoopConditions appends a condition for each failing background loop of the resource. It then
-// sets the resource and project of all conditions and sorts them, worst first.
-func (v *View) withLoopConditions(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
+// appendLoopFailureConditions appends a condition for each failing background loop of the resource.
+// It then sets the resource and project of all conditions and sorts them, worst first.
+func (v *View) appendLoopFailureConditions(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
 	for f := range v.failures.scanIndex(failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
-		if node.State == cairn.NodeDown { // A down node's last report may be outdated.
+		// Skip the failures of a down node, whose last report may be outdated.
+		if node.State == cairn.NodeDown {
 			continue
 		}
 		all = append(all, cairn.Condition{
@@ -173,7 +177,7 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 			if s := v.Share(cairn.ShareID(id)); s != nil && !emit(v.ShareConditions(s)) {
 				return
 			}
-			if g := v.Group(cairn.GroupID(id)); g != nil && !emit(v.withLoopConditions(g.Ref(), g.Project, nil)) {
+			if g := v.Group(cairn.GroupID(id)); g != nil && !emit(v.appendLoopFailureConditions(g.Ref(), g.Project, nil)) {
 				return
 			}
 		}
@@ -196,7 +200,9 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 		ids = append(ids, f.Owner)
 	}
 	for p := range v.Pools() {
-		if !p.Fault.Healthy() { // Standbys in a faulty pool count as in sync until their node reports otherwise.
+		// Include all shares in a faulty pool: their standbys still count as in sync until the node
+		// reports otherwise.
+		if !p.Fault.Healthy() {
 			for r := range v.ReplicasIn(p.ID) {
 				ids = append(ids, string(r.Share))
 			}
@@ -211,24 +217,25 @@ func (v *View) poolRef(p *cairn.Pool) cairn.Ref {
 	return cairn.Ref{Kind: cairn.KindPool, ID: string(p.ID), Name: v.poolLabel(p)}
 }
 
-// conditionStart returns the start time to record for a health condition that this command causes.
-// It returns 0 before healthVersion.
-func (tx *Tx) conditionStart() int64 {
+// healthConditionStartTime returns the start time to record for a health condition that this
+// command causes. It returns 0 before healthVersion.
+func (tx *Tx) healthConditionStartTime() int64 {
 	if !tx.hasVersion(healthVersion) {
 		return 0
 	}
 	return tx.meta.At
 }
 
-// faultyKey returns the key for an index of faulty rows by share, or "" if the row has no fault.
-func faultyKey(f cairn.Fault, share cairn.ShareID) string {
+// shareIndexKeyIfFaulty returns the key for an index of faulty rows by share, or "" if the row has
+// no fault.
+func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 	if f.Healthy() {
 		return ""
 	}
 	return string(share) + "\x00"
 }
 
-func outOfSyncKey(r *cairn.Replica) string {
+func shareIndexKeyIfOutOfSync(r *cairn.Replica) string {
 	if r.State != cairn.ReplicaOutOfSync {
 		return ""
 	}

@@ -30,8 +30,8 @@ func (r *request) checkIsRetry(meta Meta, c Command) error {
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for another operation", r.Token)
 	case r.Actor != meta.Actor:
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used by %s", r.Token, r.Actor)
-	case r.Target != c.targetKey():
-		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for %s, not for %s", r.Token, r.Target, c.targetKey())
+	case r.Target != c.idempotencyTarget():
+		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for %s, not for %s", r.Token, r.Target, c.idempotencyTarget())
 	case r.Fingerprint != meta.Fingerprint && r.Fingerprint != 0 && meta.Fingerprint != 0:
 		return wrapf(cairn.ErrInvalid, "idempotency token %q: was used for a request with other values; use a new token for each change", r.Token)
 	}
@@ -45,7 +45,7 @@ func (tx *Tx) recordRequest(c Command, id string) {
 	ages := tx.requests.indexes[requestsByAge]
 	newest, _ := ages.last()
 	row := &request{
-		Token: tx.meta.Token, Seq: parseNumberKey(newest) + 1, Op: c.opCode(), Actor: tx.meta.Actor, Target: c.targetKey(), ID: id,
+		Token: tx.meta.Token, Seq: parseNumberKey(newest) + 1, Op: c.opCode(), Actor: tx.meta.Actor, Target: c.idempotencyTarget(), ID: id,
 		Task: tx.task, Fingerprint: tx.meta.Fingerprint,
 	}
 	putRow(tx, tx.requests, row)

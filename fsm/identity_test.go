@@ -20,7 +20,7 @@ func newAPIToken(v *View, user, name string) *CreateAPIToken {
 	return c
 }
 
-func (h *history) randomIdentityCommand() Command {
+func (h *history) randomTokenOrGrantCommand() Command {
 	user, project := h.pickOne("alice", "bob"), cairn.ProjectID(h.pickOne("web", "shop"))
 	switch h.rng.IntN(8) {
 	case 0, 1:
@@ -39,9 +39,9 @@ func (h *history) randomIdentityCommand() Command {
 	return c
 }
 
-// checkIdentities verifies that no API token or grant outlives its user, and no token outlives its
-// parent.
-func checkIdentities(t rapid.TB, v *View) {
+// checkNoOrphanedTokensOrGrants verifies that no API token or grant outlives its user, and no token
+// outlives its parent.
+func checkNoOrphanedTokensOrGrants(t rapid.TB, v *View) {
 	for token := range v.APITokens("") {
 		if v.User(token.User) == nil || token.Parent != "" && v.APIToken(token.Parent) == nil {
 			t.Errorf("token %+v is left over", token)
@@ -74,7 +74,7 @@ func TestTokensAndGrantsAreLimited(t *testing.T) {
 	}
 }
 
-func TestTokenOfAnEarlierUserIsRejected(t *testing.T) {
+func TestTokenRequestOfDeletedUserIsRejected(t *testing.T) {
 	m := newMachineWithMember(t)
 	late := newAPIToken(m.View(), "mia", "ci")
 	mustApply(t, m, &DeleteUser{"mia"})
@@ -86,9 +86,9 @@ func TestTokenOfAnEarlierUserIsRejected(t *testing.T) {
 	}
 }
 
-// TestLimitsApplyToGrantedAndScopedMembers checks that a project's limits apply to every user who
-// acts as its member.
-func TestLimitsApplyToGrantedAndScopedMembers(t *testing.T) {
+// TestProjectLimitsApplyToEveryUserActingAsMember checks that a project's limits apply to every
+// user who acts as its member.
+func TestProjectLimitsApplyToEveryUserActingAsMember(t *testing.T) {
 	m := newMachineWithMember(t)
 	mustApply(t, m, &GrantRole{cairn.Grant{User: "mia", Project: "shop", Role: cairn.UserMember}})
 	for _, test := range []struct {

@@ -21,11 +21,11 @@ type AdvanceImport struct {
 	Fault    cairn.Fault
 }
 
-func (*StartImport) opCode() Op          { return OpStartImport }
-func (c *StartImport) targetKey() string { return c.Create.targetKey() }
+func (*StartImport) opCode() Op                  { return OpStartImport }
+func (c *StartImport) idempotencyTarget() string { return c.Create.idempotencyTarget() }
 
-func (*AdvanceImport) opCode() Op          { return OpAdvanceImport }
-func (c *AdvanceImport) targetKey() string { return "task/" + string(c.Task) }
+func (*AdvanceImport) opCode() Op                  { return OpAdvanceImport }
+func (c *AdvanceImport) idempotencyTarget() string { return "task/" + string(c.Task) }
 
 // RunningImport returns the running import task of a volume, or nil.
 func (v *View) RunningImport(id cairn.ShareID) *cairn.Task {
@@ -53,7 +53,7 @@ func (c *StartImport) apply(tx *Tx) (string, error) {
 }
 
 func (c *AdvanceImport) apply(tx *Tx) (string, error) {
-	task, err := tx.runningLeasedTask(c.Task)
+	task, err := tx.runningImportOrExport(c.Task)
 	if err != nil {
 		return "", err
 	}

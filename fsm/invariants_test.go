@@ -10,17 +10,17 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// checkState verifies a machine's invariants, and that its digest, counters and indexes match its
-// rows.
-func checkState(t rapid.TB, m *Machine) {
+// checkMachineInvariants verifies a machine's invariants, and that its digest, counters and indexes
+// match its rows.
+func checkMachineInvariants(t rapid.TB, m *Machine) {
 	t.Helper()
 	v := m.View()
 	if got, want := v.Digest(), recomputeDigest(v); got != want {
 		t.Errorf("digest %016x, but the rows have %016x", got, want)
 	}
-	checkUsage(t, v)
-	checkReferences(t, v)
-	checkReplication(t, v)
+	checkUsageMatchesRecount(t, v)
+	checkNoDanglingReferences(t, v)
+	checkReplicaInvariants(t, v)
 	checkGroupInvariants(t, v)
 	clone := cloneViaSnapshot(t, m)
 	if clone.View().Digest() != v.Digest() || clone.View().Index() != v.Index() {
@@ -61,9 +61,9 @@ func cloneViaSnapshot(t rapid.TB, m *Machine) *Machine {
 	return clone
 }
 
-// checkUsage recounts quota usage and provisioning. Commands update them incrementally, so a missed
-// update shows here.
-func checkUsage(t rapid.TB, v *View) {
+// checkUsageMatchesRecount recounts quota usage and provisioning. Commands update them
+// incrementally, so a missed update shows here.
+func checkUsageMatchesRecount(t rapid.TB, v *View) {
 	t.Helper()
 	usage, provisioned := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
 	for s := range v.shares.scan("") {
@@ -119,8 +119,8 @@ func checkUsage(t rapid.TB, v *View) {
 	}
 }
 
-// checkReferences verifies that no row refers to a row that does not exist.
-func checkReferences(t rapid.TB, v *View) {
+// checkNoDanglingReferences verifies that no row refers to a row that does not exist.
+func checkNoDanglingReferences(t rapid.TB, v *View) {
 	t.Helper()
 	for s := range v.shares.scan("") {
 		if v.Replica(s.Active) == nil {
@@ -139,13 +139,13 @@ func checkReferences(t rapid.TB, v *View) {
 		}
 	}
 	for s := range v.Snapshots("") {
-		if v.Share(s.Share) == nil || first(v.InstancesOf(s.ID)) == nil {
+		if v.Share(s.Share) == nil || firstRow(v.InstancesOf(s.ID)) == nil {
 			t.Errorf("snapshot %s has no share or no instance", s.ID)
 		}
 	}
 	for i := range v.instances.scan("") {
 		// The temporary snapshot of a copy in progress has an instance but no snapshot row.
-		copied := first(v.SharesFrom(i.Snapshot))
+		copied := firstRow(v.SharesFrom(i.Snapshot))
 		if v.Replica(i.Replica) == nil || v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present && (copied == nil || copied.Status == cairn.StatusAvailable) {
 			t.Errorf("instance %s/%s has no snapshot or no replica", i.Snapshot, i.Replica)
 		}
@@ -178,9 +178,9 @@ func checkReferences(t rapid.TB, v *View) {
 	}
 }
 
-// checkReplication verifies that the roles, sync states, epochs and desired states of replicas are
-// consistent.
-func checkReplication(t rapid.TB, v *View) {
+// checkReplicaInvariants verifies that the roles, sync states, epochs and desired states of
+// replicas are consistent.
+func checkReplicaInvariants(t rapid.TB, v *View) {
 	t.Helper()
 	for s := range v.shares.scan("") {
 		active, task := v.Replica(s.Active), v.Task(s.ID)
@@ -214,7 +214,7 @@ func checkReplication(t rapid.TB, v *View) {
 				t.Errorf("replica %s of a share that is being deleted: wants %+v", r.ID, r.Want)
 			}
 			if r.State == cairn.ReplicaInSync && s.Status != cairn.StatusDeleting {
-				checkInSync(t, v, r)
+				checkInSyncReplicaIsComplete(t, v, r)
 			}
 		}
 		if m := v.Move(s.ID); m.Running() && (v.Replica(m.From) == nil || v.Replica(m.To) == nil) {
@@ -229,7 +229,7 @@ func checkReplication(t rapid.TB, v *View) {
 	}
 }
 
-func checkInSync(t rapid.TB, v *View, r *cairn.Replica) {
+func checkInSyncReplicaIsComplete(t rapid.TB, v *View, r *cairn.Replica) {
 	t.Helper()
 	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || r.Want.Keep != (cairn.Divergence{}) || v.Node(r.Node).State != cairn.NodeUp {
 		t.Errorf("replica %s is in sync: %+v", r.ID, r)
@@ -263,8 +263,9 @@ func checkAcknowledgedSnapshots(t rapid.TB, v *View, s *cairn.Share) {
 	}
 }
 
-// checkGroupInvariants verifies that a group snapshot has all its member snapshots until it is
-// available, that they are of one point in time, and that none is available earlier.
+// checkGroupInvariants verifies three things about a group snapshot: it has all its member
+// snapshots until it is available, they are of one point in time, and no member snapshot is
+// available before the group snapshot is.
 func checkGroupInvariants(t rapid.TB, v *View) {
 	t.Helper()
 	for groupSnap := range v.groupSnapshots.scan("") {

@@ -24,14 +24,14 @@ type ConsumeJoinToken struct {
 // DeleteJoinToken revokes a join token.
 type DeleteJoinToken struct{ ID cairn.TokenID }
 
-func (*CreateJoinToken) opCode() Op          { return OpCreateJoinToken }
-func (c *CreateJoinToken) targetKey() string { return "token/" + c.Token.Name }
+func (*CreateJoinToken) opCode() Op                  { return OpCreateJoinToken }
+func (c *CreateJoinToken) idempotencyTarget() string { return "token/" + c.Token.Name }
 
-func (*ConsumeJoinToken) opCode() Op          { return OpConsumeJoinToken }
-func (c *ConsumeJoinToken) targetKey() string { return "token/" + string(c.ID) }
+func (*ConsumeJoinToken) opCode() Op                  { return OpConsumeJoinToken }
+func (c *ConsumeJoinToken) idempotencyTarget() string { return "token/" + string(c.ID) }
 
-func (*DeleteJoinToken) opCode() Op          { return OpDeleteJoinToken }
-func (c *DeleteJoinToken) targetKey() string { return "token/" + string(c.ID) }
+func (*DeleteJoinToken) opCode() Op                  { return OpDeleteJoinToken }
+func (c *DeleteJoinToken) idempotencyTarget() string { return "token/" + string(c.ID) }
 
 func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	row := c.Token
@@ -53,7 +53,7 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrExists, "token %s: exists", row.ID)
 	}
 	node := tx.Node(row.Node)
-	if err := checkTokenNode(tx, &row, node); err != nil {
+	if err := checkNodeMayJoin(tx, &row, node); err != nil {
 		return "", err
 	}
 	for _, other := range slices.Collect(tx.Tokens()) {
@@ -76,9 +76,9 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	return string(row.ID), nil
 }
 
-// checkTokenNode returns an error unless a machine may join as the token's node. node is that
+// checkNodeMayJoin returns an error unless a machine may join as the token's node. node is that
 // node's row, or nil if it is not a member.
-func checkTokenNode(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
+func checkNodeMayJoin(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
 	switch {
 	case token.Rejoin && (node == nil || node.Name != token.Name):
 		return wrapf(cairn.ErrNotFound, "token for node %s: is not a member, so there is nothing to rejoin", token.Name)
@@ -123,8 +123,8 @@ func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
 	putRow(tx, tx.tokens, &row)
 	if token.Rejoin {
 		node := *tx.Node(token.Node)
-		// The node's recorded command version may be old, and must not hold back the cluster's
-		// version until the node registers.
+		// Raise the rejoining node's recorded command version. An old value would lower the
+		// cluster's version until the node registers.
 		node.Lost, node.CommandVersion = false, max(node.CommandVersion, tx.minNodeVersion())
 		putRow(tx, tx.nodes, &node)
 	}

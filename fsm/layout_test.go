@@ -101,8 +101,8 @@ func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		value   rowV5
-		old     bool   // expect the same bytes as in the first version
-		bytes   string // expected bytes in hex, unless old is set
+		old     bool   // expect the same encoding as rowV1
+		bytes   string // expected encoding in hex; unused if the field "old" is true
 		version uint32
 	}{
 		{"no new field is used", rowV5{rowV4: rowV4{Name: "a", Flag: true, Parts: []partNew{{"x", 0}, {"y", 0}}}}, true, "", 0},

@@ -45,20 +45,20 @@ type ExpireLease struct {
 	Task cairn.TaskID
 }
 
-func (*StartExport) opCode() Op          { return OpStartExport }
-func (c *StartExport) targetKey() string { return "share/" + string(c.Share) }
+func (*StartExport) opCode() Op                  { return OpStartExport }
+func (c *StartExport) idempotencyTarget() string { return "share/" + string(c.Share) }
 
-func (*RenewLease) opCode() Op          { return OpRenewLease }
-func (c *RenewLease) targetKey() string { return "task/" + string(c.Task) }
+func (*RenewLease) opCode() Op                  { return OpRenewLease }
+func (c *RenewLease) idempotencyTarget() string { return "task/" + string(c.Task) }
 
-func (*ExpireLease) opCode() Op          { return OpExpireLease }
-func (c *ExpireLease) targetKey() string { return "task/" + string(c.Task) }
+func (*ExpireLease) opCode() Op                  { return OpExpireLease }
+func (c *ExpireLease) idempotencyTarget() string { return "task/" + string(c.Task) }
 
 func isImportOrExport(t *cairn.Task) bool {
 	return t.Kind == cairn.TaskImport || t.Kind == cairn.TaskExport
 }
 
-// LeasesOf returns the running imports and exports of a share.
+// ImportsAndExportsOf returns the running imports and exports of a share.
 func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
 	if !s.IsVolume() {
 		return nil
@@ -89,7 +89,7 @@ func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.A
 }
 
 func (c *StartExport) apply(tx *Tx) (string, error) {
-	share, err := tx.admitTask(c.Share, cairn.TaskExport)
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskExport)
 	if err != nil {
 		return "", err
 	}
@@ -97,8 +97,8 @@ func (c *StartExport) apply(tx *Tx) (string, error) {
 	return string(share.ID), c.Lease.startTask(tx, share, task, cairn.AccessRO)
 }
 
-// runningLeasedTask returns the running import or export with the given ID.
-func (tx *Tx) runningLeasedTask(id cairn.TaskID) (*cairn.Task, error) {
+// runningImportOrExport returns the running import or export with the given ID.
+func (tx *Tx) runningImportOrExport(id cairn.TaskID) (*cairn.Task, error) {
 	switch task := tx.TaskByID(id); {
 	case task == nil:
 		return nil, notFoundError(cairn.KindTask, id)
@@ -112,7 +112,7 @@ func (tx *Tx) runningLeasedTask(id cairn.TaskID) (*cairn.Task, error) {
 }
 
 func (c *RenewLease) apply(tx *Tx) (string, error) {
-	task, err := tx.runningLeasedTask(c.Task)
+	task, err := tx.runningImportOrExport(c.Task)
 	switch {
 	case err != nil:
 		return "", err
@@ -126,7 +126,7 @@ func (c *RenewLease) apply(tx *Tx) (string, error) {
 	}
 	row := *task
 	row.Deadline = tx.meta.At + c.Duration
-	switch fault := tx.leaseFault(task); {
+	switch fault := tx.importOrExportFault(task); {
 	case !fault.Healthy():
 		tx.abortTask(task, cairn.TaskFailed, fault)
 		return string(c.Task), nil
@@ -138,9 +138,9 @@ func (c *RenewLease) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// leaseFault returns the reason why the client of an import or export can no longer copy the whole
-// volume, or the zero fault.
-func (tx *Tx) leaseFault(task *cairn.Task) cairn.Fault {
+// importOrExportFault returns the reason why the client of an import or export can no longer copy
+// the whole volume, or the zero fault.
+func (tx *Tx) importOrExportFault(task *cairn.Task) cairn.Fault {
 	share, rule := tx.Share(task.Share), tx.Rule(cairn.RuleID(task.Subject))
 	fault := cairn.Fault{Code: cairn.FaultExport, At: tx.meta.At}
 	switch {
@@ -157,7 +157,7 @@ func (tx *Tx) leaseFault(task *cairn.Task) cairn.Fault {
 }
 
 func (c *ExpireLease) apply(tx *Tx) (string, error) {
-	task, err := tx.runningLeasedTask(c.Task)
+	task, err := tx.runningImportOrExport(c.Task)
 	if err != nil {
 		return "", err
 	}
@@ -172,9 +172,9 @@ func (c *ExpireLease) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// failLeases fails the imports and exports of a volume whose node is down, because that node cannot
-// expire their leases.
-func (tx *Tx) failLeases(id cairn.ShareID, fault cairn.Fault) {
+// failImportsAndExports fails the imports and exports of a volume whose node is down, because that
+// node cannot expire their leases.
+func (tx *Tx) failImportsAndExports(id cairn.ShareID, fault cairn.Fault) {
 	fault.At = tx.meta.At
 	for _, task := range tx.LeasesOf(tx.Share(id)) {
 		tx.abortTask(task, cairn.TaskFailed, fault)
@@ -196,9 +196,9 @@ func (tx *Tx) applyRuleNow(rule *cairn.AccessRule, state cairn.RuleState) {
 	tx.updateAllDesiredStates(row.Share, nil)
 }
 
-// cleanUpLease removes the attachment of an unsuccessful import or export, and the volume of an
-// unsuccessful import.
-func (tx *Tx) cleanUpLease(task *cairn.Task, fault cairn.Fault) {
+// cleanUpImportOrExport removes the attachment of an unsuccessful import or export, and the volume
+// of an unsuccessful import.
+func (tx *Tx) cleanUpImportOrExport(task *cairn.Task, fault cairn.Fault) {
 	share := tx.Share(task.Share)
 	if share == nil || !isImportOrExport(task) {
 		return
@@ -207,21 +207,22 @@ func (tx *Tx) cleanUpLease(task *cairn.Task, fault cairn.Fault) {
 		tx.emitEvent("task.failed", share.Project, share.Ref(), task.Kind, share.Name, fault.Message)
 	}
 	tx.revokeAttachment(task)
-	// This fails only if deletion has already started.
+	// Delete the volume of a failed import. startDeletion fails only if the deletion has already
+	// started.
 	if task.Kind == cairn.TaskImport && tx.startDeletion(share) == nil {
 		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
 	}
 }
 
-// advanceLeases moves imports and exports to their next step if the active replica's report
-// completes the current one.
-func (tx *Tx) advanceLeases(replica *cairn.Replica) {
+// advanceImportsAndExports moves imports and exports to their next step if the active replica's
+// report completes the current one.
+func (tx *Tx) advanceImportsAndExports(replica *cairn.Replica) {
 	share := tx.Share(replica.Share)
 	if share == nil || share.Active != replica.ID {
 		return
 	}
 	for _, task := range tx.LeasesOf(share) {
-		row, rule, fault := *task, tx.Rule(cairn.RuleID(task.Subject)), tx.leaseFault(task)
+		row, rule, fault := *task, tx.Rule(cairn.RuleID(task.Subject)), tx.importOrExportFault(task)
 		switch {
 		case replica.Have.Fault.Code.IsPermanent():
 			tx.abortTask(task, cairn.TaskFailed, replica.Have.Fault)

@@ -31,8 +31,9 @@ var leaseVerbs = map[string]func(*story, *args) Command{
 	},
 }
 
-// randomLeaseCommand starts an import or export, or usually takes the next step of a running one.
-func (h *history) randomLeaseCommand() Command {
+// randomImportOrExportCommand starts an import or export, or usually takes the next step of a
+// running one.
+func (h *history) randomImportOrExportCommand() Command {
 	v, id := h.a.View(), cairn.ShareID(h.pickOne("v1", "s2", "s2"))
 	share, lease := v.Share(id), newTestLease(cairn.TaskID(h.uniqueID("t")), 1+h.rng.Int64N(2)<<50)
 	if share == nil {
@@ -63,9 +64,9 @@ func (h *history) randomLeaseCommand() Command {
 	return advance
 }
 
-// checkLeases verifies that an attachment outlives its task only while it is being removed, and
-// that a volume is never available before its import has succeeded.
-func checkLeases(t rapid.TB, v *View) {
+// checkImportExportInvariants verifies that an attachment outlives its task only while it is being
+// removed, and that a volume is never available before its import has succeeded.
+func checkImportExportInvariants(t rapid.TB, v *View) {
 	for rule := range v.rules.scan("") {
 		if len(rule.Who) > len("import-") && rule.ID == cairn.RuleID("a-"+rule.Who[len("import-"):]) &&
 			!v.TaskByID(cairn.TaskID(rule.ID[len("a-"):])).Running() && !rule.State.Denied() {

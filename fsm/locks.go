@@ -20,9 +20,9 @@ type lock struct {
 // been compared.
 const recovery cairn.TaskKind = "recovery"
 
-// lockTable is the only definition of which tasks may run concurrently on a share. The first held
-// lock that does not allow the new kind of task rejects it. Old logs are replayed with this table,
-// so the rule for two kinds of an earlier command version must never change.
+// lockTable is the only definition of which tasks may run concurrently on a share. A new task is
+// rejected by the first held lock that does not allow its kind. Old logs are replayed with this
+// table, so whether two task kinds of an earlier command version conflict must never change.
 //
 // Locks are derived from the share's rows, not from task records. A share that an older version is
 // creating has no task record but is still locked.
@@ -51,14 +51,14 @@ var lockTable = func() []lock {
 		{cairn.TaskGroupSnapshot, (*View).checkNoPendingGroupSnapshot, slices.Concat(rules, remove, read)},
 		{cairn.TaskFailover, (*View).checkNoPendingTakeover, slices.Concat(rules, remove)},
 		{cairn.TaskMove, (*View).checkNotMoving, slices.Concat(rules, remove, read, inPlace)},
-		{cairn.TaskBackup, (*View).checkNoReadingTask, slices.Concat(rules, remove, read, inPlace, relocate)},
-		{cairn.TaskExport, (*View).checkNoReadingTask, slices.Concat(rules, remove, read, inPlace, relocate)},
+		{cairn.TaskBackup, (*View).checkNoRunningTaskOfKind, slices.Concat(rules, remove, read, inPlace, relocate)},
+		{cairn.TaskExport, (*View).checkNoRunningTaskOfKind, slices.Concat(rules, remove, read, inPlace, relocate)},
 	}
 }()
 
-// admitTask returns the share, or an error if its locks prevent a task of that kind from starting
-// now.
-func (v *View) admitTask(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, error) {
+// shareIfTaskCanStart returns the share, or an error if its locks prevent a task of that kind from
+// starting now.
+func (v *View) shareIfTaskCanStart(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, error) {
 	s := v.Share(id)
 	if s == nil {
 		return nil, notFoundError(cairn.KindShare, id)
@@ -76,7 +76,7 @@ func (v *View) admitTask(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, e
 
 // CheckLocks returns why a task of that kind cannot start on the share now, or nil.
 func (v *View) CheckLocks(id cairn.ShareID, kind cairn.TaskKind) error {
-	_, err := v.admitTask(id, kind)
+	_, err := v.shareIfTaskCanStart(id, kind)
 	return err
 }
 
@@ -97,8 +97,8 @@ func (v *View) checkNoExclusiveTask(s *cairn.Share, holder cairn.TaskKind) error
 	return nil
 }
 
-func (v *View) checkNoReadingTask(s *cairn.Share, holder cairn.TaskKind) error {
-	if task := first(v.running.scanIndex(runningByOwner, ownerKey(s.ID)+ownerKey(holder))); task != nil {
+func (v *View) checkNoRunningTaskOfKind(s *cairn.Share, holder cairn.TaskKind) error {
+	if task := firstRow(v.running.scanIndex(runningByOwner, ownerKey(s.ID)+ownerKey(holder))); task != nil {
 		return v.busyError(s, task)
 	}
 	return nil

@@ -74,16 +74,16 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 		mustApply(t, m, c)
 	}
 	draft := m.Draft()
-	if task := (&cairn.Task{ID: "t", Kind: kind}); isActorDriven(task) {
+	if task := (&cairn.Task{ID: "t", Kind: kind}); isRunByNodeReconciler(task) {
 		newTx(draft.View, Meta{}, &draft.scratch).startTask(draft.Share(share), task)
 	}
 	return draft, share
 }
 
-// TestLockTable compares every pair of a running and a requested kind of task with the
-// documentation. It also checks that each command fails with the lock's error wherever the table
-// rejects its kind.
-func TestLockTable(t *testing.T) {
+// TestTaskLocksMatchDocumentation compares every pair of a running and a requested kind of task
+// with the documentation. It also checks that each command fails with the lock's error wherever the
+// table rejects its kind.
+func TestTaskLocksMatchDocumentation(t *testing.T) {
 	documented := readDocumentedLocks(t)
 	if len(documented) != len(lockTable) {
 		t.Fatalf("docs/tasks.md has %d rows, the table %d", len(documented), len(lockTable))
@@ -116,7 +116,8 @@ func TestLockTable(t *testing.T) {
 					continue
 				}
 				err := draft.Try(Meta{}, commands[kind]).Err
-				// Access rule commands have their own message for a deleted share.
+				// For a deleted share accept any error, because access rule commands have their own
+				// message for it.
 				if err == nil || err.Error() != locked.Error() && !draft.Share(id).Deleted() {
 					t.Errorf("%s: %v, want %v", kind, err, locked)
 				}

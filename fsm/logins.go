@@ -22,8 +22,8 @@ type ResetPassword struct {
 	Secret cairn.Secret
 }
 
-func (*ResetPassword) opCode() Op          { return OpResetPassword }
-func (c *ResetPassword) targetKey() string { return "access/" + string(c.Rule) }
+func (*ResetPassword) opCode() Op                  { return OpResetPassword }
+func (c *ResetPassword) idempotencyTarget() string { return "access/" + string(c.Rule) }
 
 func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	rule := tx.Rule(c.Rule)
@@ -52,7 +52,7 @@ func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	for _, old := range rules {
 		row := *old
 		row.Initiator, row.UID, row.Secret = next.Initiator, next.UID, c.Secret
-		to := tx.reapplyRule(&row)
+		to := tx.applyChangedCredentials(&row)
 		tx.emitAccessEvent("access.password", to, row.Who, to.ref())
 	}
 	return string(c.Rule), nil
@@ -62,17 +62,18 @@ func isValidSecret(s cairn.Secret) bool { return len(s.Salt) > 0 && len(s.Hash) 
 
 func hasLogin(r *cairn.AccessRule) bool { return r.Kind == cairn.AccessUser && r.Initiator != "" }
 
-// loginOwner returns the rule's login without the numeric suffix that makes it unique, which is the
-// user's cairn.Login.
-func loginOwner(r *cairn.AccessRule) string {
+// loginWithoutSuffix returns the rule's login without the numeric suffix that makes it unique,
+// which is the user's cairn.Login.
+func loginWithoutSuffix(r *cairn.AccessRule) string {
 	if strings.Count(r.Initiator, "+") < 2 {
 		return r.Initiator
 	}
 	return r.Initiator[:strings.LastIndexByte(r.Initiator, '+')]
 }
 
-// loginIndex wraps an index key function so that the index contains only rules with a login.
-func loginIndex(key func(*cairn.AccessRule) string) func(*cairn.AccessRule) string {
+// indexOnlyRulesWithLogin wraps an index key function so that the index contains only rules with a
+// login.
+func indexOnlyRulesWithLogin(key func(*cairn.AccessRule) string) func(*cairn.AccessRule) string {
 	return func(r *cairn.AccessRule) string {
 		if !hasLogin(r) {
 			return ""
@@ -81,26 +82,26 @@ func loginIndex(key func(*cairn.AccessRule) string) func(*cairn.AccessRule) stri
 	}
 }
 
-func foldedLogin(r *cairn.AccessRule) string { return strings.ToLower(r.Initiator) }
+func lowercaseLogin(r *cairn.AccessRule) string { return strings.ToLower(r.Initiator) }
 
-func uidKey(r *cairn.AccessRule) string { return numberKey(uint64(r.LoginUID())) }
+func loginUIDIndexKey(r *cairn.AccessRule) string { return sortableNumberKey(uint64(r.LoginUID())) }
 
-// hasForeignLogin reports whether a rule has the login of a project that no longer owns its share.
-// Transfers before tenancyVersion leave such rules.
-func (v *View) hasForeignLogin(r *cairn.AccessRule) bool {
-	return hasLogin(r) && v.hasVersion(tenancyVersion) && loginOwner(r) != cairn.Login(v.Share(r.Share).Project, r.Who)
+// hasLoginOfOtherProject reports whether a rule has the login of a project that no longer owns its
+// share. Transfers before tenancyVersion leave such rules.
+func (v *View) hasLoginOfOtherProject(r *cairn.AccessRule) bool {
+	return hasLogin(r) && v.hasVersion(tenancyVersion) && loginWithoutSuffix(r) != cairn.Login(v.Share(r.Share).Project, r.Who)
 }
 
 // RulesOfLogin yields the rules that grant access to the login of a project's user. They all have
 // the same password.
 func (v *View) RulesOfLogin(project cairn.ProjectID, user string) iter.Seq[*cairn.AccessRule] {
-	return v.rulesOfLoginOwner(cairn.Login(project, user))
+	return v.rulesOfUnsuffixedLogin(cairn.Login(project, user))
 }
 
-func (v *View) rulesOfLoginOwner(owner string) iter.Seq[*cairn.AccessRule] {
+func (v *View) rulesOfUnsuffixedLogin(owner string) iter.Seq[*cairn.AccessRule] {
 	return func(yield func(*cairn.AccessRule) bool) {
 		for r := range v.rules.scanIndex(rulesByLogin, owner+"\x00") {
-			if !r.State.Denied() && !v.hasForeignLogin(r) && !yield(r) {
+			if !r.State.Denied() && !v.hasLoginOfOtherProject(r) && !yield(r) {
 				return
 			}
 		}
@@ -108,7 +109,7 @@ func (v *View) rulesOfLoginOwner(owner string) iter.Seq[*cairn.AccessRule] {
 }
 
 // applyUserLogin sets the user's login in a rule that is being granted. If the user already has a
-// password, it replaces the rule's own.
+// password, the rule gets that password instead of its own.
 func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	if !hasLogin(row) {
 		return
@@ -116,13 +117,13 @@ func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	if tx.hasVersion(tenancyVersion) {
 		tx.assignLogin(project, row)
 	}
-	for other := range tx.rulesOfLoginOwner(loginOwner(row)) {
+	for other := range tx.rulesOfUnsuffixedLogin(loginWithoutSuffix(row)) {
 		if other.ID != row.ID {
 			row.Secret = other.Secret
 			return
 		}
 	}
-	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasForeignLogin(own) {
+	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasLoginOfOtherProject(own) {
 		tx.denyTransferredRules(project, row.Who) // Revoke the old rules, because the login gets a new password.
 	}
 }
@@ -130,7 +131,7 @@ func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 // assignLogin sets the name and user ID with which the rule's user logs in to the project's shares.
 func (tx *Tx) assignLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	row.Initiator, row.UID = cairn.Login(project, row.Who), 0
-	if known := first(tx.rules.scanIndex(rulesByLogin, row.Initiator+"\x00")); known != nil {
+	if known := firstRow(tx.rules.scanIndex(rulesByLogin, row.Initiator+"\x00")); known != nil {
 		row.Initiator, row.UID = known.Initiator, known.UID
 		return
 	}
@@ -140,19 +141,19 @@ func (tx *Tx) assignLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 // makeLoginUnique changes the name or user ID of the rule's login if it collides with another
 // user's. A renamed login keeps its user ID, because file ACLs contain that ID.
 func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
-	owner, uid := loginOwner(row), row.LoginUID()
+	owner, uid := loginWithoutSuffix(row), row.LoginUID()
 	isTaken := func(index int, key string) bool {
 		for other := range tx.rules.scanIndex(index, key+"\x00") {
-			if loginOwner(other) != owner {
+			if loginWithoutSuffix(other) != owner {
 				return true
 			}
 		}
 		return false
 	}
-	for n := 2; isTaken(rulesByFoldedLogin, foldedLogin(row)); n++ {
+	for n := 2; isTaken(rulesByFoldedLogin, lowercaseLogin(row)); n++ {
 		row.Initiator, row.UID = owner+"+"+strconv.Itoa(n), uid
 	}
-	for n := 2; isTaken(rulesByUID, uidKey(row)); n++ {
+	for n := 2; isTaken(rulesByUID, loginUIDIndexKey(row)); n++ {
 		row.UID = cairn.LoginUID(owner + "+" + strconv.Itoa(n))
 	}
 }
@@ -162,7 +163,7 @@ func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 // accept both passwords.
 func (tx *Tx) denyTransferredRules(project cairn.ProjectID, user string) {
 	for _, rule := range slices.Collect(tx.rules.scanIndex(rulesByLogin, cairn.Login(project, user)+"\x00")) {
-		if !rule.State.Denied() && tx.hasForeignLogin(rule) {
+		if !rule.State.Denied() && tx.hasLoginOfOtherProject(rule) {
 			tx.denyRule(tx.ruleTargetOf(rule), rule)
 			tx.updateAllDesiredStates(rule.Share, nil)
 		}
@@ -173,9 +174,9 @@ func (tx *Tx) ruleTargetOf(rule *cairn.AccessRule) ruleTarget {
 	return ruleTarget{tx.Share(rule.Share), tx.Snapshot(rule.Snapshot)}
 }
 
-// reapplyRule writes a rule whose credentials have changed, and asks the share's nodes to enforce
-// the new credentials.
-func (tx *Tx) reapplyRule(row *cairn.AccessRule) ruleTarget {
+// applyChangedCredentials writes a rule whose credentials have changed, and asks the share's nodes
+// to enforce the new credentials.
+func (tx *Tx) applyChangedCredentials(row *cairn.AccessRule) ruleTarget {
 	to := tx.ruleTargetOf(row)
 	if row.State == cairn.RuleActive {
 		tx.queueRuleChange(to, row, cairn.RuleQueuedToUpdate)
@@ -186,13 +187,13 @@ func (tx *Tx) reapplyRule(row *cairn.AccessRule) ruleTarget {
 	return to
 }
 
-// deduplicateLogins makes the logins unique that were assigned before tenancyVersion. Among
-// colliding logins, the one with the oldest rule is unchanged. No password changes.
+// deduplicateLogins resolves collisions between logins that were assigned before tenancyVersion.
+// Among colliding logins, the one with the oldest rule is unchanged. All passwords stay the same.
 func (tx *Tx) deduplicateLogins() {
 	var oldest []*cairn.AccessRule // oldest rule of each login
 	for r := range tx.rules.scanIndex(rulesByLogin, "") {
 		switch last := len(oldest) - 1; {
-		case last < 0 || loginOwner(oldest[last]) != loginOwner(r):
+		case last < 0 || loginWithoutSuffix(oldest[last]) != loginWithoutSuffix(r):
 			oldest = append(oldest, r)
 		case r.CreatedAt < oldest[last].CreatedAt:
 			oldest[last] = r
@@ -204,10 +205,10 @@ func (tx *Tx) deduplicateLogins() {
 		if tx.makeLoginUnique(&next); next.Initiator == login.Initiator && next.UID == login.UID {
 			continue
 		}
-		for _, old := range slices.Collect(tx.rules.scanIndex(rulesByLogin, loginOwner(login)+"\x00")) {
+		for _, old := range slices.Collect(tx.rules.scanIndex(rulesByLogin, loginWithoutSuffix(login)+"\x00")) {
 			row := *old
 			row.Initiator, row.UID = next.Initiator, next.UID
-			to := tx.reapplyRule(&row)
+			to := tx.applyChangedCredentials(&row)
 			tx.emitAccessEvent("access.login", to, row.Who, to.ref(), row.Initiator)
 		}
 	}

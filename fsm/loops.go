@@ -16,8 +16,8 @@ type ReportLoops struct {
 	Recovered []cairn.LoopID
 }
 
-func (*ReportLoops) opCode() Op          { return OpReportLoops }
-func (c *ReportLoops) targetKey() string { return "node/" + string(c.Node) }
+func (*ReportLoops) opCode() Op                  { return OpReportLoops }
+func (c *ReportLoops) idempotencyTarget() string { return "node/" + string(c.Node) }
 
 func (c *ReportLoops) apply(tx *Tx) (string, error) {
 	node := tx.Node(c.Node)
@@ -25,11 +25,11 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindNode, c.Node)
 	}
 	for _, id := range c.Recovered {
-		old := tx.failures.get(failureKey(c.Node, id))
+		old := tx.failures.get(loopFailureKey(c.Node, id))
 		if old == nil {
 			continue
 		}
-		removeRow(tx, tx.failures, failureKey(c.Node, id))
+		removeRow(tx, tx.failures, loopFailureKey(c.Node, id))
 		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
 			continue // The loop stopped because its schedule was removed, so emit no recovery event.
 		}
@@ -46,7 +46,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			continue
 		}
 		row.Message = truncateMessage(row.Message)
-		if old := tx.failures.get(failureKey(c.Node, row.ID)); old != nil {
+		if old := tx.failures.get(loopFailureKey(c.Node, row.ID)); old != nil {
 			row.Since, row.LastSuccess = old.Since, old.LastSuccess
 		} else {
 			tx.emitEvent("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
@@ -59,11 +59,11 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 // dropLoopFailures removes the recorded loop failures of a node that will never report again.
 func (tx *Tx) dropLoopFailures(node cairn.NodeID) {
 	for _, f := range slices.Collect(tx.LoopFailuresOn(node)) {
-		removeRow(tx, tx.failures, failureKey(f.Node, f.ID))
+		removeRow(tx, tx.failures, loopFailureKey(f.Node, f.ID))
 	}
 }
 
-func failureKey(node cairn.NodeID, id cairn.LoopID) string {
+func loopFailureKey(node cairn.NodeID, id cairn.LoopID) string {
 	return string(node) + "/" + string(id.Loop) + "/" + id.Instance
 }
 
@@ -74,10 +74,10 @@ func (v *View) LoopFailuresOn(node cairn.NodeID) iter.Seq[*cairn.LoopFailure] {
 
 // LoopFailure returns the recorded failure of a node's loop.
 func (v *View) LoopFailure(node cairn.NodeID, id cairn.LoopID) *cairn.LoopFailure {
-	return v.failures.get(failureKey(node, id))
+	return v.failures.get(loopFailureKey(node, id))
 }
 
-// LoopOwner returns the share, group, pool or node with the given ID, and its project.
+// ResourceByID returns the share, group, pool or node with the given ID, and its project.
 func (v *View) LoopOwner(id string) (ref cairn.Ref, project cairn.ProjectID, ok bool) {
 	if s := v.Share(cairn.ShareID(id)); s != nil {
 		return s.Ref(), s.Project, true

@@ -80,7 +80,7 @@ func (m *Machine) apply(index uint64, commands []entryCommand) ([]Result, []Chan
 		if check, ok := c.Command.(*Checkpoint); ok && results[i].Err == nil {
 			checked = true
 			if m.checkpoints.detectDivergence(check) {
-				changes = append(changes, Change{Table: TableDivergence, Key: numberKey(check.PrevIndex)})
+				changes = append(changes, Change{Table: TableDivergence, Key: sortableNumberKey(check.PrevIndex)})
 			}
 		}
 	}

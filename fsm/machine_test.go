@@ -32,7 +32,7 @@ func TestApplyPanicsOnInvalidEntry(t *testing.T) {
 	}
 }
 
-func TestSubscribe(t *testing.T) {
+func TestSubscribersAreNotifiedOfChanges(t *testing.T) {
 	m := New()
 	var notified []string
 	listen := func(who string) func([]Change) {
@@ -49,7 +49,7 @@ func TestSubscribe(t *testing.T) {
 	if err := m.Restore(bytes.NewReader(snapshotBytes(t, newSmallMachine(t)))); err != nil {
 		t.Fatal(err)
 	}
-	first, second := numberKey(1), numberKey(2)
+	first, second := sortableNumberKey(1), sortableNumberKey(2)
 	want := []string{
 		"a:1:[{users u } {events " + first + " }]",
 		"b:1:[{users u } {events " + first + " }]",
@@ -112,7 +112,7 @@ func TestReadersNeverRace(t *testing.T) {
 	}
 	close(done)
 	readers.Wait()
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 }
 
 func TestOldestEventsAreEvicted(t *testing.T) {
@@ -134,7 +134,7 @@ func TestOldestEventsAreEvicted(t *testing.T) {
 	if next != v.LastEvent()+1 {
 		t.Errorf("the last event read was %d", next-1)
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 }
 
 func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
@@ -155,7 +155,7 @@ func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
 			t.Errorf("request %d: replayed %v, want %v", i, r.Replayed, replayed)
 		}
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 }
 
 func TestRowHashSeparatesTableKeyAndValue(t *testing.T) {
@@ -171,7 +171,7 @@ func TestRowHashSeparatesTableKeyAndValue(t *testing.T) {
 	}
 }
 
-func TestProjectsListsQuotasAndUsage(t *testing.T) {
+func TestProjectsWithQuotaOrUsageAreListed(t *testing.T) {
 	m := newSmallMachine(t)
 	for _, p := range []cairn.ProjectID{"zoo", "api", "web"} {
 		mustApply(t, m, &SetQuota{cairn.Quota{Project: p, Limits: cairn.Limits{Shares: 9, Bytes: -1}}})
@@ -194,7 +194,7 @@ func TestProjectsListsQuotasAndUsage(t *testing.T) {
 	}
 }
 
-func TestCommandVersion(t *testing.T) {
+func TestCommandVersionNeverExceedsCurrent(t *testing.T) {
 	m := New()
 	if v := m.View().CommandVersion(); v != CurrentVersion {
 		t.Errorf("CommandVersion() without nodes = %d, want CurrentVersion", v)

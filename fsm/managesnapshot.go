@@ -19,12 +19,12 @@ type ManageSnapshot struct {
 type UnmanageSnapshot struct{ ID cairn.SnapshotID }
 
 func (*ManageSnapshot) opCode() Op { return OpManageSnapshot }
-func (c *ManageSnapshot) targetKey() string {
+func (c *ManageSnapshot) idempotencyTarget() string {
 	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name + " from " + c.Object
 }
 
-func (*UnmanageSnapshot) opCode() Op          { return OpUnmanageSnapshot }
-func (c *UnmanageSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
+func (*UnmanageSnapshot) opCode() Op                  { return OpUnmanageSnapshot }
+func (c *UnmanageSnapshot) idempotencyTarget() string { return "snapshot/" + string(c.ID) }
 
 func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
@@ -34,7 +34,7 @@ func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	if err := cairn.CheckObjectName("object", c.Object); err != nil {
 		return "", err
 	}
-	share, err := tx.admitSnapshot(&row)
+	share, err := tx.checkCanCreateSnapshot(&row)
 	if err != nil {
 		return "", err
 	}
@@ -66,7 +66,7 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 	case old.Diverged:
 		return "", wrapf(cairn.ErrNotSupported, "%s: has data that no other replica has, so it must stay managed", old.Ref())
 	}
-	share, err := tx.admitTask(old.Share, cairn.TaskSnapshot)
+	share, err := tx.shareIfTaskCanStart(old.Share, cairn.TaskSnapshot)
 	if err != nil {
 		return "", err
 	}
@@ -104,11 +104,11 @@ func (tx *Tx) checkCanAdoptSnapshots(share *cairn.Share) error {
 
 // isBeingUnmanaged reports whether UnmanageSnapshot is releasing the snapshot.
 func (tx *Tx) isBeingUnmanaged(s *cairn.Snapshot) bool {
-	i := first(tx.InstancesOf(s.ID))
+	i := firstRow(tx.InstancesOf(s.ID))
 	return i != nil && i.Want == cairn.Released
 }
 
-// ObjectOf returns the name that a snapshot gets on its pool when it is unmanaged.
+// NameAfterUnmanage returns the name that a snapshot gets on its pool when it is unmanaged.
 func (v *View) ObjectOf(s *cairn.Snapshot) string {
 	if origin := v.SnapshotOrigin(s.ID); origin != "" {
 		return origin

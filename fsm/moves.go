@@ -21,7 +21,7 @@ type MoveShare struct {
 	Lost  bool
 }
 
-// CutOver resumes a move that was started with Held.
+// CutOver resumes a move that is paused before its cutover because MoveShare.Held was set.
 type CutOver struct {
 	Share cairn.ShareID
 	Move  cairn.TaskID
@@ -36,21 +36,21 @@ type AdvanceMove struct {
 	Promotion cairn.TaskID
 }
 
-func (*MoveShare) opCode() Op          { return OpMoveShare }
-func (c *MoveShare) targetKey() string { return "share/" + string(c.Share) + "/move" }
+func (*MoveShare) opCode() Op                  { return OpMoveShare }
+func (c *MoveShare) idempotencyTarget() string { return "share/" + string(c.Share) + "/move" }
 
-func (*CutOver) opCode() Op          { return OpCutOver }
-func (c *CutOver) targetKey() string { return "share/" + string(c.Share) + "/move" }
+func (*CutOver) opCode() Op                  { return OpCutOver }
+func (c *CutOver) idempotencyTarget() string { return "share/" + string(c.Share) + "/move" }
 
-func (*AdvanceMove) opCode() Op          { return OpAdvanceMove }
-func (c *AdvanceMove) targetKey() string { return "share/" + string(c.Share) + "/move" }
+func (*AdvanceMove) opCode() Op                  { return OpAdvanceMove }
+func (c *AdvanceMove) idempotencyTarget() string { return "share/" + string(c.Share) + "/move" }
 
-// The rows determine each step of a move, so the node of the active replica can resume it after any
-// crash. The number of complete replicas never drops: the old replica is removed only once the new
-// one is in sync, or active and served.
+// Each step of a move follows from the replicated state, so the node of the active replica can
+// resume the move after any crash. The number of complete replicas never drops: the old replica is
+// removed only once the new one is in sync, or is active and exported.
 //
 //	new replica is out of sync          its node pulls the data, like any standby
-//	in sync, and the move is held       an operator cuts over or cancels
+//	in sync, and the move is paused     an operator cuts over or cancels
 //	in sync, old replica is active      a planned promotion, which may be cancelled and retried
 //	in sync, old replica is a standby   the old replica is removed
 //	old replica's row is removed        the move has succeeded
@@ -100,7 +100,7 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present {
 		return wrapf(cairn.ErrStale, "%s: is %s", share.Ref(), step)
 	}
-	if _, err := v.admitTask(m.Share, cairn.TaskPromote); err != nil {
+	if _, err := v.shareIfTaskCanStart(m.Share, cairn.TaskPromote); err != nil {
 		return err
 	}
 	clone := v.cloneInProgressFrom(from)
@@ -110,19 +110,19 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	case step == MovePromotes && clone != nil && clone.CopyOf != "":
 		return v.copyInProgressError(share, clone)
 	case step == MovePromotes:
-		return v.checkPromotion(share, v.Replica(m.To))
+		return v.checkPromotionCanSucceed(share, v.Replica(m.To))
 	case clone != nil:
 		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
 	}
-	if v.isSourceAbandoned(m, from) {
+	if v.isMoveSourceLostAndDown(m, from) {
 		return nil
 	}
 	return v.checkNoUniqueData(share, from)
 }
 
-// isSourceAbandoned reports whether the move replaces a lost replica whose node is still down. Such
-// a move does not wait for that replica's removal, because the node may never return.
-func (v *View) isSourceAbandoned(m *cairn.Move, from *cairn.Replica) bool {
+// isMoveSourceLostAndDown reports whether the move replaces a lost replica whose node is still
+// down. Such a move does not wait for that replica's removal, because the node may never return.
+func (v *View) isMoveSourceLostAndDown(m *cairn.Move, from *cairn.Replica) bool {
 	return m.Lost && v.Node(from.Node).State == cairn.NodeDown
 }
 
@@ -147,7 +147,7 @@ func (c *MoveShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.Share, cairn.TaskMove)
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskMove)
 	if err != nil {
 		return "", err
 	}
@@ -264,7 +264,7 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	switch from := tx.Replica(move.From); {
 	case tx.StepOf(move) == MovePromotes:
 		_, err = (&PromoteShare{Share: c.Share, Replica: move.To, Task: c.Promotion}).apply(tx)
-	case tx.isSourceAbandoned(move, from):
+	case tx.isMoveSourceLostAndDown(move, from):
 		err = tx.finishRebuild(share, move, from)
 	default:
 		err = tx.removeStandby(share, from)
@@ -312,7 +312,7 @@ func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fau
 	row := *tx.Move(share.ID)
 	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
 	putRow(tx, tx.moves, &row)
-	tx.recordEndedTask(moveToTask(&row))
+	tx.recordEndedTask(convertMoveToTask(&row))
 	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil {
 		tx.adjustUsage(share, cairn.Limits{Bytes: reservedBytes(share, to)}, +1)
 	}
@@ -337,8 +337,8 @@ func (tx *Tx) endMoveAfterRemoval(share *cairn.Share, removed *cairn.Replica) {
 	}
 }
 
-// isMoveEndpoint reports whether the replica is the source or target of a running move.
-func (tx *Tx) isMoveEndpoint(r *cairn.Replica) bool {
+// isMoveSourceOrTarget reports whether the replica is the source or target of a running move.
+func (tx *Tx) isMoveSourceOrTarget(r *cairn.Replica) bool {
 	move := tx.Move(r.Share)
 	return move.Running() && (r.ID == move.From || r.ID == move.To)
 }

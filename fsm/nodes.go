@@ -40,17 +40,17 @@ type RemoveNode struct {
 	Force bool
 }
 
-func (*RegisterNode) opCode() Op          { return OpRegisterNode }
-func (c *RegisterNode) targetKey() string { return "node/" + string(c.Node.ID) }
+func (*RegisterNode) opCode() Op                  { return OpRegisterNode }
+func (c *RegisterNode) idempotencyTarget() string { return "node/" + string(c.Node.ID) }
 
-func (*SetNodeState) opCode() Op          { return OpSetNodeState }
-func (c *SetNodeState) targetKey() string { return "node/" + string(c.Node) }
+func (*SetNodeState) opCode() Op                  { return OpSetNodeState }
+func (c *SetNodeState) idempotencyTarget() string { return "node/" + string(c.Node) }
 
-func (*DrainNode) opCode() Op          { return OpDrainNode }
-func (c *DrainNode) targetKey() string { return "node/" + string(c.Node) }
+func (*DrainNode) opCode() Op                  { return OpDrainNode }
+func (c *DrainNode) idempotencyTarget() string { return "node/" + string(c.Node) }
 
-func (*RemoveNode) opCode() Op          { return OpRemoveNode }
-func (c *RemoveNode) targetKey() string { return "node/" + string(c.Node) }
+func (*RemoveNode) opCode() Op                  { return OpRemoveNode }
+func (c *RemoveNode) idempotencyTarget() string { return "node/" + string(c.Node) }
 
 func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	row := c.Node
@@ -135,7 +135,7 @@ func (c *SetNodeState) apply(tx *Tx) (string, error) {
 	if c.State == cairn.NodeUp {
 		row.DownAt = 0
 	} else if old.State == cairn.NodeUp {
-		row.DownAt = tx.conditionStart()
+		row.DownAt = tx.healthConditionStartTime()
 	}
 	if c.Lost {
 		tx.markNodeLost(&row)
@@ -168,7 +168,7 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 			down := cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"}
 			tx.failPendingGroupSnapshot(tx.Share(r.Share), down)
 			tx.abortRevert(r.Share, cairn.TaskFailed, down)
-			tx.failLeases(r.Share, down)
+			tx.failImportsAndExports(r.Share, down)
 			if tx.isPromotionTarget(r) {
 				tx.rollBackPromotion(tx.Task(r.Share), down)
 			}
@@ -222,7 +222,7 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 	if tx.nodes.len() == 1 {
 		return "", wrapf(cairn.ErrPrecondition, "node %s: is the last node of the cluster", node.Name)
 	}
-	unused := tx.purgeRecycledOn(tx.ReplicasOn(c.Node))
+	unused := tx.purgeRecycledOnLostReplicas(tx.ReplicasOn(c.Node))
 	replicas := slices.Collect(tx.ReplicasOn(c.Node))
 	if !unused && !c.Force {
 		return "", cairn.CauseNodeNotEmpty.Wrap(wrapf(cairn.ErrInUse, "node %s: has %s; empty it first",
@@ -266,10 +266,11 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 	if r.Role == cairn.RoleActive {
 		tx.abortRevert(r.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " was removed"})
 	}
-	if other := tx.findSuccessor(r); other != nil {
-		// The share is being deleted or recovered, but it always needs an active replica.
+	if other := tx.findReplacementReplica(r); other != nil {
+		// An active replica is dropped only while its share is being deleted or recovered. Even
+		// then the share needs an active replica, so switch to the other one.
 		if share := tx.Share(r.Share); share.Active == r.ID {
-			tx.switchActive(share, other, cairn.Divergence{})
+			tx.switchActiveReplica(share, other, cairn.Divergence{})
 		} else if tx.isPromotionTarget(r) {
 			tx.cancelPromotion(tx.Task(share.ID), cairn.TaskFailed, cairn.Fault{
 				Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + node.Name + ", which it was to go to, was removed",
@@ -305,8 +306,9 @@ func (tx *Tx) survivingReplica(r *cairn.Replica) *cairn.Replica {
 	return nil
 }
 
-// findSuccessor returns a replica with which the share can continue when r is lost, or nil.
-func (tx *Tx) findSuccessor(r *cairn.Replica) *cairn.Replica {
+// findReplacementReplica returns a replica with which the share can continue when r is lost, or
+// nil.
+func (tx *Tx) findReplacementReplica(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
 		if tx.survivesLossOf(other, r) && (tx.Share(r.Share).Active != r.ID || tx.canBecomeActive(other)) {
 			return other
@@ -315,8 +317,8 @@ func (tx *Tx) findSuccessor(r *cairn.Replica) *cairn.Replica {
 	return nil
 }
 
-// survivesLossOf reports whether other remains when r is lost. A replica on a lost node counts only
-// after RestoreState, when all nodes are expected to rejoin.
+// survivesLossOf reports whether the replica "other" remains when replica r is lost. A replica on a
+// lost node remains only after RestoreState, when all nodes are expected to rejoin.
 func (tx *Tx) survivesLossOf(other, r *cairn.Replica) bool {
 	return other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
 }

@@ -17,10 +17,10 @@ import (
 //	deleting                    deleted            the node finds the object and continues
 //	removed (manage cancelled)  left in place      the object is still an orphan
 
-// Found describes an orphan that is adopted as a share.
+// Found describes an orphan (a Cairn storage object without metadata) that is adopted as a share.
 type Found struct {
-	// Epoch is the highest epoch that the object has seen. The new replica gets a higher one, or
-	// its node would reject the object.
+	// Epoch is the highest epoch recorded on the orphaned storage object. The new replica gets a
+	// higher one, or its node would reject the object.
 	Epoch uint64
 	// Snapshots lists the orphan's snapshots, oldest first, which become snapshots of the share. A
 	// snapshot that another share already has is skipped, because that share has a copy of it.
@@ -40,21 +40,21 @@ type FoundSnapshot struct {
 type DeleteOrphan struct {
 	Share   cairn.Share
 	Replica Placement
-	Epoch   uint64 // highest epoch that the object has seen
+	Epoch   uint64 // highest epoch recorded on the orphaned storage object
 }
 
-func (*DeleteOrphan) opCode() Op          { return OpDeleteOrphan }
-func (c *DeleteOrphan) targetKey() string { return "replica/" + string(c.Replica.ID) }
+func (*DeleteOrphan) opCode() Op                  { return OpDeleteOrphan }
+func (c *DeleteOrphan) idempotencyTarget() string { return "replica/" + string(c.Replica.ID) }
 
 // adoptsOrphan reports whether the command creates the share from an orphan.
 func (c *CreateShare) adoptsOrphan() bool { return c.Found.Epoch > 0 }
 
-// wasOrphan reports whether the replica was adopted from an orphan. Only an orphan's object name
-// equals the ID of its new replica.
-func wasOrphan(r *cairn.Replica) bool { return r.Want.Adopt == string(r.ID) }
+// wasAdoptedFromOrphan reports whether the replica was adopted from an orphan. Only an orphan's
+// object name equals the ID of its new replica.
+func wasAdoptedFromOrphan(r *cairn.Replica) bool { return r.Want.Adopt == string(r.ID) }
 
-// checkOrphan validates the fields that describe an adopted orphan.
-func (c *CreateShare) checkOrphan() error {
+// checkOrphanAdoption validates the fields that describe an adopted orphan.
+func (c *CreateShare) checkOrphanAdoption() error {
 	switch {
 	case !c.adoptsOrphan() && len(c.Found.Snapshots) > 0:
 		return wrapf(cairn.ErrInvalid, "share %s: snapshots were found, but no object", c.Share.Name)
@@ -129,7 +129,7 @@ func (c *DeleteOrphan) apply(tx *Tx) (string, error) {
 	// The orphan already occupies its space, so neither a quota nor a full pool may block its
 	// deletion.
 	tx.adjustUsage(&row, cairn.Limits{Shares: 1, Bytes: row.Size}, +1)
-	tx.addProvisioned(pool.ID, row.Size, 0)
+	tx.addProvisionedBytes(pool.ID, row.Size, 0)
 	tx.emitEvent("share.deleting/orphan", row.Project, row.Ref(), string(c.Replica.ID), row.Size, tx.poolLabel(pool))
 	return string(row.ID), nil
 }

@@ -16,8 +16,8 @@ type PlaceElsewhere struct {
 	To    Placement
 }
 
-func (*PlaceElsewhere) opCode() Op          { return OpPlaceElsewhere }
-func (c *PlaceElsewhere) targetKey() string { return "share/" + string(c.Share) + "/move" }
+func (*PlaceElsewhere) opCode() Op                  { return OpPlaceElsewhere }
+func (c *PlaceElsewhere) idempotencyTarget() string { return "share/" + string(c.Share) + "/move" }
 
 func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	share, from := tx.Share(c.Share), tx.Replica(c.From)
@@ -41,7 +41,8 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	for _, old := range slices.Collect(tx.ReplicasOf(c.Share)) {
 		row := *old
 		row.Epoch, row.Generation = epoch, row.Generation+1
-		if row.ID == from.ID { // The old node removes the incomplete object.
+		// Request deletion of the incomplete replica in the old pool.
+		if row.ID == from.ID {
 			row.Role, row.State, row.Want.Presence = cairn.RoleStandby, cairn.ReplicaOutOfSync, cairn.Absent
 		}
 		putRow(tx, tx.replicas, &row)
@@ -57,7 +58,7 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// CanPlaceElsewhere reports whether the creation of a share is failing in its pool, and nothing
+// CanRetryInAnotherPool reports whether the creation of a share is failing in its pool, and nothing
 // ties the share to that pool.
 func (v *View) CanPlaceElsewhere(s *cairn.Share) bool {
 	active := v.Replica(s.Active)
@@ -65,7 +66,7 @@ func (v *View) CanPlaceElsewhere(s *cairn.Share) bool {
 		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()
 }
 
-// Creating yields the shares that are being created.
+// SharesBeingCreated yields the shares that are being created.
 func (v *View) Creating() func(yield func(*cairn.Share) bool) {
 	return v.shares.scanIndex(sharesCreating, "")
 }

@@ -29,14 +29,14 @@ type ReportFill struct {
 	Percent int64
 }
 
-func (*RegisterPools) opCode() Op          { return OpRegisterPools }
-func (c *RegisterPools) targetKey() string { return "node/" + string(c.Node) }
+func (*RegisterPools) opCode() Op                  { return OpRegisterPools }
+func (c *RegisterPools) idempotencyTarget() string { return "node/" + string(c.Node) }
 
-func (*FreezePool) opCode() Op          { return OpFreezePool }
-func (c *FreezePool) targetKey() string { return "pool/" + string(c.Pool) }
+func (*FreezePool) opCode() Op                  { return OpFreezePool }
+func (c *FreezePool) idempotencyTarget() string { return "pool/" + string(c.Pool) }
 
-func (*ReportFill) opCode() Op          { return OpReportFill }
-func (c *ReportFill) targetKey() string { return "pool/" + string(c.Pool) }
+func (*ReportFill) opCode() Op                  { return OpReportFill }
+func (c *ReportFill) idempotencyTarget() string { return "pool/" + string(c.Pool) }
 
 // maxNotes is the maximum number of notes for operators that a driver may attach to a pool.
 const maxNotes = 16
@@ -64,7 +64,7 @@ func (c *RegisterPools) apply(tx *Tx) (string, error) {
 	}
 	for _, old := range slices.Collect(tx.PoolsOf(c.Node)) {
 		if !listed[old.ID] {
-			tx.retirePool(node, old)
+			tx.handleUnlistedPool(node, old)
 		}
 	}
 	return string(c.Node), tx.ensureDefaultVolumeType()
@@ -107,11 +107,11 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	tx.handlePoolFaultChange(node, old.Fault, row)
 }
 
-// retirePool removes a pool that its node no longer lists, or marks it as faulty if it still holds
-// live shares.
-func (tx *Tx) retirePool(node *cairn.Node, old *cairn.Pool) {
+// handleUnlistedPool removes a pool that its node no longer lists, or marks it as faulty if it
+// still holds live shares.
+func (tx *Tx) handleUnlistedPool(node *cairn.Node, old *cairn.Pool) {
 	deleted := !slices.ContainsFunc(slices.Collect(tx.ReplicasIn(old.ID)), func(r *cairn.Replica) bool { return tx.Share(r.Share).Bin.At == 0 })
-	if deleted && tx.purgeRecycledOn(tx.ReplicasIn(old.ID)) {
+	if deleted && tx.purgeRecycledOnLostReplicas(tx.ReplicasIn(old.ID)) {
 		for _, r := range slices.Collect(tx.ReplicasIn(old.ID)) {
 			if err := tx.dropLostReplica(r, node); err != nil {
 				panic(fmt.Errorf("fsm: %w", err)) // Removing a deleted share cannot fail.
@@ -185,23 +185,23 @@ func (tx *Tx) reserveCapacity(pool *cairn.Pool, size int64) error {
 		return wrapf(cairn.ErrCapacity, "pool %s: has promised %s and cannot promise %s more; its limit is %s",
 			tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(size), cairn.FormatSize(pool.Provisionable()))
 	}
-	tx.addProvisioned(pool.ID, size, 0)
-	tx.purgeForSpace(pool)
+	tx.addProvisionedBytes(pool.ID, size, 0)
+	tx.purgeRecycledToFreeSpace(pool)
 	return nil
 }
 
 // releaseCapacity subtracts size bytes of a share from the capacity provisioned on a pool.
 func (tx *Tx) releaseCapacity(s *cairn.Share, id cairn.PoolID, size int64) {
 	if s.Bin.At != 0 {
-		tx.addProvisioned(id, 0, -size)
+		tx.addProvisionedBytes(id, 0, -size)
 		return
 	}
-	tx.addProvisioned(id, -size, 0)
+	tx.addProvisionedBytes(id, -size, 0)
 }
 
-// addProvisioned adjusts a pool's provisioned bytes for live shares and for shares in the recycle
-// bin.
-func (tx *Tx) addProvisioned(id cairn.PoolID, bytes, binned int64) {
+// addProvisionedBytes adjusts a pool's provisioned bytes for live shares and for shares in the
+// recycle bin.
+func (tx *Tx) addProvisionedBytes(id cairn.PoolID, bytes, binned int64) {
 	row := provision{Pool: id}
 	if old := tx.provisioned.get(string(id)); old != nil {
 		row = *old
@@ -225,7 +225,7 @@ func (c *ReportFill) apply(tx *Tx) (string, error) {
 	row := *old
 	row.Filled, row.FilledAt = c.Percent, 0
 	if c.Percent > 0 {
-		row.FilledAt = tx.conditionStart()
+		row.FilledAt = tx.healthConditionStartTime()
 	}
 	putRow(tx, tx.pools, &row)
 	switch node := tx.Node(old.Node); {

@@ -9,21 +9,21 @@ import (
 )
 
 // PromoteShare makes a standby the active replica without data loss. The active replica is sealed
-// against writes, the standby fetches its last sync point, and then the roles change.
+// (made read-only), the standby fetches its last sync point, and then the roles change.
 type PromoteShare struct {
 	Share   cairn.ShareID
 	Replica cairn.ReplicaID
 	Task    cairn.TaskID
 }
 
-func (*PromoteShare) opCode() Op          { return OpPromoteShare }
-func (c *PromoteShare) targetKey() string { return "share/" + string(c.Share) }
+func (*PromoteShare) opCode() Op                  { return OpPromoteShare }
+func (c *PromoteShare) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.Share, cairn.TaskPromote)
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskPromote)
 	if err != nil {
 		return "", err
 	}
@@ -49,7 +49,7 @@ func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	case to.State != cairn.ReplicaInSync:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is %s; wait until it is in_sync", to.Ref(), to.State)
 	}
-	if err := tx.checkPromotion(share, to); err != nil {
+	if err := tx.checkPromotionCanSucceed(share, to); err != nil {
 		return "", err
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskPromote, Replica: to.ID})
@@ -65,9 +65,9 @@ func (tx *Tx) isPromotionTarget(r *cairn.Replica) bool {
 	return task.Running() && task.Kind == cairn.TaskPromote && task.Replica == r.ID
 }
 
-// advancePromotion takes the next step of a planned promotion if the rows allow it. The steps wait,
-// in order, for the sealed active replica to take its last sync point, for the standby to receive
-// it, and for the new active replica to be served.
+// advancePromotion takes the next step of a planned promotion if the state allows it. First the
+// active replica stops writes and takes its last sync point. Then the standby receives that sync
+// point. Finally the standby becomes active and serves clients.
 func (tx *Tx) advancePromotion(id cairn.ShareID) {
 	share, task := tx.Share(id), tx.Task(id)
 	if share == nil || !task.Running() || task.Kind != cairn.TaskPromote {
@@ -87,12 +87,13 @@ func (tx *Tx) advancePromotion(id cairn.ShareID) {
 	case to.Want.SyncTo != last:
 		tx.updateDesiredState(to, func(w *cairn.ReplicaWant) { w.SyncTo = last })
 	default:
-		tx.changeRoles(tx.linkedPromotions(task))
+		tx.switchRolesIfCaughtUp(tx.linkedPromotions(task))
 	}
 }
 
-// changeRoles makes the targets of the promotions active, but only if all of them have caught up.
-func (tx *Tx) changeRoles(tasks []*cairn.Task) {
+// switchRolesIfCaughtUp makes the targets of the promotions active, but only if all of them have
+// caught up.
+func (tx *Tx) switchRolesIfCaughtUp(tasks []*cairn.Task) {
 	for _, task := range tasks {
 		if !tx.hasCaughtUp(tx.Replica(task.Replica), tx.Replica(tx.Share(task.Share).Active)) {
 			return
@@ -101,12 +102,12 @@ func (tx *Tx) changeRoles(tasks []*cairn.Task) {
 	for _, task := range tasks {
 		share := tx.Share(task.Share)
 		tx.recordRollbackPoint(task)
-		tx.switchActive(share, tx.Replica(task.Replica), cairn.Divergence{Base: tx.Replica(share.Active).Have.Sealed})
+		tx.switchActiveReplica(share, tx.Replica(task.Replica), cairn.Divergence{Base: tx.Replica(share.Active).Have.Sealed})
 	}
 }
 
-// hasCaughtUp reports whether the active replica is sealed and the standby has all its data and
-// snapshots.
+// hasCaughtUp reports whether the active replica is sealed (read-only) and the standby has all its
+// data and snapshots.
 func (tx *Tx) hasCaughtUp(standby, active *cairn.Replica) bool {
 	last := active.Have.Sealed
 	return active.Want.Sealed && active.Settled() && last != "" &&
@@ -125,8 +126,8 @@ func (tx *Tx) hasSnapshotsOf(standby, active *cairn.Replica) bool {
 	return true
 }
 
-// finishPromotion ends a promotion whose target is served, and dispatches the rule changes that
-// were queued during it.
+// finishPromotion ends a promotion whose new active replica serves clients, and dispatches the
+// access rule changes that were queued during the promotion.
 func (tx *Tx) finishPromotion(share *cairn.Share, task *cairn.Task, to *cairn.Replica) {
 	state, event, detail := cairn.TaskSucceeded, "share.promoted", tx.Node(to.Node).Name
 	if !task.Rollback.Healthy() {
@@ -157,20 +158,20 @@ func (tx *Tx) promotionTimeoutFault(task *cairn.Task, after time.Duration) cairn
 // other group members.
 func (tx *Tx) cancelPromotion(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	linked := tx.linkedPromotions(task)
-	tx.endPromotionAndUnseal(task, state, fault)
+	tx.endPromotionAndAllowWrites(task, state, fault)
 	if !fault.Healthy() {
 		fault.Message = tx.Share(task.Share).Ref().String() + ": " + fault.Message
 	}
 	for _, other := range linked[1:] {
-		tx.endPromotionAndUnseal(other, state, fault)
+		tx.endPromotionAndAllowWrites(other, state, fault)
 		if share := tx.Share(other.Share); state == cairn.TaskCancelled {
 			tx.emitEvent("task.cancelled", share.Project, share.Ref(), other.Kind, share.Name)
 		}
 	}
 }
 
-// endPromotionAndUnseal ends one promotion and lets the active replica accept writes again.
-func (tx *Tx) endPromotionAndUnseal(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+// endPromotionAndAllowWrites ends one promotion and lets the active replica accept writes again.
+func (tx *Tx) endPromotionAndAllowWrites(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	share := tx.Share(task.Share)
 	tx.endTask(task, state, fault)
 	tx.dispatchQueuedRules(share)
@@ -180,19 +181,20 @@ func (tx *Tx) endPromotionAndUnseal(task *cairn.Task, state cairn.TaskState, fau
 	}
 }
 
-// switchActive makes the replica to active, starting from the sync point keep.Base. It raises the
-// epoch of all replicas, which fences the old active replica.
+// switchActiveReplica gives the active role to the replica "to", which starts from the sync point
+// keep.Base. It raises the epoch of all replicas, which fences the old active replica.
 //
-// In a failover, keep.Snapshot names the snapshot in which the old active replica must preserve its
-// writes after keep.Base. There are two exceptions, in which it has had no new writes. If it still
-// has to preserve data from an earlier failover, that request stays. If it had not finished its own
-// takeover, it continues as the standby that it was, whose data may be older than its sync points.
-func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Divergence) {
+// In a failover, the old active replica must preserve its writes after keep.Base in the snapshot
+// keep.Snapshot. There are two exceptions, in which the old replica has had no new writes:
+//   - It still has to preserve data from an earlier failover. The earlier request then stays.
+//   - It had not finished its own takeover. It then becomes a standby again, and its data may be
+//     older than its sync points.
+func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep cairn.Divergence) {
 	tx.failPendingGroupSnapshot(share, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	if !tx.isRecovering(share) {
 		tx.resolveMissingSnapshots(share, to)
 	}
-	tx.abandonCopies(share, tx.Replica(share.Active))
+	tx.deleteIncompleteCopies(share, tx.Replica(share.Active))
 	unserved := tx.isTakeoverPending(share)
 	all := slices.Collect(tx.ReplicasOf(share.ID))
 	epoch := uint64(0)
@@ -206,12 +208,12 @@ func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Div
 		switch row.ID {
 		case to.ID:
 			row.Role, row.State = cairn.RoleActive, cairn.ReplicaActive
-			row.Want.Revert = tx.takeoverSnapshot(share, to, keep.Base)
-			clearCorrupt(&row)
+			row.Want.Revert = tx.snapshotToResumeFrom(share, to, keep.Base)
+			clearCorruptionFault(&row)
 		case share.Active:
 			row.Role, row.State, row.Want.Revert = cairn.RoleStandby, cairn.ReplicaOutOfSync, ""
 			row.Want.Source, row.Want.SourceReplica, row.Want.Adopt = "", "", ""
-			row.OutOfSyncAt = tx.conditionStart()
+			row.OutOfSyncAt = tx.healthConditionStartTime()
 			switch {
 			case keep.Snapshot == "" && row.Want.Keep == (cairn.Divergence{}) && tx.canBeInSync(&row):
 				row.State = cairn.ReplicaInSync
@@ -228,9 +230,9 @@ func (tx *Tx) switchActive(share *cairn.Share, to *cairn.Replica, keep cairn.Div
 	tx.updateSnapshotStatuses(&row)
 }
 
-// isTakeoverPending reports whether the active replica has not yet taken over from its sync point,
-// and so was never served. A user's revert does not count, because the replica was served before
-// it.
+// isTakeoverPending reports whether a newly active replica still has to revert to its sync point,
+// and so has never served clients. A revert that a user requested does not count, because the
+// replica served clients before it.
 func (tx *Tx) isTakeoverPending(share *cairn.Share) bool {
 	task := tx.Task(share.ID)
 	return tx.hasVersion(unservedVersion) && tx.Replica(share.Active).Want.Revert != "" && !(task.Running() && task.Kind == cairn.TaskRevert)
@@ -250,15 +252,15 @@ func (tx *Tx) resolveMissingSnapshots(share *cairn.Share, to *cairn.Replica) {
 			tx.failSnapshotTask(snap, cairn.FaultNodeDown, "was not finished before node "+tx.Node(to.Node).Name+" took over; it is deleted")
 			tx.emitEvent("snapshot.failed", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(to.Node).Name)
 		case snap.Status == cairn.StatusAvailable:
-			tx.markDiverged(snap)
+			tx.markSnapshotDiverged(snap)
 			tx.emitEvent("snapshot.diverged", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(to.Node).Name)
 		}
 	}
 }
 
-// markDiverged marks a snapshot that the active replica lacks as diverged, so that it is no longer
-// replicated. If all its instances were already lost, their faults are kept.
-func (tx *Tx) markDiverged(snap *cairn.Snapshot) {
+// markSnapshotDiverged marks a snapshot that the active replica lacks as diverged, so that it is no
+// longer replicated. If all its instances were already lost, their faults are kept.
+func (tx *Tx) markSnapshotDiverged(snap *cairn.Snapshot) {
 	row := *snap
 	row.Diverged = true
 	putRow(tx, tx.snapshots, &row)
@@ -271,9 +273,10 @@ func (tx *Tx) markDiverged(snap *cairn.Snapshot) {
 	}
 }
 
-// takeoverSnapshot returns the snapshot that a new active replica must start from: the target of a
-// running revert, or else the sync point base. It fails the revert if the replica lacks its target.
-func (tx *Tx) takeoverSnapshot(share *cairn.Share, to *cairn.Replica, base cairn.SnapshotID) cairn.SnapshotID {
+// snapshotToResumeFrom returns the snapshot that a new active replica must start from: the target
+// of a running revert, or else the sync point base. It fails the revert if the replica lacks its
+// target.
+func (tx *Tx) snapshotToResumeFrom(share *cairn.Share, to *cairn.Replica, base cairn.SnapshotID) cairn.SnapshotID {
 	task := tx.Task(share.ID)
 	if !task.Running() || task.Kind != cairn.TaskRevert {
 		return base

@@ -8,14 +8,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A planned promotion can fail until its target is served. How the share returns to the original
-// replica depends on how far the promotion got:
+// A planned promotion can fail until its target serves clients. How the share returns to the
+// original replica depends on how far the promotion got:
 //
-//	the roles have not changed       the active replica is unsealed (cancelPromotion)
+//	the roles have not changed       the active replica accepts writes again (cancelPromotion)
 //	the target was never exported    the roles change back in one step
 //	the target may have had writes   the promotion runs in reverse, so those writes move back
 
-// CheckCanServe returns an error if the replica's pool is known to be unable to serve its share.
+// CheckPoolCanExport returns an error if the replica's pool is known to be unable to serve its
+// share.
 func (v *View) CheckCanServe(r *cairn.Replica) error {
 	share, pool := v.Share(r.Share), v.Pool(r.Pool)
 	fit := Fit{Type: v.Type(share.Type), Protocol: share.Protocol}
@@ -25,8 +26,8 @@ func (v *View) CheckCanServe(r *cairn.Replica) error {
 	return nil
 }
 
-// checkPromotion rejects a promotion that would stop clients and then fail.
-func (v *View) checkPromotion(share *cairn.Share, to *cairn.Replica) error {
+// checkPromotionCanSucceed rejects a promotion that would stop clients and then fail.
+func (v *View) checkPromotionCanSucceed(share *cairn.Share, to *cairn.Replica) error {
 	if !v.hasVersion(rollbackVersion) {
 		return nil
 	}
@@ -74,26 +75,27 @@ func (tx *Tx) abortPromotion(task *cairn.Task) bool {
 	return false
 }
 
-// wasNeverServed reports whether the target of a promotion has the active role but cannot have had
-// writes. A node exports a replica only after the log has cleared Want.Revert.
-func (v *View) wasNeverServed(task *cairn.Task) bool {
+// targetWasNeverExported reports whether the target of a promotion has the active role but cannot
+// have had writes. A node exports a replica only after the log has cleared Want.Revert.
+func (v *View) targetWasNeverExported(task *cairn.Task) bool {
 	want := v.Replica(task.Replica).Want
 	return task.Base != "" && want.Revert == task.Base && want.Keep == (cairn.Divergence{})
 }
 
-// CanRollBack reports whether a running promotion whose roles have changed can return the share to
-// the previous replica. A healthy target that may already be exported is not rolled back, because
-// its promotion is about to succeed.
+// CanRollBackPromotion reports whether a running promotion whose roles have changed can return the
+// share to the previous replica. A healthy target that may already be exported is not rolled back,
+// because its promotion is about to succeed.
 func (v *View) CanRollBack(task *cairn.Task) bool {
 	to, previous := v.Replica(task.Replica), v.Replica(task.Previous)
 	if !task.Rollback.Healthy() || previous == nil || previous.State != cairn.ReplicaInSync {
 		return false
 	}
-	return v.wasNeverServed(task) || !to.Have.Fault.Healthy() && v.Node(to.Node).State == cairn.NodeUp
+	return v.targetWasNeverExported(task) || !to.Have.Fault.Healthy() && v.Node(to.Node).State == cairn.NodeUp
 }
 
 // rollBackPromotion starts to return the active role to the replica that had it before the
-// promotion. It reports false if that is not possible. The task fails once that replica is served.
+// promotion. It reports false if that is not possible. The task fails once the previous replica
+// serves clients again.
 func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
 	if !tx.CanRollBack(task) {
 		return false
@@ -105,8 +107,8 @@ func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
 	row := *task
 	row.Replica, row.Previous, row.Group, row.Rollback = task.Previous, task.Replica, "", tx.mergeFault(cairn.Fault{}, why)
 	putRow(tx, tx.tasks, &row)
-	if tx.wasNeverServed(task) {
-		tx.switchActive(share, previous, cairn.Divergence{Base: task.Base})
+	if tx.targetWasNeverExported(task) {
+		tx.switchActiveReplica(share, previous, cairn.Divergence{Base: task.Base})
 	} else {
 		tx.updateDesiredState(tx.Replica(task.Replica), func(w *cairn.ReplicaWant) { w.Sealed = true })
 	}

@@ -24,19 +24,19 @@ func TestRandomCommandsKeepInvariants(t *testing.T) {
 		restores := restoreHistory{}
 		for range rapid.IntRange(60, 240).Draw(t, "length") {
 			h.applyRandomCommand()
-			checkReplication(t, h.a.View())
+			checkReplicaInvariants(t, h.a.View())
 			checkGroupInvariants(t, h.a.View())
-			restores.checkAvailability(t, h.a.View())
-			checkAttachments(t, h.a.View())
-			checkIdentities(t, h.a.View())
-			checkLeases(t, h.a.View())
-			checkTasks(t, h.a.View())
+			restores.checkAvailableOnlyAfterRestore(t, h.a.View())
+			checkOneAttachmentPerVolume(t, h.a.View())
+			checkNoOrphanedTokensOrGrants(t, h.a.View())
+			checkImportExportInvariants(t, h.a.View())
+			checkNoFinishedTaskIsRunning(t, h.a.View())
 		}
-		checkState(t, h.a)
+		checkMachineInvariants(t, h.a)
 		if recomputeDigest(h.b.View()) != h.a.View().Digest() {
 			t.Error("the second machine's rows differ")
 		}
-		checkConverges(t, h.a)
+		checkAllOperationsFinish(t, h.a)
 	})
 }
 
@@ -86,9 +86,9 @@ func newPoolWithVolumes(node cairn.NodeID, name string) cairn.Pool {
 	return p
 }
 
-// checkAttachments verifies that no volume has two attachments, including ones that are still being
-// removed.
-func checkAttachments(t rapid.TB, v *View) {
+// checkOneAttachmentPerVolume verifies that no volume has two attachments, including ones that are
+// still being removed.
+func checkOneAttachmentPerVolume(t rapid.TB, v *View) {
 	for s := range v.Shares("") {
 		if n := len(slices.Collect(v.RulesOf(s.ID, ""))); s.IsVolume() && n > 1 {
 			t.Errorf("%s has %d hosts", s.Ref(), n)
@@ -96,10 +96,10 @@ func checkAttachments(t rapid.TB, v *View) {
 	}
 }
 
-// checkConverges marks every node as up and sends the reports that real nodes would: when a
-// replica's state differs from the rows, or its generation has changed. After any command sequence,
-// that must finish all operations.
-func checkConverges(t rapid.TB, m *Machine) {
+// checkAllOperationsFinish marks every node as up and sends the reports that real nodes would: when
+// a replica's state differs from the rows, or its generation has changed. After any command
+// sequence, that must finish all operations.
+func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 	for n := range m.View().Nodes() {
 		for m.View().Node(n.ID).Lost {
 			mustApply(t, m, nextRejoinCommand(m.View(), n))
@@ -125,7 +125,7 @@ func checkConverges(t rapid.TB, m *Machine) {
 			if !r.Corrupt.Healthy() && !r.Want.Discard && tryApply(t, m, Meta{}, &ResyncReplica{r.ID}).Err == nil {
 				r = m.View().Replica(r.ID)
 			}
-			if c := convergedReport(m.View(), r); hasNewInformation(m.View(), r, c) {
+			if c := convergedReport(m.View(), r); reportHasNewInformation(m.View(), r, c) {
 				quiet = false
 				applyReport(t, m, c)
 			}
@@ -145,13 +145,13 @@ func checkConverges(t rapid.TB, m *Machine) {
 	if r := m.View().Rebalance(); r != nil && tryApply(t, m, Meta{}, &FinishRebalance{r.Task.ID}).Err != nil {
 		mustApply(t, m, &StopTask{Task: r.Task.ID})
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 	checkNothingPending(t, m.View())
 }
 
-// hasNewInformation reports whether a node would send the report. Nodes do not send a report that
-// changes nothing.
-func hasNewInformation(v *View, r *cairn.Replica, c *ReportReplica) bool {
+// reportHasNewInformation reports whether a node would send the report. Nodes do not send a report
+// that changes nothing.
+func reportHasNewInformation(v *View, r *cairn.Replica, c *ReportReplica) bool {
 	found := c.Have
 	found.Generation, found.Fault, found.Diverged = r.Generation, cairn.Fault{}, r.Have.Diverged
 	found.Kept = cmp.Or(found.Kept, r.Have.Kept)
@@ -164,7 +164,7 @@ func hasNewInformation(v *View, r *cairn.Replica, c *ReportReplica) bool {
 		}
 	}
 	for rule := range v.allRulesOf(r.Share) {
-		server := (&Tx{View: v}).servingReplica(ruleTarget{v.Share(r.Share), v.Snapshot(rule.Snapshot)})
+		server := (&Tx{View: v}).replicaEnforcingRules(ruleTarget{v.Share(r.Share), v.Snapshot(rule.Snapshot)})
 		if server == r.ID && slices.Contains([]cairn.RuleState{cairn.RuleApplying, cairn.RuleUpdating, cairn.RuleDenying}, rule.State) {
 			return true
 		}
@@ -197,7 +197,8 @@ func checkNothingPending(t rapid.TB, v *View) {
 	}
 	for m := range v.Moves("") {
 		if m.Running() && v.CheckCanServe(v.Replica(m.To)) != nil && v.CheckMoveCanAdvance(m) != nil {
-			continue // The target pool has failed, and the move reports that.
+			// The move cannot advance because its target pool has failed.
+			continue
 		}
 		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).hasDivergedData(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
 			t.Errorf("move %+v makes no progress", m)
@@ -205,7 +206,8 @@ func checkNothingPending(t rapid.TB, v *View) {
 	}
 	for r := range v.Replicas() {
 		w := r.Want
-		if !r.Corrupt.Healthy() && v.hasDivergedData(r) { // This replica waits for an operator.
+		// Skip a corrupt replica with diverged data, which waits for an operator.
+		if !r.Corrupt.Healthy() && v.hasDivergedData(r) {
 			continue
 		}
 		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Divergence{}) || r.State == cairn.ReplicaOutOfSync {
@@ -259,7 +261,8 @@ func convergedReport(v *View, r *cairn.Replica) *ReportReplica {
 	}
 	for i := range v.InstancesOn(r.ID) {
 		if r.Role == cairn.RoleStandby && v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present {
-			continue // A standby takes no snapshots.
+			// A standby does not take the temporary snapshot for a share copy.
+			continue
 		}
 		if groupSnap := (&Tx{View: v}).pendingGroupSnapshotOf(r.Share); groupSnap != nil && slices.Contains(groupSnap.Snapshots, i.Snapshot) {
 			continue // Only the group's coordinator takes the members of a group snapshot.
@@ -314,10 +317,10 @@ func (h *history) applyRandomCommand() ([]byte, Result) {
 	if got.Err != nil && !slices.ContainsFunc(cairn.Sentinels(), func(s error) bool { return strings.HasSuffix(got.Err.Error(), s.Error()) }) {
 		h.Fatalf("%T: %v does not end with a sentinel", c, got.Err)
 	}
-	checkRequestTask(h, before, after, c, got)
-	checkTransitions(h, before, after, c)
+	checkRequestHasTask(h, before, after, c, got)
+	checkStateTransitionsAreLegal(h, before, after, c)
 	checkGroupSnapshotCommits(h, before, after, c)
-	checkLimits(h, before, after)
+	checkUsageWithinLimits(h, before, after)
 	checkDivergedDataIsPreserved(h, before, after)
 	return data, got
 }
@@ -337,14 +340,14 @@ func checkDivergedDataIsPreserved(t rapid.TB, before, after *View) {
 	}
 }
 
-// checkTransitions verifies that every status change, epoch change and row removal of the command
-// is legal.
-func checkTransitions(t rapid.TB, before, after *View, c Command) {
+// checkStateTransitionsAreLegal verifies that every status change, epoch change and row removal of
+// the command is legal.
+func checkStateTransitionsAreLegal(t rapid.TB, before, after *View, c Command) {
 	for old := range before.Shares("") {
 		now := after.Share(old.ID)
 		switch {
 		case now == nil:
-			if old.Status != cairn.StatusDeleting && first(after.ReplicasOf(old.ID)) != nil {
+			if old.Status != cairn.StatusDeleting && firstRow(after.ReplicasOf(old.ID)) != nil {
 				t.Fatalf("share %s was removed in status %s", old.ID, old.Status)
 			}
 		case now.Status != old.Status && !old.Status.CanBecome(now.Status):
@@ -405,9 +408,9 @@ func checkGroupSnapshotCommits(t rapid.TB, before, after *View, c Command) {
 	}
 }
 
-// checkLimits verifies that no usage has grown beyond its limit, except through the diverged data
-// of an earlier active replica.
-func checkLimits(t rapid.TB, before, after *View) {
+// checkUsageWithinLimits verifies that no usage has grown beyond its limit, except through the
+// diverged data of an earlier active replica.
+func checkUsageWithinLimits(t rapid.TB, before, after *View) {
 	if slices.ContainsFunc(slices.Collect(before.Shares("")), func(s *cairn.Share) bool { return s.Restored != 0 }) {
 		return // Recovery adopts the size found on the pool, regardless of limits.
 	}
@@ -418,7 +421,9 @@ func checkLimits(t rapid.TB, before, after *View) {
 		if slices.ContainsFunc(slices.Collect(before.Moves(p)), func(m *cairn.Move) bool {
 			return m.Running() && m.Lost && !after.Move(m.Share).Running() && after.Replica(m.From) != nil
 		}) {
-			continue // A lost replica stays beside the new one, and both count.
+			// A replica on a down node was kept in addition to its replacement, and both count
+			// against the quota.
+			continue
 		}
 		for _, r := range resources {
 			for _, volumes := range []bool{false, true} {

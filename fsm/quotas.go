@@ -23,16 +23,16 @@ type ChangeQuota struct {
 	VolumeBytes         *cairn.OwnLimit `since:"3"`
 	VolumeSnapshots     *cairn.OwnLimit `since:"3"`
 	VolumeSnapshotBytes *cairn.OwnLimit `since:"3"`
-	// Limits of the project's Footprint; zero restores the default.
+	// Limits on the project's number of records and bytes of metadata; zero restores the default.
 	Records       *cairn.OwnLimit `since:"8"`
 	MetadataBytes *cairn.OwnLimit `since:"8"`
 }
 
-func (*SetQuota) opCode() Op          { return OpSetQuota }
-func (c *SetQuota) targetKey() string { return "quota/" + string(c.Quota.Project) }
+func (*SetQuota) opCode() Op                  { return OpSetQuota }
+func (c *SetQuota) idempotencyTarget() string { return "quota/" + string(c.Quota.Project) }
 
-func (*ChangeQuota) opCode() Op          { return OpChangeQuota }
-func (c *ChangeQuota) targetKey() string { return "quota/" + string(c.Project) }
+func (*ChangeQuota) opCode() Op                  { return OpChangeQuota }
+func (c *ChangeQuota) idempotencyTarget() string { return "quota/" + string(c.Project) }
 
 func (c *ChangeQuota) apply(tx *Tx) (string, error) {
 	return (&SetQuota{c.Change(tx.Quota(c.Project))}).apply(tx)

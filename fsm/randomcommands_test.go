@@ -36,7 +36,7 @@ func (h *history) randomCommand() Command {
 		return h.randomBackupCommand()
 	}
 	if h.withProbability(8) {
-		return h.randomLeaseCommand()
+		return h.randomImportOrExportCommand()
 	}
 	if h.withProbability(40) {
 		return h.randomReport()
@@ -294,7 +294,8 @@ func (h *history) randomReplicationCommand() Command {
 	}
 	c := &FailoverShares{}
 	for i := range 1 + h.rng.IntN(2) {
-		keep := h.uniqueID("kept") + "-" + strconv.Itoa(i) // Like every real identifier, this one is unique.
+		// Real snapshot IDs are unique, so generate a unique one.
+		keep := h.uniqueID("kept") + "-" + strconv.Itoa(i)
 		f := Failover{Share: h.randomShare(), Snapshot: "y", Keep: cairn.SnapshotID(keep), Forced: h.withProbability(50)}
 		f.Replica = h.randomReplica(f.Share)
 		if s := h.a.View().Share(f.Share); s != nil && h.withProbability(95) {
@@ -376,7 +377,7 @@ func (h *history) canLoseNode(node cairn.NodeID) bool {
 func (h *history) randomClusterCommand() Command {
 	node := cairn.NodeID(h.pickOne("n1", "n2", "n3"))
 	if h.withProbability(15) {
-		return h.randomIdentityCommand()
+		return h.randomTokenOrGrantCommand()
 	}
 	if h.withProbability(2) {
 		return &RestoreState{Node: node}

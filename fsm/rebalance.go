@@ -43,14 +43,14 @@ type FinishRebalance struct {
 	Task cairn.TaskID
 }
 
-func (*StartRebalance) opCode() Op        { return OpStartRebalance }
-func (*StartRebalance) targetKey() string { return "rebalance" }
+func (*StartRebalance) opCode() Op                { return OpStartRebalance }
+func (*StartRebalance) idempotencyTarget() string { return "rebalance" }
 
-func (*AdvanceRebalance) opCode() Op        { return OpAdvanceRebalance }
-func (*AdvanceRebalance) targetKey() string { return "rebalance" }
+func (*AdvanceRebalance) opCode() Op                { return OpAdvanceRebalance }
+func (*AdvanceRebalance) idempotencyTarget() string { return "rebalance" }
 
-func (*FinishRebalance) opCode() Op        { return OpFinishRebalance }
-func (*FinishRebalance) targetKey() string { return "rebalance" }
+func (*FinishRebalance) opCode() Op                { return OpFinishRebalance }
+func (*FinishRebalance) idempotencyTarget() string { return "rebalance" }
 
 // Rebalance is the state of a running rebalance. It is stored as JSON in its task's Params.
 type Rebalance struct {
@@ -66,12 +66,13 @@ type Rebalance struct {
 
 // Rebalance returns the running rebalance, or nil.
 func (v *View) Rebalance() *Rebalance {
-	task := first(v.running.scanIndex(runningByOwner, runningTaskKey(&cairn.Task{Kind: cairn.TaskRebalance})))
+	task := firstRow(v.running.scanIndex(runningByOwner, runningTaskKey(&cairn.Task{Kind: cairn.TaskRebalance})))
 	if task == nil {
 		return nil
 	}
 	r := &Rebalance{Task: task}
-	_ = json.Unmarshal([]byte(task.Params), r) // taskRow always writes valid JSON.
+	// Ignore the error: this package always stores valid JSON in Params.
+	_ = json.Unmarshal([]byte(task.Params), r)
 	r.Parts = slices.DeleteFunc(r.Parts, func(id cairn.TaskID) bool {
 		part := v.TaskByID(id)
 		if part == nil || part.State == cairn.TaskSucceeded { // A nil subtask means that its share was deleted.
@@ -85,17 +86,17 @@ func (v *View) Rebalance() *Rebalance {
 	return r
 }
 
-// taskRow returns a copy of the rebalance's task with up-to-date Params.
-func (r *Rebalance) taskRow() *cairn.Task {
+// taskWithCurrentParams returns a copy of the rebalance's task with up-to-date Params.
+func (r *Rebalance) taskWithCurrentParams() *cairn.Task {
 	row := *r.Task
 	params, _ := json.Marshal(r) // Marshaling numbers and strings cannot fail.
 	row.Params = string(params)
 	return &row
 }
 
-// describeRebalance sets the progress of the running rebalance, and the state of its current move,
-// in out.
-func (v *View) describeRebalance(out *cairn.Task) {
+// fillRebalanceProgress sets the progress of the running rebalance, and the state of its current
+// move, in out.
+func (v *View) fillRebalanceProgress(out *cairn.Task) {
 	r := v.Rebalance()
 	if r == nil {
 		return
@@ -115,7 +116,7 @@ func (c *StartRebalance) apply(tx *Tx) (string, error) {
 	}
 	switch r := tx.Rebalance(); {
 	case r == nil:
-		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).taskRow())
+		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).taskWithCurrentParams())
 	case r.Roles == c.Roles:
 		tx.task = r.Task.ID
 	default:
@@ -152,7 +153,7 @@ func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	r.Handled++
-	row := r.taskRow()
+	row := r.taskWithCurrentParams()
 	if c.Skip != "" && r.Skipped <= maxRebalanceWarnings {
 		row.Warnings += "skipped " + c.Skip + "\n"
 	}
@@ -176,7 +177,7 @@ func (c *FinishRebalance) apply(tx *Tx) (string, error) {
 	case r.Skipped > 0 && r.Skipped == r.Handled:
 		state, fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: "no shift could start; the task's warnings have the reasons", At: tx.meta.At}
 	}
-	row := r.taskRow()
+	row := r.taskWithCurrentParams()
 	if left := r.Total - r.Handled; left > 0 && state == cairn.TaskSucceeded {
 		row.Warnings += fmt.Sprintf("skipped %d of %d: the cluster has changed, and the current plan no longer has them\n", left, r.Total)
 	}

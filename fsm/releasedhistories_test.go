@@ -11,15 +11,15 @@ import (
 	"testing"
 )
 
-// TestReleasedHistories replays logs of the first release and compares the state after each entry
-// with the state that the release had. A difference means that a rule has changed without a command
-// version (see View.hasVersion). Nodes of two versions would then diverge, and an old log would
-// produce another state.
+// TestFirstReleaseLogsReplayToSameState replays logs of the first release and compares the state
+// after each entry with the state that the release had. A difference means that a rule has changed
+// without a command version (see View.hasVersion). Nodes of two versions would then diverge, and an
+// old log would produce another state.
 //
 // That release wrote the file while running its own tests: data-driven scripts, random commands,
 // failovers and the API. Each history starts with its number of entries. Each entry has its index,
 // length and bytes, and the first two bytes of the digest.
-func TestReleasedHistories(t *testing.T) {
+func TestFirstReleaseLogsReplayToSameState(t *testing.T) {
 	file, err := os.Open(filepath.Join("testdata", "histories.gz"))
 	if err != nil {
 		t.Fatal(err)

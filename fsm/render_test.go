@@ -142,7 +142,7 @@ func renderShareTableRow(v *View, c Change) string {
 		})
 	case TableRules:
 		return renderIfPresent(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
-			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, accessTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
+			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, ruleIdempotencyTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
 			if r.Kind == cairn.AccessUser && r.Initiator != "" {
 				text += fmt.Sprintf(", logs in as %s with %x", r.Initiator, r.Secret.Hash[:2])
 			}

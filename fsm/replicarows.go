@@ -39,7 +39,7 @@ func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 	if tx.countsAgainstQuota(r) {
 		tx.refundQuota(s, cairn.Limits{Bytes: reservedBytes(s, r)})
 	}
-	tx.abandonCopies(s, r)
+	tx.deleteIncompleteCopies(s, r)
 	for _, i := range slices.Collect(tx.InstancesOn(r.ID)) {
 		removeRow(tx, tx.instances, instanceKey(i.Snapshot, i.Replica))
 	}
@@ -63,7 +63,7 @@ func (tx *Tx) dropShare(s *cairn.Share) {
 	removeRow(tx, tx.moves, string(s.ID))
 	removeRow(tx, tx.addresses, string(s.ID))
 	removeRow(tx, tx.shares, string(s.ID))
-	tx.releaseCopySnapshot(s)
+	tx.deleteTemporaryCopySnapshot(s)
 	tx.refundQuota(s, cairn.Limits{Shares: 1})
 	tx.dropTypeIfUnused(s.Type)
 }

@@ -18,7 +18,8 @@ type ReportReplica struct {
 	// Have is the observed state. Its Generation is ignored.
 	Have      cairn.ReplicaHave
 	Snapshots []SnapshotHave
-	// RuleFault is the reason why access rules could not be applied although the replica is served.
+	// RuleFault is the reason why access rules could not be applied although the replica is
+	// exported.
 	RuleFault cairn.Fault
 	// Refused lists the rules that RuleFault applies to; all others are enforced. If it is empty,
 	// RuleFault applies to all pending rule changes.
@@ -37,8 +38,8 @@ type SnapshotHave struct {
 	Cut int64 `since:"3"`
 }
 
-func (*ReportReplica) opCode() Op          { return OpReportReplica }
-func (c *ReportReplica) targetKey() string { return "replica/" + string(c.Replica) }
+func (*ReportReplica) opCode() Op                  { return OpReportReplica }
+func (c *ReportReplica) idempotencyTarget() string { return "replica/" + string(c.Replica) }
 
 // ReportReplicas batches several reports of one node into one command. Each report is accepted or
 // rejected separately, as Result.Each shows.
@@ -47,8 +48,8 @@ type ReportReplicas struct {
 	Reports []ReportReplica
 }
 
-func (*ReportReplicas) opCode() Op          { return OpReportReplicas }
-func (c *ReportReplicas) targetKey() string { return "node/" + string(c.Node) }
+func (*ReportReplicas) opCode() Op                  { return OpReportReplicas }
+func (c *ReportReplicas) idempotencyTarget() string { return "node/" + string(c.Node) }
 
 func (c *ReportReplicas) apply(tx *Tx) (string, error) {
 	for i := range c.Reports {
@@ -66,7 +67,7 @@ func (c *ReportReplicas) apply(tx *Tx) (string, error) {
 }
 
 // report holds the state of a ReportReplica that is being applied. Its share and replica are
-// working copies, which writeRows stores at the end.
+// working copies, which storeReplicaAndShare stores at the end.
 type report struct {
 	*Tx
 	c              *ReportReplica
@@ -77,7 +78,7 @@ type report struct {
 
 func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	replica := tx.Replica(c.Replica)
-	if err := c.checkCurrent(replica); err != nil {
+	if err := c.checkNotStale(replica); err != nil {
 		return "", err
 	}
 	if err := c.validate(); err != nil {
@@ -94,34 +95,34 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 	}
-	if r.finishRemoval() {
+	if r.finishReplicaRemoval() {
 		return string(c.Replica), nil
 	}
 	if r.share.Restored != 0 {
 		tx.finishRecovery(r.share.ID)
 		return string(c.Replica), nil
 	}
-	if err := r.finishCreation(); err != nil {
+	if err := r.finishShareCreation(); err != nil {
 		return "", err
 	}
 	r.advanceRestore()
 	r.recordDivergedSnapshot()
-	r.finishDiscard()
+	r.finishCorruptDataDiscard()
 	r.finishRevert()
 	r.updateExclusiveTask()
 	r.updateRuleStates()
-	r.writeRows()
+	r.storeReplicaAndShare()
 	tx.updateStandbyState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
-	tx.advanceLeases(&r.replica)
-	tx.updateBinState(r.share.ID)
+	tx.advanceImportsAndExports(&r.replica)
+	tx.updateRecycleBinState(r.share.ID)
 	return string(c.Replica), tx.failRestoreOnFault(r.share.ID)
 }
 
-// checkCurrent rejects a report unless the node hosts the replica and the epoch and generation are
+// checkNotStale rejects a report unless the node hosts the replica and the epoch and generation are
 // current.
-func (c *ReportReplica) checkCurrent(r *cairn.Replica) error {
+func (c *ReportReplica) checkNotStale(r *cairn.Replica) error {
 	switch {
 	case r == nil:
 		return wrapf(cairn.ErrStale, "replica %s: no longer exists", c.Replica)
@@ -156,15 +157,15 @@ func (c *ReportReplica) validate() error {
 	return nil
 }
 
-// isServed reports whether the replica is present and has no fault.
-func (r *report) isServed() bool {
+// isReplicaPresentAndHealthy reports whether the replica is present and has no fault.
+func (r *report) isReplicaPresentAndHealthy() bool {
 	return r.replica.Have.Presence == cairn.Present && r.replica.Have.Fault.Healthy()
 }
 
-// finishRemoval removes the row of an unwanted replica whose data is deleted, and reports whether
-// it did. A deleting share is removed with its last replica. The active replica's row stays until
-// then, because a share always has one.
-func (r *report) finishRemoval() bool {
+// finishReplicaRemoval removes the row of an unwanted replica whose data is deleted, and reports
+// whether it did. A deleting share is removed with its last replica. The active replica's row stays
+// until then, because a share always has one.
+func (r *report) finishReplicaRemoval() bool {
 	have := r.replica.Have
 	if r.replica.Want.Presence == cairn.Present || have.Presence == cairn.Present || !have.Fault.Healthy() {
 		return false
@@ -176,16 +177,16 @@ func (r *report) finishRemoval() bool {
 	return true
 }
 
-// finishCreation makes a new share available once its active replica is served, and ends its manage
-// task, if any.
-func (r *report) finishCreation() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isServed() || r.IsRestoreIncomplete(r.share.ID) || r.RunningImport(r.share.ID) != nil {
+// finishShareCreation makes a new share available once its active replica is present and healthy,
+// and ends its manage task, if any.
+func (r *report) finishShareCreation() error {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.RunningImport(r.share.ID) != nil {
 		return nil
 	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
 		return err
 	}
-	r.releaseCopySnapshot(&r.share)
+	r.deleteTemporaryCopySnapshot(&r.share)
 	if task := r.Task(r.share.ID); task.Running() && task.Kind == cairn.TaskManage {
 		r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 		r.emitEvent("share.managed", r.share.Project, r.share.Ref(), r.share.Name, r.replica.Want.Adopt)
@@ -203,7 +204,7 @@ func (r *report) updateExclusiveTask() {
 		return
 	}
 	switch {
-	case isActorDriven(task): // The share's node ends this kind of task with a separate command.
+	case isRunByNodeReconciler(task): // The share's node ends this kind of task with a separate command.
 		return
 	case r.share.Status != cairn.StatusAvailable:
 	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
@@ -214,7 +215,7 @@ func (r *report) updateExclusiveTask() {
 		r.rejectRevert(task)
 		return
 	case task.Kind == cairn.TaskRevert:
-		if r.replica.ID == r.share.Active && r.isServed() && r.replica.Want.Revert == "" && !r.desiredChanged {
+		if r.replica.ID == r.share.Active && r.isReplicaPresentAndHealthy() && r.replica.Want.Revert == "" && !r.desiredChanged {
 			r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 			r.emitEvent("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
 			return
@@ -224,21 +225,21 @@ func (r *report) updateExclusiveTask() {
 		return
 	}
 	row := *task
-	row.Fault = r.mergeFault(task.Fault, r.taskFault(&r.share, task))
+	row.Fault = r.mergeFault(task.Fault, r.faultBlockingTask(&r.share, task))
 	putRow(r.Tx, r.tasks, &row)
 }
 
-// finishRevert clears Want.Revert once the replica has reverted, so that it can be served again.
-// The task ends only with the next report, so a waiting client finds the share served. Data that
-// must be preserved is preserved first, and the node reverts afterwards.
+// finishRevert clears Want.Revert once the replica has reverted, so that it can be exported again.
+// The task ends only with the next report, so a waiting client finds the share exported. If the
+// replica has diverged data, the node preserves that data before it reverts.
 func (r *report) finishRevert() {
 	if r.desiredChanged && r.hasVersion(preserveFirstVersion) || r.replica.Want.CheckOnly {
 		return
 	}
-	if r.replica.Want.Revert != "" && r.isServed() && r.replica.Want.Keep == (cairn.Divergence{}) {
+	if r.replica.Want.Revert != "" && r.isReplicaPresentAndHealthy() && r.replica.Want.Keep == (cairn.Divergence{}) {
 		r.replica.Want.Revert, r.desiredChanged = "", true
 		back := r.replica.Want.Back
-		if r.replica.Want.Back = (cairn.Divergence{}); r.hasSnapshot(r.replica.ID, back.Base) {
+		if r.replica.Want.Back = (cairn.Divergence{}); r.replicaHasUsableSnapshot(r.replica.ID, back.Base) {
 			r.replica.Want.Keep, r.replica.Want.Revert = back, back.Base
 			r.emitEvent("share.back", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(back.Base).Name)
 			return
@@ -313,9 +314,9 @@ func (r *report) stageDesiredStateChange(change func(*cairn.ReplicaWant)) {
 	r.desiredChanged = true
 }
 
-// writeRows dispatches queued rule changes, stores the working copies of the replica and share, and
-// emits an event if the share's fault has changed.
-func (r *report) writeRows() {
+// storeReplicaAndShare dispatches queued rule changes, stores the working copies of the replica and
+// share, and emits an event if the share's fault has changed.
+func (r *report) storeReplicaAndShare() {
 	if r.dispatchQueuedRules(&r.share) {
 		r.stageDesiredStateChange(nil)
 	}

@@ -47,13 +47,13 @@ type taskSpec struct {
 // applyWithTask applies a command and records the task of its request.
 func (tx *Tx) applyWithTask(c Command) (string, error) {
 	if tx.meta.Task == "" || !tx.hasVersion(TasksVersion) {
-		return tx.applyWithFootprintLimits(c)
+		return tx.applyWithMetadataLimits(c)
 	}
 	if err := checkID(cairn.KindTask, tx.meta.Task); err != nil {
 		return "", err
 	}
 	task := tx.taskBeforeApply(c)
-	id, err := tx.applyWithFootprintLimits(c)
+	id, err := tx.applyWithMetadataLimits(c)
 	if err != nil {
 		return id, err
 	}
@@ -113,17 +113,17 @@ func (tx *Tx) newGroupTask(kind cairn.TaskKind, id cairn.GroupID, part func(cair
 	return t
 }
 
-// exclusiveTask returns the running exclusive task of a share, or the zero taskSpec.
-func (tx *Tx) exclusiveTask(id cairn.ShareID) taskSpec {
+// runningExclusiveTask returns the running exclusive task of a share, or the zero taskSpec.
+func (tx *Tx) runningExclusiveTask(id cairn.ShareID) taskSpec {
 	if task := tx.Task(id); task.Running() {
 		return taskSpec{Task: *task}
 	}
 	return taskSpec{}
 }
 
-// creationTask returns the task that waits for a share's creation, also for a request that found an
-// existing share by name.
-func (tx *Tx) creationTask(id cairn.ShareID) taskSpec {
+// taskForShareCreation returns the task that waits for a share's creation, also for a request that
+// found an existing share by name.
+func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
 	switch task := tx.Task(id); {
 	case task.Running() && task.Kind == cairn.TaskManage && task.Parent == "":
 		return taskSpec{Task: *task}
@@ -133,8 +133,8 @@ func (tx *Tx) creationTask(id cairn.ShareID) taskSpec {
 	return tx.newShareTask(cairn.TaskCreate, id, "")
 }
 
-// taskBeforeApply returns the task of a command that removes the rows that describe it. It must be
-// called before the command is applied.
+// taskBeforeApply returns the task for a command that removes the rows from which the task is
+// derived. It must be called before the command is applied.
 func (tx *Tx) taskBeforeApply(c Command) (t taskSpec) {
 	switch c := c.(type) {
 	case *RemoveReplica:
@@ -158,16 +158,17 @@ func (tx *Tx) taskBeforeApply(c Command) (t taskSpec) {
 	return t
 }
 
-// taskAfterApply returns the task of a command that has been applied and returned id.
+// taskAfterApply returns the task for a command that has been applied. id is the ID that the
+// command returned.
 func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 	switch c := c.(type) {
 	case *CreateShare, *CreateFencedShare, *CreateFromSnapshot:
-		return tx.creationTask(cairn.ShareID(id))
+		return tx.taskForShareCreation(cairn.ShareID(id))
 	case *CreateShares:
-		t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.targetKey()
+		t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.idempotencyTarget()
 		for i := range c.Shares {
 			s := &c.Shares[i].Create.Create.Share
-			t.subtasks = append(t.subtasks, tx.creationTask(tx.ShareByName(s.Project, s.Format, s.Name).ID))
+			t.subtasks = append(t.subtasks, tx.taskForShareCreation(tx.ShareByName(s.Project, s.Format, s.Name).ID))
 		}
 	case *DeleteShare:
 		return tx.newShareTask(cairn.TaskDelete, c.ID, "")
@@ -178,12 +179,12 @@ func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 	case *AcceptShare:
 		return tx.newShareTask(cairn.TaskTransfer, c.ID, "")
 	case *MoveShare:
-		t.Task = *moveToTask(tx.Move(c.Share))
+		t.Task = *convertMoveToTask(tx.Move(c.Share))
 	case *CutOver:
-		t.Task = *moveToTask(tx.Move(c.Share))
+		t.Task = *convertMoveToTask(tx.Move(c.Share))
 	case *RetypeShare:
 		if move := tx.Move(c.Share); move.Running() && move.ID == c.Task {
-			return taskSpec{Task: *moveToTask(move)}
+			return taskSpec{Task: *convertMoveToTask(move)}
 		}
 		return tx.newShareTask(cairn.TaskRetype, c.Share, "")
 	case *FailoverShares:
@@ -205,22 +206,22 @@ func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 	case *SetAccess:
 		return tx.newShareTask(cairn.TaskSetAccess, c.Share, string(c.Snapshot))
 	case *ResetPassword:
-		return tx.passwordTask(tx.Rule(c.Rule))
+		return tx.taskForPasswordReset(tx.Rule(c.Rule))
 	case *CreateGroupFrom:
-		return tx.newGroupTask(cairn.TaskClone, cairn.GroupID(id), tx.creationTask)
+		return tx.newGroupTask(cairn.TaskClone, cairn.GroupID(id), tx.taskForShareCreation)
 	case *PromoteGroup:
-		return tx.newGroupTask(cairn.TaskPromote, c.Group, tx.exclusiveTask)
+		return tx.newGroupTask(cairn.TaskPromote, c.Group, tx.runningExclusiveTask)
 	case *RevertGroup:
-		return tx.newGroupTask(cairn.TaskRevert, cairn.GroupID(id), tx.exclusiveTask)
+		return tx.newGroupTask(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTask)
 	case *CreateGroupSnapshot:
 		t.Kind, t.Project, t.Subject = cairn.TaskGroupSnapshot, tx.Group(c.Snapshot.Group).Project, id
 	}
 	return t
 }
 
-// passwordTask describes the task of a password reset, with a subtask for each rule that gets the
-// new password.
-func (tx *Tx) passwordTask(rule *cairn.AccessRule) (t taskSpec) {
+// taskForPasswordReset describes the task of a password reset, with a subtask for each rule that
+// gets the new password.
+func (tx *Tx) taskForPasswordReset(rule *cairn.AccessRule) (t taskSpec) {
 	t.Kind, t.Project, t.Subject = cairn.TaskPassword, tx.Share(rule.Share).Project, string(rule.ID)
 	rules := []*cairn.AccessRule{rule}
 	if hasLogin(rule) {

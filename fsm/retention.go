@@ -19,7 +19,7 @@ func ownerKey[S ~string](owner S) string { return string(owner) + "\x00" }
 // rows by age, and seq returns a row's position in append order.
 func rowToEvict[R any](t *table[R], limits retention, index int, added *R, seq func(*R) uint64) (victim *R) {
 	if owner := t.tallyKey(added); t.tally.get(owner).rows > limits.perOwner {
-		return first(t.scanIndex(index, owner))
+		return firstRow(t.scanIndex(index, owner))
 	}
 	if t.len() <= limits.total {
 		return nil
@@ -27,7 +27,7 @@ func rowToEvict[R any](t *table[R], limits retention, index int, added *R, seq f
 	largest := 0
 	t.tally.counts.Ascend(func(owner count) bool {
 		if owner.rows > largest {
-			if oldest := first(t.scanIndex(index, owner.key)); seq(oldest)+uint64(limits.perOwner) <= seq(added) {
+			if oldest := firstRow(t.scanIndex(index, owner.key)); seq(oldest)+uint64(limits.perOwner) <= seq(added) {
 				victim, largest = oldest, owner.rows
 			}
 		}

@@ -51,7 +51,7 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 		}
 	}
 	evicted := before.LastEvent() + 10
-	if n := len(slices.Collect(v.EventsOf("noisy", 0))); n != eventsKept || first(v.EventsOf("noisy", evicted+1)).Seq != evicted+2 {
+	if n := len(slices.Collect(v.EventsOf("noisy", 0))); n != eventsKept || firstRow(v.EventsOf("noisy", evicted+1)).Seq != evicted+2 {
 		t.Errorf("the noisy project has %d events", n)
 	}
 	for project, want := range map[cairn.ProjectID]uint64{"": evicted, "noisy": evicted, "web": 0} {
@@ -61,7 +61,7 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 	}
 }
 
-func TestUserEvictsOnlyItsOwnTokens(t *testing.T) {
+func TestUserEvictsOnlyOwnIdempotencyTokens(t *testing.T) {
 	m, nothing := newMachineWithMember(t), &Checkpoint{}
 	quiet := Meta{Token: "quiet", Actor: "user/alice"}
 	noisy := func(i int) Meta { return Meta{Token: fmt.Sprint("t", i), Actor: "user/mia"} }

@@ -19,15 +19,17 @@ type RetypeShare struct {
 	Held  bool
 }
 
-func (*RetypeShare) opCode() Op          { return OpRetypeShare }
-func (c *RetypeShare) targetKey() string { return "share/" + string(c.Share) + "/type" }
+func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
+func (c *RetypeShare) idempotencyTarget() string { return "share/" + string(c.Share) + "/type" }
 
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
 	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
-		kind = cairn.TaskTransfer // The type does not change, so a running move is no conflict.
+		// The type stays the same, so check the locks as for a transfer, which may run during a
+		// move.
+		kind = cairn.TaskTransfer
 	}
-	share, err := tx.admitTask(c.Share, kind)
+	share, err := tx.shareIfTaskCanStart(c.Share, kind)
 	if err != nil {
 		return "", err
 	}
@@ -104,7 +106,7 @@ func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 	}
 	if err != nil {
 		tx.emitEvent("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, err)
-		failed := moveToTask(tx.Move(share.ID))
+		failed := convertMoveToTask(tx.Move(share.ID))
 		failed.State = cairn.TaskFailed
 		failed.Fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "it has moved, but type " + m.Type + " no longer exists or no longer fits it"}
 		tx.recordEndedTask(failed)
@@ -149,7 +151,7 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 	snapshots, mounted, attached := 0, false, 0
 	for snap := range tx.SnapshotsOf(s.ID) {
 		snapshots++
-		mounted = mounted || first(tx.RulesOf(s.ID, snap.ID)) != nil
+		mounted = mounted || firstRow(tx.RulesOf(s.ID, snap.ID)) != nil
 	}
 	for range tx.RulesOf(s.ID, "") {
 		attached++

@@ -32,7 +32,7 @@ type cachedRow[R any] struct {
 	key    string
 	entry  packed.Entry
 	row    R
-	seenIn atomic.Uint64 // a table version that contains this entry
+	seenIn atomic.Uint64 // a version of the table in which this cached row is known to be current
 }
 
 // tallyContribution returns the count and size that a row adds to the table's tally. The row may be

@@ -30,7 +30,7 @@ type ExpireSnapshot struct {
 }
 
 func (*SetSchedule) opCode() Op { return OpSetSchedule }
-func (c *SetSchedule) targetKey() string {
+func (c *SetSchedule) idempotencyTarget() string {
 	switch {
 	case c.Type != "":
 		return "type/" + c.Type
@@ -40,11 +40,11 @@ func (c *SetSchedule) targetKey() string {
 	return "share/" + string(c.Share)
 }
 
-func (*CutScheduled) opCode() Op          { return OpCutScheduled }
-func (c *CutScheduled) targetKey() string { return "share/" + string(c.Snapshot.Share) }
+func (*CutScheduled) opCode() Op                  { return OpCutScheduled }
+func (c *CutScheduled) idempotencyTarget() string { return "share/" + string(c.Snapshot.Share) }
 
-func (*ExpireSnapshot) opCode() Op          { return OpExpireSnapshot }
-func (c *ExpireSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
+func (*ExpireSnapshot) opCode() Op                  { return OpExpireSnapshot }
+func (c *ExpireSnapshot) idempotencyTarget() string { return "snapshot/" + string(c.ID) }
 
 func (c *SetSchedule) apply(tx *Tx) (string, error) {
 	if err := checkSchedule(c.Schedule); err != nil {
@@ -67,7 +67,8 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 	case !tx.Type(old.Type).Snapshots:
 		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
 	}
-	if c.Schedule.Keep != "" { // Stopping a schedule is always allowed.
+	// Check only a new schedule; stopping a schedule is always allowed.
+	if c.Schedule.Keep != "" {
 		if err := tx.checkCanQuiesce(old); err != nil {
 			return "", err
 		}

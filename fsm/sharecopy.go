@@ -11,12 +11,12 @@ import (
 // the share is available, the snapshot cannot be deleted or unmanaged, and From can be removed only
 // together with its node.
 type CreateFromSnapshot struct {
-	Create CreateFencedShare // also used for shares that need no fencing
+	Create CreateFencedShare // describes the new share, whether or not it needs fencing
 	From   cairn.ReplicaID
 }
 
-func (*CreateFromSnapshot) opCode() Op          { return OpCreateFromSnapshot }
-func (c *CreateFromSnapshot) targetKey() string { return c.Create.targetKey() }
+func (*CreateFromSnapshot) opCode() Op                  { return OpCreateFromSnapshot }
+func (c *CreateFromSnapshot) idempotencyTarget() string { return c.Create.idempotencyTarget() }
 
 func (c *CreateFromSnapshot) apply(tx *Tx) (string, error) {
 	if c.Create.Create.Share.Source == "" {
@@ -83,11 +83,11 @@ func (tx *Tx) checkCopySource(s *cairn.Share) error {
 	if err := checkID(cairn.KindSnapshot, s.Source); err != nil {
 		return err
 	}
-	origin, err := tx.admitTask(s.CopyOf, cairn.TaskSnapshot)
+	origin, err := tx.shareIfTaskCanStart(s.CopyOf, cairn.TaskSnapshot)
 	switch {
 	case err != nil:
 		return err
-	case tx.Snapshot(s.Source) != nil || first(tx.InstancesOf(s.Source)) != nil:
+	case tx.Snapshot(s.Source) != nil || firstRow(tx.InstancesOf(s.Source)) != nil:
 		return wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", s.Source)
 	case origin.Project != s.Project:
 		return wrapf(cairn.ErrInvalid, "share %s: %s belongs to another project", s.Name, origin.Ref())
@@ -124,12 +124,13 @@ func (r *report) updateCopySnapshot(old *cairn.SnapshotInstance, have *SnapshotH
 	row.Have, row.Fault = have.Have, r.mergeFault(old.Fault, have.Fault)
 	putRow(r.Tx, r.instances, &row)
 	for clone := range r.SharesFrom(old.Snapshot) {
-		r.wakeReplicas(clone.ID)
+		r.notifyReplicaReconcilers(clone.ID)
 	}
 }
 
-// releaseCopySnapshot requests deletion of the temporary snapshot that s was copied from, if any.
-func (tx *Tx) releaseCopySnapshot(s *cairn.Share) {
+// deleteTemporaryCopySnapshot requests deletion of the temporary snapshot that s was copied from,
+// if any.
+func (tx *Tx) deleteTemporaryCopySnapshot(s *cairn.Share) {
 	if s.CopyOf == "" {
 		return
 	}
@@ -143,10 +144,10 @@ func (tx *Tx) releaseCopySnapshot(s *cairn.Share) {
 	}
 }
 
-// abandonCopies deletes the shares that are being copied from a replica that is losing the active
-// role or being removed. That replica may already have taken the temporary snapshot, and no
+// deleteIncompleteCopies deletes the shares that are being copied from a replica that is losing the
+// active role or being removed. That replica may already have taken the temporary snapshot, and no
 // snapshot is ever taken twice.
-func (tx *Tx) abandonCopies(origin *cairn.Share, active *cairn.Replica) {
+func (tx *Tx) deleteIncompleteCopies(origin *cairn.Share, active *cairn.Replica) {
 	for _, i := range slices.Collect(tx.InstancesOn(active.ID)) {
 		if tx.Snapshot(i.Snapshot) != nil {
 			continue
@@ -168,7 +169,7 @@ func (tx *Tx) abandonCopies(origin *cairn.Share, active *cairn.Replica) {
 // nil.
 func (tx *Tx) copyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
 	for i := range tx.InstancesOn(origin.Active) {
-		if clone := first(tx.SharesFrom(i.Snapshot)); clone != nil && clone.CopyOf != "" && clone.Status == cairn.StatusCreating && i.Have != cairn.Present {
+		if clone := firstRow(tx.SharesFrom(i.Snapshot)); clone != nil && clone.CopyOf != "" && clone.Status == cairn.StatusCreating && i.Have != cairn.Present {
 			return clone
 		}
 	}

@@ -44,12 +44,12 @@ type UpdateShare struct {
 }
 
 func (*CreateShare) opCode() Op { return OpCreateShare }
-func (c *CreateShare) targetKey() string {
+func (c *CreateShare) idempotencyTarget() string {
 	return string(c.Share.Format) + "/" + string(c.Share.Project) + "/" + c.Share.Name
 }
 
-func (*UpdateShare) opCode() Op          { return OpUpdateShare }
-func (c *UpdateShare) targetKey() string { return "share/" + string(c.ID) }
+func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
+func (c *UpdateShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *CreateShare) apply(tx *Tx) (string, error) { return c.createShare(tx, createOptions{}) }
 
@@ -164,7 +164,7 @@ func (c *CreateShare) validate(tx *Tx) error {
 			return err
 		}
 	}
-	return c.checkOrphan()
+	return c.checkOrphanAdoption()
 }
 
 // checkMatchesExisting returns an error unless the existing share of the same name matches the
@@ -216,8 +216,8 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	case len(c.Replicas) > 1 && !tx.OffersReplicas(t):
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s does not offer replicas", s.Name, t.Name)
 	case t.NeedsNetworkFence(s.Protocol) && !fenced:
-		// A kernel NFS server keeps serving even if all Cairn processes are stopped. See
-		// CreateFencedShare.
+		// Automatic failover needs a network fence, because a kernel NFS server keeps serving even
+		// if all Cairn processes are stopped. See CreateFencedShare.
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Name, t.Name)
 	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
 		return wrapf(cairn.ErrNotSupported, "share %s: type %s limits operations or bytes per second, which %s cannot enforce; use nbd, or a type with consumer=front-end, which leaves it to the hosts", s.Name, t.Name, s.Protocol)
@@ -274,8 +274,8 @@ func (c *CreateShare) createReplica(tx *Tx, s *cairn.Share, placement Placement,
 	}
 	row := &cairn.Replica{Role: role, State: cairn.ReplicaActive, Epoch: 1 + c.Found.Epoch, Want: want}
 	if c.adoptsOrphan() {
-		// The node then treats the object like one restored from an older disk image, in which the
-		// replica may have been a standby.
+		// An orphan may hold the data of a former standby. Setting the observed epoch makes the
+		// node treat it like a replica that was restored from an older disk image.
 		row.Have.Epoch = row.Epoch
 	}
 	return tx.placeReplica(s, placement, row, nil)
@@ -328,8 +328,8 @@ func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool
 		if move := tx.Move(s.ID); !move.Running() || move.Target != pool.ID {
 			fit.Driver = active.Driver
 		}
-		// A type without replication does not guarantee that the active replica's pool can
-		// replicate.
+		// Check that the active replica's pool can replicate: a type without replication does not
+		// guarantee it.
 		if t.Replication == cairn.ReplicationNone && !slices.Contains(active.Capabilities, cairn.CapReplicate) {
 			return wrapf(cairn.ErrNotSupported, "pool %s: has the active replica, and does not support %s", tx.poolLabel(active), cairn.CapReplicate)
 		}
@@ -398,7 +398,7 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.shares, &row)
 	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {
-		tx.wakeReplicas(row.ID)
+		tx.notifyReplicaReconcilers(row.ID)
 	}
 	return string(c.ID), nil
 }

@@ -16,19 +16,19 @@ type CreateSnapshot struct{ Snapshot cairn.Snapshot }
 type DeleteSnapshot struct{ ID cairn.SnapshotID }
 
 func (*CreateSnapshot) opCode() Op { return OpCreateSnapshot }
-func (c *CreateSnapshot) targetKey() string {
+func (c *CreateSnapshot) idempotencyTarget() string {
 	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name
 }
 
-func (*DeleteSnapshot) opCode() Op          { return OpDeleteSnapshot }
-func (c *DeleteSnapshot) targetKey() string { return "snapshot/" + string(c.ID) }
+func (*DeleteSnapshot) opCode() Op                  { return OpDeleteSnapshot }
+func (c *DeleteSnapshot) idempotencyTarget() string { return "snapshot/" + string(c.ID) }
 
 func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
 	if err := checkSnapshot(&row); err != nil {
 		return "", err
 	}
-	share, err := tx.admitSnapshot(&row)
+	share, err := tx.checkCanCreateSnapshot(&row)
 	if err != nil {
 		return "", err
 	}
@@ -63,10 +63,10 @@ func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
 	return nil
 }
 
-// admitSnapshot returns the share of a new snapshot, or an error if the share cannot have a
-// snapshot with that ID and name now.
-func (tx *Tx) admitSnapshot(row *cairn.Snapshot) (*cairn.Share, error) {
-	share, err := tx.admitTask(row.Share, cairn.TaskSnapshot)
+// checkCanCreateSnapshot returns the share of a new snapshot, or an error if the share cannot have
+// a snapshot with that ID and name now.
+func (tx *Tx) checkCanCreateSnapshot(row *cairn.Snapshot) (*cairn.Share, error) {
+	share, err := tx.shareIfTaskCanStart(row.Share, cairn.TaskSnapshot)
 	switch {
 	case err != nil:
 		return nil, err
@@ -167,12 +167,13 @@ func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 func (tx *Tx) startSnapshotRemoval(old *cairn.Snapshot, want cairn.Presence) {
 	row := *old
 	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
-		panic(fmt.Errorf("fsm: %w", err)) // Every other status can become deleting.
+		// This cannot happen: every status may change to deleting.
+		panic(fmt.Errorf("fsm: %w", err))
 	}
 	row.GroupSnapshot = ""
 	putRow(tx, tx.snapshots, &row)
 	tx.failGroupSnapshotOf(old)
-	tx.purgeClones(old)
+	tx.purgeRecycledClones(old)
 	for _, i := range slices.Collect(tx.InstancesOf(row.ID)) {
 		wanted := *i
 		wanted.Want = want

@@ -28,20 +28,20 @@ type RemoveReplica struct {
 // standby is copied again in full.
 type ResyncReplica struct{ Replica cairn.ReplicaID }
 
-func (*AddReplica) opCode() Op          { return OpAddReplica }
-func (c *AddReplica) targetKey() string { return "share/" + string(c.Share) + "/replica" }
+func (*AddReplica) opCode() Op                  { return OpAddReplica }
+func (c *AddReplica) idempotencyTarget() string { return "share/" + string(c.Share) + "/replica" }
 
-func (*RemoveReplica) opCode() Op          { return OpRemoveReplica }
-func (c *RemoveReplica) targetKey() string { return "replica/" + string(c.Replica) }
+func (*RemoveReplica) opCode() Op                  { return OpRemoveReplica }
+func (c *RemoveReplica) idempotencyTarget() string { return "replica/" + string(c.Replica) }
 
-func (*ResyncReplica) opCode() Op          { return OpResyncReplica }
-func (c *ResyncReplica) targetKey() string { return "replica/" + string(c.Replica) }
+func (*ResyncReplica) opCode() Op                  { return OpResyncReplica }
+func (c *ResyncReplica) idempotencyTarget() string { return "replica/" + string(c.Replica) }
 
 func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.Replica.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.admitTask(c.Share, cairn.TaskAddReplica)
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskAddReplica)
 	if err != nil {
 		return "", err
 	}
@@ -95,7 +95,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 		return string(c.Replica), nil
 	case row.Want.Presence != cairn.Present:
 		return string(c.Replica), nil
-	case tx.isMoveEndpoint(row):
+	case tx.isMoveSourceOrTarget(row):
 		return "", cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: %s is moving to or from it; wait for the move, or cancel it", row.Ref(), share.Ref()),
 			share.Ref(), share.Project)
 	case !c.Force:
@@ -117,7 +117,7 @@ func (v *View) checkNoUniqueData(share *cairn.Share, row *cairn.Replica) error {
 		return nil
 	}
 	for snap := range v.SnapshotsOf(share.ID) {
-		if v.hasSnapshot(row.ID, snap.ID) && !v.hasSnapshot(share.Active, snap.ID) {
+		if v.replicaHasUsableSnapshot(row.ID, snap.ID) && !v.replicaHasUsableSnapshot(share.Active, snap.ID) {
 			return wrapf(cairn.ErrInUse, "%s: may have the only copy of snapshot %s; wait until %s is served again", row.Ref(), snap.Name, share.Ref())
 		}
 	}
@@ -130,7 +130,7 @@ func (tx *Tx) removeStandby(share *cairn.Share, row *cairn.Replica) error {
 	if clone := tx.cloneInProgressFrom(row); clone != nil {
 		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", row.Ref(), clone.Ref())
 	}
-	tx.retireStandby(share, row)
+	tx.requestStandbyDeletion(share, row)
 	return nil
 }
 
@@ -153,15 +153,16 @@ func (v *View) hasDivergedData(r *cairn.Replica) bool {
 		return true
 	}
 	for i := range v.InstancesOn(r.ID) {
-		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && v.isOnlyInstance(i) {
+		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && v.isOnlyCopyOfSnapshot(i) {
 			return true
 		}
 	}
 	return false
 }
 
-// isOnlyInstance reports whether no other replica has, or will receive, the instance's snapshot.
-func (v *View) isOnlyInstance(instance *cairn.SnapshotInstance) bool {
+// isOnlyCopyOfSnapshot reports whether no other replica has, or will receive, the instance's
+// snapshot.
+func (v *View) isOnlyCopyOfSnapshot(instance *cairn.SnapshotInstance) bool {
 	for i := range v.InstancesOf(instance.Snapshot) {
 		if i.Replica != instance.Replica && i.Want == cairn.Present {
 			return false
@@ -170,11 +171,11 @@ func (v *View) isOnlyInstance(instance *cairn.SnapshotInstance) bool {
 	return true
 }
 
-// retireStandby requests deletion of a standby and its snapshot instances. From then on no
+// requestStandbyDeletion requests deletion of a standby and its snapshot instances. From then on no
 // operation waits for the standby.
-func (tx *Tx) retireStandby(share *cairn.Share, old *cairn.Replica) {
+func (tx *Tx) requestStandbyDeletion(share *cairn.Share, old *cairn.Replica) {
 	for _, i := range slices.Collect(tx.InstancesOn(old.ID)) {
-		if snap := tx.Snapshot(i.Snapshot); snap != nil && snap.Status == cairn.StatusAvailable && tx.isOnlyInstance(i) {
+		if snap := tx.Snapshot(i.Snapshot); snap != nil && snap.Status == cairn.StatusAvailable && tx.isOnlyCopyOfSnapshot(i) {
 			tx.startSnapshotRemoval(snap, cairn.Absent)
 			tx.emitEvent("snapshot.deleting/last", snap.Project, snap.Ref(), snap.Name)
 		}
@@ -208,7 +209,7 @@ func (tx *Tx) resumeAfterReplicaRemoval(share *cairn.Share) {
 	tx.finishRecovery(share.ID)
 	tx.updateSnapshotStatuses(share)
 	tx.finishResizeIfComplete(share.ID)
-	tx.updateBinState(share.ID)
+	tx.updateRecycleBinState(share.ID)
 }
 
 // finishShareDeletion removes the rows of a deleting share once no replica has data left, and
@@ -224,7 +225,8 @@ func (tx *Tx) finishShareDeletion(share *cairn.Share) bool {
 	}
 	active := tx.Replica(share.Active)
 	tx.dropShare(share)
-	if share.Bin.Closed { // The event was emitted when the share entered the recycle bin.
+	// A recycled share got its deletion event when it entered the recycle bin.
+	if share.Bin.Closed {
 		return true
 	}
 	if active.Have.Presence == cairn.Released {
@@ -253,7 +255,7 @@ func (c *ResyncReplica) apply(tx *Tx) (string, error) {
 		}
 	}
 	if !row.Corrupt.Healthy() {
-		return string(c.Replica), tx.discardCorrupt(row)
+		return string(c.Replica), tx.discardCorruptStandbyData(row)
 	}
 	tx.updateDesiredState(row, nil)
 	return string(c.Replica), nil

@@ -26,7 +26,7 @@ func newMachineWithStandby(t *testing.T) *Machine {
 	mustApply(t, m, share)
 	reportReplica(t, m, "r-s1", cairn.Present)
 	mustApply(t, m, &AddReplica{Share: "s1", Replica: Placement{ID: "r-second", Pool: "n2/fast"}})
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 	return m
 }
 
@@ -48,7 +48,7 @@ func reportReplica(t *testing.T, m *Machine, id cairn.ReplicaID, presence cairn.
 		Have:      cairn.ReplicaHave{Presence: presence, Size: r.Want.Size, InSync: r.Role == cairn.RoleStandby},
 		Snapshots: snapshots,
 	})
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 }
 
 func TestResizeWaitsForAllReplicas(t *testing.T) {
@@ -84,7 +84,7 @@ func TestResizeFinishesWhenStandbyLeaves(t *testing.T) {
 			mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "late", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 			reportReplica(t, m, "r-s1", cairn.Present)
 			leave(m)
-			checkState(t, m)
+			checkMachineInvariants(t, m)
 			v := m.View()
 			if v.Share("s1").Size != 2<<30 || v.Task("s1").State != cairn.TaskSucceeded {
 				t.Errorf("the resize still waits: %+v", v.Task("s1"))
@@ -185,7 +185,7 @@ func TestRemovedNodeLosesOnlyItsReplica(t *testing.T) {
 		t.Errorf("the node of the active replica: %v, want %v", r.Err, cairn.ErrPrecondition)
 	}
 	mustApply(t, m, &RemoveNode{Node: "n2", Force: true})
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 	if v := m.View(); v.Share("s1") == nil || v.Replica("r-second") != nil || v.Replica("r-s1") == nil {
 		t.Error("the share should be left with its first replica")
 	}
@@ -215,7 +215,7 @@ func TestDeletingShareDoesNotBlockNodeRemoval(t *testing.T) {
 			}
 			mustApply(t, m, &SetNodeState{Node: c.remove, State: cairn.NodeDown})
 			mustApply(t, m, &RemoveNode{Node: c.remove, Force: true})
-			checkState(t, m)
+			checkMachineInvariants(t, m)
 			for _, id := range c.after {
 				if m.View().Share("s1") == nil {
 					t.Fatal("the share was removed before its last replica")

@@ -17,8 +17,8 @@ type RestoreState struct {
 	Taken int64        // time at which the backup was taken
 }
 
-func (*RestoreState) opCode() Op          { return OpRestoreState }
-func (c *RestoreState) targetKey() string { return "cluster" }
+func (*RestoreState) opCode() Op                  { return OpRestoreState }
+func (c *RestoreState) idempotencyTarget() string { return "cluster" }
 
 // restoreEpochJump is added to every epoch by RestoreState. It exceeds the number of role changes
 // that a share can have had since the backup.
@@ -35,13 +35,14 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 	for _, old := range slices.Collect(tx.Nodes()) {
 		row := *old
 		row.State, row.Lost = cairn.NodeDown, row.ID != c.Node
-		// The new incarnation excludes all earlier data directories from the cluster.
+		// Raise the incarnation, so that the cluster rejects every earlier data directory of the
+		// node.
 		row.Incarnation = max(tx.meta.At, row.Incarnation+1)
 		putRow(tx, tx.nodes, &row)
 	}
-	tx.dropTransientRows()
+	tx.dropCreatingAndRecycledRows()
 	for _, task := range slices.Collect(tx.RunningTasks("")) {
-		if isActorDriven(task) {
+		if isRunByNodeReconciler(task) {
 			tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the cluster was restored from a backup"})
 		}
 	}
@@ -52,10 +53,10 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 	return string(c.Node), nil
 }
 
-// dropTransientRows removes the rows of objects that were being created or were in the recycle bin
-// at the time of the backup. They may be in use by now, and acting on the old state could delete
-// their data.
-func (tx *Tx) dropTransientRows() {
+// dropCreatingAndRecycledRows removes the rows of objects that were being created or were in the
+// recycle bin at the time of the backup. They may be in use by now, and acting on the old state
+// could delete their data.
+func (tx *Tx) dropCreatingAndRecycledRows() {
 	for _, groupSnap := range slices.Collect(tx.groupSnapshots.scan("")) {
 		if groupSnap.State.Pending() {
 			removeRow(tx, tx.groupSnapshots, string(groupSnap.ID))
@@ -103,7 +104,8 @@ func (tx *Tx) startRecovery(share *cairn.Share) {
 	}
 	for _, old := range slices.Collect(tx.SnapshotsOf(share.ID)) {
 		row := *old
-		row.Scheduled = false // Otherwise the schedule would expire all these snapshots immediately.
+		// Mark the snapshots as manual, or the schedule would expire all of them immediately.
+		row.Scheduled = false
 		putRow(tx, tx.snapshots, &row)
 	}
 	row := *tx.Share(share.ID)
@@ -128,9 +130,9 @@ func (v *View) canBecomeActive(r *cairn.Replica) bool {
 	return r.Want.Presence == cairn.Present || v.Share(r.Share).Status != cairn.StatusAvailable || !v.hasVersion(recoveryVersion)
 }
 
-// hasReported reports whether a replica has reported its state since the cluster was restored. A
-// report of a read failure does not count.
-func hasReported(r *cairn.Replica) bool {
+// hasReportedSinceRestore reports whether a replica has reported its state since the cluster was
+// restored. A report of a read failure does not count.
+func hasReportedSinceRestore(r *cairn.Replica) bool {
 	return r.Have.Generation == r.Generation && (r.Have.Fault.Healthy() || r.Have.Fault.Code == cairn.FaultMissing)
 }
 
@@ -141,7 +143,7 @@ func (v *View) unreportedReplica(share *cairn.Share) *cairn.Replica {
 		return nil
 	}
 	for r := range v.ReplicasOf(share.ID) {
-		if r.Want.Presence == cairn.Present && !hasReported(r) {
+		if r.Want.Presence == cairn.Present && !hasReportedSinceRestore(r) {
 			return r
 		}
 	}
@@ -165,13 +167,15 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	row.Restored = 0
 	putRow(tx, tx.shares, &row)
 	active := tx.Replica(share.Active)
-	newest, certain := tx.findLastActive(active)
+	newest, certain := tx.findLastActiveReplica(active)
 	if newest.ID != active.ID {
-		tx.switchActive(&row, newest, cairn.Divergence{})
+		tx.switchActiveReplica(&row, newest, cairn.Divergence{})
 		tx.setStandbyState(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
 		tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
 	}
-	if tx.hasVersion(recoveryVersion) { // RemoveNode may have chosen the active replica.
+	// Resolve missing snapshots even if the active replica did not change above: RemoveNode may
+	// have changed it during the recovery.
+	if tx.hasVersion(recoveryVersion) {
 		tx.resolveMissingSnapshots(tx.Share(id), newest)
 		tx.updateSnapshotStatuses(tx.Share(id))
 	}
@@ -187,14 +191,14 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	putRow(tx, tx.shares, &row)
 }
 
-// findLastActive returns the replica that was active last. The result is uncertain if several
-// replicas have the same newest sync point and their pools cannot seal. One of them may appear to
-// have taken over, but so does a standby whose disk was rolled back, and whose own data is older
-// than the sync points it has received.
-func (tx *Tx) findLastActive(active *cairn.Replica) (best *cairn.Replica, certain bool) {
+// findLastActiveReplica returns the replica that was active last. The result is uncertain if
+// several replicas have the same newest sync point and their pools cannot seal a replica (make it
+// read-only). A replica that appears to have become active is no proof. A standby whose disk was
+// rolled back looks the same, although its data is older than the sync points that it has received.
+func (tx *Tx) findLastActiveReplica(active *cairn.Replica) (best *cairn.Replica, certain bool) {
 	certain = true
 	for r := range tx.ReplicasOf(active.Share) {
-		switch order := compareRecency(r, cmp.Or(best, r)); {
+		switch order := compareByLastActive(r, cmp.Or(best, r)); {
 		case r.ID != active.ID && !tx.canBecomeActive(r):
 		case best == nil || order > 0:
 			best, certain = r, true
@@ -228,9 +232,10 @@ func isPresentAndHealthy(r *cairn.Replica) bool {
 	return r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Healthy()
 }
 
-// compareRecency returns a positive number if replica a was active more recently than b. It
-// compares presence, then epoch, then newest sync point, and finally prefers an unsealed replica.
-func compareRecency(a, b *cairn.Replica) int {
+// compareByLastActive returns a positive number if replica a was active more recently than b. It
+// compares presence, then epoch, then newest sync point, and finally prefers a replica that was not
+// sealed (made read-only).
+func compareByLastActive(a, b *cairn.Replica) int {
 	return cmp.Or(
 		cmp.Compare(boolToInt(isPresentAndHealthy(a)), boolToInt(isPresentAndHealthy(b))),
 		cmp.Compare(a.Have.Epoch, b.Have.Epoch),

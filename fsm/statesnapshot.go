@@ -246,7 +246,8 @@ func (in *checksumReader) readBatch(name Table) (rows [][]byte, _ error) {
 		}
 		n := len(head) + int(length)
 		if n > len(buf) {
-			buf = make([]byte, max(n, min(size, batchSize/8))) // The buffer also holds the following rows.
+			// Allocate room for the following rows too.
+			buf = make([]byte, max(n, min(size, batchSize/8)))
 		}
 		if err := in.readFull(buf[:n]); err != nil {
 			return nil, fmt.Errorf("row %d of %s: %w", in.rows, name, err)

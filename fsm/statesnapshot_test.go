@@ -33,7 +33,7 @@ func TestRestoreV1Snapshot(t *testing.T) {
 	if err := m.Restore(bytes.NewReader(old)); err != nil {
 		t.Fatal(err)
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 	if got := snapshotBytes(t, m); !bytes.Equal(got, old) {
 		t.Errorf("the same state is now written as\n%s", formatHexLines(got))
 	}

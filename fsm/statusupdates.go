@@ -20,7 +20,7 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 	}
 	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
 		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))
-		if first(r.InstancesOf(snap.ID)) == nil {
+		if firstRow(r.InstancesOf(snap.ID)) == nil {
 			object := r.ObjectOf(snap)
 			r.dropSnapshot(snap)
 			if old.Want == cairn.Released {
@@ -54,7 +54,7 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 // removed or changed its sync state. It drops snapshots that have no instance left.
 func (tx *Tx) updateSnapshotStatuses(share *cairn.Share) {
 	for _, snap := range slices.Collect(tx.SnapshotsOf(share.ID)) {
-		if first(tx.InstancesOf(snap.ID)) == nil {
+		if firstRow(tx.InstancesOf(snap.ID)) == nil {
 			tx.dropSnapshot(snap)
 			if snap.Status == cairn.StatusDeleting {
 				tx.emitEventForShare(snap.Share, "snapshot.deleted", snap.Project, snap.Ref(), snap.Name, share.Name)
@@ -93,7 +93,7 @@ func (tx *Tx) setStandbyState(share *cairn.Share, old *cairn.Replica, state cair
 	row := *old
 	row.State = state
 	if state == cairn.ReplicaOutOfSync && old.State != state {
-		row.OutOfSyncAt = tx.conditionStart()
+		row.OutOfSyncAt = tx.healthConditionStartTime()
 	}
 	putRow(tx, tx.replicas, &row)
 	tx.updateSnapshotStatuses(share)
@@ -163,12 +163,12 @@ func (tx *Tx) isSnapshotComplete(snap *cairn.Snapshot) bool {
 // current generation, so it covers all of them. A report says nothing about rules if the replica is
 // not served, or if the report itself changes the desired state.
 func (r *report) updateRuleStates() {
-	if !r.isServed() || r.desiredChanged {
+	if !r.isReplicaPresentAndHealthy() || r.desiredChanged {
 		return
 	}
 	for _, rule := range slices.Collect(r.allRulesOf(r.share.ID)) {
 		switch to := (ruleTarget{&r.share, r.Snapshot(rule.Snapshot)}); {
-		case r.servingReplica(to) != r.replica.ID:
+		case r.replicaEnforcingRules(to) != r.replica.ID:
 		case r.c.RuleFault.Healthy() || len(r.c.Refused) > 0 && !slices.Contains(r.c.Refused, rule.ID):
 			r.markRuleEnforced(to, rule)
 		default:

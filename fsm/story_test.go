@@ -26,7 +26,7 @@ func TestStories(t *testing.T) {
 			s.t = t
 			return s.runDirective(d)
 		})
-		checkState(t, s.m)
+		checkMachineInvariants(t, s.m)
 	})
 	for op := range ops {
 		if !coveredOps[op] {

@@ -42,9 +42,9 @@ func (t *table[R]) withTaskOwner(owner func(*R) string) *table[R] {
 	return t
 }
 
-// withFootprint makes the rows of a new table, and the size of their metadata, count in their
-// project's Footprint.
-func (t *table[R]) withFootprint(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
+// withProjectAccounting makes a new table count its rows, and the size of their metadata, per
+// project. See Footprint.
+func (t *table[R]) withProjectAccounting(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
 	t.weight = bytes
 	return t.withCountKey(func(row *R) string { return string(project(row)) })
 }
@@ -132,15 +132,16 @@ func (t *table[R]) scanIndexFrom(n int, prefix, from string) iter.Seq[*R] {
 }
 
 // firstRow returns the first row of a sequence, or nil.
-func first[R any](seq iter.Seq[*R]) *R {
+func firstRow[R any](seq iter.Seq[*R]) *R {
 	for r := range seq {
 		return r
 	}
 	return nil
 }
 
-// replaceEntry stores next, the encoding of the row to, under the key and updates the indexes. If
-// next is "" and to is nil, it removes the key. It returns the previous entry.
+// replaceEntry stores the entry next under the key and updates the indexes. The argument "to" is
+// the row that next encodes. If next is "" and "to" is nil, the key is removed. It returns the
+// previous entry.
 func (t *table[R]) replaceEntry(key string, next packed.Entry, to *R) (old packed.Entry) {
 	if old = t.rows.Replace(key, next); old == next {
 		return old

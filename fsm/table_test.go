@@ -35,18 +35,19 @@ func TestClonesReadTheirOwnRows(t *testing.T) {
 	reading.Wait()
 }
 
-// TestTableLargerThanCache uses more rows than fit into the row cache or into one restore batch.
-func TestTableLargerThanCache(t *testing.T) {
+// TestTableLargerThanCacheReturnsAllRows uses more rows than fit into the row cache or into one
+// restore batch.
+func TestTableLargerThanCacheReturnsAllRows(t *testing.T) {
 	const shares = 3000
 	m := newSmallMachine(t)
 	id := func(i int) string { return fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i*7919%shares) }
 	for i := range shares {
 		mustApply(t, m, newCreateShare(id(i), 1))
 	}
-	checkState(t, m)
+	checkMachineInvariants(t, m)
 	for _, v := range []*View{m.View(), cloneViaSnapshot(t, m).View()} {
 		for i := range shares {
-			if s := v.Share(cairn.ShareID(id(i))); s == nil || s.Name != id(i) || first(v.ReplicasOf(s.ID)).ID != s.Active {
+			if s := v.Share(cairn.ShareID(id(i))); s == nil || s.Name != id(i) || firstRow(v.ReplicasOf(s.ID)).ID != s.Active {
 				t.Fatalf("share %s is %+v", id(i), s)
 			}
 		}

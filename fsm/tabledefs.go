@@ -67,7 +67,7 @@ type shareTables struct {
 	origins        *table[cairn.SnapshotOrigin]
 	rules          *table[cairn.AccessRule]
 	tasks          *table[cairn.Task] // the newest exclusive task of each share
-	running        *table[cairn.Task] // all other running tasks, except moves
+	running        *table[cairn.Task] // running tasks that are neither exclusive nor moves
 	addresses      *table[cairn.ServiceAddress]
 	groups         *table[cairn.Group]
 	groupSnapshots *table[cairn.GroupSnapshot]
@@ -143,7 +143,7 @@ func newView() *View {
 	return &View{
 		clusterTables: clusterTables{
 			clusters:    newTable(TableCluster, func(*cairn.Cluster) string { return "cluster" }),
-			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, versionKey),
+			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, nodeVersionIndexKey),
 			pools:       newTable(TablePools, func(p *cairn.Pool) string { return string(p.ID) }),
 			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
 			types:       newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name }),
@@ -162,16 +162,16 @@ func newView() *View {
 func newHistoryTables() historyTables {
 	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
 	return historyTables{
-		events: newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }, project).withCountKey(project),
+		events: newTable(TableEvents, func(e *cairn.Event) string { return sortableNumberKey(e.Seq) }, project).withCountKey(project),
 		requests: newTable(TableRequests, func(r *request) string { return r.Token },
-			func(r *request) string { return numberKey(r.Seq) },
-			func(r *request) string { return ownerKey(r.Actor) + numberKey(r.Seq) }).
+			func(r *request) string { return sortableNumberKey(r.Seq) },
+			func(r *request) string { return ownerKey(r.Actor) + sortableNumberKey(r.Seq) }).
 			withCountKey(func(r *request) string { return ownerKey(r.Actor) }),
 		ended: newTable(TableEndedTasks, taskID,
-			func(t *cairn.Task) string { return ownerKey(t.Project) + numberKey(uint64(t.EndedAt)) },
-			func(t *cairn.Task) string { return numberKey(uint64(t.EndedAt)) }).
+			func(t *cairn.Task) string { return ownerKey(t.Project) + sortableNumberKey(uint64(t.EndedAt)) },
+			func(t *cairn.Task) string { return sortableNumberKey(uint64(t.EndedAt)) }).
 			withCountKey(func(t *cairn.Task) string { return ownerKey(t.Project) }),
-		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return numberKey(h.Seq) }),
+		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return sortableNumberKey(h.Seq) }),
 	}
 }
 
@@ -200,7 +200,7 @@ func newShareTables() shareTables {
 				if s.Bin.At == 0 {
 					return ""
 				}
-				return shareNameKey(s.Project, s.Format, s.Name) + numberKey(uint64(s.Bin.At))
+				return shareNameKey(s.Project, s.Format, s.Name) + sortableNumberKey(uint64(s.Bin.At))
 			},
 			func(s *cairn.Share) string {
 				if s.Status != cairn.StatusCreating {
@@ -208,22 +208,22 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }).
+			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }).
 			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
-			withFootprint(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
-			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
+			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync).
 			withTaskOwner(func(r *cairn.Replica) string { return string(r.Share) }).
 			withCountKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
-			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
+			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + sortableNumberKey(s.Order) },
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
-			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }).
+			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }).
 			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
-			withFootprint(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
@@ -231,37 +231,37 @@ func newShareTables() shareTables {
 			func(r *cairn.AccessRule) string {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
-			loginIndex(loginOwner), loginIndex(foldedLogin), loginIndex(uidKey)).
+			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey)).
 			withTaskOwner(func(r *cairn.AccessRule) string { return string(r.Share) }).
-			withFootprint(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
+			withProjectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
-			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentKey),
-		running: newTable(TableRunningTasks, taskID, runningTaskKey, parentKey),
+			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentTaskIndexKey),
+		running: newTable(TableRunningTasks, taskID, runningTaskKey, parentTaskIndexKey),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
-			withFootprint(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
 			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
-			withFootprint(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
 			func(m *cairn.Move) string { return ownerKey(m.ID) }),
-		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return failureKey(f.Node, f.ID) },
+		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) },
 			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
 	}
 }
 
-// versionKey returns a node's key in the index by command version. It omits lost nodes, which never
-// apply a command again.
-func versionKey(n *cairn.Node) string {
+// nodeVersionIndexKey returns a node's key in the index by command version. It omits lost nodes,
+// which never apply a command again.
+func nodeVersionIndexKey(n *cairn.Node) string {
 	if n.Lost {
 		return ""
 	}
-	return numberKey(uint64(n.CommandVersion))
+	return sortableNumberKey(uint64(n.CommandVersion))
 }
 
 func shareNameKey(project cairn.ProjectID, format cairn.Format, name string) string {
@@ -276,8 +276,8 @@ func ruleTargetKey(share cairn.ShareID, snapshot cairn.SnapshotID) string {
 	return string(share) + "\x00" + string(snapshot) + "\x00"
 }
 
-// numberKey formats n as a key that sorts in numeric order.
-func numberKey(n uint64) string {
+// sortableNumberKey formats n as a key that sorts in numeric order.
+func sortableNumberKey(n uint64) string {
 	var key [20]byte
 	for i := range key {
 		key[len(key)-1-i] = '0' + byte(n%10)
@@ -286,7 +286,7 @@ func numberKey(n uint64) string {
 	return string(key[:])
 }
 
-// parseNumberKey is the inverse of numberKey. It returns 0 for "".
+// parseNumberKey is the inverse of sortableNumberKey. It returns 0 for "".
 func parseNumberKey(key string) (n uint64) {
 	for _, digit := range []byte(key) {
 		n = 10*n + uint64(digit-'0')

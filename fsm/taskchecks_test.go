@@ -6,11 +6,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// checkTasks verifies that no task is recorded as running although its rows show that it has ended.
-// That would mean that a row change did not reach its task.
-func checkTasks(t rapid.TB, v *View) {
+// checkNoFinishedTaskIsRunning verifies that no task is recorded as running although its rows show
+// that it has ended. That would mean that a row change did not reach its task.
+func checkNoFinishedTaskIsRunning(t rapid.TB, v *View) {
 	for task := range v.running.scan("") {
-		if o := v.observeTask(task); o.state != cairn.TaskRunning {
+		if o := v.deriveTaskState(task); o.state != cairn.TaskRunning {
 			t.Fatalf("task %+v is recorded as running, but its rows show %+v", task, o)
 		}
 		if s := v.Share(task.Share); s != nil && s.Project != task.Project {
@@ -18,15 +18,15 @@ func checkTasks(t rapid.TB, v *View) {
 		}
 	}
 	for task := range v.RunningTasks("") {
-		if shown := v.DescribeTask(task); shown.Step == "" && !isActorDriven(task) {
+		if shown := v.DescribeTask(task); shown.Step == "" && !isRunByNodeReconciler(task) {
 			t.Fatalf("task %+v has no step", shown)
 		}
 	}
 }
 
-// checkRequestTask verifies that each request has a task that can be looked up, and that no running
-// task disappears.
-func checkRequestTask(t rapid.TB, before, after *View, c Command, result Result) {
+// checkRequestHasTask verifies that each request has a task that can be looked up, and that no
+// running task disappears.
+func checkRequestHasTask(t rapid.TB, before, after *View, c Command, result Result) {
 	if !before.hasVersion(TasksVersion) || !after.hasVersion(TasksVersion) {
 		return
 	}

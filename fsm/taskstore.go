@@ -32,9 +32,9 @@ const (
 	maxExpiredPerCheckpoint = 1024
 )
 
-// isExclusive reports whether the task is of a kind of which a share runs only one at a time. Such
-// a task is stored in the share's single row of the tasks table.
-func isExclusive(t *cairn.Task) bool {
+// isExclusiveTask reports whether the task is exclusive. A share runs only one exclusive task at a
+// time, and stores it in its single row of the tasks table.
+func isExclusiveTask(t *cairn.Task) bool {
 	switch t.Kind {
 	case cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert, cairn.TaskPromote, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskRestore, cairn.TaskImport:
 		return t.Share != ""
@@ -42,9 +42,9 @@ func isExclusive(t *cairn.Task) bool {
 	return false
 }
 
-// isActorDriven reports whether a node's reconciler (actor) advances and ends the task with its own
-// commands.
-func isActorDriven(t *cairn.Task) bool {
+// isRunByNodeReconciler reports whether a node's reconciler (actor) advances and ends the task with
+// its own commands.
+func isRunByNodeReconciler(t *cairn.Task) bool {
 	switch t.Kind {
 	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance:
 		return true
@@ -64,15 +64,15 @@ func runningTaskKey(t *cairn.Task) string {
 	return ownerKey(taskOwner(t)) + ownerKey(t.Kind) + ownerKey(t.Subject)
 }
 
-func parentKey(t *cairn.Task) string {
+func parentTaskIndexKey(t *cairn.Task) string {
 	if t.Parent == "" || !t.Running() {
 		return ""
 	}
 	return ownerKey(t.Parent)
 }
 
-// moveToTask converts a move to a task. It returns nil for nil.
-func moveToTask(m *cairn.Move) *cairn.Task {
+// convertMoveToTask converts a move to a task. It returns nil for nil.
+func convertMoveToTask(m *cairn.Move) *cairn.Task {
 	task := m.Task()
 	if m != nil && m.Type != "" {
 		task.Kind = cairn.TaskRetype
@@ -85,7 +85,7 @@ func (v *View) TaskByID(id cairn.TaskID) *cairn.Task {
 	if task := cmp.Or(v.running.get(string(id)), v.ended.get(string(id))); task != nil {
 		return task
 	}
-	return cmp.Or(first(v.tasks.scanIndex(tasksByID, ownerKey(id))), moveToTask(first(v.moves.scanIndex(movesByID, ownerKey(id)))))
+	return cmp.Or(firstRow(v.tasks.scanIndex(tasksByID, ownerKey(id))), convertMoveToTask(firstRow(v.moves.scanIndex(movesByID, ownerKey(id)))))
 }
 
 // RunningTasks yields the running tasks of a project, or of all projects if it is "", in no
@@ -98,7 +98,7 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 			}
 		}
 		for move := range v.Moves(project) {
-			if move.Running() && !yield(moveToTask(move)) {
+			if move.Running() && !yield(convertMoveToTask(move)) {
 				return
 			}
 		}
@@ -113,7 +113,7 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 // RunningTasksOf returns the running tasks of a share. "" selects those that have neither a share
 // nor a subject, such as a rebalance.
 func (v *View) RunningTasksOf(id cairn.ShareID) []*cairn.Task {
-	all := slices.DeleteFunc([]*cairn.Task{v.Task(id), moveToTask(v.Move(id))}, func(t *cairn.Task) bool { return !t.Running() })
+	all := slices.DeleteFunc([]*cairn.Task{v.Task(id), convertMoveToTask(v.Move(id))}, func(t *cairn.Task) bool { return !t.Running() })
 	return slices.AppendSeq(all, v.running.scanIndex(runningByOwner, ownerKey(id)))
 }
 
@@ -137,11 +137,11 @@ func (v *View) ClusterTasks(ended bool) (tasks []*cairn.Task) {
 
 // runningSubtask returns one of the running subtasks of a task, or nil.
 func (v *View) runningSubtask(parent cairn.TaskID) *cairn.Task {
-	return cmp.Or(first(v.tasks.scanIndex(tasksByParent, ownerKey(parent))), first(v.running.scanIndex(runningByParent, ownerKey(parent))))
+	return cmp.Or(firstRow(v.tasks.scanIndex(tasksByParent, ownerKey(parent))), firstRow(v.running.scanIndex(runningByParent, ownerKey(parent))))
 }
 
 // startTask records a new task. s is nil if the task belongs to no share. The caller must have
-// checked the locks with admitTask.
+// checked the locks with shareIfTaskCanStart.
 func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 	if s != nil {
 		t.Share, t.Project = s.ID, s.Project
@@ -158,7 +158,7 @@ func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 
 // updateTask replaces the row of a running task that is not a move.
 func (tx *Tx) updateTask(t *cairn.Task) {
-	if isExclusive(t) {
+	if isExclusiveTask(t) {
 		putRow(tx, tx.tasks, t)
 	} else {
 		putRow(tx, tx.running, t)
@@ -169,7 +169,7 @@ func (tx *Tx) updateTask(t *cairn.Task) {
 func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	row := *old
 	row.State, row.Step, row.Fault, row.EndedAt = state, "", fault, tx.meta.At
-	if isExclusive(&row) {
+	if isExclusiveTask(&row) {
 		putRow(tx, tx.tasks, &row)
 	} else {
 		removeRow(tx, tx.running, taskID(&row))
@@ -182,21 +182,21 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 // export may no longer exist.
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
-	tx.discardRestore(task)
-	tx.cleanUpLease(task, fault)
-	if isExclusive(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
+	tx.deleteShareOfAbortedRestore(task)
+	tx.cleanUpImportOrExport(task, fault)
+	if isExclusiveTask(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
 		tx.updateAllDesiredStates(task.Share, nil)
 	}
 }
 
 // cancelTask cancels a task in the runningtasks table.
 func (tx *Tx) cancelTask(task *cairn.Task) error {
-	if isActorDriven(task) {
+	if isRunByNodeReconciler(task) {
 		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 		return nil
 	}
 	// Cancelling one group member's task cancels all of them.
-	if part := tx.runningSubtask(task.ID); part != nil && isExclusive(part) {
+	if part := tx.runningSubtask(task.ID); part != nil && isExclusiveTask(part) {
 		_, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx)
 		return err
 	}
@@ -232,7 +232,7 @@ func (tx *Tx) recordEndedTask(task *cairn.Task) {
 		removeRow(tx, tx.ended, taskID(old))
 	}
 	switch parent := tx.running.get(string(task.Parent)); {
-	case parent == nil || isActorDriven(parent):
+	case parent == nil || isRunByNodeReconciler(parent):
 	case task.State != cairn.TaskSucceeded:
 		tx.endTask(parent, task.State, tx.subtaskFault(task))
 	case tx.runningSubtask(parent.ID) == nil:
@@ -260,9 +260,9 @@ func (tx *Tx) expireTasks(limit int) {
 	}
 }
 
-// transferTasks moves a share's running tasks, and its newest exclusive task and move, to the
-// share's new project. Earlier tasks stay with the project that requested them.
-func (tx *Tx) transferTasks(s *cairn.Share) {
+// moveTasksToNewProject moves a share's running tasks, and its newest exclusive task and move, to
+// the share's new project. Earlier tasks stay with the project that requested them.
+func (tx *Tx) moveTasksToNewProject(s *cairn.Share) {
 	for _, old := range slices.Collect(tx.running.scanIndex(runningByOwner, ownerKey(s.ID))) {
 		row := *old
 		row.Project = s.Project

@@ -19,7 +19,7 @@ func applyRequest(t *testing.T, m *Machine, c Command) cairn.TaskID {
 	return result.Task
 }
 
-func TestTaskOutcomes(t *testing.T) {
+func TestRequestTasksEndInExpectedState(t *testing.T) {
 	snapshot := &CreateSnapshot{cairn.Snapshot{ID: "p", Share: "s1", Name: "p"}}
 	allow := &AllowAccess{cairn.AccessRule{ID: "a", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}}
 	promote := &PromoteGroup{"g1", []MemberPromotion{{"s1", "r-s1-2", "t1"}, {"v1", "r-v1-2", "t2"}}}
@@ -89,7 +89,7 @@ func TestRepeatedRequestsAddNoTasks(t *testing.T) {
 	}
 }
 
-func TestNoTaskRowsBeforeTheUpgrade(t *testing.T) {
+func TestTasksAreNotStoredUntilAllNodesUpgrade(t *testing.T) {
 	m := newSmallMachine(t)
 	if id := applyRequest(t, m, newCreateShare("x", 1<<30)); id != "" {
 		t.Errorf("task %q", id)

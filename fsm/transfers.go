@@ -36,11 +36,11 @@ type UserSecret struct {
 	Secret cairn.Secret
 }
 
-func (*OfferShare) opCode() Op          { return OpOfferShare }
-func (c *OfferShare) targetKey() string { return "share/" + string(c.ID) + "/offer" }
+func (*OfferShare) opCode() Op                  { return OpOfferShare }
+func (c *OfferShare) idempotencyTarget() string { return "share/" + string(c.ID) + "/offer" }
 
-func (*AcceptShare) opCode() Op          { return OpAcceptShare }
-func (c *AcceptShare) targetKey() string { return "share/" + string(c.ID) + "/accept" }
+func (*AcceptShare) opCode() Op                  { return OpAcceptShare }
+func (c *AcceptShare) idempotencyTarget() string { return "share/" + string(c.ID) + "/accept" }
 
 func (c *OfferShare) apply(tx *Tx) (string, error) {
 	old := tx.Share(c.ID)
@@ -79,7 +79,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if offered == nil || offered.Offer.Until <= tx.meta.At || subtle.ConstantTimeCompare(offered.Offer.Secret.Hash, c.Hash) != 1 {
 		return "", wrapf(cairn.ErrDenied, "the key is not valid, or no longer; ask for a new one")
 	}
-	old, err := tx.admitTask(c.ID, cairn.TaskTransfer)
+	old, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskTransfer)
 	if err != nil {
 		return "", err
 	}
@@ -118,7 +118,8 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 			tx.emitEvent("backup.unplanned", row.Project, row.Ref(), row.Ref())
 		}
 	}
-	for _, project := range []cairn.ProjectID{old.Project, row.Project} { // Each project sees only its own events.
+	// Emit the event in both projects, because each project sees only its own events.
+	for _, project := range []cairn.ProjectID{old.Project, row.Project} {
 		tx.emitEvent("share.transferred", project, row.Ref(), row.Name, old.Project, row.Project)
 	}
 	return string(c.ID), nil
@@ -140,12 +141,13 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 			continue
 		}
 		next := row
-		if tx.hasForeignLogin(&row) { // The login needs no change if the share is returning to the login's project.
+		// The login needs no change if the share is returning to the login's project.
+		if tx.hasLoginOfOtherProject(&row) {
 			next.Secret = fresh[row.Who]
 			tx.applyUserLogin(s.Project, &next)
 		}
 		if isValidSecret(next.Secret) {
-			tx.reapplyRule(&next)
+			tx.applyChangedCredentials(&next)
 			continue
 		}
 		tx.denyRule(tx.ruleTargetOf(&row), &row)
@@ -178,7 +180,7 @@ func (tx *Tx) writeTransferredShare(row *cairn.Share) {
 		snap.Project = row.Project
 		putRow(tx, tx.snapshots, &snap)
 	}
-	tx.transferTasks(row)
+	tx.moveTasksToNewProject(row)
 	if old := tx.Task(row.ID); old != nil {
 		task := *old
 		task.Project = row.Project

@@ -88,9 +88,9 @@ func rowHash(name Table, key, data []byte) uint64 {
 	return xxhash.Sum64(append(text, data...))
 }
 
-// wakeReplicas reports the share's replicas as changed without writing their rows. Their actors
-// then pick up a change to another row that they depend on.
-func (tx *Tx) wakeReplicas(id cairn.ShareID) {
+// notifyReplicaReconcilers reports the share's replicas as changed without writing their rows.
+// Their actors then pick up a change to another row that they depend on.
+func (tx *Tx) notifyReplicaReconcilers(id cairn.ShareID) {
 	for r := range tx.ReplicasOf(id) {
 		tx.changes = append(tx.changes, Change{TableReplicas, string(r.ID), tx.meta.Token})
 	}
@@ -114,7 +114,8 @@ func (tx *Tx) runCommand(c Command) Result {
 	if result.Err != nil {
 		return Result{Index: tx.index, Err: result.Err}
 	}
-	// The last node with an older command version was just upgraded, removed or lost.
+	// This command may have raised the cluster to tenancyVersion, because the last older node was
+	// upgraded, removed or lost. If so, make the existing logins unique.
 	if !hadTenancy && tx.hasVersion(tenancyVersion) {
 		tx.deduplicateLogins()
 	}

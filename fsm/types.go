@@ -13,11 +13,11 @@ type CreateType struct{ Type cairn.ShareType }
 // DeleteType deletes a share type that no share uses.
 type DeleteType struct{ Name string }
 
-func (*CreateType) opCode() Op          { return OpCreateType }
-func (c *CreateType) targetKey() string { return "type/" + c.Type.Name }
+func (*CreateType) opCode() Op                  { return OpCreateType }
+func (c *CreateType) idempotencyTarget() string { return "type/" + c.Type.Name }
 
-func (*DeleteType) opCode() Op          { return OpDeleteType }
-func (c *DeleteType) targetKey() string { return "type/" + c.Name }
+func (*DeleteType) opCode() Op                  { return OpDeleteType }
+func (c *DeleteType) idempotencyTarget() string { return "type/" + c.Name }
 
 func (c *CreateType) apply(tx *Tx) (string, error) {
 	row := c.Type
@@ -96,9 +96,10 @@ func firstDifferingField(a, b *cairn.ShareType) string {
 	return ""
 }
 
-// OffersReplicas reports whether shares of the type can have standbys. The default types offer
-// every feature of their pools, but their rows predate replication. For them the pools decide, and
-// a share with a single replica needs no pool that can replicate.
+// OffersReplicas reports whether shares of the type can have standbys. The built-in default types
+// specify no replication, because they predate it, but offer every feature of their pools. Their
+// shares can have standbys if the pools can replicate; a share with a single replica can use any
+// pool.
 func (v *View) OffersReplicas(t *cairn.ShareType) bool {
 	if t.Replication != cairn.ReplicationNone {
 		return true

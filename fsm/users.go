@@ -9,11 +9,11 @@ type CreateUser struct{ User cairn.User }
 // DeleteUser revokes a user's certificate, API tokens and roles.
 type DeleteUser struct{ Name string }
 
-func (*CreateUser) opCode() Op          { return OpCreateUser }
-func (c *CreateUser) targetKey() string { return "user/" + c.User.Name }
+func (*CreateUser) opCode() Op                  { return OpCreateUser }
+func (c *CreateUser) idempotencyTarget() string { return "user/" + c.User.Name }
 
-func (*DeleteUser) opCode() Op          { return OpDeleteUser }
-func (c *DeleteUser) targetKey() string { return "user/" + c.Name }
+func (*DeleteUser) opCode() Op                  { return OpDeleteUser }
+func (c *DeleteUser) idempotencyTarget() string { return "user/" + c.Name }
 
 func (c *CreateUser) apply(tx *Tx) (string, error) {
 	row := c.User

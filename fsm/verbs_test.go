@@ -107,7 +107,9 @@ var verbs = map[string]func(*story, *args) Command{
 				return nil
 			}
 			l := cairn.MakeOwnLimit(*n)
-			if *n == -9 { // -9 makes volumes use the same limit as shares.
+			// In test scripts, -9 unsets the volume limit, so that volumes count against the share
+			// limit.
+			if *n == -9 {
 				l = 0
 			}
 			return &l

@@ -11,17 +11,18 @@ const (
 	FirstVersion         = 2 // the first release, which does not report its version when it joins
 	BundleVersion uint32 = 2 // several commands share a log entry
 
-	CutVersion           uint32 = 3 // reports include the time at which a snapshot was taken
-	LeadVersion          uint32 = 3 // the report of an active replica includes its epoch
-	OverdueVersion       uint32 = 3 // StopTask.Overdue may be set
-	RefusedRulesVersion  uint32 = 3 // reports name the rejected rules
-	MissingPoolVersion          = 3 // a share may fail over from a missing pool although the pool's node is up
-	eventArgsVersion            = 3 // events have arguments instead of a text
-	preserveFirstVersion        = 3 // a report of preserved diverged data does not also complete a pending revert
-	levelVersion                = 3 // AllowAccess changes the level of a rule instead of failing
-	replicasVersion             = 3 // the default share type offers replicas
-	unservedVersion             = 3 // a replica preserves diverged data only if it served clients while active
-	volumesVersion              = 3 // volumes are devices, not directories
+	CutVersion          uint32 = 3 // reports include the time at which a snapshot was taken
+	LeadVersion         uint32 = 3 // the report of an active replica includes its epoch
+	OverdueVersion      uint32 = 3 // StopTask.Overdue may be set
+	RefusedRulesVersion uint32 = 3 // reports name the rejected rules
+	MissingPoolVersion         = 3 // a share may fail over from a missing pool although the pool's node is up
+	eventArgsVersion           = 3 // events have arguments instead of a text
+	// Preserving diverged data and completing a revert need separate replica reports.
+	preserveFirstVersion = 3
+	levelVersion         = 3 // AllowAccess changes the level of a rule instead of failing
+	replicasVersion      = 3 // the default share type offers replicas
+	unservedVersion      = 3 // a replica preserves diverged data only if it served clients while active
+	volumesVersion       = 3 // volumes are devices, not directories
 	// pools must support live snapshots if replication needs them (Fit.liveSnapshotMismatch)
 	writersVersion = 3
 
@@ -31,9 +32,9 @@ const (
 
 	journalVersion = 6 // nodes can read a Raft log that has a journal
 
-	// After RestoreState, the comparison of replicas decides about snapshots that the active
-	// replica lacks. A replica that is being removed cannot become the active one of an available
-	// share.
+	// After RestoreState, snapshots that the active replica lacks are handled only once all
+	// replicas have been compared. Also, a replica that is being removed cannot become the active
+	// replica of an available share.
 	recoveryVersion = 7
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
@@ -47,7 +48,7 @@ const (
 	corruptVersion                 = 8 // a standby can be marked as corrupt
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case
 	healthVersion                  = 8 // rows record when a condition began
-	rollbackVersion                = 8 // promotions are checked and rolled back
+	rollbackVersion                = 8 // promotions are validated first, and rolled back if they fail
 	stuckDetachVersion             = 8 // a faulty volume can be deleted while it is being detached
 	tenancyVersion                 = 8 // projects have separate logins, records and events
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried

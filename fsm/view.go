@@ -37,11 +37,11 @@ func (v *View) Share(id cairn.ShareID) *cairn.Share { return v.shares.get(string
 
 // ShareByName returns the project's share with that format and name, or nil.
 func (v *View) ShareByName(project cairn.ProjectID, format cairn.Format, name string) *cairn.Share {
-	return first(v.shares.scanIndex(sharesByName, shareNameKey(project, format, name)))
+	return firstRow(v.shares.scanIndex(sharesByName, shareNameKey(project, format, name)))
 }
 
 // Shares yields the shares of a project, or of all projects if it is "", ordered by project and
-// name. It includes a share in the recycle bin only while that share is still served.
+// name. It includes a share in the recycle bin only while that share is still exported.
 func (v *View) Shares(project cairn.ProjectID) iter.Seq[*cairn.Share] {
 	return v.shares.scanIndex(sharesByName, projectPrefix(project))
 }
@@ -62,7 +62,7 @@ func (v *View) Group(id cairn.GroupID) *cairn.Group { return v.groups.get(string
 
 // GroupByName returns the project's group with that name, or nil.
 func (v *View) GroupByName(project cairn.ProjectID, name string) *cairn.Group {
-	return first(v.groups.scanIndex(groupsByName, string(project)+"\x00"+name+"\x00"))
+	return firstRow(v.groups.scanIndex(groupsByName, string(project)+"\x00"+name+"\x00"))
 }
 
 // Groups yields the groups of a project, or of all projects if it is "", ordered by project and
@@ -126,7 +126,7 @@ func (v *View) SnapshotByName(id cairn.ShareID, name string) *cairn.Snapshot {
 	if share == nil {
 		return nil
 	}
-	return first(v.snapshots.scanIndex(snapshotsByName, string(share.Project)+"\x00"+string(id)+"\x00"+name+"\x00"))
+	return firstRow(v.snapshots.scanIndex(snapshotsByName, string(share.Project)+"\x00"+string(id)+"\x00"+name+"\x00"))
 }
 
 // SnapshotsOf yields the snapshots of a share, oldest first.
@@ -192,8 +192,8 @@ func (v *View) ServiceAddress(id cairn.ShareID) netip.Prefix {
 	return prefix
 }
 
-// Task returns the share's newest exclusive task, which is a task of a kind that runs only one at a
-// time, or nil.
+// Task returns the share's newest exclusive task, or nil. A share runs only one exclusive task at a
+// time.
 func (v *View) Task(id cairn.ShareID) *cairn.Task { return v.tasks.get(string(id)) }
 
 // Tasks yields the newest exclusive task of each share of a project, or of all projects if it is
@@ -207,7 +207,7 @@ func (v *View) Node(id cairn.NodeID) *cairn.Node { return v.nodes.get(string(id)
 
 // NodeByName returns the node with that name, or nil.
 func (v *View) NodeByName(name string) *cairn.Node {
-	return first(v.nodes.scanIndex(nodesByName, name+"\x00"))
+	return firstRow(v.nodes.scanIndex(nodesByName, name+"\x00"))
 }
 
 // Nodes yields all nodes.
@@ -315,9 +315,9 @@ func (v *View) Token(id cairn.TokenID) *cairn.JoinToken { return v.tokens.get(st
 func (v *View) Tokens() iter.Seq[*cairn.JoinToken] { return v.tokens.scan("") }
 
 // Events yields the events whose Seq is greater than after, oldest first. Each project's oldest
-// events are evicted, so some are missing if EventHorizon is greater than after.
+// events are evicted, so some are missing if LastEvictedEvent is greater than after.
 func (v *View) Events(after uint64) iter.Seq[*cairn.Event] {
-	return v.events.scanFrom("", numberKey(after+1))
+	return v.events.scanFrom("", sortableNumberKey(after+1))
 }
 
 // FirstEvent returns the Seq of the oldest retained event, or 0 if there is none.
@@ -331,7 +331,7 @@ func (v *View) CommandVersion() uint32 {
 	return min(CurrentVersion, cmp.Or(v.minNodeVersion(), CurrentVersion))
 }
 
-// Outdated returns the names of the nodes that do not support the command version.
+// OutdatedNodeNames returns the names of the nodes that do not support the command version.
 func (v *View) Outdated(version uint32) (names []string) {
 	if v.hasVersion(version) {
 		return nil
@@ -375,7 +375,8 @@ func (v *View) Request(token string) (id string, known bool) {
 		return "", false
 	}
 	kind, id, _ := strings.Cut(done.Target, "/")
-	if kind != string(cairn.KindPool) { // Only pool IDs contain a slash.
+	// Strip any suffix after the ID, except from a pool ID, which itself contains a slash.
+	if kind != string(cairn.KindPool) {
 		id, _, _ = strings.Cut(id, "/")
 	}
 	return id, true

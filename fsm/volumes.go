@@ -61,9 +61,9 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 	return nil
 }
 
-// checkHost rejects a host that the volume's server could not distinguish from other hosts. It
-// clears Initiator for protocols without initiators.
-func checkHost(to ruleTarget, r *cairn.AccessRule) error {
+// checkAttachmentHost rejects a host that the volume's server could not distinguish from other
+// hosts. It clears Initiator for protocols without initiators.
+func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 	if err := cairn.CheckName("host", r.Who); err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 
 const id = "0190f3c2-7e7a-7b3e-9a54-0123456789ab"
 
-func TestEntrySize(t *testing.T) {
+func TestPackCompressesUUIDs(t *testing.T) {
 	for name, c := range map[string]struct {
 		key, value string
 		want       int
