@@ -68,11 +68,15 @@ func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 	exempt := []string{
 		// These files run inside a CLI command that an operator starts on the machine.
 		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
-		"backup/explain.go",        // This file's messages name a restic command.
-		"cluster/pools/row.go",     // The fault of a missing pool gives operators the next step.
-		"rpc/server/conditions.go", // This file's messages give operators the next steps.
-		"rpc/server/explain.go",    // This file implements "cairn why".
-		"rpc/server/moves.go",      // This file implements "cairn why".
+		// The messages in explain.go name a restic command.
+		"backup/explain.go",
+		"cluster/pools/row.go", // The fault of a missing pool gives operators the next step.
+		// Health condition messages give operators the next steps.
+		"rpc/server/conditions.go",
+		// explain.go implements the "cairn why" command.
+		"rpc/server/explain.go",
+		// moves.go implements part of the "cairn why" command.
+		"rpc/server/moves.go",
 	}
 	command := regexp.MustCompile("\\bcairn [a-z%]|[ (`]--[a-z%]")
 	inspectServerCode(t, func(at token.Position, n ast.Node) bool {

@@ -246,7 +246,8 @@ func (a eventArg) Format(out fmt.State, verb rune) {
 	text := string(a)
 	n, _ := strconv.ParseInt(text, 10, 64) // Only the numeric verbs use n.
 	switch {
-	case text == "" && (verb == 'd' || verb == 'b'): // The limit is not set.
+	case text == "" && (verb == 'd' || verb == 'b'):
+		// An empty numeric argument is a quota limit that is not set.
 		text = "-"
 	case verb == 'q':
 		text = strconv.Quote(text)

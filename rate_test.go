@@ -2,7 +2,7 @@ package cairn
 
 import "testing"
 
-func TestRateOf(t *testing.T) {
+func TestRateLimitsApplyOnlyToSelectedConsumer(t *testing.T) {
 	limits := Rate{Operations: 500, Bytes: 50 << 20}
 	for consumer, want := range map[string]struct{ server, hosts Rate }{
 		"": {server: limits}, ConsumerBackEnd: {server: limits}, ConsumerFrontEnd: {hosts: limits},

@@ -20,7 +20,7 @@ type Replica struct {
 	// OutOfSyncAt is when the replica last fell out of sync. It is 0 if the replica has been out of
 	// sync since its creation.
 	OutOfSyncAt int64 `since:"8"`
-	// Corrupt is the corruption that a failover drill found on this standby. It stays set until the
+	// Corrupt is the corruption that a failover test found on this standby. It stays set until the
 	// data is discarded or the replica is promoted by force.
 	Corrupt Fault `since:"8"`
 }

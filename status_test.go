@@ -83,7 +83,7 @@ func TestFinishedTasksDoNotAffectStatus(t *testing.T) {
 	}
 }
 
-func TestRuleStateDenied(t *testing.T) {
+func TestDeniedIsTrueOnlyForRevokedRules(t *testing.T) {
 	for state, want := range map[RuleState]bool{
 		RuleQueuedToApply: false, RuleApplying: false, RuleActive: false, RuleQueuedToUpdate: false, RuleUpdating: false, RuleError: false,
 		RuleQueuedToDeny: true, RuleDenying: true,

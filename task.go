@@ -74,7 +74,7 @@ type Task struct {
 	// change roles, or start to revert, atomically.
 	Group GroupID `since:"3"`
 	// Previous and Base are set once a promotion has swapped the roles. Previous is the former
-	// active replica, and Base is the sync point at which it was sealed.
+	// active replica, and Base is its last sync point, taken after its writes stopped.
 	Previous ReplicaID  `since:"8"`
 	Base     SnapshotID `since:"8"`
 	// Rollback is set if a promotion is being rolled back, and holds the reason. Replica and

@@ -48,12 +48,12 @@ func slotForTime(at time.Time) int64 { return at.UnixNano() / int64(Step) }
 // the machine's clock is not set.
 func ringIndex(slot int64) int64 { return (slot%slots + slots) % slots }
 
-// Last records a value, replacing any earlier value in the same step.
+// RecordLatest records a value, replacing any earlier value in the same step.
 func (r *Recorder) Last(name string, at time.Time, value float64) {
 	r.record(name, at, func(float32) float32 { return float32(value) })
 }
 
-// Peak records a value, keeping the maximum of each step.
+// RecordPeak records a value, keeping the maximum of each step.
 func (r *Recorder) Peak(name string, at time.Time, value float64) {
 	r.record(name, at, func(old float32) float32 {
 		if old > float32(value) { // The comparison is false if old is NaN.
@@ -77,7 +77,8 @@ func (r *Recorder) record(name string, at time.Time, next func(old float32) floa
 	for s := max(l.Newest+1, slot-slots+1); s <= slot; s++ {
 		l.Values[ringIndex(s)] = float32(math.NaN())
 	}
-	if l.Newest = max(l.Newest, slot); slot > l.Newest-slots { // the clock may have been set back
+	// Drop a value that is older than the ring, which happens if the clock was set back.
+	if l.Newest = max(l.Newest, slot); slot > l.Newest-slots {
 		l.Values[ringIndex(slot)] = next(l.Values[ringIndex(slot)])
 	}
 }

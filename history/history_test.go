@@ -52,7 +52,7 @@ func TestRecorderMatchesModel(t *testing.T) {
 	})
 }
 
-func TestLastOverwritesAndSeriesExpires(t *testing.T) {
+func TestLatestValueWinsAndOldSeriesExpires(t *testing.T) {
 	var r Recorder
 	if _, known := r.Read("a", timeOfStep(9)); known {
 		t.Error("the series exists before any value was recorded")

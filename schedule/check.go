@@ -31,9 +31,9 @@ func UsesMonths(s cairn.Schedule) bool {
 	return when.every.unit == month || slices.ContainsFunc(keep, func(r rule) bool { return r.period.unit == month })
 }
 
-// CheckPeriod rejects a retention rule whose period is shorter than the time between two runs of
-// the schedule. Such a rule would retain only the newest snapshots, instead of covering the time
-// span that it specifies.
+// CheckPeriodsFitSchedule rejects a retention rule whose period is shorter than the time between
+// two runs of the schedule. Such a rule would retain only the newest snapshots, instead of covering
+// the time span that it specifies.
 func (k Keep) CheckPeriod(w When) error {
 	gap := w.shortestGap()
 	for _, r := range k {
@@ -49,8 +49,8 @@ func (k Keep) CheckPeriod(w When) error {
 	return nil
 }
 
-// CheckUnits rejects a rule in minutes that follows a rule in days or longer, as in
-// "7x1d,4x1w,12x1m", where the user most likely means months. Use it for rules that delete
+// CheckMinutesNotMeantAsMonths rejects a rule in minutes that follows a rule in days or longer, as
+// in "7x1d,4x1w,12x1m", where the user most likely means months. Use it for rules that delete
 // snapshots immediately, where there may be no schedule to compare with.
 func (k Keep) CheckUnits() error {
 	for i, r := range k {

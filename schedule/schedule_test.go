@@ -44,9 +44,9 @@ func TestNextScheduledTime(t *testing.T) {
 	}
 }
 
-// TestNextAcrossDaylightSavingGap checks that a snapshot is still due on the day when daylight
-// saving time skips the scheduled time.
-func TestNextAcrossDaylightSavingGap(t *testing.T) {
+// TestSnapshotIsDueDespiteDaylightSavingGap checks that a snapshot is still due on the day when
+// daylight saving time skips the scheduled time.
+func TestSnapshotIsDueDespiteDaylightSavingGap(t *testing.T) {
 	when, err := ParseWhen("CRON_TZ=Europe/Berlin 30 2 * * *")
 	if err != nil {
 		t.Fatal(err)
@@ -93,9 +93,9 @@ func TestParseRejectsInvalidText(t *testing.T) {
 	}
 }
 
-// TestRetentionOverHundredDays takes a snapshot every six hours for 100 days, and deletes the
-// expired snapshots after each one, as the cluster does.
-func TestRetentionOverHundredDays(t *testing.T) {
+// TestRetentionKeepsExpectedSnapshotsOver100Days takes a snapshot every six hours for 100 days, and
+// deletes the expired snapshots after each one, as the cluster does.
+func TestRetentionKeepsExpectedSnapshotsOver100Days(t *testing.T) {
 	for rules, want := range map[string][]string{
 		"3":         {"04-10 06:00", "04-10 12:00", "04-10 18:00"},
 		"2x1d":      {"04-09 18:00", "04-10 18:00"},

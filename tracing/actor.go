@@ -32,7 +32,8 @@ func (a *tracedActor) Reconcile(ctx context.Context, id string) (actors.Outcome,
 	a.tracer.mu.Lock()
 	change := a.tracer.activeChanges[a.share(id)]
 	a.tracer.mu.Unlock()
-	if time.Now().After(change.expiresAt) { // This is also true if the share has no traced change.
+	// Skip tracing if the share's traced change has expired, or there is none (zero expiresAt).
+	if time.Now().After(change.expiresAt) {
 		return a.actor.Reconcile(ctx, id)
 	}
 	ctx, span := a.tracer.tracer.Start(trace.ContextWithSpanContext(ctx, rootSpanContext(change.token)), "actor "+string(a.kind), trace.WithAttributes(attribute.String("id", id)))

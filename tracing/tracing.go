@@ -61,7 +61,7 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	return NewObserved(ctx, cfg, func(error) {})
 }
 
-// NewObserved is New with a function that receives the result of each export of spans.
+// NewWithExportCallback is New with a function that receives the result of each export of spans.
 func NewObserved(ctx context.Context, cfg Config, observe func(error)) (*Tracer, error) {
 	collector, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(cfg.URL))
 	if err != nil {
@@ -156,7 +156,8 @@ type rootKey struct{}
 func rootSpanContext(token string) trace.SpanContext {
 	sum := sha256.Sum256([]byte(token))
 	id, err := uuid.Parse(token)
-	if err != nil { // the API accepts any string as a token
+	// The API accepts any string as a token, so use its hash if it is not a UUID.
+	if err != nil {
 		copy(id[:], sum[8:])
 	}
 	return trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID(id), SpanID: trace.SpanID(sum[:8]), TraceFlags: trace.FlagsSampled, Remote: true})

@@ -106,7 +106,8 @@ func TestScansFilesWhenSizeIsUnknown(t *testing.T) {
 		s.result = func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 			if s.callCount.Load() == 3 {
 				write("data", 3000)
-				write("monday", 9999) // a real snapshot cannot change
+				// The meter must not notice this write, because it scans each snapshot only once.
+				write("monday", 9999)
 			}
 			return map[cairn.ReplicaID]drivers.ReplicaUsage{"r1": {Amount: amount("data"), Snapshots: map[cairn.SnapshotID]drivers.Amount{
 				"monday": amount("monday"), "sync": amount("sync"),

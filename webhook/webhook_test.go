@@ -161,9 +161,9 @@ func TestNewEventsAreDeliveredInOrder(t *testing.T) {
 	}
 }
 
-// TestResumeAfterRestart checks that events from while the sender was stopped are delivered later,
-// and that evicted events are reported as missed.
-func TestResumeAfterRestart(t *testing.T) {
+// TestDeliveryResumesAfterRestart checks that events from while the sender was stopped are
+// delivered later, and that evicted events are reported as missed.
+func TestDeliveryResumesAfterRestart(t *testing.T) {
 	s := newFixture(t)
 	s.addEvents(1, 1)
 	s.runSender(2, func() { s.addEvents(2, 3) })
