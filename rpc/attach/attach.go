@@ -44,7 +44,8 @@ func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string)
 	if err != nil {
 		return "", fmt.Errorf("local block device: %w", err)
 	}
-	defer func() { _ = log.Close() }() // The relay has its own file descriptor.
+	// Closing the log is safe, because the relay process has its own descriptor.
+	defer func() { _ = log.Close() }()
 	if device, err = tool.StartDetached(ctx, self, relayArgs, log); err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("%w: %w", ErrRelay, err)
 	}

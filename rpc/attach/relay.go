@@ -67,9 +67,11 @@ func (r *Relay) reloadConfig() error {
 		return err
 	}
 	r.config, r.ca = config, x509.NewCertPool()
-	r.ca.AppendCertsFromPEM(config.CA) // client.Dial has already validated the CA.
+	// This cannot fail, because client.Dial has already validated the CA.
+	r.ca.AppendCertsFromPEM(config.CA)
 	if old := r.cluster.Swap(next); old != nil {
-		_ = old.Close() // Closing may interrupt a query of watchSize, which then retries.
+		// Closing the old client may interrupt a size query by watchSize, which then retries.
+		_ = old.Close()
 	}
 	return nil
 }
@@ -107,7 +109,8 @@ func (r *Relay) switchToDirectConnection(ctx context.Context, server *nbd.Client
 	forwarder := r.url
 	if r.refreshURL(ctx) == nil {
 		if direct, err := nbd.Dial(ctx, r.url, r.ca, attemptTimeout); err == nil {
-			_ = server.Close() // No request was sent on this connection.
+			// Closing the forwarded connection loses nothing, because no request was sent on it.
+			_ = server.Close()
 			return direct
 		}
 	}

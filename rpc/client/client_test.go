@@ -168,7 +168,7 @@ func contextWithTimeout(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func TestRetries(t *testing.T) {
+func TestOnlyUnavailableAndUnknownOutcomeAreRetried(t *testing.T) {
 	unavailable := fmt.Errorf("election: %w", cairn.ErrUnavailable)
 	unknown := fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome)
 	for name, test := range map[string]struct {

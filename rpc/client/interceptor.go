@@ -70,27 +70,27 @@ func (c interceptor) interceptUnary(ctx context.Context, method string, req, rep
 		reached := &peer.Peer{}
 		err := errs.FromCall(invoke(ctx, method, message, reply, conn, append(opts, grpc.Peer(reached))...), reached.Addr != nil, isMutation)
 		if err == nil || !isRetryable(err) {
-			return finalError(err, mayHaveApplied)
+			return errorAfterRetries(err, mayHaveApplied)
 		}
 		// If the deadline passed before the retry was sent, return the previous, more informative
 		// error.
 		if last != nil && ctx.Err() != nil && errors.Is(err, errs.ErrNoServer) {
-			return finalError(last, mayHaveApplied)
+			return errorAfterRetries(last, mayHaveApplied)
 		}
 		last, mayHaveApplied = err, mayHaveApplied || errors.Is(err, cairn.ErrUnknownOutcome)
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
 		if !mayHaveApplied && time.Since(firstFailure) > unavailableTimeout || !wait.sleep(ctx) {
-			return finalError(err, mayHaveApplied)
+			return errorAfterRetries(err, mayHaveApplied)
 		}
 	}
 }
 
-// finalError returns the error to report for a call. If an earlier attempt may have been applied,
-// the error must not claim that nothing changed. A rejection by the cluster covers all attempts,
-// because they share one idempotency token.
-func finalError(err error, mayHaveApplied bool) error {
+// errorAfterRetries returns the error to report for a call. If an earlier attempt may have been
+// applied, the error must not claim that nothing changed. A rejection by the cluster covers all
+// attempts, because they share one idempotency token.
+func errorAfterRetries(err error, mayHaveApplied bool) error {
 	if mayHaveApplied && errors.Is(err, cairn.ErrUnavailable) {
 		return fmt.Errorf("%v; an earlier attempt may have been carried out: %w", err, cairn.ErrUnknownOutcome)
 	}

@@ -34,70 +34,71 @@ func (p probe) withBackoff() probe {
 	}
 }
 
-// fallbackProbes returns the probes to wait for, in order, when a response carries no task.
+// fallbackProbes returns the functions that poll an operation's progress, in order, for a response
+// that carries no task.
 func (c *Client) fallbackProbes(request, response proto.Message) (all []probe) {
 	switch r := response.(type) {
 	case *pb.CreateShareResponse:
-		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskCreate)}
+		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskCreate)}
 	case *pb.ManageShareResponse:
-		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskManage)}
+		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskManage)}
 	case *pb.RestoreShareResponse:
-		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskUndelete)}
+		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskUndelete)}
 	case *pb.DeleteShareResponse, *pb.UnmanageShareResponse, *pb.DeletePoolObjectResponse:
-		return []probe{c.probeShare(stringField(r, "id"), cairn.TaskDelete)}
+		return []probe{c.newShareProbe(stringField(r, "id"), cairn.TaskDelete)}
 	case *pb.ResizeShareResponse, *pb.RevertShareResponse, *pb.PromoteShareResponse:
 		share := r.(interface{ GetShare() *pb.Share }).GetShare()
 		if promote, ok := request.(*pb.PromoteShareRequest); ok && promote.GetForce() {
-			return []probe{c.probeShare(share.GetId(), cairn.TaskFailover)}
+			return []probe{c.newShareProbe(share.GetId(), cairn.TaskFailover)}
 		}
-		return []probe{c.probeTask(share.GetId(), share.GetTask().GetId(), "")}
+		return []probe{c.newTaskProbe(share.GetId(), share.GetTask().GetId(), "")}
 	case *pb.MoveShareResponse, *pb.CutOverShareResponse, *pb.RetypeShareResponse:
 		if share := r.(interface{ GetShare() *pb.Share }).GetShare(); share.GetMove().GetState() == string(cairn.TaskRunning) {
-			return []probe{c.probeTask(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
+			return []probe{c.newTaskProbe(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
 		}
 	case *pb.CreateSnapshotResponse, *pb.ManageSnapshotResponse:
-		return []probe{c.probeSnapshot(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
+		return []probe{c.newSnapshotProbe(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
 	case *pb.DeleteSnapshotResponse, *pb.UnmanageSnapshotResponse:
-		return []probe{c.probeSnapshot(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
+		return []probe{c.newSnapshotProbe(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
 	case *pb.AllowAccessResponse:
-		return []probe{c.probeRules(request, r.GetRule().GetId(), cairn.TaskAllow)}
+		return []probe{c.newRulesProbe(request, r.GetRule().GetId(), cairn.TaskAllow)}
 	case *pb.AttachVolumeResponse:
-		return []probe{c.probeRules(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
+		return []probe{c.newRulesProbe(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
 	case *pb.DenyAccessResponse, *pb.DetachVolumeResponse:
-		return []probe{c.probeRules(request, stringField(r, "id"), cairn.TaskDeny)}
+		return []probe{c.newRulesProbe(request, stringField(r, "id"), cairn.TaskDeny)}
 	case *pb.SetAccessResponse:
-		return []probe{c.probeRules(request, "", cairn.TaskSetAccess)}
+		return []probe{c.newRulesProbe(request, "", cairn.TaskSetAccess)}
 	case *pb.AddReplicaResponse:
-		return []probe{c.probeReplica(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
+		return []probe{c.newReplicaProbe(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
 	case *pb.RemoveReplicaResponse:
-		return []probe{c.probeReplica(request, r.GetId(), cairn.TaskRemoveReplica)}
+		return []probe{c.newReplicaProbe(request, r.GetId(), cairn.TaskRemoveReplica)}
 	case *pb.CreateGroupSnapshotResponse:
-		return []probe{c.probeGroupSnapshot(r.GetSnapshot().GetId())}
+		return []probe{c.newGroupSnapshotProbe(r.GetSnapshot().GetId())}
 	case *pb.CreateSharesResponse:
 		for _, one := range r.GetShares() {
-			all = append(all, c.probeShare(one.GetShare().GetId(), cairn.TaskCreate))
+			all = append(all, c.newShareProbe(one.GetShare().GetId(), cairn.TaskCreate))
 		}
 	case *pb.CreateGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
 			if stringField(request, "source_snapshot") != "" {
-				all = append(all, c.probeShare(member.GetShare(), cairn.TaskClone))
+				all = append(all, c.newShareProbe(member.GetShare(), cairn.TaskClone))
 			}
 		}
 	case *pb.DeleteGroupResponse:
 		for _, id := range r.GetMembers() {
-			all = append(all, c.probeShare(id, cairn.TaskDelete))
+			all = append(all, c.newShareProbe(id, cairn.TaskDelete))
 		}
 	case *pb.PromoteGroupResponse:
 		for _, id := range r.GetMembers() {
-			all = append(all, c.probeTask(id, "", cairn.TaskPromote))
+			all = append(all, c.newTaskProbe(id, "", cairn.TaskPromote))
 		}
 	case *pb.RevertGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
-			all = append(all, c.probeTask(member.GetShare(), "", cairn.TaskRevert))
+			all = append(all, c.newTaskProbe(member.GetShare(), "", cairn.TaskRevert))
 		}
 	case *pb.DeleteGroupSnapshotResponse:
 		for _, id := range r.GetSnapshots() {
-			all = append(all, c.probeSnapshot(id, cairn.TaskDeleteSnapshot))
+			all = append(all, c.newSnapshotProbe(id, cairn.TaskDeleteSnapshot))
 		}
 	}
 	return all
@@ -127,7 +128,7 @@ func failedTask(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.T
 	return &pb.Task{Kind: string(kind), State: string(cairn.TaskFailed), Fault: &pb.Fault{Code: string(code), Message: message}}
 }
 
-func (c *Client) probeShare(id string, kind cairn.TaskKind) probe {
+func (c *Client) newShareProbe(id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if kind == cairn.TaskDelete && errors.Is(err, cairn.ErrNotFound) {
@@ -147,9 +148,9 @@ func (c *Client) probeShare(id string, kind cairn.TaskKind) probe {
 	}
 }
 
-// probeTask returns a probe for the task or move recorded on a share. With an empty id, it follows
-// the newest task of the given kind.
-func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
+// newTaskProbe returns a function that polls the task or move recorded on a share. With an empty
+// id, it follows the newest task of the given kind.
+func (c *Client) newTaskProbe(share, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share})
 		s := response.GetShare()
@@ -177,7 +178,7 @@ func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
 	}
 }
 
-func (c *Client) probeSnapshot(id string, kind cairn.TaskKind) probe {
+func (c *Client) newSnapshotProbe(id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
 		s, isDeleted := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
@@ -191,7 +192,7 @@ func (c *Client) probeSnapshot(id string, kind cairn.TaskKind) probe {
 	}
 }
 
-func (c *Client) probeGroupSnapshot(id string) probe {
+func (c *Client) newGroupSnapshotProbe(id string) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Groups().GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: id})
 		s := response.GetSnapshot()
@@ -202,7 +203,7 @@ func (c *Client) probeGroupSnapshot(id string) probe {
 	}
 }
 
-func (c *Client) probeReplica(request proto.Message, id string, kind cairn.TaskKind) probe {
+func (c *Client) newReplicaProbe(request proto.Message, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: stringField(request, "share"), Project: stringField(request, "project")})
 		for _, s := range response.GetReplicas() {
@@ -219,9 +220,9 @@ func (c *Client) probeReplica(request proto.Message, id string, kind cairn.TaskK
 	}
 }
 
-// probeRules returns a probe for the access rule or attachment with the given ID. With an empty id,
-// it follows all rules of the request's target.
-func (c *Client) probeRules(request proto.Message, id string, kind cairn.TaskKind) probe {
+// newRulesProbe returns a function that polls the access rule or attachment with the given ID. With
+// an empty id, it follows all rules of the request's target.
+func (c *Client) newRulesProbe(request proto.Message, id string, kind cairn.TaskKind) probe {
 	return func(ctx context.Context) (*pb.Task, error) {
 		rules, err := c.listRules(ctx, request)
 		if err != nil {
@@ -252,7 +253,8 @@ func (c *Client) listRules(ctx context.Context, request proto.Message) (rules []
 	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: stringField(request, "volume"), Project: stringField(request, "project")})
 	for _, a := range response.GetAttachments() {
 		rule := &pb.AccessRule{Id: a.GetId(), Kind: string(cairn.AccessHost), Who: a.GetHost(), State: a.GetState()}
-		if rule.GetState() == string(cairn.RuleActive) && len(a.GetUrls()) == 0 { // The volume is not exported yet.
+		// Treat an attachment as pending until the volume is exported and has URLs.
+		if rule.GetState() == string(cairn.RuleActive) && len(a.GetUrls()) == 0 {
 			rule.State = string(cairn.RuleApplying)
 		}
 		rules = append(rules, rule)

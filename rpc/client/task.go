@@ -95,11 +95,11 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	if progress != nil {
 		request.TimeoutMs = progressPoll.Milliseconds()
 	}
-	fallback := c.probeTask(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
+	fallback := c.newTaskProbe(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
 	return pollTask(ctx, task, func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Tasks().WaitTask(ctx, request)
-		// Before command version 8, servers lack WaitTask, and delete a task's record together with
-		// its share.
+		// Fall back to polling the share on servers before command version 8. They lack the
+		// WaitTask RPC, and delete a task's record together with its share.
 		if task.GetShare() != "" && (errors.Is(err, cairn.ErrNotSupported) || errors.Is(err, cairn.ErrNotFound) && task.GetKind() == string(cairn.TaskUnmanage)) {
 			return fallback(ctx)
 		}

@@ -50,7 +50,7 @@ func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(cont
 	var err error
 	select {
 	case <-attached:
-		err = c.copyAndComplete(work, task, copyData)
+		err = c.copyDataAndCompleteTask(work, task, copyData)
 	case <-work.Done():
 		err = work.Err()
 	case <-time.After(attachTimeout):
@@ -81,12 +81,13 @@ func (c *Client) renewLeaseLoop(ctx context.Context, id string) {
 		case <-ticker.C:
 		}
 		attempt, cancel := context.WithTimeout(ctx, 2*renewInterval)
-		_, _ = c.Volumes().RenewLease(attempt, &pb.RenewLeaseRequest{Id: id}) // WaitTask reports an expired lease.
+		// Ignore a failed renewal. If the lease expires, WaitTask reports that.
+		_, _ = c.Volumes().RenewLease(attempt, &pb.RenewLeaseRequest{Id: id})
 		cancel()
 	}
 }
 
-func (c *Client) copyAndComplete(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
+func (c *Client) copyDataAndCompleteTask(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
 	attachment, err := c.findAttachment(ctx, task)
 	if err != nil {
 		return err

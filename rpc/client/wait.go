@@ -10,16 +10,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Wait calls check until it reports done or returns an error. It calls check immediately, and again
-// after each event of resource id with a sequence number greater than after. Mutation responses
-// carry such a number. Wait does not poll.
+// Wait calls the check callback until it reports done or returns an error. The first call is
+// immediate. Further calls follow each event of resource id whose sequence number exceeds the after
+// parameter. Mutation responses carry such a number. Wait does not poll.
 //
 // Wait survives node restarts and leader changes, so ctx should have a deadline. When ctx ends, the
 // error is cairn.ErrTimeout or context.Canceled.
 func (c *Client) Wait(ctx context.Context, id string, after uint64, check func(context.Context) (done bool, err error)) error {
 	f := &waiter{client: c, id: id, after: after, check: check}
 	for {
-		err := f.followStream(ctx)
+		err := f.recheckOnEachEvent(ctx)
 		switch {
 		case err == nil:
 			return nil
@@ -54,9 +54,9 @@ type waiter struct {
 	delay  retryDelay
 }
 
-// followStream calls check, then calls it again for each message of one event stream. It returns
-// nil when check reports done, and an error when check or the stream fails.
-func (f *waiter) followStream(ctx context.Context) error {
+// recheckOnEachEvent calls f.check, then calls it again for each message of one event stream. It
+// returns nil when f.check reports done, and an error when f.check or the stream fails.
+func (f *waiter) recheckOnEachEvent(ctx context.Context) error {
 	if done, err := f.check(ctx); err != nil || done {
 		return err
 	}
@@ -83,7 +83,7 @@ func (f *waiter) followStream(ctx context.Context) error {
 }
 
 // skipToNewestEvent moves the cursor to the newest event, after the server has pruned events that
-// the client had not read. The next call of check observes their effect.
+// the client had not read. The next call of f.check sees the effects of the skipped events.
 func (f *waiter) skipToNewestEvent(ctx context.Context) error {
 	response, err := f.client.Events().ListEvents(ctx, &pb.ListEventsRequest{Id: f.id, PageSize: 1})
 	if err == nil {

@@ -66,7 +66,7 @@ var transportErrors = map[codes.Code]error{
 	codes.Unavailable:       cairn.ErrUnavailable,
 	codes.Unimplemented:     cairn.ErrNotSupported,
 	codes.InvalidArgument:   cairn.ErrInvalid,
-	codes.ResourceExhausted: cairn.ErrInvalid, // The message exceeds the size limit.
+	codes.ResourceExhausted: cairn.ErrInvalid, // gRPC uses this code for a message over the size limit.
 	codes.Unauthenticated:   cairn.ErrUnauthenticated,
 	codes.PermissionDenied:  cairn.ErrDenied,
 }
@@ -86,7 +86,9 @@ func ToStatus(err error) error {
 		return withErrorInfo(status.New(code, toSingleLine(err.Error())), reason, err)
 	}
 	if st.Code() == codes.Unavailable {
-		return st.Err() // The connection broke. Add no reason, because a reason tells the client that nothing changed.
+		// The connection broke, so the outcome is unknown. Attach no ErrorInfo, because the client
+		// would conclude from it that nothing changed.
+		return st.Err()
 	}
 	_, reason := codeAndReason(transportErrors[st.Code()])
 	return withErrorInfo(st, reason, err)
@@ -118,7 +120,9 @@ func withErrorInfo(st *status.Status, reason string, err error) error {
 	}
 	detailed, err := st.WithDetails(info)
 	if err != nil {
-		return st.Err() // Without details, the client falls back to the code.
+		// The ErrorInfo could not be attached. The client then derives the error from the status
+		// code alone.
+		return st.Err()
 	}
 	return detailed.Err()
 }

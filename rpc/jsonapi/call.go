@@ -129,7 +129,8 @@ func (c *call) readBody() (proto.Message, error) {
 	case err != nil:
 		return nil, fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
 	}
-	_ = control.SetReadDeadline(time.Time{}) // A leftover deadline would cancel the request's context.
+	// Clear the read deadline, because its expiry would cancel the request's context.
+	_ = control.SetReadDeadline(time.Time{})
 	return c.decode(body)
 }
 
@@ -142,7 +143,7 @@ func requestTooLargeError() error {
 func (c *call) decode(text []byte) (proto.Message, error) {
 	request := c.route.request.New()
 	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\uFEFF"))); len(text) > 0 {
-		if hasTooManyTokens(text) {
+		if hasTooManyJSONTokens(text) {
 			return nil, fmt.Errorf("request: has too many values; split it: %w", cairn.ErrInvalid)
 		}
 		if err := protojson.Unmarshal(text, request.Interface()); err != nil {
@@ -156,9 +157,9 @@ func (c *call) decode(text []byte) (proto.Message, error) {
 	return request.Interface(), nil
 }
 
-// hasTooManyTokens reports whether text has maxJSONTokens tokens or more. It returns false on a
+// hasTooManyJSONTokens reports whether text has maxJSONTokens tokens or more. It returns false on a
 // syntax error, which the decoder then reports.
-func hasTooManyTokens(text []byte) bool {
+func hasTooManyJSONTokens(text []byte) bool {
 	if len(text) <= maxJSONTokens {
 		return false
 	}
@@ -179,7 +180,8 @@ func setIdempotencyKey(request protoreflect.Message, key string) error {
 	if field == nil {
 		return nil
 	}
-	key = strings.Trim(key, `"`) // Structured header fields quote their strings.
+	// Accept a quoted key, which is the form that HTTP structured header fields use.
+	key = strings.Trim(key, `"`)
 	if !utf8.ValidString(key) {
 		return fmt.Errorf("header %s: is not UTF-8: %w", keyHeader, cairn.ErrInvalid)
 	}
@@ -197,8 +199,8 @@ type responseWriter struct {
 	reserve func(bytes int64) (release func(), err error) // nil until the client is authenticated
 }
 
-// unreservedBytes is the largest write that needs no reservation, so that a user who is over the
-// memory budget still receives errors.
+// unreservedBytes is the largest write that is not charged to the user's memory budget, so that a
+// user who is over the budget still receives errors.
 const unreservedBytes = 16 << 10
 
 // Write aborts the connection if the user exceeds the memory budget. Sending an error response

@@ -157,7 +157,8 @@ func (h *Handler) handleRoutingError(_ context.Context, _ *runtime.ServeMux, _ r
 
 // serveCall handles one request to an API method.
 func (h *Handler) serveCall(w http.ResponseWriter, r *http.Request, route route) {
-	c := &call{Handler: h, route: route, w: w.(*responseWriter), r: r} // ServeHTTP wrapped w.
+	// The type assertion holds, because ServeHTTP wraps every ResponseWriter.
+	c := &call{Handler: h, route: route, w: w.(*responseWriter), r: r}
 	if err := c.execute(); err != nil {
 		h.writeError(w, r, err)
 	}

@@ -159,7 +159,7 @@ func TestRequestValidationAndStatusCodes(t *testing.T) {
 	}
 }
 
-func TestIdempotencyKey(t *testing.T) {
+func TestSameIdempotencyKeyGetsSameResponse(t *testing.T) {
 	f := newFixture(t)
 	const create, body = "POST TokenService/CreateToken", `{"token":{"name":"ci"}}`
 	_, first := f.callJSON(create, body, keyHeader, "one")
@@ -202,7 +202,7 @@ func TestBuffersCountAgainstMemoryBudget(t *testing.T) {
 	}
 }
 
-func TestEventStream(t *testing.T) {
+func TestEventsAreStreamedAsJSONLines(t *testing.T) {
 	f := newFixture(t)
 	response, err := f.sendRequest("POST EventService/FollowEvents", strings.NewReader(`{"project":"*"}`))
 	if err != nil {
@@ -226,8 +226,9 @@ func TestEventStream(t *testing.T) {
 	await(`"UNAVAILABLE"`)
 }
 
-// TestOpenAPI checks that every method is served and described, and that every reference resolves.
-func TestOpenAPI(t *testing.T) {
+// TestOpenAPIDescribesEveryMethod checks that every method is served and described, and that every
+// reference resolves.
+func TestOpenAPIDescribesEveryMethod(t *testing.T) {
 	text, err := OpenAPI()
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 // node hangs.
 const explainTimeout = 2 * time.Second
 
-// Actors reports the status of this node's actors to other nodes.
+// Actors reports the status of this node's reconcile loops (actors) to other nodes.
 type Actors struct {
 	peerv1.UnimplementedActorServiceServer
 	Runtime *actors.Runtime

@@ -39,10 +39,10 @@ func (s *Standbys) SyncStates(ctx context.Context, node cairn.NodeID, ids []cair
 	return out, nil
 }
 
-// Waits implements server.Replication.
+// Waits returns the reason why a share has not failed over yet. It implements server.Replication.
 func (s *Standbys) Waits(share cairn.ShareID) string { return s.Failover.Reason(share) }
 
-// Force implements server.Replication.
+// Force fails a share over to the replica. It implements server.Replication.
 func (s *Standbys) Force(ctx context.Context, meta fsm.Meta, share cairn.ShareID, replica cairn.ReplicaID) (time.Duration, error) {
 	return s.Failover.Force(ctx, meta, share, replica)
 }

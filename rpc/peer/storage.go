@@ -24,7 +24,8 @@ type Storage struct {
 	History *history.Recorder
 }
 
-// Routes returns the functions through which the API server reaches the disks of any node.
+// ClusterWideStorage returns the functions through which the API server reaches the disks of any
+// node.
 func (s *Storage) Routes(peers Dialer, self cairn.NodeID) server.Storage {
 	replace := localOrRemote(peers, self, s.replacePool, peerv1.StorageServiceClient.ReplaceStorage)
 	survey := localOrRemote(peers, self, s.listUnmanaged, peerv1.StorageServiceClient.SurveyStorage)

@@ -64,7 +64,7 @@ func ensureIdempotencyToken(m *pb.Mutation) *pb.Mutation {
 
 // AllowAccess adds an access rule, or changes the level of an existing one.
 func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequest) (*pb.AllowAccessResponse, error) {
-	rule, err := parseRule(req.GetKind(), req.GetWho(), req.GetLevel(), req.GetTarget().GetSnapshot() != "")
+	rule, err := parseAccessRule(req.GetKind(), req.GetWho(), req.GetLevel(), req.GetTarget().GetSnapshot() != "")
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +72,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	var target accessTarget
 	var password string
 	rule.ID = cairn.RuleID(newID())
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
@@ -135,7 +135,7 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 			return nil, err
 		}
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			target, err := caller.findAccessTarget(v, req.GetTarget())
@@ -144,7 +144,7 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 			}
 			rule := findRule(v, target, req.GetRule(), req.GetKind(), who)
 			if rule == nil {
-				return nil, fmt.Errorf("access rule %s: does not exist: %w", quoted(strings.TrimSpace(req.GetRule()+" "+req.GetKind()+" "+who)), cairn.ErrNotFound)
+				return nil, fmt.Errorf("access rule %s: does not exist: %w", quoteTruncated(strings.TrimSpace(req.GetRule()+" "+req.GetKind()+" "+who)), cairn.ErrNotFound)
 			}
 			return &fsm.DenyAccess{Rule: rule.ID}, nil
 		},
@@ -174,7 +174,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
 	passwords := map[string]string{}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
@@ -212,7 +212,7 @@ func parseRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
 	}
 	rules := make([]cairn.AccessRule, 0, len(req.GetRules()))
 	for _, r := range req.GetRules() {
-		rule, err := parseRule(r.GetKind(), r.GetWho(), r.GetLevel(), req.GetTarget().GetSnapshot() != "")
+		rule, err := parseAccessRule(r.GetKind(), r.GetWho(), r.GetLevel(), req.GetTarget().GetSnapshot() != "")
 		if err != nil {
 			return nil, err
 		}

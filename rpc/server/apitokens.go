@@ -63,7 +63,7 @@ func (s *Server) verifyToken(ctx context.Context, secret string) (*cairn.APIToke
 	if token == nil || !token.Secret.Matches(password) {
 		return token, errUnknownToken
 	}
-	_, err := s.verifyClaim(ctx, claim{user: token.User, token: token.ID})
+	_, err := s.verifyCaller(ctx, claim{user: token.User, token: token.ID})
 	return token, err
 }
 
@@ -76,7 +76,7 @@ func isBearerSecret(text string) bool {
 
 var errUnknownToken = fmt.Errorf("API token: is wrong, has expired, or was deleted: %w", cairn.ErrUnauthenticated)
 
-func checkToken(token *cairn.APIToken, user string, at int64) error {
+func checkTokenOwnerAndExpiry(token *cairn.APIToken, user string, at int64) error {
 	switch {
 	case token == nil || token.User != user:
 		return errUnknownToken
@@ -89,7 +89,7 @@ func checkToken(token *cairn.APIToken, user string, at int64) error {
 // CreateToken creates an API token and returns its secret.
 func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenRequest) (*pb.CreateTokenResponse, error) {
 	who, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
-	requested, err := who.parseToken(req.GetToken())
+	requested, err := who.parseAPIToken(req.GetToken())
 	if err != nil {
 		return nil, err
 	}
@@ -97,24 +97,24 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	if err != nil {
 		return nil, err
 	}
-	// The password depends on the caller's credential, so a weaker credential cannot obtain it by
-	// repeating the idempotency key.
+	// Derive the token's password from the caller's credential too. Otherwise a caller with fewer
+	// rights could obtain the password by repeating the idempotency key.
 	var password string
 	password, requested.Secret = s.derivePassword(mutation.GetToken(), accessTarget{}, fmt.Sprintf("apitoken %q", []string{
 		requested.User, requested.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project),
 	}))
 	row := requested
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			if err := who.revalidate(v, s.nowNanos()); err != nil {
+			if err := who.recheckRights(v, s.nowNanos()); err != nil {
 				return nil, err
 			}
 			user := v.User(requested.User)
 			if user == nil {
-				return nil, fmt.Errorf("user %s: %w", quoted(requested.User), cairn.ErrNotFound)
+				return nil, fmt.Errorf("user %s: %w", quoteTruncated(requested.User), cairn.ErrNotFound)
 			}
-			role, err := resolveTokenRole(&requested, who.claim.narrow(v, rightsOf(v, user)))
+			role, err := resolveTokenRole(&requested, who.claim.restrictRights(v, rightsOf(v, user)))
 			if err != nil {
 				return nil, err
 			}
@@ -142,13 +142,13 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	return &pb.CreateTokenResponse{Token: tokenPB(stored), Secret: bearerPrefix + out.id + "_" + password}, nil
 }
 
-// parseToken validates the API token in a request and converts it to a row.
-func (c *caller) parseToken(t *pb.ApiToken) (cairn.APIToken, error) {
+// parseAPIToken validates the API token in a request and converts it to its stored form.
+func (c *caller) parseAPIToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	row := cairn.APIToken{
 		ID: cairn.TokenID(newID()), Name: t.GetName(), Role: cairn.UserRole(t.GetRole()), Project: cairn.ProjectID(t.GetProject()), Parent: c.claim.token,
 	}
 	if row.Role != "" && roleRank[row.Role] == 0 {
-		return row, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoted(t.GetRole()), cairn.ErrInvalid)
+		return row, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoteTruncated(t.GetRole()), cairn.ErrInvalid)
 	}
 	if row.Project != "" {
 		if err := cairn.CheckName("project", t.GetProject()); err != nil {
@@ -162,10 +162,10 @@ func (c *caller) parseToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	return row, cmp.Or(err, checkName("token", row.Name))
 }
 
-// resolveTokenRole returns the role of a new API token. It rejects a role that exceeds the rights
-// from which the token derives.
+// resolveTokenRole returns the role of a new API token. It rejects a role that is higher than the
+// given rights allow.
 func resolveTokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
-	within := from.narrow("", t.Project)
+	within := from.restrictTo("", t.Project)
 	highest := within.highestRole()
 	switch role := cmp.Or(t.Role, highest); {
 	case highest == "":
@@ -174,7 +174,7 @@ func resolveTokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
 		return "", fmt.Errorf("token %s: role %s applies to all projects; omit the project: %w", t.Name, role, cairn.ErrInvalid)
 	case roleRank[role] > roleRank[highest]:
 		return "", fmt.Errorf("token %s: role %s is higher than %s, the role that it would derive from: %w", t.Name, role, highest, cairn.ErrDenied)
-	case within.narrow(role, "").highestRole() == "":
+	case within.restrictTo(role, "").highestRole() == "":
 		return "", fmt.Errorf("token %s: a member needs a project: %w", t.Name, cairn.ErrInvalid)
 	default:
 		return role, nil
@@ -185,7 +185,7 @@ func resolveTokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
 // administrators may name other users.
 func (c *caller) resolveUser(name string) (string, error) {
 	if name != "" && name != c.user.Name && c.rights.cluster != cairn.UserAdmin {
-		return "", fmt.Errorf("user %s: only an administrator can name another user: %w", quoted(name), cairn.ErrDenied)
+		return "", fmt.Errorf("user %s: only an administrator can name another user: %w", quoteTruncated(name), cairn.ErrDenied)
 	}
 	return cmp.Or(name, c.user.Name), nil
 }
@@ -197,7 +197,7 @@ func (c *caller) resolveListUser(v *fsm.View, name string) (string, error) {
 	case err != nil || user == "*":
 		return "", err
 	case v.User(user) == nil:
-		return "", fmt.Errorf("user %s: %w", quoted(user), cairn.ErrNotFound)
+		return "", fmt.Errorf("user %s: %w", quoteTruncated(user), cairn.ErrNotFound)
 	}
 	return user, nil
 }
@@ -208,8 +208,8 @@ func (c *caller) canManageToken(t *cairn.APIToken) bool {
 	if c.rights.cluster == cairn.UserAdmin {
 		return true
 	}
-	isWithin := (!c.isConfined || t.Project == c.rights.defaultProject) && roleRank[t.Role] <= roleRank[c.rights.narrow("", t.Project).highestRole()]
-	return t.User == c.user.Name && (c.claim.isCertificate() || t.ID == c.claim.token || isWithin)
+	isWithin := (!c.isConfined || t.Project == c.rights.defaultProject) && roleRank[t.Role] <= roleRank[c.rights.restrictTo("", t.Project).highestRole()]
+	return t.User == c.user.Name && (c.claim.isUnrestrictedCert() || t.ID == c.claim.token || isWithin)
 }
 
 // ListTokens returns the API tokens that the caller may manage.
@@ -239,7 +239,7 @@ func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenReque
 	case isBearerSecret(name): // The "not found" error below would echo the secret.
 		return nil, fmt.Errorf("token: want its name or ID, not its secret: %w", cairn.ErrInvalid)
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			token := v.APIToken(cairn.TokenID(strings.ToLower(name)))
@@ -249,7 +249,7 @@ func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenReque
 				}
 			}
 			if token == nil || !who.canManageToken(token) {
-				return nil, fmt.Errorf("token %s: %w", quoted(name), cairn.ErrNotFound)
+				return nil, fmt.Errorf("token %s: %w", quoteTruncated(name), cairn.ErrNotFound)
 			}
 			return &fsm.DeleteAPIToken{ID: token.ID}, nil
 		},

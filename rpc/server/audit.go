@@ -20,7 +20,8 @@ import (
 func (s *Server) authenticateAndAudit(ctx context.Context) (context.Context, error) {
 	authenticated, err := s.authenticateCall(ctx)
 	if isAuthError(err) {
-		who, _ := s.unverifiedCaller(ctx) // On error, the caller's name is empty.
+		// If the caller cannot be identified, the audit entry has an empty name.
+		who, _ := s.unverifiedCaller(ctx)
 		if who.claim.node == "" || forwardedCaller(ctx) == nil {
 			method, _ := grpc.Method(ctx)
 			role := ""

@@ -32,7 +32,8 @@ func OnBehalf(ctx context.Context, user, serial, address string) context.Context
 	return metadata.AppendToOutgoingContext(ctx, onBehalfUserKey, user, onBehalfSerialKey, serial, onBehalfAddressKey, address)
 }
 
-// claim is the caller's identity according to a verified credential or a front end.
+// claim is the identity that a caller presents, through a certificate, an API token or a front end
+// such as the web console.
 type claim struct {
 	node cairn.NodeID // set if the caller presented a node certificate
 	user string
@@ -46,9 +47,9 @@ type claim struct {
 	project cairn.ProjectID
 }
 
-// isCertificate reports whether the claim is based on a user's certificate, with no role or project
-// restriction.
-func (c claim) isCertificate() bool { return c.serial != "" && c.role == "" && c.project == "" }
+// isUnrestrictedCert reports whether the caller presented a user certificate, with no role or
+// project restriction.
+func (c claim) isUnrestrictedCert() bool { return c.serial != "" && c.role == "" && c.project == "" }
 
 // String returns the caller's name for log lines.
 func (c claim) String() string {
@@ -61,11 +62,11 @@ func (c claim) String() string {
 // caller is an authenticated user, or a node that calls in its own name. For a node, user is nil.
 type caller struct {
 	claim claim
-	// user is a copy of the user's row, narrowed to this call. Unless the user's role is
-	// cluster-wide, Project is one of the visible projects, and Role is the user's lowest role in
-	// them.
+	// user is a copy of the stored user, restricted to the rights of this call. Unless the user's
+	// role is cluster-wide, Project is one of the visible projects, and Role is the user's lowest
+	// role in them.
 	user       *cairn.User
-	visible    []cairn.ProjectID // projects in which the role suffices for this call; nil means all
+	visible    []cairn.ProjectID // projects in which the caller's role permits this call; nil means all
 	rights     rights
 	isConfined bool // whether a token or front end confines the caller to rights.defaultProject
 	forwarded  bool // whether another node forwarded the request
@@ -100,7 +101,7 @@ func (s *Server) authenticateAPICall(ctx context.Context) (context.Context, erro
 		return nil, err
 	}
 	if who := c.claim; who.node != "" {
-		if _, err := s.verifyClaim(ctx, who); err != nil {
+		if _, err := s.verifyCaller(ctx, who); err != nil {
 			return nil, err
 		}
 		if isHealthMethod(method) {
@@ -110,7 +111,7 @@ func (s *Server) authenticateAPICall(ctx context.Context) (context.Context, erro
 			return nil, fmt.Errorf("%s: a node may not call %s in its own name: %w", who, method, cairn.ErrDenied)
 		}
 	}
-	v, err := s.verifyClaim(ctx, c.claim)
+	v, err := s.verifyCaller(ctx, c.claim)
 	if err != nil {
 		return nil, err
 	}
@@ -157,12 +158,12 @@ func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) 
 	return context.WithValue(ctx, callerKey{}, &caller{claim: who}), nil
 }
 
-// verifyClaim checks the claim against the node's local state and returns the view that it used.
-// The local state may lack the newest users and nodes, so verifyClaim does a linearizable read
-// before it rejects a claim.
-func (s *Server) verifyClaim(ctx context.Context, who claim) (*fsm.View, error) {
+// verifyCaller checks the caller's identity against the node's local state and returns the view
+// that it used. The local state may lack the newest users and nodes, so it does a linearizable read
+// before it rejects a caller.
+func (s *Server) verifyCaller(ctx context.Context, who claim) (*fsm.View, error) {
 	at := s.nowNanos()
-	if v := s.cfg.State.View(); who.verify(v, at) == nil {
+	if v := s.cfg.State.View(); who.verifyCredential(v, at) == nil {
 		return v, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.authCheck)
@@ -171,26 +172,26 @@ func (s *Server) verifyClaim(ctx context.Context, who claim) (*fsm.View, error) 
 	if err != nil {
 		return nil, fmt.Errorf("%s: cannot be checked now: %w", who, err)
 	}
-	return v, who.verify(v, at)
+	return v, who.verifyCredential(v, at)
 }
 
-// verify returns nil if the claim names a known node, or a user whose credential is valid at the
-// given time.
-func (c claim) verify(v *fsm.View, at int64) error {
+// verifyCredential returns nil if the caller is a known node, or a user whose credential is valid
+// at the given time.
+func (c claim) verifyCredential(v *fsm.View, at int64) error {
 	if c.node != "" {
 		return checkNodeMembership(v, c.node)
 	}
 	user := v.User(c.user)
 	switch {
 	case user == nil:
-		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", quoted(c.user), cairn.ErrUnauthenticated)
+		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
 	case c.token == "" && !c.isVouchedFor && user.Serial != c.serial:
-		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", quoted(c.user), cairn.ErrUnauthenticated)
+		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
 	case user.ExpiresAt <= at:
 		return fmt.Errorf("user %s: the certificate expired at %s; ask an administrator for a new one: %w",
-			quoted(c.user), formatTimestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
+			quoteTruncated(c.user), formatTimestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
 	case c.token != "":
-		return checkToken(v.APIToken(c.token), c.user, at)
+		return checkTokenOwnerAndExpiry(v.APIToken(c.token), c.user, at)
 	}
 	return nil
 }
@@ -206,11 +207,11 @@ func checkNodeMembership(v *fsm.View, id cairn.NodeID) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("node %s: is not a node of this cluster, or was removed: %w", quoted(string(id)), cairn.ErrUnauthenticated)
+	return fmt.Errorf("node %s: is not a node of this cluster, or was removed: %w", quoteTruncated(string(id)), cairn.ErrUnauthenticated)
 }
 
-// authorise checks the user's role and project against the method's entry in the methods table.
-func authorise(user *cairn.User, method string) error {
+// checkUserMayCall checks the user's role and project against the method's access policy.
+func checkUserMayCall(user *cairn.User, method string) error {
 	rule, known := methods[method]
 	name := method[strings.LastIndex(method, "/")+1:]
 	switch {

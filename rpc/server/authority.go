@@ -46,12 +46,12 @@ func (s *clusterService) GetAuthority(ctx context.Context, req *pb.GetAuthorityR
 // ReplaceAuthority starts a CA rotation.
 func (s *clusterService) ReplaceAuthority(ctx context.Context, req *pb.ReplaceAuthorityRequest) (*pb.ReplaceAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.memberIDs()}))
+		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.memberIDs()}))
 		return &pb.ReplaceAuthorityResponse{}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err == nil {
-		err = wrapTimeout(s.cfg.Authority.ReplaceAuthority(ctx, meta))
+		err = wrapDeadlineAsTimeout(s.cfg.Authority.ReplaceAuthority(ctx, meta))
 	}
 	return &pb.ReplaceAuthorityResponse{}, err
 }
@@ -59,12 +59,12 @@ func (s *clusterService) ReplaceAuthority(ctx context.Context, req *pb.ReplaceAu
 // FinishAuthority finishes a CA rotation and stops trusting the old CA.
 func (s *clusterService) FinishAuthority(ctx context.Context, req *pb.FinishAuthorityRequest) (*pb.FinishAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.memberIDs(), Force: req.GetForce()}))
+		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.memberIDs(), Force: req.GetForce()}))
 		return &pb.FinishAuthorityResponse{}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err == nil {
-		err = wrapTimeout(s.cfg.Authority.FinishAuthority(ctx, meta, req.GetForce()))
+		err = wrapDeadlineAsTimeout(s.cfg.Authority.FinishAuthority(ctx, meta, req.GetForce()))
 	}
 	return &pb.FinishAuthorityResponse{}, err
 }
@@ -95,7 +95,7 @@ func (s *userService) RefreshUser(ctx context.Context, req *pb.RefreshUserReques
 	}
 	signed, err := s.cfg.Authority.SignAgain(ctx, meta, callerOf(ctx).user.Name, certificate)
 	if err != nil {
-		return nil, wrapTimeout(err)
+		return nil, wrapDeadlineAsTimeout(err)
 	}
 	return &pb.RefreshUserResponse{Certificate: string(signed), Ca: s.authorityPEM()}, nil
 }

@@ -33,7 +33,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	start := &fsm.StartBackup{Task: cairn.TaskID(newID()), Repository: req.GetRepository()}
 	var share *cairn.Share
 	var node cairn.NodeID
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
 			if share, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
@@ -62,7 +62,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 		return nil, err
 	}
 	share = cmp.Or(out.view.Share(start.Share), share, &cairn.Share{ID: start.Share, Name: req.GetShare()})
-	_, task, err := s.waitForCopyTask(ctx, out, req.GetNoWait())
+	_, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", share.Ref(), err)
 	}
@@ -80,15 +80,15 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 // is down.
 const maxNodeDown = time.Minute
 
-// waitForCopyTask waits until a backup or restore task succeeds and returns the task. With noWait,
-// it returns the task immediately.
-func (s *Server) waitForCopyTask(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
+// waitForBackupOrRestore waits until a backup or restore task succeeds and returns the task. With
+// noWait, it returns the task immediately.
+func (s *Server) waitForBackupOrRestore(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
 	if task := out.view.TaskByID(out.task); noWait && task != nil {
 		return out.view, out.view.DescribeTask(task), nil
 	}
 	for {
-		// Start each round with a linearizable read. Otherwise a partitioned node would wait
-		// forever.
+		// Call waitTask repeatedly, because each call starts with a linearizable read. A
+		// partitioned node then fails instead of waiting forever.
 		v, task, err := s.waitTask(ctx, string(out.task), s.timeouts.keepalive, func(*cairn.Task) bool { return false })
 		switch {
 		case err != nil && ctx.Err() != nil:
@@ -128,13 +128,14 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 		share, err := s.createdSharePB(out)
 		return &pb.RestoreBackupResponse{Share: share}, err
 	}
-	v, task, err := s.waitForCopyTask(ctx, out, req.GetNoWait())
+	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
 		return nil, err
 	}
 	response := &pb.RestoreBackupResponse{Task: taskPB(task)}
 	response.Warnings = response.GetTask().GetWarnings()
-	if v.Share(task.Share) != nil { // If the share is gone, the task records the reason.
+	// Omit the share from the response if it has been deleted. The task records the reason.
+	if v.Share(task.Share) != nil {
 		response.Share, err = storedSharePB(v, string(task.Share))
 	}
 	return response, err
@@ -149,7 +150,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 			return out, err
 		}
 	} else if from.GetId() != req.GetId() {
-		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", quoted(req.GetId()), quoted(from.GetId()), cairn.ErrInvalid)
+		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", quoteTruncated(req.GetId()), quoteTruncated(from.GetId()), cairn.ErrInvalid)
 	}
 	size := cmp.Or(req.GetSize(), from.GetSize())
 	create := &pb.CreateShareRequest{Name: req.GetName(), Size: size, Type: cmp.Or(req.GetType(), from.GetType()), Protocol: cmp.Or(req.GetProtocol(), from.GetProtocol())}
@@ -161,7 +162,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		create.Format = string(cairn.FormatBlock)
 	case req.GetSize() == 0:
 		sizes = restoreSizeCandidates(size, from.GetBytes())
-	case size < min(from.GetBytes(), from.GetSize()): // Check here, because not every pool enforces a share's size.
+	case size < min(from.GetBytes(), from.GetSize()):
+		// Reject a share that is too small for the backup now, because not every pool enforces a
+		// share's size.
 		return out, cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: needs about %s, which does not fit into %s; choose a larger size: %w",
 			from.GetId(), cairn.FormatSize(from.GetBytes()), cairn.FormatSize(size), cairn.ErrNoSpace), from.GetId())
 	}
@@ -179,13 +182,13 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		if c.Share.Size, start.Fallback = sizes[i], 0; sizes[len(sizes)-1] > sizes[i] {
 			start.Fallback = sizes[len(sizes)-1]
 		}
-		out, err = s.commit(ctx, change{
+		out, err = s.commitChange(ctx, change{
 			mutation: req.GetMutation(),
 			build: func(v *fsm.View) (fsm.Command, error) {
 				if old := v.Outdated(fsm.Version(start)); len(old) > 0 {
 					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of the previous release: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 				}
-				cmd, err := s.planCreation(v, c)
+				cmd, err := s.planCreateShare(v, c)
 				if err != nil {
 					return nil, err
 				}
@@ -223,7 +226,7 @@ func (s *backupService) findBackup(ctx context.Context, repository, id string) (
 	if i := slices.IndexFunc(all, func(b *pb.Backup) bool { return b.GetId() == id }); i >= 0 {
 		return all[i], nil
 	}
-	return nil, fmt.Errorf("repository %s: backup %s: %w", repository, quoted(id), cairn.ErrNotFound)
+	return nil, fmt.Errorf("repository %s: backup %s: %w", repository, quoteTruncated(id), cairn.ErrNotFound)
 }
 
 // copyProgressTimeout limits the total time that addCopyProgress waits for nodes.

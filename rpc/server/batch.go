@@ -18,12 +18,12 @@ const maxBatchBytes = 64 << 10
 
 // CreateShares creates several shares atomically, in one command.
 func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesRequest) (*pb.CreateSharesResponse, error) {
-	batch, err := newBatch(callerOf(ctx), req)
+	batch, err := parseCreateSharesRequest(callerOf(ctx), req)
 	if err != nil {
 		return nil, err
 	}
 	var draft *fsm.Draft
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(*fsm.View) (fsm.Command, error) {
 			draft = s.cfg.State.Machine().Draft()
@@ -46,8 +46,8 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 	}
 	for _, c := range batch {
 		format := cmp.Or(c.Share.Format, cairn.FormatFiles)
-		// A retry that is answered from its idempotency token may skip planning, which normally
-		// sets the format.
+		// Take the format from the share type. Placement normally sets the format, but a retried
+		// request may skip placement.
 		if shareType := v.Type(c.Share.Type); shareType != nil {
 			format = shareType.Format
 		}
@@ -62,7 +62,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 	return response, nil
 }
 
-func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err error) {
+func parseCreateSharesRequest(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err error) {
 	if n := len(req.GetShares()); n == 0 || n > fsm.MaxBatch {
 		return nil, fmt.Errorf("batch of %d shares: want 1 to %d: %w", n, fsm.MaxBatch, cairn.ErrInvalid)
 	}
@@ -87,7 +87,7 @@ func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err 
 func (s *Server) planBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
 	all := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 	for i, c := range batch {
-		cmd, err := s.planCreation(draft.View, c)
+		cmd, err := s.planCreateShare(draft.View, c)
 		if err == nil {
 			err = draft.Try(fsm.Meta{At: s.nowNanos()}, cmd).Err
 		}

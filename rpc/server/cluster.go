@@ -72,7 +72,7 @@ func (s *clusterService) TransferLeadership(ctx context.Context, req *pb.Transfe
 		return &pb.TransferLeadershipResponse{Leader: req.GetNode()}, nil
 	}
 	if err := s.cfg.Leadership.TransferLeadership(ctx, to); err != nil {
-		return nil, wrapTimeout(err)
+		return nil, wrapDeadlineAsTimeout(err)
 	}
 	leader, err := s.waitForNextLeader(ctx)
 	if err != nil {

@@ -26,14 +26,14 @@ func (s *Server) viewForRead(ctx context.Context, read *pb.Read) (*fsm.View, err
 	}
 	v, err := s.cfg.State.ReadView(ctx)
 	if err != nil {
-		return nil, cairn.CauseNoCurrentState.Wrap(fmt.Errorf("this node cannot read the current state; a stale read returns its last known state: %w", wrapTimeout(err)))
+		return nil, cairn.CauseNoCurrentState.Wrap(fmt.Errorf("this node cannot read the current state; a stale read returns its last known state: %w", wrapDeadlineAsTimeout(err)))
 	}
-	return v, callerOf(ctx).revalidate(v, s.nowNanos())
+	return v, callerOf(ctx).recheckRights(v, s.nowNanos())
 }
 
-// wrapTimeout adds cairn.ErrTimeout to a context deadline error that wraps no sentinel yet. It
-// returns other errors unchanged.
-func wrapTimeout(err error) error {
+// wrapDeadlineAsTimeout adds cairn.ErrTimeout to a context deadline error that wraps no sentinel
+// yet. It returns other errors unchanged.
+func wrapDeadlineAsTimeout(err error) error {
 	for _, sentinel := range cairn.Sentinels() {
 		if errors.Is(err, sentinel) {
 			return err
@@ -51,13 +51,13 @@ type change struct {
 	// build creates the command from a linearizable view. It resolves the names in the request and
 	// places new replicas.
 	build func(v *fsm.View) (fsm.Command, error)
-	// replay rebuilds the request's command for the object with the given ID. It is used when build
-	// fails for a retried request. build can fail merely because the first attempt succeeded: the
-	// share is already deleted, has its new name, or took the last free space.
+	// replay rebuilds the request's command for the object with the given ID. It is used when the
+	// build function fails for a retried request. That can happen merely because the first attempt
+	// succeeded: the share is already deleted, has its new name, or took the last free space.
 	replay func(id string) fsm.Command
-	// buildLocal, if set, is tried before build, on the node's possibly stale local state. It may
-	// rely only on facts that the state machine validates again, and must return an error if it
-	// needs others.
+	// buildLocal, if set, is tried before the build function, on the node's possibly stale local
+	// state. It may rely only on facts that the state machine validates again, and must return an
+	// error if it needs others.
 	buildLocal func(v *fsm.View) (fsm.Command, error)
 }
 
@@ -70,19 +70,19 @@ type outcome struct {
 	// replayed is true if the idempotency token was already known, so that this is the first
 	// attempt's result.
 	replayed bool
-	task     cairn.TaskID // task that the command started or joined; empty if none
+	task     cairn.TaskID // task that the command started, or an equivalent one that was running; empty if none
 }
 
-// commit builds a change's command and applies it through Raft, or dry-runs it. This node must be
-// the leader.
-func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
+// commitChange builds the command for a mutating request and applies it through Raft, or dry-runs
+// it. This node must be the leader.
+func (s *Server) commitChange(ctx context.Context, c change) (outcome, error) {
 	meta, err := s.commandMeta(ctx, c.mutation)
 	if err != nil {
 		return outcome{}, err
 	}
 	v, cmd, err := s.buildCommand(ctx, c)
 	if err != nil {
-		if cmd = s.replayCommand(v, meta, c); cmd == nil {
+		if cmd = s.commandForRetry(v, meta, c); cmd == nil {
 			return outcome{}, err
 		}
 	}
@@ -91,25 +91,25 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 	}
 	if c.mutation.GetDryRun() {
 		result := s.cfg.State.Machine().DryRun(meta, cmd)
-		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkReplay(v, result))
+		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkReplayVisible(v, result))
 	}
 	result, err := s.cfg.State.Apply(ctx, meta, cmd)
 	if err == nil {
 		err = result.Err
 	}
 	if err != nil {
-		return outcome{}, wrapTimeout(err)
+		return outcome{}, wrapDeadlineAsTimeout(err)
 	}
 	if v, err = s.viewAtIndex(ctx, result.Index); err == nil {
-		err = callerOf(ctx).checkReplay(v, result)
+		err = callerOf(ctx).checkReplayVisible(v, result)
 	}
 	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
 }
 
-// checkReplay rejects a replayed request whose object is in a project that the caller cannot see.
-// That happens if the share was transferred, or the first request had other rights. The response
-// would otherwise reveal the current row.
-func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
+// checkReplayVisible rejects a retried request if the caller can no longer see the project of its
+// object. That happens if the share was transferred, or the first request had other rights. The
+// response would otherwise reveal the object's current state.
+func (c *caller) checkReplayVisible(v *fsm.View, result fsm.Result) error {
 	if !result.Replayed {
 		return nil
 	}
@@ -133,10 +133,10 @@ func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
 	return nil
 }
 
-// replayCommand returns the command for a request that was already applied under the same
+// commandForRetry returns the command for a request that was already applied under the same
 // idempotency token, or nil for any other request. The object may have been deleted or renamed
 // since, so its ID comes from the token's record.
-func (s *Server) replayCommand(v *fsm.View, meta fsm.Meta, c change) fsm.Command {
+func (s *Server) commandForRetry(v *fsm.View, meta fsm.Meta, c change) fsm.Command {
 	id, known := v.Request(meta.Token)
 	if !known {
 		return nil
@@ -148,8 +148,9 @@ func (s *Server) replayCommand(v *fsm.View, meta fsm.Meta, c change) fsm.Command
 	return cmd
 }
 
-// buildCommand creates a change's command. If that fails on the local state, it retries with a
-// linearizable read, because stale state proves neither that an object exists nor that it does not.
+// buildCommand creates the command for a mutating request. It first tries the node's local state,
+// if c allows that. On failure it does a linearizable read and tries again, because stale state
+// cannot prove whether an object exists.
 func (s *Server) buildCommand(ctx context.Context, c change) (*fsm.View, fsm.Command, error) {
 	if c.buildLocal != nil {
 		v := s.cfg.State.View()
@@ -159,7 +160,7 @@ func (s *Server) buildCommand(ctx context.Context, c change) (*fsm.View, fsm.Com
 	}
 	v, err := s.cfg.State.ReadView(ctx)
 	if err != nil {
-		return s.cfg.State.View(), nil, wrapTimeout(err)
+		return s.cfg.State.View(), nil, wrapDeadlineAsTimeout(err)
 	}
 	cmd, err := c.build(v)
 	return v, cmd, err
@@ -173,7 +174,7 @@ func (s *Server) commandMeta(ctx context.Context, m *pb.Mutation) (fsm.Meta, err
 		return fsm.Meta{}, fmt.Errorf("idempotency token: has %d characters, at most %d are allowed: %w", len(token), maxTokenLength, cairn.ErrInvalid)
 	}
 	who := callerOf(ctx)
-	meta := fsm.Meta{Token: token, At: s.nowNanos(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: fingerprintOf(ctx)}
+	meta := fsm.Meta{Token: token, At: s.nowNanos(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: requestHashOf(ctx)}
 	if who.isConfined {
 		meta.Project = who.rights.defaultProject
 	}

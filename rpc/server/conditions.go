@@ -40,7 +40,7 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	if !hasQuorum {
 		v = s.cfg.State.View()
 	}
-	all := clusterConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.boundProject() == "")
+	all := quorumConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.boundProject() == "")
 	for c := range v.Conditions() {
 		if (project == "" || c.Project == project) && who.canSee(c.Project) {
 			all = append(all, c)
@@ -83,10 +83,10 @@ func clusterRef(v *fsm.View) cairn.Ref {
 	return ref
 }
 
-// clusterConditions returns the quorum condition, if any, which cannot be derived from the
-// replicated state. Every caller sees a lost quorum. Details are only for callers who may see
-// nodes.
-func clusterConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, detailed bool) []cairn.Condition {
+// quorumConditions returns a health condition if Raft quorum is lost or at risk, which the
+// replicated state cannot show. Every caller sees a lost quorum. Details are only for callers who
+// may see nodes.
+func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, detailed bool) []cairn.Condition {
 	c := cairn.Condition{Resource: clusterRef(v)}
 	voters, up := 0, 0
 	var unresponsive []string
@@ -107,7 +107,7 @@ func clusterConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, d
 		c.Message = fmt.Sprintf("node %s cannot reach a leader, so changes and failovers are blocked, and other conditions may be outdated", nodeName(v, self))
 		if detailed && len(unresponsive) > 0 {
 			slices.Sort(unresponsive)
-			c.Message += "; no response from " + joinTruncated(unresponsive)
+			c.Message += "; no response from " + joinUpToFiveNames(unresponsive)
 		}
 	case detailed && up < voters && up <= voters/2+1:
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk
@@ -179,8 +179,8 @@ func remediationAdvice(c cairn.Condition) string {
 	return "see the details: cairn why " + target
 }
 
-// addConditions adds a resource's health conditions to an explanation.
-func (q *explainer) addConditions(f *facts, conditions []cairn.Condition) {
+// addHealthFacts adds a resource's health conditions to an explanation.
+func (q *explainer) addHealthFacts(f *facts, conditions []cairn.Condition) {
 	for _, c := range conditions {
 		text := string(c.Health)
 		if c.Since != 0 {
@@ -194,9 +194,9 @@ func (q *explainer) addConditions(f *facts, conditions []cairn.Condition) {
 	}
 }
 
-// unhealthySuffix returns a summary clause that describes the worst condition, or "" if there are
-// no conditions.
-func unhealthySuffix(conditions []cairn.Condition) string {
+// worstConditionClause returns a clause such as ", but is degraded: ..." for a resource's summary,
+// or "" if there are no conditions.
+func worstConditionClause(conditions []cairn.Condition) string {
 	if len(conditions) == 0 {
 		return ""
 	}

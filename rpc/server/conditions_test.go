@@ -52,7 +52,7 @@ func TestGetHealth(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newWhyFixture(t)
-			s.reportReplica(cairn.Fault{})
+			s.reportReplicaFault(cairn.Fault{})
 			api := s.newUserClient("ann", cairn.UserReader, test.bound)
 			test.arrange(s)
 			response, err := api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: test.project})
@@ -76,7 +76,7 @@ func TestGetHealth(t *testing.T) {
 	}
 }
 
-func TestGetHealthLimitsConditions(t *testing.T) {
+func TestGetHealthTruncatesConditionList(t *testing.T) {
 	s := newWhyFixture(t)
 	for i := range maxConditions {
 		s.mustApply(&fsm.CreateShare{

@@ -85,7 +85,8 @@ func (c *connection) toPB() *pb.Connection {
 	}
 	for _, at := range c.targets {
 		target, text, _ := strings.Cut(strings.TrimPrefix(at.Path, "/"), "/")
-		lun, _ := strconv.ParseInt(text, 10, 32) // The exporter always writes a valid LUN.
+		// Parsing cannot fail, because the node that exports the volume generated this URL.
+		lun, _ := strconv.ParseInt(text, 10, 32)
 		data.TargetIqns, data.TargetLuns = append(data.TargetIqns, target), append(data.TargetLuns, int32(lun))
 	}
 	chap := c.chapCredentials()

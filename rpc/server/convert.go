@@ -84,16 +84,18 @@ func findRelayNodes(v *fsm.View) (d relayNodes) {
 		if node.State == cairn.NodeUp && node.HTTPAddress != "" {
 			d = append(d, node)
 		}
-		if len(d) > maxRelayNodes { // Collect one extra node, because the share's own node is skipped later.
+		// Collect maxRelayNodes+1 proxy nodes, because relayedLocations omits the node that hosts
+		// the share.
+		if len(d) > maxRelayNodes {
 			break
 		}
 	}
 	return d
 }
 
-// relayedLocations returns the URLs on the relay nodes for an export of the given node, if the
-// protocol can be relayed. These URLs stay valid when the share moves, but the direct URL saves a
-// hop.
+// relayedLocations returns the URLs at which other nodes proxy an export of the given node, if the
+// protocol supports proxying. These URLs stay valid when the share moves, but the direct URL saves
+// a hop.
 func (d relayNodes) relayedLocations(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
 	if !protocol.Traits().Relayed || len(served) == 0 {
 		return nil
@@ -162,7 +164,9 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 			if instance.Replica == share.Active || s.Diverged {
 				out.Locations = locationsPB(instance.Locations)
 				if holder := v.Replica(instance.Replica); holder != nil && len(out.Locations) > 0 {
-					out.Locations[0].Preferred = true // Exporters do not mark read-only locations as preferred.
+					// Mark the direct URL as preferred, because the node does not do that for
+					// read-only exports.
+					out.Locations[0].Preferred = true
 					out.Locations = append(out.Locations, findRelayNodes(v).relayedLocations(holder.Node, share.Protocol, instance.Locations)...)
 				}
 			}
@@ -230,7 +234,8 @@ func (s Status) nodeState(n *cairn.Node) cairn.NodeState {
 	return n.State
 }
 
-// withCurrentState returns a copy of the node's row with State set by nodeState.
+// withCurrentState returns a copy of the node whose State says whether it is up or down now; see
+// nodeState.
 func (s Status) withCurrentState(n *cairn.Node) *cairn.Node {
 	row := *n
 	row.State = s.nodeState(n)
@@ -264,11 +269,11 @@ func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 		VolumeLimits: &pb.VolumeLimits{
 			Volumes: optionalLimitPB(own.Volumes), Bytes: optionalLimitPB(own.Bytes), Snapshots: optionalLimitPB(own.Snapshots), SnapshotBytes: optionalLimitPB(own.SnapshotBytes),
 		},
-		FootprintLimits: footprintPB(fsm.MaxFootprint(q)), Footprint: footprintPB(v.Footprint(q.Project)),
+		FootprintLimits: metadataUsagePB(fsm.MaxFootprint(q)), Footprint: metadataUsagePB(v.Footprint(q.Project)),
 	}
 }
 
-func footprintPB(f fsm.Footprint) *pb.Footprint {
+func metadataUsagePB(f fsm.Footprint) *pb.Footprint {
 	return &pb.Footprint{Records: f.Records, MetadataBytes: f.MetadataBytes}
 }
 

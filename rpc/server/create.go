@@ -24,7 +24,7 @@ func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareReque
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.commitCreation(ctx, req.GetMutation(), c)
+	out, err := s.commitCreateShare(ctx, req.GetMutation(), c)
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +45,7 @@ func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest)
 	}
 	// Service addresses are a cluster-wide resource and need a higher role.
 	if c.Address = req.GetServiceAddress(); c.Address != "" {
-		if err := authorise(c.caller.user, pb.ShareService_SetServiceAddress_FullMethodName); err != nil {
+		if err := checkUserMayCall(c.caller.user, pb.ShareService_SetServiceAddress_FullMethodName); err != nil {
 			return nil, err
 		}
 	}
@@ -59,7 +59,7 @@ func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest)
 func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
 	response := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent(), Task: out.taskPB()}
 	if !response.GetExisted() {
-		response.Notes = s.overcommitNotes(share, out.view)
+		response.Notes = s.overcommitWarnings(share, out.view)
 	}
 	return response
 }
@@ -82,7 +82,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	if err := c.validate(req.GetProject()); err != nil {
 		return nil, err
 	}
-	out, err := s.commitCreation(ctx, req.GetMutation(), c)
+	out, err := s.commitCreateShare(ctx, req.GetMutation(), c)
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func (c *creation) validate(project string) (err error) {
 		return err
 	}
 	if c.Source != "" && !isID(c.Source) {
-		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", quoted(c.Source), cairn.ErrInvalid)
+		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", quoteTruncated(c.Source), cairn.ErrInvalid)
 	}
 	if c.Source != "" && c.CopyOf != "" {
 		return fmt.Errorf("share %s: cannot be created from both a snapshot and a share: %w", c.Share.Name, cairn.ErrInvalid)
@@ -122,17 +122,19 @@ func (c *creation) validate(project string) (err error) {
 	return checkMetadata(c.Share.Metadata)
 }
 
-func (s *Server) commitCreation(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {
-	out, err := s.commit(ctx, change{
+func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {
+	out, err := s.commitChange(ctx, change{
 		mutation: m,
 		buildLocal: func(v *fsm.View) (fsm.Command, error) {
-			cmd, err := s.planCreation(v, c)
-			if err == nil && c.Exists { // The existing share may have been deleted since.
+			cmd, err := s.planCreateShare(v, c)
+			// Retry with a linearizable read, because the share found in stale state may have been
+			// deleted.
+			if err == nil && c.Exists {
 				err = errNeedsCurrentState
 			}
 			return cmd, err
 		},
-		build:  func(v *fsm.View) (fsm.Command, error) { return s.planCreation(v, c) },
+		build:  func(v *fsm.View) (fsm.Command, error) { return s.planCreateShare(v, c) },
 		replay: func(string) fsm.Command { return c.ReplayCommand() },
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
@@ -144,7 +146,7 @@ func (s *Server) commitCreation(ctx context.Context, m *pb.Mutation, c *creation
 // errNeedsCurrentState makes buildCommand retry with a linearizable read.
 var errNeedsCurrentState = errors.New("the node's local state may be stale")
 
-func (s *Server) planCreation(v *fsm.View, c *creation) (fsm.Command, error) {
+func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) {
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	return planner.Create(v, &c.Creation, c)
 }

@@ -11,16 +11,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// shouldRecycle reports whether a deleted share goes to the recycle bin. That requires a command
-// version at which every node knows not to export recycled shares.
-func shouldRecycle(v *fsm.View, now bool) bool {
+// shouldUseRecycleBin reports whether a deleted share goes to the recycle bin. That requires a
+// command version at which every node knows not to export recycled shares.
+func shouldUseRecycleBin(v *fsm.View, now bool) bool {
 	return !now && v.CommandVersion() >= fsm.Version(&fsm.DeleteShare{Recycle: true})
 }
 
 // DeleteShare moves a share to the recycle bin, or deletes it permanently.
 func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareRequest) (*pb.DeleteShareResponse, error) {
 	caller := callerOf(ctx)
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			share, err := caller.findShare(v, req.GetShare(), req.GetProject())
@@ -32,7 +32,7 @@ func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareReque
 			if err != nil {
 				return nil, err
 			}
-			return &fsm.DeleteShare{ID: share.ID, Snapshots: req.GetSnapshots(), Recycle: shouldRecycle(v, req.GetNow())}, nil
+			return &fsm.DeleteShare{ID: share.ID, Snapshots: req.GetSnapshots(), Recycle: shouldUseRecycleBin(v, req.GetNow())}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.DeleteShare{ID: cairn.ShareID(id)} },
 	})
@@ -52,7 +52,7 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 	caller := callerOf(ctx)
 	var found *cairn.Share
 	command := func(id string) fsm.Command { return &fsm.RestoreShare{ID: cairn.ShareID(id), Name: req.GetName()} }
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
 			if found, err = caller.findDeletedShare(v, req.GetShare(), req.GetProject()); err != nil {
@@ -98,7 +98,7 @@ func (c *caller) findDeletedShare(v *fsm.View, text, project string) (*cairn.Sha
 	if s := findDeletedByName(v, in, kind, name); s != nil {
 		return s, nil
 	}
-	return nil, cairn.CauseNotInBin.Wrap(fmt.Errorf("%s %s: not in the recycle bin of project %s: %w", kind, quoted(name), in, cairn.ErrNotFound), kind, in)
+	return nil, cairn.CauseNotInBin.Wrap(fmt.Errorf("%s %s: not in the recycle bin of project %s: %w", kind, quoteTruncated(name), in, cairn.ErrNotFound), kind, in)
 }
 
 func findDeletedByName(v *fsm.View, project cairn.ProjectID, kind cairn.Kind, name string) *cairn.Share {

@@ -10,8 +10,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Drill is the result of a failover drill, which clones, exports and verifies a standby's data.
-// Cloned, Exported and Answered are measured from the start of the drill.
+// Drill is the result of a failover test, which clones, exports and verifies a standby's data. The
+// Cloned, Exported and Answered fields are durations since the start of the test.
 type Drill struct {
 	Snapshot                   cairn.SnapshotID
 	Cloned, Exported, Answered time.Duration
@@ -26,7 +26,7 @@ type Content struct {
 	Files, Bytes int64
 }
 
-// DrillShare runs a failover drill on a standby. Any node can handle the call, because the
+// DrillShare tests a failover on a clone of a standby. Any node can handle the call, because the
 // standby's node does all the work.
 func (s *replicaService) DrillShare(ctx context.Context, req *pb.DrillShareRequest) (*pb.DrillShareResponse, error) {
 	v, err := s.viewForRead(ctx, nil)

@@ -13,9 +13,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestShareEventHistory checks that a share's events include its snapshots and replicas, record the
-// user and address even for forwarded calls, and outlive the share.
-func TestShareEventHistory(t *testing.T) {
+// TestShareEventsIncludeChildrenAndOutliveShare checks that a share's events include its snapshots
+// and replicas, record the user and address even for forwarded calls, and outlive the share.
+func TestShareEventsIncludeChildrenAndOutliveShare(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api, ann := c.adminClient(), c.newUserClient("ann", cairn.UserMember, "p")
 	c.createShare(api, "other", gib)

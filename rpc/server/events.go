@@ -54,20 +54,21 @@ func (s eventFilter) candidateEvents(v *fsm.View, after uint64) iter.Seq[*cairn.
 }
 
 // newResourceFilter returns a filter for the events of one resource, given as kind/name or kind/ID.
-// It finds a deleted resource by its last name.
+// It finds a deleted resource by the name that it had when it was deleted.
 func (c *caller) newResourceFilter(v *fsm.View, resource, project string) (eventFilter, error) {
 	kind, name, _ := strings.Cut(resource, "/")
 	if kind == "" || name == "" {
-		return eventFilter{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", quoted(resource), cairn.ErrInvalid)
+		return eventFilter{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", quoteTruncated(resource), cairn.ErrInvalid)
 	}
 	history := eventFilter{project: c.soleVisibleProject(), visible: c.visible, includeChildren: true}
 	if isID(name) {
 		history.id = strings.ToLower(name)
 		return history, nil
 	}
-	// For a group snapshot, findSubject would return a member's snapshot.
+	// Skip the lookup for a group snapshot, because findResource would return a member's snapshot
+	// instead.
 	if cairn.Kind(kind) != cairn.KindGroupSnapshot {
-		if about, err := c.findSubject(v, resource, project); err == nil {
+		if about, err := c.findResource(v, resource, project); err == nil {
 			history.id = about.id()
 			return history, nil
 		}
@@ -82,12 +83,12 @@ func (c *caller) newResourceFilter(v *fsm.View, resource, project string) (event
 		}
 	}
 	if history.id == "" {
-		return eventFilter{}, fmt.Errorf("resource %s: does not exist, and has no events: %w", quoted(resource), cairn.ErrNotFound)
+		return eventFilter{}, fmt.Errorf("resource %s: does not exist, and has no events: %w", quoteTruncated(resource), cairn.ErrNotFound)
 	}
 	return history, nil
 }
 
-// id returns the ID of the subject's resource.
+// id returns the ID of the resource.
 func (s subject) id() string {
 	switch {
 	case s.share != nil:
@@ -112,7 +113,7 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	if req.GetSince() != "" {
 		at, err := time.Parse(time.RFC3339, req.GetSince())
 		if err != nil {
-			return nil, fmt.Errorf("since %s: want RFC 3339, such as 2026-01-31T12:00:00Z: %w", quoted(req.GetSince()), cairn.ErrInvalid)
+			return nil, fmt.Errorf("since %s: want RFC 3339, such as 2026-01-31T12:00:00Z: %w", quoteTruncated(req.GetSince()), cairn.ErrInvalid)
 		}
 		since = at.UnixNano()
 	}
@@ -130,10 +131,10 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	}
 	want.since = since
 	response.CompleteAfter = v.EventHorizon(want.project)
-	// Events expire per project, so a list across all projects has gaps in its sequence numbers.
-	// Its next page may therefore start in a range from which some events were already discarded.
+	// Skip the check for discarded events when a list across all projects continues from a retained
+	// event. Events expire per project, so gaps in such a list are normal.
 	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
-		if err := want.checkRetained(v, req.GetAfter()); err != nil {
+		if err := want.checkEventsRetained(v, req.GetAfter()); err != nil {
 			return nil, err
 		}
 	}
@@ -149,10 +150,10 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	return response, err
 }
 
-// checkRetained returns cairn.ErrStale if events after the given sequence number have been
+// checkEventsRetained returns cairn.ErrStale if events after the given sequence number have been
 // discarded, because resuming there would skip them. Zero means the oldest retained event and is
 // always valid.
-func (s eventFilter) checkRetained(v *fsm.View, after uint64) error {
+func (s eventFilter) checkEventsRetained(v *fsm.View, after uint64) error {
 	if first := v.EventHorizon(s.project) + 1; after != 0 && first > after+1 {
 		return fmt.Errorf("events: those after %d are no longer retained; the oldest is %d, so check the resources themselves and continue after %d: %w",
 			after, first, first-1, cairn.ErrStale)
@@ -237,11 +238,11 @@ func (f *eventStream) sendNewEvents() (uint64, error) {
 		return 0, err
 	}
 	v := f.cfg.State.View()
-	if err := f.caller.revalidate(v, f.nowNanos()); err != nil {
+	if err := f.caller.recheckRights(v, f.nowNanos()); err != nil {
 		return 0, err
 	}
 	seq := f.lastSent.Load()
-	if err := f.filter.checkRetained(v, seq); err != nil {
+	if err := f.filter.checkEventsRetained(v, seq); err != nil {
 		return 0, err
 	}
 	for e := range f.filter.candidateEvents(v, seq) {

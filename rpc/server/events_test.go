@@ -209,9 +209,9 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 	}
 }
 
-// TestClientWait checks that Client.Wait sees changes made after it started, survives an election,
-// and times out.
-func TestClientWait(t *testing.T) {
+// TestClientWaitSurvivesElectionAndTimesOut checks that Client.Wait sees changes made after it
+// started, survives an election, and times out.
+func TestClientWaitSurvivesElectionAndTimesOut(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.nodeByName("n1").server.timeouts.keepalive = 50 * time.Millisecond
 	api, ctx := c.adminClient("n1", "n2"), t.Context()

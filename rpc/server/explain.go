@@ -25,7 +25,7 @@ type explainer struct {
 	failoverWait string
 }
 
-func (q *explainer) explain(about subject) *pb.WhyResponse {
+func (q *explainer) explainResource(about subject) *pb.WhyResponse {
 	switch {
 	case about.share != nil:
 		return q.explainShare(about.share)
@@ -46,7 +46,7 @@ func (f *facts) addLine(topic, format string, args ...any) {
 	*f = append(*f, &pb.WhyLine{Topic: topic, Text: fmt.Sprintf(format, args...)})
 }
 
-func (f *facts) addFault(topic string, q *explainer, fault cairn.Fault) {
+func (f *facts) addFaultLine(topic string, q *explainer, fault cairn.Fault) {
 	if !fault.Healthy() {
 		f.addLine(topic, "%s for %s: %s", fault.Code, q.formatAge(fault.At), fault.Message)
 	}
@@ -56,16 +56,16 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
 	f.addLine("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
-	q.addConditions(&f, q.view.ShareConditions(s))
-	f.addFault("fault", q, s.Fault)
+	q.addHealthFacts(&f, q.view.ShareConditions(s))
+	f.addFaultLine("fault", q, s.Fault)
 	if task != nil {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
 	move := q.explainMove(&f, s)
-	q.addReplicas(&f, s)
+	q.addAllReplicaFacts(&f, s)
 	q.explainNetworkFence(&f, s)
 	q.explainAttachments(&f, s)
-	pending := q.pendingChanges(s)
+	pending := q.pendingSnapshotsAndRules(s)
 	if reason := q.explainFailover(&f, s); reason != "" {
 		return &pb.WhyResponse{Summary: fmt.Sprintf("%s %s waits for a failover: %s", s.Ref().Kind, s.Name, reason), Lines: f}
 	}
@@ -82,9 +82,9 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + summary, Lines: f}
 }
 
-// shareSummary returns the part of the summary that follows the share's name.
+// shareSummary returns the one-line description of a share's state, without the leading share name.
 func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn.Replica, pending []string) string {
-	progress := q.describeProgress(active)
+	progress := q.describeReconcileProgress(active)
 	switch {
 	case task.Running() && (task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskImport):
 		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.DisplayStatus(s, task), q.formatAge(task.StartedAt), task.Step, progress)
@@ -102,23 +102,23 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 		return fmt.Sprintf(" is available; its last task (%s) failed %s ago: %s", task.Kind, q.formatAge(task.EndedAt), task.Fault.Message)
 	case active != nil && !active.Settled():
 		return " is available, with changes in progress: " + progress
-	case active != nil && q.isSlow(active) && q.actors[active.ID].status.Step == "":
+	case active != nil && q.isReconcileSlow(active) && q.actors[active.ID].status.Step == "":
 		return " is available, but its pool does not respond, so clients may have to wait: " + progress
-	case active != nil && q.isSlow(active):
+	case active != nil && q.isReconcileSlow(active):
 		return " is available: " + progress
 	}
 	for r := range q.view.ReplicasOf(s.ID) {
 		if r.Role == cairn.RoleStandby && q.actors[r.ID].status.LastError != "" {
-			return " is available, but a standby has a problem: " + q.describeProgress(r)
+			return " is available, but a standby has a problem: " + q.describeReconcileProgress(r)
 		}
 		if lag := q.describeLag(r); lag != "" {
 			return " is available, and " + lag
 		}
 	}
-	if unhealthy := unhealthySuffix(q.view.ShareConditions(s)); unhealthy != "" {
+	if unhealthy := worstConditionClause(q.view.ShareConditions(s)); unhealthy != "" {
 		return " is available" + unhealthy
 	}
-	return " is available" + q.attachmentSuffix(s) + "; nothing is pending"
+	return " is available" + q.attachedHostsClause(s) + "; nothing is pending"
 }
 
 // describeLag describes why a standby lags behind the active replica, or returns "" if no lag is
@@ -139,12 +139,13 @@ func (q *explainer) describeLag(r *cairn.Replica) string {
 }
 
 // slowReconcile is the duration after which a reconcile run is reported as slow. Inspecting a
-// healthy pool never takes this long, and few steps do. A hung run becomes a replica fault only
-// after a minute or more.
+// healthy pool is always faster, and so are most other steps. A hung run becomes a replica fault
+// only after a minute or more.
 const slowReconcile = 5 * time.Second
 
-// isSlow reports whether the replica's current reconcile run has lasted longer than slowReconcile.
-func (q *explainer) isSlow(r *cairn.Replica) bool {
+// isReconcileSlow reports whether the replica's current reconcile run has lasted longer than
+// slowReconcile.
+func (q *explainer) isReconcileSlow(r *cairn.Replica) bool {
 	since := q.actors[r.ID].status.Since
 	return !since.IsZero() && q.now.Sub(since) > slowReconcile
 }
@@ -173,8 +174,9 @@ func (q *explainer) describeTask(t *cairn.Task) string {
 	return text
 }
 
-// pendingChanges lists the share's snapshots and access rules that its node has yet to reconcile.
-func (q *explainer) pendingChanges(s *cairn.Share) (out []string) {
+// pendingSnapshotsAndRules lists the share's snapshots and access rules that its node has yet to
+// reconcile.
+func (q *explainer) pendingSnapshotsAndRules(s *cairn.Share) (out []string) {
 	for snap := range q.view.SnapshotsOf(s.ID) {
 		if snap.Status != cairn.StatusAvailable {
 			out = append(out, fmt.Sprintf("snapshot %s (%s)", snap.Name, snap.Status))
@@ -192,21 +194,22 @@ func (q *explainer) pendingChanges(s *cairn.Share) (out []string) {
 	return out
 }
 
-// addReplicas adds the state of each of the share's replicas and of its actor.
-func (q *explainer) addReplicas(f *facts, s *cairn.Share) {
+// addAllReplicaFacts adds lines about the state and reconciliation of each of the share's replicas
+// to an explanation.
+func (q *explainer) addAllReplicaFacts(f *facts, s *cairn.Share) {
 	for r := range q.view.ReplicasOf(s.ID) {
-		q.addReplica(f, r)
+		q.addReplicaFacts(f, r)
 	}
 }
 
-func (q *explainer) addReplica(f *facts, r *cairn.Replica) {
+func (q *explainer) addReplicaFacts(f *facts, r *cairn.Replica) {
 	f.addLine("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
-	f.addFault("replica fault", q, r.Have.Fault)
+	f.addFaultLine("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
 		f.addLine("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
 	}
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
-		f.addLine("node", "%s", q.describeProgress(r))
+		f.addLine("node", "%s", q.describeReconcileProgress(r))
 		return
 	}
 	if lag := q.describeLag(r); lag != "" {
@@ -232,9 +235,9 @@ func (q *explainer) addReplica(f *facts, r *cairn.Replica) {
 	}
 }
 
-// describeProgress describes a replica's reconciliation: its node, the current step, the last error
-// and the next attempt.
-func (q *explainer) describeProgress(r *cairn.Replica) string {
+// describeReconcileProgress describes a replica's reconciliation: its node, the current step, the
+// last error and the next attempt.
+func (q *explainer) describeReconcileProgress(r *cairn.Replica) string {
 	if r == nil {
 		return "the share has no known replica"
 	}
@@ -272,18 +275,18 @@ func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 	if s := q.view.Share(r.Share); s != nil {
 		f.addLine("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
 	}
-	q.addReplica(&f, r)
-	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeProgress(r), Lines: f}
+	q.addReplicaFacts(&f, r)
+	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeReconcileProgress(r), Lines: f}
 }
 
 func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	var f facts
 	f.addLine("status", "%s", s.Status)
-	f.addFault("fault", q, s.Fault)
+	f.addFaultLine("fault", q, s.Fault)
 	for i := range q.view.InstancesOf(s.ID) {
 		if r := q.view.Replica(i.Replica); r != nil {
 			f.addLine("instance", "in pool %s: desired state %s, observed state %s", poolName(q.view, r.Pool), i.Want, i.Have)
-			f.addFault("instance fault", q, i.Fault)
+			f.addFaultLine("instance fault", q, i.Fault)
 		}
 	}
 	summary := fmt.Sprintf("snapshot %s is %s", s.Name, s.Status)
@@ -295,8 +298,8 @@ func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	if task := q.view.Task(share.ID); task.Running() {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
-	q.addReplicas(&f, share)
-	progress := q.describeProgress(q.view.Replica(share.Active))
+	q.addAllReplicaFacts(&f, share)
+	progress := q.describeReconcileProgress(q.view.Replica(share.Active))
 	switch {
 	case s.Status == cairn.StatusCreating:
 		summary = fmt.Sprintf("snapshot %s has been creating for %s: %s", s.Name, q.formatAge(s.CreatedAt), progress)
@@ -315,13 +318,13 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	state := q.raft.nodeState(n)
 	f.addLine("state", "%s", state)
 	conditions := q.view.NodeConditions(q.raft.withCurrentState(n))
-	q.addConditions(&f, conditions)
+	q.addHealthFacts(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
 	if n.Draining {
 		f.addLine("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
 	}
 	for p := range q.view.PoolsOf(n.ID) {
-		f.addFault("pool "+p.Name, q, p.Fault)
+		f.addFaultLine("pool "+p.Name, q, p.Fault)
 	}
 	var served []string
 	for _, s := range sharesOnNode(q.view, n.ID) {
@@ -330,7 +333,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 		}
 	}
 	if len(served) > 0 {
-		f.addLine("serves", "%s", joinTruncated(served))
+		f.addLine("serves", "%s", joinUpToFiveNames(served))
 	}
 	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
 	switch {
@@ -341,7 +344,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	case n.Draining:
 		summary += "; it is draining"
 	case state == cairn.NodeUp:
-		summary += unhealthySuffix(conditions)
+		summary += worstConditionClause(conditions)
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
@@ -351,8 +354,8 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	remaining := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
 	f.addLine("capacity", "%s of %s can still be provisioned", cairn.FormatSize(remaining), cairn.FormatSize(p.Provisionable()))
 	conditions := q.view.PoolConditions(p)
-	q.addConditions(&f, conditions)
-	f.addFault("fault", q, p.Fault)
+	q.addHealthFacts(&f, conditions)
+	f.addFaultLine("fault", q, p.Fault)
 	var blockers []string
 	n := q.view.Node(p.Node)
 	switch {
@@ -372,7 +375,7 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	if remaining == 0 {
 		blockers = append(blockers, "all its capacity is provisioned")
 	}
-	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + unhealthySuffix(conditions)
+	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + worstConditionClause(conditions)
 	if len(blockers) > 0 {
 		summary = fmt.Sprintf("pool %s accepts no new shares: %s", poolName(q.view, p.ID), strings.Join(blockers, ", "))
 	}
@@ -391,8 +394,8 @@ func (q *explainer) downtimeSuffix(n *cairn.Node) string {
 	return ""
 }
 
-// lastDownAt returns when a node last went down, in Unix nanoseconds, or 0 if neither its row nor
-// an event records that.
+// lastDownAt returns when a node last went down, in Unix nanoseconds, or 0 if neither the stored
+// node nor an event has that time.
 func (q *explainer) lastDownAt(id cairn.NodeID) (at int64) {
 	if n := q.view.Node(id); n != nil && n.DownAt != 0 {
 		return n.DownAt

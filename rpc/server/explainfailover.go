@@ -53,7 +53,7 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 		if r.ID == active.ID {
 			continue
 		}
-		text, canForce := q.describeCandidate(r, active)
+		text, canForce := q.describeFailoverCandidate(r, active)
 		f.addLine("candidate", "%s", text)
 		if canForce && forceTarget == "" {
 			forceTarget = nodeName(q.view, r.Node)
@@ -84,9 +84,9 @@ func describeOutage(v *fsm.View, r *cairn.Replica) string {
 	return "node " + nodeName(v, r.Node)
 }
 
-// describeCandidate describes a standby's lag or what prevents its promotion. It also reports
-// whether a forced failover to the standby is possible.
-func (q *explainer) describeCandidate(r, active *cairn.Replica) (text string, canForce bool) {
+// describeFailoverCandidate describes a standby's lag or what prevents its promotion. It also
+// reports whether a forced failover to the standby is possible.
+func (q *explainer) describeFailoverCandidate(r, active *cairn.Replica) (text string, canForce bool) {
 	name := nodeName(q.view, r.Node)
 	node, state := q.view.Node(r.Node), q.sync[r.ID]
 	switch {

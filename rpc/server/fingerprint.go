@@ -14,10 +14,10 @@ import (
 
 type fingerprintKey struct{}
 
-// addFingerprint is the interceptor that hashes a request with an idempotency key, so that the
-// state machine can reject reuse of the key with other values. gRPC clients are exempt, because
-// released clients expect the first response.
-func addFingerprint(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// addRequestHash is the interceptor that hashes a request with an idempotency key, so that the
+// state machine can reject reuse of the key with other values. gRPC calls are not hashed, because
+// released clients expect a reused key to return the original response.
+func addRequestHash(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	message, ok := req.(proto.Message)
 	if !ok || mutationOf(req).GetToken() == "" || callerOf(ctx).via == cairn.ViaGRPC {
 		return handler(ctx, req)
@@ -35,8 +35,8 @@ func addFingerprint(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 	return handler(context.WithValue(ctx, fingerprintKey{}, xxhash.Sum64(data)), req)
 }
 
-// fingerprintOf returns the request hash that addFingerprint stored in ctx, or 0 if there is none.
-func fingerprintOf(ctx context.Context) uint64 {
+// requestHashOf returns the hash that addRequestHash stored in ctx, or 0 if there is none.
+func requestHashOf(ctx context.Context) uint64 {
 	sum, _ := ctx.Value(fingerprintKey{}).(uint64)
 	return sum
 }

@@ -38,12 +38,12 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	}
 	leader, address, err := s.cfg.Leadership.AwaitLeader(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("the cluster cannot accept changes now: %w", wrapTimeout(err))
+		return nil, fmt.Errorf("the cluster cannot accept changes now: %w", wrapDeadlineAsTimeout(err))
 	}
 	if leader == s.cfg.Self {
 		return nil, fmt.Errorf("node %s: has just become the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
 	}
-	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.PrincipalVersion && !caller.claim.isCertificate() {
+	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.PrincipalVersion && !caller.claim.isUnrestrictedCert() {
 		return nil, fmt.Errorf("leader %s: is too old for calls through %s; upgrade it: %w", node.Name, caller.via, cairn.ErrUpgrade)
 	}
 	response, err := newResponse(info.FullMethod)
@@ -62,8 +62,9 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	reached := &peer.Peer{}
 	err = conn.Invoke(metadata.AppendToOutgoingContext(out, extra...), info.FullMethod, req, response, grpc.Peer(reached))
 	if status.Code(err) == codes.Canceled && ctx.Err() == nil {
-		// The caller did not cancel. This node closed the connection because the leader was removed
-		// from the cluster, possibly by this very request.
+		// Report Unavailable instead of Canceled, because the caller did not cancel. This node
+		// closed the connection when the leader was removed from the cluster, possibly by this very
+		// request.
 		err = status.Error(codes.Unavailable, status.Convert(err).Message())
 	}
 	if err := errs.FromCall(err, reached.Addr != nil, methods[info.FullMethod].isChange()); err != nil {

@@ -31,7 +31,7 @@ func (s *Server) raftLogError() error {
 // handleLocally runs a request on this node. While the node cannot write its Raft log, it forwards
 // linearizable reads to the leader, because the client may know no other node.
 func (s *Server) handleLocally(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if !needsCurrentState(req) {
+	if !isLinearizableRead(req) {
 		return handler(ctx, req)
 	}
 	if s.raftLogError() == nil {
@@ -42,13 +42,15 @@ func (s *Server) handleLocally(ctx context.Context, req any, info *grpc.UnarySer
 	}
 	response, err := s.sendToLeader(ctx, req, info, forwardedRead, "true")
 	if errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrDenied) {
-		return handler(ctx, req) // The handler reports the full disk, so the client tries another node.
+		// Forwarding failed, so run the read locally. It fails with this node's Raft log error, and
+		// the client tries another node.
+		return handler(ctx, req)
 	}
 	return response, err
 }
 
-// needsCurrentState reports whether a request is a linearizable read.
-func needsCurrentState(req any) bool {
+// isLinearizableRead reports whether a request is a linearizable read.
+func isLinearizableRead(req any) bool {
 	switch req.(type) {
 	case *pb.GetHealthRequest, *pb.WaitTaskRequest:
 		return true

@@ -18,7 +18,7 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 		return nil, fmt.Errorf("group %s: a group from a snapshot gets new members; add others afterwards: %w", row.Name, cairn.ErrInvalid)
 	}
 	var created []*cairn.Share
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			group, name, hasGroup := strings.Cut(strings.TrimPrefix(req.GetSourceSnapshot(), string(cairn.KindGroupSnapshot)+"/"), "/")
@@ -30,7 +30,8 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 				return nil, err
 			}
 			c := &fsm.CreateGroupFrom{Group: row, Snapshot: groupSnap.ID}
-			// The name is in use; the state machine decides whether this is a duplicate request.
+			// If the group name is taken, place no members. The state machine decides whether the
+			// request is a duplicate.
 			if v.GroupByName(row.Project, row.Name) != nil {
 				return c, nil
 			}
@@ -70,7 +71,7 @@ func (s *groupService) cloneMember(ctx context.Context, v *fsm.View, id cairn.Sn
 	if err := c.validate(string(group.Project)); err != nil {
 		return nil, err
 	}
-	command, err := s.planCreation(v, c)
+	command, err := s.planCreateShare(v, c)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Share.Name, err)
 	}

@@ -11,7 +11,7 @@ import (
 
 // PromoteGroup promotes a standby of each member of a group.
 func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupRequest) (*pb.PromoteGroupResponse, error) {
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
@@ -50,7 +50,7 @@ func lastPromotedMembers(v *fsm.View, id cairn.GroupID) (members []string) {
 // there is one, else on a node that can serve all members, else on any node where they are in sync.
 func (s *Server) planGroupPromotion(ctx context.Context, v *fsm.View, g *cairn.Group, node string) (*fsm.PromoteGroup, error) {
 	if node == "" {
-		node = findCommonNode(v, g)
+		node = findNodeForAllMembers(v, g)
 	}
 	c := &fsm.PromoteGroup{Group: g.ID}
 	for share := range v.Members(g.ID) {
@@ -63,9 +63,9 @@ func (s *Server) planGroupPromotion(ctx context.Context, v *fsm.View, g *cairn.G
 	return c, nil
 }
 
-// findCommonNode returns the first node that could serve all members of the group but does not yet,
-// or "" if there is none.
-func findCommonNode(v *fsm.View, g *cairn.Group) string {
+// findNodeForAllMembers returns the first node that could serve all members of the group but does
+// not yet, or "" if there is none.
+func findNodeForAllMembers(v *fsm.View, g *cairn.Group) string {
 	for node := range v.Nodes() {
 		if node.State != cairn.NodeUp || node.Draining {
 			continue

@@ -40,7 +40,7 @@ func (c *caller) findGroup(v *fsm.View, text, project string) (*cairn.Group, err
 	if g := v.GroupByName(in, text); g != nil {
 		return g, nil
 	}
-	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", quoted(text), in, cairn.ErrNotFound)
+	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", quoteTruncated(text), in, cairn.ErrNotFound)
 }
 
 // findMembers finds the shares with the given names or IDs.
@@ -112,7 +112,7 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 		return s.createGroupFromSnapshot(ctx, req, row)
 	}
 	var members []*cairn.Share
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			members, err = caller.findMembers(v, req.GetMembers(), string(project))
@@ -172,7 +172,7 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 		if requested == failoverNewest {
 			requested = cairn.GroupFailoverNewest
 		} else if requested != cairn.GroupFailoverSnapshot {
-			return nil, fmt.Errorf("failover %s: want newest or snapshot: %w", quoted(req.GetFailover()), cairn.ErrInvalid)
+			return nil, fmt.Errorf("failover %s: want newest or snapshot: %w", quoteTruncated(req.GetFailover()), cairn.ErrInvalid)
 		}
 		failover = &requested
 	}
@@ -185,7 +185,7 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 			Add: shareIDs(joining), Remove: shareIDs(leaving), Failover: failover,
 		}
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = caller.findGroup(v, req.GetGroup(), req.GetProject()); err != nil {
@@ -228,7 +228,7 @@ func (s *groupService) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReque
 	command := func(id cairn.GroupID) *fsm.DeleteGroup {
 		return &fsm.DeleteGroup{ID: id, Members: req.GetMembers(), Snapshots: req.GetSnapshots()}
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
@@ -239,7 +239,7 @@ func (s *groupService) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReque
 				response.Members = append(response.Members, string(member.ID))
 			}
 			c := command(g.ID)
-			c.Recycle = shouldRecycle(v, false)
+			c.Recycle = shouldUseRecycleBin(v, false)
 			return c, nil
 		},
 		replay: func(id string) fsm.Command { return command(cairn.GroupID(id)) },

@@ -82,9 +82,9 @@ func TestGroupLifecycle(t *testing.T) {
 	}
 }
 
-// TestGroupSnapshots checks the API for a group snapshot that is still being created, because no
-// actor takes the snapshots in this test.
-func TestGroupSnapshots(t *testing.T) {
+// TestPendingGroupSnapshotAPI checks the API for a group snapshot that is still being created. No
+// node takes the snapshots in this test.
+func TestPendingGroupSnapshotAPI(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient("n1")
 	groups := api.Groups()

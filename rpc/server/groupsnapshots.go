@@ -33,7 +33,7 @@ func (c *caller) findGroupSnapshot(v *fsm.View, text, group, project string) (*c
 			return groupSnap, nil
 		}
 	}
-	return nil, fmt.Errorf("snapshot %s: group %s has none with that name: %w", quoted(text), in.Name, cairn.ErrNotFound)
+	return nil, fmt.Errorf("snapshot %s: group %s has none with that name: %w", quoteTruncated(text), in.Name, cairn.ErrNotFound)
 }
 
 // findPendingMemberSnapshot returns the member snapshot that a group snapshot is waiting for. If
@@ -92,7 +92,7 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 		return nil, err
 	}
 	row := cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
@@ -187,7 +187,7 @@ func groupSnapshotsOf(v *fsm.View, groups iter.Seq[*cairn.Group]) iter.Seq[*cair
 // DeleteGroupSnapshot deletes a group snapshot and its member snapshots.
 func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGroupSnapshotRequest) (*pb.DeleteGroupSnapshotResponse, error) {
 	response := &pb.DeleteGroupSnapshotResponse{}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
@@ -210,7 +210,7 @@ func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGr
 
 // RevertGroup reverts all members of a group to a group snapshot.
 func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupRequest) (*pb.RevertGroupResponse, error) {
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())

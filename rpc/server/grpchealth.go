@@ -28,7 +28,7 @@ func (s *healthService) servingStatus() healthpb.HealthCheckResponse_ServingStat
 // Check returns the health of the whole node. Individual services cannot fail separately.
 func (s *healthService) Check(_ context.Context, req *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 	if req.GetService() != "" {
-		return nil, fmt.Errorf("health of %s: ask for the whole node with an empty name: %w", quoted(req.GetService()), cairn.ErrNotFound)
+		return nil, fmt.Errorf("health of %s: ask for the whole node with an empty name: %w", quoteTruncated(req.GetService()), cairn.ErrNotFound)
 	}
 	return &healthpb.HealthCheckResponse{Status: s.servingStatus()}, nil
 }

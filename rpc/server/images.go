@@ -45,13 +45,13 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 		create, _ := unwrapCreateCommand(creation)
 		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if err := checkLeasesSupported(v); err != nil {
 				return nil, err
 			}
-			creation, err := s.planCreation(v, c)
+			creation, err := s.planCreateShare(v, c)
 			if err != nil {
 				return nil, err
 			}
@@ -73,7 +73,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 // ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
 	lease := s.newTransferLease(req.GetInitiator())
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -96,7 +96,7 @@ func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseReques
 	command := func(id string) fsm.Command {
 		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete(), Failure: failure}
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			task, err := callerOf(ctx).findTask(v, req.GetId())

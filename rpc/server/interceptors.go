@@ -46,20 +46,20 @@ func (s *Server) buildInterceptorChains() {
 	s.unaryChain = append(slices.Clone(s.cfg.Interceptors),
 		metrics.UnaryServerInterceptor(),
 		interceptors.UnaryServerInterceptor(log),
-		mapUnaryError,
+		unaryErrorToStatus,
 		auth.UnaryServerInterceptor(s.authenticateAndAudit),
 		s.auditUnary,
-		s.traceChange,
+		s.traceMutation,
 		s.addDefaultDeadline,
 		s.forwardToLeader,
-		addFingerprint,
+		addRequestHash,
 		s.retryWithCurrentRoles,
 		recovery.UnaryServerInterceptor(onPanic),
 	)
 	s.streamChain = []grpc.StreamServerInterceptor{
 		metrics.StreamServerInterceptor(),
 		interceptors.StreamServerInterceptor(log),
-		mapStreamError,
+		streamErrorToStatus,
 		auth.StreamServerInterceptor(s.authenticateAndAudit),
 		s.auditStream,
 		recovery.StreamServerInterceptor(onPanic),
@@ -75,17 +75,18 @@ const flowControlWindow = 1 << 20
 // calls each get a new goroutine.
 const streamWorkers = 128
 
-func mapUnaryError(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func unaryErrorToStatus(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	response, err := handler(ctx, req)
 	return response, errs.ToStatus(err)
 }
 
-func mapStreamError(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func streamErrorToStatus(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	return errs.ToStatus(handler(srv, stream))
 }
 
-// traceChange is the interceptor that traces changes with an idempotency token, except dry runs.
-func (s *Server) traceChange(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// traceMutation is the interceptor that traces mutating requests that have an idempotency token,
+// except dry runs.
+func (s *Server) traceMutation(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	mutation := mutationOf(req)
 	if s.cfg.Trace == nil || mutation.GetToken() == "" || mutation.GetDryRun() {
 		return handler(ctx, req)
@@ -133,7 +134,8 @@ func (l *callLog) PostCall(err error, took time.Duration) {
 	if err == nil && !slow {
 		return
 	}
-	who, _ := l.server.unverifiedCaller(l.ctx) // On error, the caller's name is empty.
+	// If the caller cannot be identified, the log line has an empty caller name.
+	who, _ := l.server.unverifiedCaller(l.ctx)
 	attrs := []slog.Attr{slog.String("method", l.call.FullMethod()), slog.String("caller", who.claim.String()), slog.Duration("took", took)}
 	level, text := slog.LevelWarn, "call was slow"
 	if err != nil {

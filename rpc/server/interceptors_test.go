@@ -160,7 +160,7 @@ func TestExtraSpecsRoundTrip(t *testing.T) {
 		"driver": "zfs", "replication_type": "dr", "failover": "auto", "snapshot_support": "<is> True", "create_share_from_snapshot_support": "true",
 		"revert_to_snapshot_support": "1", "mount_snapshot_support": "false", "zfs:compression": "lz4",
 	}}
-	row, err := parseType(requested)
+	row, err := parseShareType(requested)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,7 +168,7 @@ func TestExtraSpecsRoundTrip(t *testing.T) {
 		row.Failover != cairn.FailoverAuto || len(row.Specs) != 1 {
 		t.Errorf("parsed as %+v", row)
 	}
-	again, err := parseType(typePB(fsm.New().View(), &row))
+	again, err := parseShareType(typePB(fsm.New().View(), &row))
 	if err != nil || fmt.Sprint(again) != fmt.Sprint(row) {
 		t.Errorf("rendered and parsed again: %+v, %v; want %+v", again, err, row)
 	}

@@ -62,7 +62,7 @@ func (s *Server) Invoke(ctx context.Context, p Principal, method string, request
 func (s *Server) invoke(ctx context.Context, p Principal, method string, request proto.Message) (proto.Message, error) {
 	e := s.endpoints[method]
 	if e.unary == nil {
-		return nil, fmt.Errorf("method %s: is not a unary method of the API: %w", quoted(method), cairn.ErrNotSupported)
+		return nil, fmt.Errorf("method %s: is not a unary method of the API: %w", quoteTruncated(method), cairn.ErrNotSupported)
 	}
 	ctx, release, err := s.beginInProcessCall(ctx, p, method)
 	if err != nil {

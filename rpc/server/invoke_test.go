@@ -85,8 +85,9 @@ func TestInvokeEnforcesPrincipalLimits(t *testing.T) {
 	}
 }
 
-// TestOldLeaderCannotIgnoreRestrictions checks that a restricted principal is never forwarded under
-// the certificate metadata keys, which are the only ones that released leaders know.
+// TestOldLeaderCannotIgnoreRestrictions checks that a caller with restricted rights is never
+// forwarded as a plain certificate user. Leaders of earlier releases understand only that form, and
+// would grant full rights.
 func TestOldLeaderCannotIgnoreRestrictions(t *testing.T) {
 	narrowed := newTestPrincipal("admin", "", "p")
 	narrowed.Serial = serialOf("admin")
@@ -107,7 +108,8 @@ func TestOldLeaderCannotIgnoreRestrictions(t *testing.T) {
 	if _, err := c.nodeByName("n2").server.Invoke(t.Context(), narrowed, pb.ShareService_CreateShare_FullMethodName, request); !errors.Is(err, cairn.ErrUpgrade) {
 		t.Errorf("narrowed: got %v, want ErrUpgrade", err)
 	}
-	// Without a project restriction, the principal is an ordinary certificate, as in console calls.
+	// Without a project restriction, the caller is forwarded as a plain certificate user, which an
+	// old leader accepts.
 	narrowed.Project = ""
 	if _, err := c.nodeByName("n2").server.Invoke(t.Context(), narrowed, pb.ShareService_CreateShare_FullMethodName, request); err != nil {
 		t.Errorf("a plain certificate: %v", err)

@@ -18,7 +18,7 @@ import (
 func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (grpc.ClientStream, error) {
 	e := s.endpoints[method]
 	if e.stream == nil {
-		return nil, toClientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", quoted(method), cairn.ErrNotSupported))
+		return nil, toClientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", quoteTruncated(method), cairn.ErrNotSupported))
 	}
 	callCtx, release, err := s.beginInProcessCall(ctx, p, method)
 	if err != nil {

@@ -29,7 +29,8 @@ type effect uint8
 const (
 	// localRead methods change nothing and run on the node that received the call.
 	localRead effect = iota
-	// leaderRead methods change nothing, but run on the leader because they need its telemetry.
+	// leaderRead methods change nothing, but run on the leader because they need data that only the
+	// leader collects.
 	leaderRead
 	// leaderChange methods are forwarded to the leader. Every change is audited, and its request
 	// has a Mutation.

@@ -104,7 +104,8 @@ func describePoolChoice(chosen cairn.PoolID, verdicts []placement.Verdict) strin
 	return fmt.Sprintf("the best of %d pools that fit: %s", fit, strings.Join(terms, ", "))
 }
 
-// CutOverShare lets a move that is on hold switch clients to the new replica.
+// CutOverShare completes a share move that is waiting for confirmation, by switching clients to the
+// new replica.
 func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareRequest) (*pb.CutOverShareResponse, error) {
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.CutOver{Share: id} }
 	var to *cairn.Replica

@@ -167,10 +167,10 @@ func (c *testCluster) shareNames() (names []string) {
 	return names
 }
 
-// TestAccessRulePasswords checks that only the request which created a password, and its retries on
-// any node, receive it. The stored hash must match the password, and no other rule may get the same
-// one.
-func TestAccessRulePasswords(t *testing.T) {
+// TestRulePasswordIsReturnedOnlyToItsCreator checks that only the request which created a password,
+// and its retries on any node, receive it. The stored hash must match the password, and no other
+// rule may get the same one.
+func TestRulePasswordIsReturnedOnlyToItsCreator(t *testing.T) {
 	c := newTestCluster(t, 2)
 	ctx, target := t.Context(), &pb.AccessTarget{Share: "a"}
 	n1, n2 := c.adminClient("n1"), c.adminClient("n2")
@@ -317,7 +317,7 @@ func TestDryRunChangesNothing(t *testing.T) {
 	}
 }
 
-func TestCreateFromSnapshot(t *testing.T) {
+func TestCloneGetsSizeAndNodeOfSnapshot(t *testing.T) {
 	c := newTestCluster(t, 3)
 	api, ctx := c.adminClient(), t.Context()
 	origin := c.createShare(api, "a", 2*gib)
@@ -532,9 +532,9 @@ func TestConcurrentQuotaChangesAreIndependent(t *testing.T) {
 	group.Wait()
 }
 
-// TestVolumeQuota checks that volumes count against the share quota unless they have limits of
-// their own.
-func TestVolumeQuota(t *testing.T) {
+// TestVolumesUseShareQuotaUnlessLimitedSeparately checks that volumes count against the share quota
+// unless they have limits of their own.
+func TestVolumesUseShareQuotaUnlessLimitedSeparately(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	three, shared, wrong := int64(3), int64(-2), int64(-3)

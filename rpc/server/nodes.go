@@ -50,7 +50,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			}
 			row.Node = node.ID
 		}
-		_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
+		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
 		return &pb.CreateNodeTokenResponse{ExpiresAt: formatTimestamp(row.ExpiresAt)}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -63,7 +63,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 	}
 	token, node, err := create(ctx, meta, req.GetName(), ttl)
 	if err != nil {
-		return nil, wrapTimeout(err)
+		return nil, wrapDeadlineAsTimeout(err)
 	}
 	v, err := s.viewAtIndex(ctx, latestIndex)
 	if err != nil {
@@ -98,7 +98,7 @@ func (s *nodeService) DeleteNodeToken(ctx context.Context, req *pb.DeleteNodeTok
 	if req.GetId() == "" {
 		return nil, fmt.Errorf("token: ID is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
+	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
 	return &pb.DeleteNodeTokenResponse{}, err
 }
 
@@ -137,7 +137,7 @@ func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.
 // commitNodeCommand finds a node by name or ID and commits the command for it.
 func (s *Server) commitNodeCommand(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
 	var found *cairn.Node
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = findNode(v, text); err != nil {
@@ -170,9 +170,9 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	for _, share := range sharesOnNode(out.view, n.ID) {
 		response.Shares = append(response.Shares, string(share.Project)+"/"+share.Name)
 	}
-	response.Shares = truncateToFit(response.Shares)
+	response.Shares = truncateToMessageLimit(response.Shares)
 	if n.Draining {
-		response.Staying = truncateToFit(s.drainBlockers(ctx, out.view, n.ID))
+		response.Staying = truncateToMessageLimit(s.drainBlockers(ctx, out.view, n.ID))
 	}
 	return response, nil
 }
@@ -222,7 +222,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		}
 		if lost = sharesOnlyOnNode(v, n.ID); len(lost) > 0 && !req.GetForce() {
 			return nil, cairn.CauseNodeNotEmpty.Wrap(fmt.Errorf("node %s: has the only replica of %s; move them to another node first: %w",
-				n.Name, joinTruncated(lost), cairn.ErrInUse), n.Name)
+				n.Name, joinUpToFiveNames(lost), cairn.ErrInUse), n.Name)
 		}
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}
@@ -232,23 +232,23 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		replay:   func(id string) fsm.Command { return &fsm.RemoveNode{Node: cairn.NodeID(id), Force: req.GetForce()} },
 	}
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commit(ctx, c)
-		return &pb.RemoveNodeResponse{LostShares: truncateToFit(lost)}, err
+		_, err := s.commitChange(ctx, c)
+		return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, err
 	}
 	v, cmd, err := s.buildCommand(ctx, c)
 	if err != nil {
-		if cmd = s.replayCommand(v, meta, c); cmd == nil {
+		if cmd = s.commandForRetry(v, meta, c); cmd == nil {
 			return nil, err
 		}
 	}
 	if err := s.cfg.Membership.RemoveMember(ctx, meta, cmd.(*fsm.RemoveNode).Node, req.GetForce()); err != nil {
-		return nil, wrapTimeout(err)
+		return nil, wrapDeadlineAsTimeout(err)
 	}
-	return &pb.RemoveNodeResponse{LostShares: truncateToFit(lost)}, nil
+	return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, nil
 }
 
-// joinTruncated joins the first five names with commas and reports how many more there are.
-func joinTruncated(names []string) string {
+// joinUpToFiveNames joins the first five names with commas and reports how many more there are.
+func joinUpToFiveNames(names []string) string {
 	const limit = 5
 	if len(names) <= limit {
 		return strings.Join(names, ", ")
@@ -268,7 +268,7 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 		return nil, err
 	}
 	reasons := stopConsequences(v, n, s.cfg.Membership.Status())
-	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToFit(reasons)}, nil
+	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 
 // stopConsequences returns one line for each consequence of stopping the node now.

@@ -12,13 +12,15 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestOnBehalfOfConsoleUser checks that a node which calls itself for a console user gets exactly
-// that user's rights, and that other nodes and users cannot impersonate a user this way.
-func TestOnBehalfOfConsoleUser(t *testing.T) {
+// TestOnlyNodeItselfMayActForConsoleUser checks that a node which calls itself for a console user
+// gets exactly that user's rights, and that other nodes and users cannot impersonate a user this
+// way.
+func TestOnlyNodeItselfMayActForConsoleUser(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.newUserClient("ann", cairn.UserMember, "p")
 	c.newUserClient("bob", cairn.UserReader, "p")
-	// n1 is the leader.
+	// Both connections go to n2, a follower. One presents n2's own certificate, the other that of
+	// the leader n1.
 	own, other := c.dialRaw(c.nodeByName("n2").cert, "n2"), c.dialRaw(c.nodeByName("n1").cert, "n2")
 	bob := c.dialRaw(c.ca.issueCertificate(t, "user", "bob", serialOf("bob")), "n2")
 	as := func(name, serial string) context.Context { return OnBehalf(t.Context(), name, serial, "10.0.0.5") }
@@ -65,8 +67,9 @@ func TestOnBehalfOfConsoleUser(t *testing.T) {
 	}
 }
 
-// TestCreateLogin checks that the login link is bound to the caller's certificate.
-func TestCreateLogin(t *testing.T) {
+// TestLoginLinkIsBoundToCallerCertificate checks that the login link is bound to the caller's
+// certificate.
+func TestLoginLinkIsBoundToCallerCertificate(t *testing.T) {
 	c := newTestCluster(t, 1)
 	response, err := c.newUserClient("ann", cairn.UserReader, "p").Users().CreateLogin(t.Context(), &pb.CreateLoginRequest{})
 	if want := "https://" + testID(101) + "/console/#login=ann." + serialOf("ann"); err != nil || response.GetUrl() != want || response.GetExpiresAt() == "" {

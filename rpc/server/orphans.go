@@ -12,8 +12,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// findOrphan queries a pool's node for the orphan with the given ID. The object is nil if there is
-// no such orphan. See fsm/orphans.go for how orphans are adopted and deleted.
+// findOrphan queries a pool's node for the orphan with the given ID, or returns a nil object if
+// there is none. An orphan is an object on a pool that Cairn created but has no record of; see
+// fsm/orphans.go.
 func (s *Server) findOrphan(ctx context.Context, v *fsm.View, pool, id string) (*cairn.Pool, *peerv1.ForeignObject, error) {
 	p, err := findReachablePool(v, pool)
 	if err != nil {
@@ -24,7 +25,7 @@ func (s *Server) findOrphan(ctx context.Context, v *fsm.View, pool, id string) (
 		return nil, nil, fmt.Errorf("pool %s: %w", poolName(v, p.ID), err)
 	}
 	for _, found := range response.GetObjects() {
-		// An older node ignores the filter and returns other objects.
+		// Check the name here too, because an older node ignores the request's filter.
 		if found.GetName() == id && found.GetOrphan() != nil {
 			return p, found, nil
 		}
@@ -56,7 +57,7 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 		return err
 	}
 	size, format, row := found.GetSize(), cairn.Format(found.GetFormat()), v.Replica(cairn.ReplicaID(c.Adopt))
-	c.Found = orphanState(found.GetOrphan())
+	c.Found = orphanEpochAndSnapshots(found.GetOrphan())
 	switch {
 	case row != nil && v.Share(row.Share).Name != c.Share.Name:
 		return fmt.Errorf("object %s: belongs to %s: %w", c.Adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
@@ -82,9 +83,9 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 	return nil
 }
 
-// orphanState returns an orphan's epoch and the snapshots that the adopting share inherits. The
-// snapshots' names are lost, so they are named after their creation times.
-func orphanState(o *peerv1.Orphan) fsm.Found {
+// orphanEpochAndSnapshots returns the epoch and snapshots that a share inherits when it adopts an
+// orphaned object. The snapshots' names are lost, so they are named after their creation times.
+func orphanEpochAndSnapshots(o *peerv1.Orphan) fsm.Found {
 	found := fsm.Found{Epoch: o.GetEpoch()}
 	names := make(map[string]int)
 	for _, snap := range o.GetSnapshots() {
@@ -124,7 +125,7 @@ func orphanPB(v *fsm.View, o *peerv1.Orphan) *pb.Orphan {
 func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolObjectRequest) (*pb.DeletePoolObjectResponse, error) {
 	id := req.GetObject()
 	if !isID(id) {
-		return nil, fmt.Errorf("object %s: is not an orphan; only orphans can be deleted: %w", quoted(id), cairn.ErrInvalid)
+		return nil, fmt.Errorf("object %s: is not an orphan; only orphans can be deleted: %w", quoteTruncated(id), cairn.ErrInvalid)
 	}
 	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
@@ -135,7 +136,7 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 		return nil, err
 	}
 	command := &fsm.DeleteOrphan{Replica: fsm.Placement{ID: cairn.ReplicaID(id), Pool: p.ID}, Epoch: found.GetOrphan().GetEpoch()}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if found == nil {

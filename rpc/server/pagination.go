@@ -62,15 +62,16 @@ func filter[R any](rows iter.Seq[R], isSelected func(R) bool) iter.Seq[R] {
 // sharesFromPageToken yields shares starting at a page token that begins with a project and a name.
 // It seeks to that position, so a late page costs no more than the first.
 func sharesFromPageToken(v *fsm.View, project cairn.ProjectID, token string) iter.Seq[*cairn.Share] {
-	key, _ := base64.RawURLEncoding.DecodeString(token) // paginate rejects an invalid token.
+	// Ignore a decoding error here, because the paginate function reports it.
+	key, _ := base64.RawURLEncoding.DecodeString(token)
 	from, rest, _ := strings.Cut(string(key), "\x00")
 	name, _, _ := strings.Cut(rest, "\x00")
 	return v.SharesStartingAt(project, cairn.ProjectID(from), name)
 }
 
-// truncateToFit shortens a list so that the response stays within the clients' message size limit.
-// The last element then reports how many were omitted.
-func truncateToFit(texts []string) []string {
+// truncateToMessageLimit shortens a list so that the response stays within the clients' message
+// size limit. The last element then reports how many were omitted.
+func truncateToMessageLimit(texts []string) []string {
 	bytes := 0
 	for i, text := range texts {
 		if bytes += len(text) + 4; bytes > maxPageBytes {

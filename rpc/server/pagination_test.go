@@ -10,11 +10,11 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestTruncateToFit checks that a huge list of share names, short or long, is truncated to the 4
-// MiB that clients accept.
-func TestTruncateToFit(t *testing.T) {
+// TestLongListIsTruncatedToMessageLimit checks that a huge list of share names, short or long, is
+// truncated to the 4 MiB that clients accept.
+func TestLongListIsTruncatedToMessageLimit(t *testing.T) {
 	few := []string{"p/a", "p/b"}
-	if got := truncateToFit(few); !slices.Equal(got, few) {
+	if got := truncateToMessageLimit(few); !slices.Equal(got, few) {
 		t.Errorf("few: %q", got)
 	}
 	for _, pattern := range []string{"p/%d", "a-project-with-quite-a-long-name-that-is-still-allowed/a-share-with-quite-a-long-name-that-is-still-allowed-%d"} {
@@ -22,7 +22,7 @@ func TestTruncateToFit(t *testing.T) {
 		for i := range names {
 			names[i] = fmt.Sprintf(pattern, i)
 		}
-		got := truncateToFit(names)
+		got := truncateToMessageLimit(names)
 		if size := proto.Size(&pb.DrainNodeResponse{Shares: got}); size > 4<<20-100_000 {
 			t.Errorf("%s: %d bytes", pattern, size)
 		}

@@ -16,7 +16,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 		return nil, err
 	}
 	mutation, password := ensureIdempotencyToken(req.GetMutation()), ""
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			target, err := callerOf(ctx).findAccessTarget(v, req.GetTarget())
@@ -25,7 +25,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 			}
 			share, old := v.Share(target.share), findRule(v, target, "", string(cairn.AccessUser), user)
 			if old == nil || old.State.Denied() {
-				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), quoted(user), cairn.ErrNotFound))
+				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), quoteTruncated(user), cairn.ErrNotFound))
 			}
 			rule := *old
 			password = s.attachRuleToTarget(&rule, mutation, target, share.Protocol)
@@ -46,7 +46,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	case rule.Secret.Matches(password):
 		response.Password = newPasswordPB(rule, password)
 	default:
-		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", quoted(user), cairn.ErrStale)
+		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", quoteTruncated(user), cairn.ErrStale)
 	}
 	return response, nil
 }

@@ -17,9 +17,9 @@ func (s *Server) placementCandidates(v *fsm.View) []placement.Candidate {
 	return placement.Candidates(v, s.cfg.PoolFree)
 }
 
-// overcommitNotes returns a warning for each pool of a new share that has less free space than the
-// share's size.
-func (s *Server) overcommitNotes(share *pb.Share, v *fsm.View) (notes []string) {
+// overcommitWarnings returns a warning for each pool of a new share that has less free space than
+// the share's size.
+func (s *Server) overcommitWarnings(share *pb.Share, v *fsm.View) (notes []string) {
 	for _, r := range share.GetReplicas() {
 		pool, err := findPool(v, r.GetNode()+"/"+r.GetPool())
 		if err != nil {
@@ -60,7 +60,7 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 		return nil, err
 	}
 	response := &pb.ExplainPlacementResponse{}
-	// Ignore the error: the verdicts contain the same information.
+	// Ignore a placement error, because the per-pool verdicts already say why no pool fits.
 	if chosen, err := placement.Place(want, candidates); err == nil {
 		response.Chosen = poolName(v, chosen.ID)
 	}

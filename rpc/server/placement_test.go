@@ -12,7 +12,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestPlacementAffinity(t *testing.T) {
+func TestPlacementHonoursAffinityRules(t *testing.T) {
 	c := newTestCluster(t, 3)
 	api, ctx := c.adminClient(), t.Context()
 	docs := c.createShare(api, "docs", 60*gib)
@@ -42,9 +42,9 @@ func TestPlacementAffinity(t *testing.T) {
 	}
 }
 
-// TestOvercommitWarning checks that a share larger than the pool's free space (90 of 100 GiB) is
-// created with a warning.
-func TestOvercommitWarning(t *testing.T) {
+// TestShareLargerThanFreeSpaceGetsWarning checks that a share larger than the pool's free space (90
+// of 100 GiB) is created with a warning.
+func TestShareLargerThanFreeSpaceGetsWarning(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, ctx := c.adminClient(), t.Context()
 	for size, note := range map[int64]string{5 * gib: "", 95 * gib: "pool n1/data has 90GiB free on disk now, less than 95GiB: it promises more than it has"} {

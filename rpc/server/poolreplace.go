@@ -43,7 +43,9 @@ func (s *poolService) ReplacePool(ctx context.Context, req *pb.ReplacePoolReques
 		response.Pool = poolPB(v, p, -1, s.cfg.Membership.Status())
 		return response, nil
 	}
-	meta.Token = "" // One token cannot cover several commands. A retry skips the shares that have already failed over.
+	// Drop the idempotency token, because it cannot cover several failover commands. A retry is
+	// still safe: it skips the shares that have already failed over.
+	meta.Token = ""
 	for _, share := range takeovers {
 		if _, err := s.cfg.Replication.Force(ctx, meta, share.ID, ""); err != nil {
 			return nil, fmt.Errorf("pool %s: was not replaced, because share %s could not fail over to another replica; try again: %w", name, share.Name, err)
@@ -111,9 +113,10 @@ func (s *Server) waitForHealthyPool(ctx context.Context, id cairn.PoolID) (*pb.P
 		select {
 		case <-ticker.C:
 		case <-end:
-			return poolPB(v, p, -1, s.cfg.Membership.Status()), nil // The pool's fault explains the problem.
+			// A timeout is not an error: the returned pool shows its remaining fault.
+			return poolPB(v, p, -1, s.cfg.Membership.Status()), nil
 		case <-ctx.Done():
-			return nil, wrapTimeout(ctx.Err())
+			return nil, wrapDeadlineAsTimeout(ctx.Err())
 		}
 	}
 }

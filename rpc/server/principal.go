@@ -38,7 +38,7 @@ func (p Principal) validate() error {
 	case p.Serial != "" && p.Token != "":
 		return fmt.Errorf("principal: has both a certificate and a token: %w", cairn.ErrUnauthenticated)
 	case p.Role != "" && roleRank[p.Role] == 0:
-		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", quoted(string(p.Role)), cairn.ErrInvalid)
+		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", quoteTruncated(string(p.Role)), cairn.ErrInvalid)
 	case p.Project != "":
 		return cairn.CheckName("project", string(p.Project))
 	}
@@ -59,16 +59,16 @@ const (
 	forwardedSerial  = "cairn-forwarded-serial"
 	forwardedAddress = "cairn-forwarded-address" // absent in requests that nodes of the first release forward
 	forwardedVia     = "cairn-forwarded-via"     // absent in requests that nodes of the first release forward
-	// forwardedPrincipal replaces the other keys, unless the caller has a certificate and
-	// unrestricted rights. An older leader then finds no user and rejects the call, instead of
-	// ignoring the principal's restrictions.
+	// forwardedPrincipal carries a caller who has no certificate or has restricted rights. It is
+	// sent without the other metadata keys, so that an older leader finds no user and rejects the
+	// call instead of ignoring the restrictions.
 	forwardedPrincipal = "cairn-forwarded-principal-bin"
 )
 
 // forwardedMetadata returns the gRPC metadata that identifies the caller to the leader.
 func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	who := c.claim
-	if who.isCertificate() {
+	if who.isUnrestrictedCert() {
 		return metadata.Pairs(forwardedFor, who.user, forwardedSerial, who.serial, forwardedAddress, c.address, forwardedVia, c.via), nil
 	}
 	text, err := json.Marshal(Principal{

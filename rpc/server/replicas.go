@@ -35,7 +35,7 @@ func findShareReplica(v *fsm.View, share *cairn.Share, text string) (*cairn.Repl
 	if text == "" {
 		return nil, fmt.Errorf("share %s: name the replica; there is one on %s: %w", share.Name, strings.Join(nodes, ", "), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("share %s: no replica %s; it has one on %s: %w", share.Name, quoted(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
+	return nil, fmt.Errorf("share %s: no replica %s; it has one on %s: %w", share.Name, quoteTruncated(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
 }
 
 // AddReplica adds a standby replica to a share.
@@ -95,7 +95,7 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 
 // commitReplicaCommand finds a replica of a share and commits the command for it.
 func (s *Server) commitReplicaCommand(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
-	return s.commit(ctx, change{
+	return s.commitChange(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			found, err := callerOf(ctx).findShare(v, share, project)
@@ -133,7 +133,8 @@ func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplic
 	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy(), Task: out.taskPB()}, nil
 }
 
-// ListReplicas returns a share's replicas with their replication lag, and its diverged snapshots.
+// ListReplicas returns a share's replicas with their replication lag, and the snapshots that
+// preserve writes lost in a failover.
 func (s *replicaService) ListReplicas(ctx context.Context, req *pb.ListReplicasRequest) (*pb.ListReplicasResponse, error) {
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
@@ -260,9 +261,9 @@ func chooseStandby(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica
 	return nil, fmt.Errorf("share %s: no replica is in sync (%s): %w", share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
 }
 
-// choosePromotionTarget is like chooseStandby for a planned promotion. It skips or rejects a
-// standby whose node reports that it could not take over, so that clients are not paused
-// needlessly.
+// choosePromotionTarget returns the standby for a planned promotion: the requested one, or by
+// default an in-sync one. It skips or rejects a standby whose node reports that it could not take
+// over, so that clients are not paused needlessly.
 func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
 	row, err := chooseStandby(v, share, text)
 	if err != nil || row.State != cairn.ReplicaInSync {

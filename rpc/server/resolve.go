@@ -18,8 +18,8 @@ const allProjects = "*"
 // all projects.
 func (c *caller) boundProject() cairn.ProjectID { return c.user.Project }
 
-// canSee reports whether the caller's role in the project suffices for this call. Cluster-wide
-// resources have the empty project.
+// canSee reports whether the caller's role in the project permits this call. For cluster-wide
+// resources, project is "".
 func (c *caller) canSee(project cairn.ProjectID) bool {
 	return c.boundProject() == "" || c.boundProject() == project || slices.Contains(c.visible, project)
 }
@@ -35,11 +35,11 @@ func (c *caller) resolveProject(requested string) (cairn.ProjectID, error) {
 	case c.canSee(project):
 		return project, cairn.CheckName("project", string(project))
 	case role != "":
-		return "", fmt.Errorf("project %s: user %s has only role %s there: %w", quoted(string(project)), c.user.Name, role, cairn.ErrDenied)
+		return "", fmt.Errorf("project %s: user %s has only role %s there: %w", quoteTruncated(string(project)), c.user.Name, role, cairn.ErrDenied)
 	case len(c.rights.projects) > 1:
-		return "", fmt.Errorf("project %s: user %s has no role there: %w", quoted(string(project)), c.user.Name, cairn.ErrDenied)
+		return "", fmt.Errorf("project %s: user %s has no role there: %w", quoteTruncated(string(project)), c.user.Name, cairn.ErrDenied)
 	}
-	return "", fmt.Errorf("project %s: user %s is bound to project %s: %w", quoted(string(project)), c.user.Name, c.boundProject(), cairn.ErrDenied)
+	return "", fmt.Errorf("project %s: user %s is bound to project %s: %w", quoteTruncated(string(project)), c.user.Name, c.boundProject(), cairn.ErrDenied)
 }
 
 // resolveListProject is like resolveProject, but also accepts "*" from callers who see all
@@ -54,8 +54,9 @@ func (c *caller) resolveListProject(requested string) (cairn.ProjectID, error) {
 	return "", nil
 }
 
-// resolveFilteredListProject is like resolveListProject for handlers that filter their rows with
-// canSee. It also accepts "*" from a user with roles in several projects.
+// resolveFilteredListProject returns the project to list, for handlers that check each result with
+// canSee. Unlike resolveListProject, it also accepts "*" from a user with roles in several
+// projects.
 func (c *caller) resolveFilteredListProject(requested string) (cairn.ProjectID, error) {
 	if requested == allProjects && len(c.visible) > 1 {
 		return "", nil
@@ -106,15 +107,17 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 	switch {
 	case len(found) == 1:
 		return found[0], nil
-	case len(found) == 2: // Two matches mean that one is a block-format share created by the first release.
+	case len(found) == 2:
+		// The name is ambiguous. Only a block-format share from the first release can have the same
+		// name as a file share.
 		return nil, fmt.Errorf("share %s: project %s has two with that name; use the ID: %w", text, in, cairn.ErrInvalid)
 	case !volume && block != nil:
 		return nil, fmt.Errorf("share %s: project %s has only a volume with that name; call it volume/%s: %w", text, in, text, cairn.ErrNotFound)
 	}
 	if findDeletedByName(v, in, kind, text) != nil {
-		return nil, cairn.CauseDeleted.Wrap(fmt.Errorf("%s %s: was deleted; restore it from the recycle bin: %w", kind, quoted(text), cairn.ErrNotFound), kind, text, in)
+		return nil, cairn.CauseDeleted.Wrap(fmt.Errorf("%s %s: was deleted; restore it from the recycle bin: %w", kind, quoteTruncated(text), cairn.ErrNotFound), kind, text, in)
 	}
-	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %s: project %s has none with that name: %w", kind, quoted(text), in, cairn.ErrNotFound), kind, text)
+	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %s: project %s has none with that name: %w", kind, quoteTruncated(text), in, cairn.ErrNotFound), kind, text)
 }
 
 // qualifiedShareName returns the name by which requests refer to a share: NAME, or volume/NAME for
@@ -146,12 +149,12 @@ func (c *caller) findSnapshot(v *fsm.View, text, share, project string) (*cairn.
 		return snap, nil
 	}
 	if parent == nil {
-		return nil, fmt.Errorf("snapshot %s: name its share, too, or use the snapshot's ID: %w", quoted(text), cairn.ErrInvalid)
+		return nil, fmt.Errorf("snapshot %s: name its share, too, or use the snapshot's ID: %w", quoteTruncated(text), cairn.ErrInvalid)
 	}
 	if snap := v.SnapshotByName(parent.ID, text); snap != nil {
 		return snap, nil
 	}
-	return nil, fmt.Errorf("snapshot %s: share %s has none with that name: %w", quoted(text), parent.Name, cairn.ErrNotFound)
+	return nil, fmt.Errorf("snapshot %s: share %s has none with that name: %w", quoteTruncated(text), parent.Name, cairn.ErrNotFound)
 }
 
 // findNode finds a node by name or ID.
@@ -165,14 +168,14 @@ func findNode(v *fsm.View, text string) (*cairn.Node, error) {
 	if n := v.Node(cairn.NodeID(strings.ToLower(text))); n != nil {
 		return n, nil
 	}
-	return nil, fmt.Errorf("node %s: %w", quoted(text), cairn.ErrNotFound)
+	return nil, fmt.Errorf("node %s: %w", quoteTruncated(text), cairn.ErrNotFound)
 }
 
 // findPool finds a pool by "node/pool", where the node is a name or an ID.
 func findPool(v *fsm.View, text string) (*cairn.Pool, error) {
 	nodeText, name, ok := strings.Cut(text, "/")
 	if !ok || nodeText == "" || name == "" {
-		return nil, fmt.Errorf("pool %s: want node/pool, such as n1/data: %w", quoted(text), cairn.ErrInvalid)
+		return nil, fmt.Errorf("pool %s: want node/pool, such as n1/data: %w", quoteTruncated(text), cairn.ErrInvalid)
 	}
 	n, err := findNode(v, nodeText)
 	if err != nil {
@@ -181,11 +184,11 @@ func findPool(v *fsm.View, text string) (*cairn.Pool, error) {
 	if p := v.Pool(cairn.MakePoolID(n.ID, name)); p != nil {
 		return p, nil
 	}
-	return nil, fmt.Errorf("pool %s: node %s has none with that name: %w", quoted(text), n.Name, cairn.ErrNotFound)
+	return nil, fmt.Errorf("pool %s: node %s has none with that name: %w", quoteTruncated(text), n.Name, cairn.ErrNotFound)
 }
 
-// quoted quotes text from a request for an error message, truncated to 60 bytes.
-func quoted(text string) string {
+// quoteTruncated quotes text from a request for an error message, truncated to 60 bytes.
+func quoteTruncated(text string) string {
 	if len(text) > 60 {
 		text = text[:60] + "…"
 	}

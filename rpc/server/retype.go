@@ -18,7 +18,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			shareType := v.OfferedType(req.GetType())
 			if shareType == nil {
-				return nil, fmt.Errorf("type %s: %w", quoted(req.GetType()), cairn.ErrNotFound)
+				return nil, fmt.Errorf("type %s: %w", quoteTruncated(req.GetType()), cairn.ErrNotFound)
 			}
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name}
 			why, err := s.retypeMoveReason(v, share, shareType)

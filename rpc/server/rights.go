@@ -14,7 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// rights are the roles of a user, possibly narrowed by a token or a front end.
+// rights are the roles of a user, possibly restricted by an API token or by a front end such as the
+// web console.
 type rights struct {
 	cluster        cairn.UserRole // role in the cluster and in every project; empty if none
 	projects       map[cairn.ProjectID]cairn.UserRole
@@ -64,10 +65,10 @@ func (r rights) highestRole() cairn.UserRole {
 	return highest
 }
 
-// narrow returns the rights limited to a maximum role and to one project. An empty argument sets no
-// limit. Within a single project, the highest role is member, because higher roles are
+// restrictTo returns the rights limited to a maximum role and to one project. An empty argument
+// sets no limit. Within a single project, the highest role is member, because higher roles are
 // cluster-wide.
-func (r rights) narrow(role cairn.UserRole, project cairn.ProjectID) rights {
+func (r rights) restrictTo(role cairn.UserRole, project cairn.ProjectID) rights {
 	if project != "" {
 		in := lowerRole(r.roleIn(project), cairn.UserMember)
 		r = rights{defaultProject: project, projects: map[cairn.ProjectID]cairn.UserRole{}}
@@ -92,16 +93,19 @@ func (r rights) equal(other rights) bool {
 	return r.cluster == other.cluster && maps.Equal(r.projects, other.projects)
 }
 
-// effectiveRights returns the claim's rights. The claim must have passed verify in the same view.
-func (c claim) effectiveRights(v *fsm.View) rights { return c.narrow(v, rightsOf(v, v.User(c.user))) }
+// effectiveRights returns the user's roles after applying the restrictions of the credential.
+// c.verifyCredential must have succeeded on the same view.
+func (c claim) effectiveRights(v *fsm.View) rights {
+	return c.restrictRights(v, rightsOf(v, v.User(c.user)))
+}
 
-// narrow applies the limits of the claim's token and front end.
-func (c claim) narrow(v *fsm.View, r rights) rights {
+// restrictRights limits r to the role and project that the API token and the front end allow.
+func (c claim) restrictRights(v *fsm.View, r rights) rights {
 	if c.token != "" {
 		token := v.APIToken(c.token)
-		r = r.narrow(token.Role, token.Project)
+		r = r.restrictTo(token.Role, token.Project)
 	}
-	return r.narrow(c.role, c.project)
+	return r.restrictTo(c.role, c.project)
 }
 
 // authoriseMethod checks that the caller may call the method, and returns a copy with the rights
@@ -128,10 +132,10 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 			}
 		}
 	}
-	if err := authorise(&user, method); err != nil {
+	if err := checkUserMayCall(&user, method); err != nil {
 		return nil, err
 	}
-	if needsCertificate(method) && !c.claim.isCertificate() {
+	if needsCertificate(method) && !c.claim.isUnrestrictedCert() {
 		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
 	}
 	return &c, nil
@@ -140,10 +144,10 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 // errRolesChanged aborts a call that was authorised with outdated roles.
 var errRolesChanged = fmt.Errorf("the caller's roles have changed; try again: %w", cairn.ErrUnavailable)
 
-// revalidate returns an error if, in the given view, the caller's credential is no longer valid or
-// its rights have changed since authorisation.
-func (c *caller) revalidate(v *fsm.View, at int64) error {
-	if err := c.claim.verify(v, at); err != nil {
+// recheckRights returns an error if, in the given view, the caller's credential is no longer valid
+// or its rights have changed since authorisation.
+func (c *caller) recheckRights(v *fsm.View, at int64) error {
+	if err := c.claim.verifyCredential(v, at); err != nil {
 		return err
 	}
 	if c.user != nil && !c.claim.effectiveRights(v).equal(c.rights) {
@@ -156,16 +160,16 @@ func (c *caller) revalidate(v *fsm.View, at int64) error {
 const reauthoriseTimeout = time.Second
 
 // reauthorise repeats the authorisation of a denied caller after a linearizable read, because this
-// node may not have applied a recent role grant yet. It returns nil if the caller's rights still
-// equal old, or the call is still denied.
+// node may not have applied a recent role grant yet. It returns nil if the caller's rights are
+// unchanged, or the call is still denied.
 func (s *Server) reauthorise(ctx context.Context, c *caller, old rights, method string) *caller {
 	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
-		return nil // Operators and administrators have no per-project grants.
+		return nil // Skip the read: per-project grants cannot help operators or administrators.
 	}
 	ctx, cancel := context.WithTimeout(ctx, reauthoriseTimeout)
 	defer cancel()
 	v, err := s.cfg.State.ReadView(ctx)
-	if err != nil || c.claim.verify(v, s.nowNanos()) != nil || c.claim.effectiveRights(v).equal(old) {
+	if err != nil || c.claim.verifyCredential(v, s.nowNanos()) != nil || c.claim.effectiveRights(v).equal(old) {
 		return nil
 	}
 	current, _ := c.authoriseMethod(v, method) // The result is nil if the call is still denied.

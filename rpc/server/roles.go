@@ -20,7 +20,7 @@ type roleService struct {
 func parseGrant(g *pb.Grant) (cairn.Grant, error) {
 	grant := cairn.Grant{User: g.GetUser(), Project: cairn.ProjectID(g.GetProject()), Role: cairn.UserRole(g.GetRole())}
 	if grant.Role != "" && roleRank[grant.Role] == 0 {
-		return grant, fmt.Errorf("role %s: want member or reader: %w", quoted(g.GetRole()), cairn.ErrInvalid)
+		return grant, fmt.Errorf("role %s: want member or reader: %w", quoteTruncated(g.GetRole()), cairn.ErrInvalid)
 	}
 	if err := cairn.CheckName("user", grant.User); err != nil {
 		return grant, err
@@ -32,7 +32,7 @@ func parseGrant(g *pb.Grant) (cairn.Grant, error) {
 func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (*pb.GrantRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
+		_, err = s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
 	}
 	return &pb.GrantRoleResponse{}, err
 }
@@ -41,7 +41,7 @@ func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (
 func (s *roleService) RevokeRole(ctx context.Context, req *pb.RevokeRoleRequest) (*pb.RevokeRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
+		_, err = s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
 	}
 	return &pb.RevokeRoleResponse{}, err
 }

@@ -15,9 +15,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestRolesInSeveralProjects checks the rights of user ann, who is a member of project "own", a
-// reader of "read", and has no role in "hidden".
-func TestRolesInSeveralProjects(t *testing.T) {
+// TestUserHasSeparateRoleInEachProject checks the rights of user ann, who is a member of project
+// "own", a reader of "read", and has no role in "hidden".
+func TestUserHasSeparateRoleInEachProject(t *testing.T) {
 	c := newTestCluster(t, 1)
 	ctx, admin, ann := t.Context(), c.adminClient(), c.newUserClient("ann", cairn.UserMember, "own")
 	ids := map[string]string{}
@@ -91,7 +91,8 @@ func TestRolesInSeveralProjects(t *testing.T) {
 		t.Errorf("the stream of a revoked role ended with %v", err)
 	}
 
-	// A change without a project must not fall back to another project in which the role suffices.
+	// A request that names no project must be denied if the user is only a reader of the default
+	// project, even if another project would allow it.
 	c.grantRole("ann", "own", cairn.UserReader)
 	c.grantRole("ann", "read", cairn.UserMember)
 	if home, other := c.dryRunCreateShare(conn, ""), c.dryRunCreateShare(conn, "read"); !errors.Is(home, cairn.ErrDenied) || other != nil {

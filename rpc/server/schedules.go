@@ -47,9 +47,9 @@ func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRe
 func (s *snapshotService) setTypeSchedule(ctx context.Context, m *pb.Mutation, name string, plan cairn.Schedule) (*pb.SetScheduleResponse, error) {
 	caller := callerOf(ctx)
 	if caller.boundProject() != "" || roleRank[caller.user.Role] < roleRank[cairn.UserAdmin] {
-		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoted(name), cairn.ErrDenied)
+		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoteTruncated(name), cairn.ErrDenied)
 	}
-	_, err := s.commit(ctx, newStaticChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
+	_, err := s.commitChange(ctx, newFixedCommandChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func isGroupRef(target string) bool { return strings.HasPrefix(target, string(ca
 
 func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetScheduleRequest, plan cairn.Schedule) (*pb.SetScheduleResponse, error) {
 	command := func(id cairn.GroupID) fsm.Command { return &fsm.SetSchedule{Group: id, Schedule: plan} }
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetTarget(), req.GetProject())
@@ -91,7 +91,7 @@ func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err erro
 	case when == "" && keep == "", when == cairn.Never && keep == "":
 		return plan, nil
 	case when == "" || when == cairn.Never:
-		return plan, fmt.Errorf("keep %s: needs a schedule: %w", quoted(keep), cairn.ErrInvalid)
+		return plan, fmt.Errorf("keep %s: needs a schedule: %w", quoteTruncated(keep), cairn.ErrInvalid)
 	}
 	if err := schedule.Check(plan); err != nil {
 		return plan, err

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// TestSecurityPage checks that the table at the end of docs/security.md matches the methods table.
-// With -rewrite, it regenerates the table.
-func TestSecurityPage(t *testing.T) {
+// TestSecurityDocMatchesMethodPolicies checks that the table at the end of docs/security.md matches
+// the methods table. With -rewrite, it regenerates the table.
+func TestSecurityDocMatchesMethodPolicies(t *testing.T) {
 	const file, begin = "../../docs/security.md", "| call | least role |"
 	page, err := os.ReadFile(file)
 	if err != nil {

@@ -102,12 +102,12 @@ type Member struct {
 	Version     string
 }
 
-// ActorStatus is the state of a replica's actor, as reported by the replica's node. The zero value
-// describes an idle actor.
+// ActorStatus is the state of a replica's reconcile loop (its actor), as reported by the replica's
+// node. The zero value describes an idle loop.
 type ActorStatus struct {
 	Queued    bool
 	Since     time.Time // start of the current reconcile run; zero if none is running
-	Step      string    // step of the current run, or of the last failed run
+	Step      string    // step of the current reconcile run, or of the last failed one
 	Attempts  int       // number of consecutive failed runs
 	LastError string
 	Next      time.Time // time of the next scheduled run; zero if the actor runs only on request
@@ -119,13 +119,13 @@ type Replication interface {
 	// SyncStates queries a node for the replication progress of its standbys. It omits replicas
 	// that the node does not know.
 	SyncStates(ctx context.Context, node cairn.NodeID, ids []cairn.ReplicaID) ([]SyncState, error)
-	// Waits returns why a share whose active replica's node is down has not failed over yet, or ""
-	// if no reason is known.
+	// Waits returns the reason why a share has not failed over although its active replica's node
+	// is down, or "" if no reason is known.
 	Waits(share cairn.ShareID) string
 	// Force fails the share over to the replica. It returns the time span of writes that the new
 	// active replica lacks.
 	Force(ctx context.Context, meta fsm.Meta, share cairn.ShareID, replica cairn.ReplicaID) (time.Duration, error)
-	// Drill asks a node to run a failover drill on one of its standbys.
+	// Drill asks a node to test a failover on a clone of one of its standbys.
 	Drill(ctx context.Context, node cairn.NodeID, standby cairn.ReplicaID) (Drill, error)
 }
 
@@ -149,8 +149,8 @@ type Config struct {
 	Leadership Leadership
 	Membership Membership
 	Authority  Authority
-	// Explain queries a node for the status of a replica's actor. It returns an error if the node
-	// does not respond.
+	// Explain queries a node for the status of a replica's reconcile loop. It returns an error if
+	// the node does not respond.
 	Explain func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (ActorStatus, error)
 	// Replication provides the leader's view of standbys, and forced failovers.
 	Replication Replication
@@ -213,7 +213,7 @@ type Server struct {
 // timeouts holds the server's timeouts and intervals. Tests shorten them.
 type timeouts struct {
 	request    time.Duration // default deadline of a request
-	authCheck  time.Duration // limit of the linearizable read that verifies an unknown caller
+	authCheck  time.Duration // timeout of the linearizable read that verifies an unknown caller
 	slowCall   time.Duration // calls that take longer are logged
 	slowReader time.Duration // time that a client has to accept one message of an event stream
 	keepalive  time.Duration // interval between keepalives of a stream

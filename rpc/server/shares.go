@@ -66,13 +66,13 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	return &pb.ListSharesResponse{Shares: shares, NextPageToken: next}, err
 }
 
-// commitShareCommand finds an existing share and commits the command built for it. For a retry,
-// replay rebuilds the command; see change.replay.
+// commitShareCommand finds an existing share and commits the command built for it. If that build
+// fails for a retried request, the replay callback rebuilds the command from the share's ID.
 func (s *Server) commitShareCommand(ctx context.Context, m *pb.Mutation, text, project string,
 	command func(v *fsm.View, share *cairn.Share) (fsm.Command, error), replay func(cairn.ShareID) fsm.Command,
 ) (outcome, *cairn.Share, error) {
 	var found *cairn.Share
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = callerOf(ctx).findShare(v, text, project); err != nil {
@@ -109,8 +109,8 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 	return &pb.ResizeShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// shareWithTaskPB returns the share after a task was started or, for a dry run, as it would be with
-// that task.
+// shareWithTaskPB returns the API message of a share on which a task was just started. For a dry
+// run, it shows the share as if the task had started.
 func (s *Server) shareWithTaskPB(out outcome, id cairn.ShareID, found *cairn.Share, task *cairn.Task) (*pb.Share, error) {
 	if !out.isDryRun || found == nil {
 		return storedSharePB(out.view, string(id))
@@ -164,12 +164,13 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		_, err = cairn.ParseSquash(found.Protocol, applyMetadataUpdate(found.Metadata, req))
 		return command(found.ID), err
 	}
-	// Skip the linearizable read only for a request by ID from a cluster-wide caller. In stale
-	// state, a name may belong to another share, and a share to another project.
+	// Skip the linearizable read only if the request names the share by ID and the caller sees all
+	// projects. In stale state, a name may refer to another share, and a share may be in another
+	// project.
 	if isID(req.GetShare()) && callerOf(ctx).boundProject() == "" && !req.GetMutation().GetDryRun() {
 		c.buildLocal = c.build
 	}
-	out, err := s.commit(ctx, c)
+	out, err := s.commitChange(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -268,7 +269,7 @@ func (s *shareService) UnmanageShare(ctx context.Context, req *pb.UnmanageShareR
 			if name == "" {
 				name = share.Name
 			}
-			object = releasedObjectPath(v, share, name)
+			object = unmanagedDataPath(v, share, name)
 			return &fsm.UnmanageShare{ID: share.ID, Task: task, Release: name}, nil
 		}, command)
 	if err != nil {
@@ -277,8 +278,8 @@ func (s *shareService) UnmanageShare(ctx context.Context, req *pb.UnmanageShareR
 	return &pb.UnmanageShareResponse{Id: string(out.cmd.(*fsm.UnmanageShare).ID), Object: object, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// releasedObjectPath returns where the data of an unmanaged share remains, as "node/pool/name".
-func releasedObjectPath(v *fsm.View, share *cairn.Share, name string) string {
+// unmanagedDataPath returns where the data of an unmanaged share remains, as "node/pool/name".
+func unmanagedDataPath(v *fsm.View, share *cairn.Share, name string) string {
 	if r := v.Replica(share.Active); r != nil {
 		return poolName(v, r.Pool) + "/" + name
 	}

@@ -60,8 +60,8 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 	return &pb.ListTasksResponse{Tasks: tasks, NextPageToken: next}, err
 }
 
-// endedTasks returns each share's newest exclusive task or move, if it has ended. With all, it adds
-// every retained ended task. The result may contain duplicates.
+// endedTasks returns each share's newest task (see newestTask), if it has ended. If all is true, it
+// adds every retained ended task. The result may contain duplicates.
 func endedTasks(v *fsm.View, project cairn.ProjectID, all bool) (rows []*cairn.Task) {
 	add := func(task *cairn.Task) {
 		if !task.Running() && newestTask(v, task.Share).ID == task.ID {
@@ -80,7 +80,7 @@ func endedTasks(v *fsm.View, project cairn.ProjectID, all bool) (rows []*cairn.T
 	return rows
 }
 
-// newestTask returns a share's most recent exclusive task or move, or nil if it never had one.
+// newestTask returns a share's most recent move or one-at-a-time task, or nil if it never had one.
 // While a move promotes its new replica, it returns the move rather than the promotion.
 func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	task, move := v.Task(share), v.Move(share)
@@ -148,7 +148,7 @@ func (s *Server) addTaskProgress(ctx context.Context, v *fsm.View, tasks ...*pb.
 func (c *caller) findTask(v *fsm.View, text string) (*cairn.Task, error) {
 	id := strings.TrimPrefix(text, string(cairn.KindTask)+"/")
 	if !isID(id) {
-		return nil, fmt.Errorf("task %s: want the ID of a task: %w", quoted(id), cairn.ErrInvalid)
+		return nil, fmt.Errorf("task %s: want the ID of a task: %w", quoteTruncated(id), cairn.ErrInvalid)
 	}
 	if task := v.TaskByID(cairn.TaskID(strings.ToLower(id))); task != nil && c.canSee(task.Project) {
 		return task, nil
@@ -231,14 +231,14 @@ func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, s
 		}
 	})()
 	v, err := s.viewForRead(ctx, nil) // Read linearizably first, because this node may not have applied the task yet.
-	for ; err == nil; err = callerOf(ctx).revalidate(v, s.nowNanos()) {
+	for ; err == nil; err = callerOf(ctx).recheckRights(v, s.nowNanos()) {
 		task, err := callerOf(ctx).findTask(v, id)
 		if task = v.DescribeTask(task); err != nil || !task.Running() || stop(task) {
 			return v, task, err
 		}
 		select {
 		case <-ctx.Done():
-			return nil, nil, wrapTimeout(ctx.Err())
+			return nil, nil, wrapDeadlineAsTimeout(ctx.Err())
 		case <-timeout.C:
 			return v, task, nil
 		case <-changed:
@@ -251,7 +251,7 @@ func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, s
 // CancelTask cancels a running task.
 func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest) (*pb.CancelTaskResponse, error) {
 	caller := callerOf(ctx)
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			task, share, err := caller.findRequestedTask(v, req)
@@ -265,7 +265,7 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 			}
 			// Only operators can start these tasks, so only operators may cancel them.
 			if task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskRebalance {
-				err = authorise(caller.user, pb.BackupService_CreateBackup_FullMethodName)
+				err = checkUserMayCall(caller.user, pb.BackupService_CreateBackup_FullMethodName)
 			}
 			return &fsm.StopTask{Share: task.Share, Task: task.ID}, err
 		},
@@ -286,8 +286,8 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 	return &pb.CancelTaskResponse{Task: taskPB(out.view.DescribeTask(task))}, nil
 }
 
-// taskPB returns the task that the change started or joined. It returns nil if there is none, or
-// for a dry run.
+// taskPB returns the task that carries out the request. It returns nil if there is none, or for a
+// dry run.
 func (o outcome) taskPB() *pb.Task {
 	if o.isDryRun || o.task == "" {
 		return nil

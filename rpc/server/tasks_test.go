@@ -15,10 +15,10 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestWaitFor runs a share's lifecycle, both with task records and during an upgrade that lacks
-// them. Each wait must see its operation running, and return only after the nodes have completed
-// it.
-func TestWaitFor(t *testing.T) {
+// TestWaitForReturnsOnlyAfterOperationCompletes runs a share's lifecycle, both with task records
+// and during an upgrade that lacks them. Each wait must see its operation running, and return only
+// after the nodes have completed it.
+func TestWaitForReturnsOnlyAfterOperationCompletes(t *testing.T) {
 	for name, version := range map[string]uint32{"tasks": fsm.CurrentVersion, "during an upgrade": fsm.TasksVersion - 1} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestClusterAtVersion(t, 1, version)

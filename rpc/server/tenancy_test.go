@@ -50,7 +50,7 @@ func TestResetPassword(t *testing.T) {
 	}
 }
 
-func TestReplayDoesNotRevealTransferredShare(t *testing.T) {
+func TestRetryDoesNotRevealTransferredShare(t *testing.T) {
 	c, ctx := newTestCluster(t, 1), t.Context()
 	mia, eve := c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "b")
 	create := &pb.CreateShareRequest{Mutation: newMutation("create"), Name: "docs", Size: gib}

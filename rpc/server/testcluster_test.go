@@ -47,7 +47,7 @@ type testCluster struct {
 	nodes          map[cairn.NodeID]*testNode
 	removed        []cairn.NodeID
 	unresponsive   []cairn.NodeID // nodes that Status reports as unresponsive
-	nextLeader     cairn.NodeID   // becomes the leader at the next AwaitLeader if there is none
+	nextLeader     cairn.NodeID   // node that AwaitLeader elects if the cluster has no leader
 	audited        []audit.Entry  // audit entries of all nodes
 	connsToClose   int            // number of upcoming peer connections to close before use
 }

@@ -11,7 +11,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Default and maximum lifetime of a transfer offer's key.
+// Default and maximum lifetime of the key with which another project accepts an offered share.
 const (
 	defaultOfferTTL = day
 	maxOfferTTL     = 30 * day
@@ -69,9 +69,11 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 			c.Hash = cairn.HashSecret(share.Offer.Secret.Salt, password).Hash
 		}
 		c.Secrets = s.deriveTransferSecrets(v, mutation, c.ID, passwords)
-		return c // The state machine returns the same error for a share that is not offered as for a wrong key.
+		// Submit the command even if the share is not offered. The state machine rejects that with
+		// the same error as a wrong key.
+		return c
 	}
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: mutation,
 		build:    func(v *fsm.View) (fsm.Command, error) { return command(v), nil },
 		replay:   func(string) fsm.Command { return command(s.cfg.State.View()) },

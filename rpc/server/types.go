@@ -47,8 +47,8 @@ var boolSpecs = map[string]boolSpec{
 	"mount_snapshot_support":             func(t *cairn.ShareType) *bool { return &t.MountSnapshots },
 }
 
-// parseType validates a share type and its extra specs, and converts it to a row.
-func parseType(t *pb.ShareType) (cairn.ShareType, error) {
+// parseShareType validates a share type and its extra specs, and converts it to its stored form.
+func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 	row := cairn.ShareType{Name: t.GetName(), Description: t.GetDescription(), Format: cairn.Format(t.GetFormat())}
 	if err := checkName(cairn.KindType, row.Name); err != nil {
 		return row, err
@@ -61,7 +61,7 @@ func parseType(t *pb.ShareType) (cairn.ShareType, error) {
 		row.Format = cairn.FormatFiles
 	case cairn.FormatFiles, cairn.FormatBlock:
 	default:
-		return row, fmt.Errorf("format %s: want files or block: %w", quoted(string(row.Format)), cairn.ErrInvalid)
+		return row, fmt.Errorf("format %s: want files or block: %w", quoteTruncated(string(row.Format)), cairn.ErrInvalid)
 	}
 	if err := checkMetadata(t.GetSpecs()); err != nil {
 		return row, fmt.Errorf("extra specs: %w", err)
@@ -88,7 +88,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		// OpenStack Manila writes booleans as "<is> True".
 		on, err := strconv.ParseBool(strings.ToLower(strings.TrimPrefix(value, "<is> ")))
 		if err != nil {
-			return fmt.Errorf("extra spec %s: %s: want true or false: %w", key, quoted(value), cairn.ErrInvalid)
+			return fmt.Errorf("extra spec %s: %s: want true or false: %w", key, quoteTruncated(value), cairn.ErrInvalid)
 		}
 		*flag(row) = on
 		return nil
@@ -96,7 +96,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 	if into, ok := durationSpecs(row)[key]; ok {
 		length, err := time.ParseDuration(value)
 		if err != nil || length <= 0 {
-			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s: %w", key, quoted(value), cairn.ErrInvalid)
+			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s: %w", key, quoteTruncated(value), cairn.ErrInvalid)
 		}
 		*into = int64(length)
 		return nil
@@ -116,7 +116,8 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		return fmt.Errorf("extra spec %s: is for volumes, whose types have format block: %w", key, cairn.ErrInvalid)
 	}
 	if isVolumeSpec {
-		value = strings.Replace(value, "<is> True", "true", 1) // Cinder writes booleans in this form.
+		// Accept "<is> True", which is how OpenStack Cinder writes booleans.
+		value = strings.Replace(value, "<is> True", "true", 1)
 		if err := check(key, value); err != nil {
 			return err
 		}
@@ -134,7 +135,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		known = append(known, slices.Sorted(maps.Keys(volumeSpecs))...)
 	}
 	return fmt.Errorf("extra spec %s: is not known; use one of %s, or a driver-qualified one such as zfs:compression: %w",
-		quoted(key), strings.Join(known, ", "), cairn.ErrInvalid)
+		quoteTruncated(key), strings.Join(known, ", "), cairn.ErrInvalid)
 }
 
 // allowedSpecValues lists the valid values of enumerated extra specs.
@@ -148,8 +149,8 @@ var volumeSpecs = map[string]func(key, value string) error{
 	"multiattach":        enumValidator("true", "false"),
 	"reattach":           enumValidator("auto", "manual"),
 	cairn.SpecSectorSize: enumValidator(strconv.Itoa(cairn.DefaultSectorSize), strconv.Itoa(cairn.LargeSectorSize)),
-	cairn.SpecOperations: checkRate,
-	cairn.SpecBytes:      checkRate,
+	cairn.SpecOperations: checkRateLimitSpec,
+	cairn.SpecBytes:      checkRateLimitSpec,
 	cairn.SpecConsumer:   enumValidator(cairn.ConsumerFrontEnd, cairn.ConsumerBackEnd),
 	cairn.SpecClear:      enumValidator(cairn.ClearZero, "none"),
 }
@@ -159,18 +160,18 @@ func enumValidator(legal ...string) func(key, value string) error {
 		if slices.Contains(legal, value) {
 			return nil
 		}
-		return fmt.Errorf("extra spec %s: %s: want %s: %w", key, quoted(value), strings.Join(legal, " or "), cairn.ErrInvalid)
+		return fmt.Errorf("extra spec %s: %s: want %s: %w", key, quoteTruncated(value), strings.Join(legal, " or "), cairn.ErrInvalid)
 	}
 }
 
-func checkRate(key, value string) error {
+func checkRateLimitSpec(key, value string) error {
 	_, err := cairn.ParseRate(map[string]string{key: value})
 	return err
 }
 
 func checkStringSpec(key, value string) error {
 	if legal, isEnum := allowedSpecValues[key]; isEnum && !slices.Contains(legal, value) {
-		return fmt.Errorf("extra spec %s: %s: want %s: %w", key, quoted(value), strings.Join(legal[1:], " or "), cairn.ErrInvalid)
+		return fmt.Errorf("extra spec %s: %s: want %s: %w", key, quoteTruncated(value), strings.Join(legal[1:], " or "), cairn.ErrInvalid)
 	}
 	return nil
 }
@@ -199,11 +200,11 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 
 // CreateType creates a share type.
 func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest) (*pb.CreateTypeResponse, error) {
-	row, err := parseType(req.GetType())
+	row, err := parseShareType(req.GetType())
 	if err != nil {
 		return nil, err
 	}
-	create := newStaticChange(req.GetMutation(), &fsm.CreateType{Type: row})
+	create := newFixedCommandChange(req.GetMutation(), &fsm.CreateType{Type: row})
 	create.build = func(v *fsm.View) (fsm.Command, error) {
 		if row.SectorSize() != 0 && v.CommandVersion() < fsm.SectorSizeVersion {
 			return nil, fmt.Errorf("extra spec %s: can be used when every node is upgraded: %w", cairn.SpecSectorSize, cairn.ErrNotSupported)
@@ -211,7 +212,7 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 		return &fsm.CreateType{Type: row}, nil
 	}
 	create.buildLocal = create.build
-	out, err := s.commit(ctx, create)
+	out, err := s.commitChange(ctx, create)
 	if err != nil {
 		return nil, err
 	}
@@ -226,8 +227,8 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	return &pb.CreateTypeResponse{Type: typePB(out.view, created)}, nil
 }
 
-// newStaticChange returns a change whose command does not depend on the state.
-func newStaticChange(m *pb.Mutation, cmd fsm.Command) change {
+// newFixedCommandChange returns a change that always commits cmd, whatever the cluster state.
+func newFixedCommandChange(m *pb.Mutation, cmd fsm.Command) change {
 	build := func(*fsm.View) (fsm.Command, error) { return cmd, nil }
 	return change{mutation: m, buildLocal: build, build: build, replay: func(string) fsm.Command { return cmd }}
 }
@@ -253,7 +254,7 @@ func (s *typeService) GetType(ctx context.Context, req *pb.GetTypeRequest) (*pb.
 	}
 	t := v.OfferedType(req.GetName())
 	if t == nil {
-		return nil, fmt.Errorf("type %s: %w", quoted(req.GetName()), cairn.ErrNotFound)
+		return nil, fmt.Errorf("type %s: %w", quoteTruncated(req.GetName()), cairn.ErrNotFound)
 	}
 	return &pb.GetTypeResponse{Type: typePB(v, t)}, nil
 }
@@ -263,6 +264,6 @@ func (s *typeService) DeleteType(ctx context.Context, req *pb.DeleteTypeRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("type: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
+	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
 	return &pb.DeleteTypeResponse{}, err
 }

@@ -31,7 +31,7 @@ func TestVolumeExtraSpecsAreValidated(t *testing.T) {
 		{"block", "total_iops", "5", "", "total_iops_sec"},
 		{"files", "total_iops_sec", "500", "", "is for volumes"},
 	} {
-		row, err := parseType(&pb.ShareType{Name: "t", Format: c.format, Specs: map[string]string{c.key: c.value}})
+		row, err := parseShareType(&pb.ShareType{Name: "t", Format: c.format, Specs: map[string]string{c.key: c.value}})
 		if c.refusal == "" && (err != nil || row.Specs[c.key] != c.stored) {
 			t.Errorf("%s=%s: %v, %v", c.key, c.value, row.Specs, err)
 		}

@@ -102,7 +102,8 @@ func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, 
 }
 
 // addSnapshotUsage adds the snapshots' used bytes, if the request asks for usage. It measures on
-// the active replica or, for a diverged snapshot, on the only replica that has it.
+// the active replica, except for a snapshot of writes lost in a failover, which exists only on the
+// former active replica.
 func (s *Server) addSnapshotUsage(ctx context.Context, v *fsm.View, read *pb.Read, snapshots ...*pb.Snapshot) {
 	if !read.GetUsage() {
 		return

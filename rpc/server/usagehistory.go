@@ -28,24 +28,24 @@ func (s *clusterService) GetHistory(ctx context.Context, req *pb.GetHistoryReque
 	if err != nil {
 		return nil, err
 	}
-	about, err := callerOf(ctx).findSubject(v, req.GetResource(), req.GetProject())
+	about, err := callerOf(ctx).findResource(v, req.GetResource(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
 	var wanted []*historySeries
 	switch {
 	case about.share != nil:
-		wanted = shareSeries(v, about.share)
+		wanted = shareHistorySeries(v, about.share)
 	case about.pool != nil:
-		wanted = []*historySeries{poolSeries(v, about.pool)}
+		wanted = []*historySeries{poolHistorySeries(v, about.pool)}
 	case about.node != nil:
 		for pool := range v.PoolsOf(about.node.ID) {
-			wanted = append(wanted, poolSeries(v, pool))
+			wanted = append(wanted, poolHistorySeries(v, pool))
 		}
 	default:
-		return nil, fmt.Errorf("history of %s: only shares, volumes, pools and nodes have a history: %w", quoted(req.GetResource()), cairn.ErrInvalid)
+		return nil, fmt.Errorf("history of %s: only shares, volumes, pools and nodes have a history: %w", quoteTruncated(req.GetResource()), cairn.ErrInvalid)
 	}
-	s.fetchSeries(ctx, v, wanted)
+	s.fetchHistorySeries(ctx, v, wanted)
 	response := &pb.GetHistoryResponse{}
 	for _, item := range wanted {
 		if len(item.Values) > 0 {
@@ -55,9 +55,9 @@ func (s *clusterService) GetHistory(ctx context.Context, req *pb.GetHistoryReque
 	return response, nil
 }
 
-// shareSeries returns the series to query for a share: usage for the active replica and lag for
-// each standby. Every replica records its usage, so the graph continues after a promotion.
-func shareSeries(v *fsm.View, share *cairn.Share) (wanted []*historySeries) {
+// shareHistorySeries returns the series to query for a share: usage for the active replica and lag
+// for each standby. Every replica records its usage, so the graph continues after a promotion.
+func shareHistorySeries(v *fsm.View, share *cairn.Share) (wanted []*historySeries) {
 	for r := range v.ReplicasOf(share.ID) {
 		item := &historySeries{node: r.Node, name: "lag/" + string(r.ID), History: &pb.History{What: "behind", Pool: poolName(v, r.Pool), Size: share.Size}}
 		if r.Role == cairn.RoleActive {
@@ -70,13 +70,13 @@ func shareSeries(v *fsm.View, share *cairn.Share) (wanted []*historySeries) {
 	return wanted
 }
 
-func poolSeries(v *fsm.View, p *cairn.Pool) *historySeries {
+func poolHistorySeries(v *fsm.View, p *cairn.Pool) *historySeries {
 	return &historySeries{node: p.Node, name: "free/" + string(p.ID), isFreeBytes: true, History: &pb.History{What: "used", Pool: poolName(v, p.ID), Size: p.Total}}
 }
 
-// fetchSeries queries the nodes for the values of each series, concurrently. A series stays empty
-// if its node does not respond.
-func (s *Server) fetchSeries(ctx context.Context, v *fsm.View, wanted []*historySeries) {
+// fetchHistorySeries queries the nodes for the values of each series, concurrently. A series stays
+// empty if its node does not respond.
+func (s *Server) fetchHistorySeries(ctx context.Context, v *fsm.View, wanted []*historySeries) {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
 	var wg sync.WaitGroup

@@ -14,9 +14,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestGetHistory checks that each series comes from the node that hosts the resource, that unknown
-// values are -1, and that a failing node's series are omitted.
-func TestGetHistory(t *testing.T) {
+// TestUsageHistoryComesFromHostingNodes checks that each series comes from the node that hosts the
+// resource, that unknown values are -1, and that a failing node's series are omitted.
+func TestUsageHistoryComesFromHostingNodes(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api, ctx := c.adminClient(), t.Context()
 	nan := float32(math.NaN())

@@ -29,7 +29,7 @@ func parseUser(u *pb.User) (cairn.User, error) {
 		return user, err
 	}
 	if roleRank[user.Role] == 0 {
-		return user, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoted(u.GetRole()), cairn.ErrInvalid)
+		return user, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoteTruncated(u.GetRole()), cairn.ErrInvalid)
 	}
 	switch {
 	case user.Project != "":
@@ -58,7 +58,7 @@ func (s *userService) CreateUser(ctx context.Context, req *pb.CreateUserRequest)
 	}
 	if req.GetMutation().GetDryRun() {
 		user.Serial, user.ExpiresAt = "0", s.cfg.Now().Add(ttl).UnixNano()
-		_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.CreateUser{User: user}))
+		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.CreateUser{User: user}))
 		return &pb.CreateUserResponse{User: userPB(&user), Ca: s.authorityPEM()}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -67,7 +67,7 @@ func (s *userService) CreateUser(ctx context.Context, req *pb.CreateUserRequest)
 	}
 	certificate, err := s.cfg.Authority.IssueUser(ctx, meta, user.Name, user.Role, user.Project, req.GetCsr(), ttl)
 	if err != nil {
-		return nil, wrapTimeout(err)
+		return nil, wrapDeadlineAsTimeout(err)
 	}
 	v, err := s.viewAtIndex(ctx, latestIndex)
 	if err != nil {
@@ -121,6 +121,6 @@ func (s *userService) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("user: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, newStaticChange(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
+	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
 	return &pb.DeleteUserResponse{}, err
 }

@@ -49,9 +49,9 @@ func checkMetadata(metadata map[string]string) error {
 		case key == "":
 			return fmt.Errorf("metadata: a key is empty: %w", cairn.ErrInvalid)
 		case len(key) > maxMetadataKey:
-			return fmt.Errorf("metadata key %s: has %d bytes, at most %d are allowed: %w", quoted(key), len(key), maxMetadataKey, cairn.ErrInvalid)
+			return fmt.Errorf("metadata key %s: has %d bytes, at most %d are allowed: %w", quoteTruncated(key), len(key), maxMetadataKey, cairn.ErrInvalid)
 		case len(value) > maxMetadataValue:
-			return fmt.Errorf("metadata value of %s: has %d bytes, at most %d are allowed: %w", quoted(key), len(value), maxMetadataValue, cairn.ErrInvalid)
+			return fmt.Errorf("metadata value of %s: has %d bytes, at most %d are allowed: %w", quoteTruncated(key), len(value), maxMetadataValue, cairn.ErrInvalid)
 		}
 	}
 	return nil
@@ -64,9 +64,9 @@ func checkObjectName(name string) error {
 	case name == "":
 		return fmt.Errorf("object: name is missing: %w", cairn.ErrInvalid)
 	case len(name) > cairn.MaxNameLength:
-		return fmt.Errorf("object %s: has %d bytes, at most %d are allowed: %w", quoted(name), len(name), cairn.MaxNameLength, cairn.ErrInvalid)
+		return fmt.Errorf("object %s: has %d bytes, at most %d are allowed: %w", quoteTruncated(name), len(name), cairn.MaxNameLength, cairn.ErrInvalid)
 	case strings.HasPrefix(name, "."), strings.ContainsRune(name, '/'), strings.ContainsFunc(name, unicode.IsControl):
-		return fmt.Errorf("object %s: want the plain name of an entry in the pool, without / and not beginning with a dot: %w", quoted(name), cairn.ErrInvalid)
+		return fmt.Errorf("object %s: want the plain name of an entry in the pool, without / and not beginning with a dot: %w", quoteTruncated(name), cairn.ErrInvalid)
 	}
 	return nil
 }
@@ -77,7 +77,7 @@ func parseFormat(text string) (cairn.Format, error) {
 	case "", cairn.FormatFiles, cairn.FormatBlock:
 		return f, nil
 	}
-	return "", fmt.Errorf("format %s: want files or block: %w", quoted(text), cairn.ErrInvalid)
+	return "", fmt.Errorf("format %s: want files or block: %w", quoteTruncated(text), cairn.ErrInvalid)
 }
 
 // parseProtocol validates a request's protocol for a share of the given format. If text is empty,
@@ -95,10 +95,10 @@ func parseProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protoco
 		return all[0], nil
 	}
 	if strings.Contains(text, ",") {
-		return "", fmt.Errorf("protocol %s: a share has one protocol, because the servers do not know each other's locks and permissions; want %s: %w", quoted(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
+		return "", fmt.Errorf("protocol %s: a share has one protocol, because the servers do not know each other's locks and permissions; want %s: %w", quoteTruncated(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
 	}
 	if !slices.Contains(all, cairn.Protocol(text)) {
-		return "", fmt.Errorf("protocol %s: want %s: %w", quoted(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
+		return "", fmt.Errorf("protocol %s: want %s: %w", quoteTruncated(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
 	}
 	return cairn.Protocol(text), nil
 }
@@ -115,15 +115,16 @@ func parseTTL(what string, count int64, unit, defaultTTL, limit time.Duration) (
 	return time.Duration(count) * unit, nil
 }
 
-// parseRule validates an access rule from a request and normalises its client.
-func parseRule(kind, who, level string, isSnapshot bool) (cairn.AccessRule, error) {
+// parseAccessRule validates an access rule from a request, and converts its address, user or common
+// name to canonical form.
+func parseAccessRule(kind, who, level string, isSnapshot bool) (cairn.AccessRule, error) {
 	rule := cairn.AccessRule{Kind: cairn.AccessKind(kind), Who: who, Level: cairn.AccessLevel(level)}
 	if level == "" && isSnapshot {
 		rule.Level = cairn.AccessRO
 	}
 	switch {
 	case rule.Level != cairn.AccessRW && rule.Level != cairn.AccessRO:
-		return rule, fmt.Errorf("access level %s: want rw or ro: %w", quoted(level), cairn.ErrInvalid)
+		return rule, fmt.Errorf("access level %s: want rw or ro: %w", quoteTruncated(level), cairn.ErrInvalid)
 	case isSnapshot && rule.Level == cairn.AccessRW:
 		return rule, fmt.Errorf("access level rw: a snapshot can only be read; use ro: %w", cairn.ErrInvalid)
 	}
@@ -139,7 +140,7 @@ func parseRuleClient(kind cairn.AccessKind, who string) (string, error) {
 	case cairn.AccessIP:
 		prefix, err := cairn.ParseClient(who)
 		if err != nil {
-			return "", shortenClientError(who, err)
+			return "", shortenAddressParseError(who, err)
 		}
 		if prefix.IsSingleIP() {
 			return prefix.Addr().String(), nil
@@ -149,18 +150,18 @@ func parseRuleClient(kind cairn.AccessKind, who string) (string, error) {
 		return who, cairn.CheckName("user", who)
 	case cairn.AccessCert:
 		if who == "" || len(who) > cairn.MaxNameLength || strings.ContainsFunc(who, unicode.IsControl) {
-			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", quoted(who), cairn.MaxNameLength, cairn.ErrInvalid)
+			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", quoteTruncated(who), cairn.MaxNameLength, cairn.ErrInvalid)
 		}
 		return who, nil
 	}
-	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", quoted(string(kind)), cairn.ErrInvalid)
+	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
 }
 
-// shortenClientError replaces a parse error that would quote an overly long client address with a
-// shorter error.
-func shortenClientError(who string, err error) error {
+// shortenAddressParseError replaces a parse error that would quote an overly long client address
+// with a shorter error.
+func shortenAddressParseError(who string, err error) error {
 	if len(who) <= 60 {
 		return err
 	}
-	return fmt.Errorf("client %s: is neither an address nor a CIDR: %w", quoted(who), cairn.ErrInvalid)
+	return fmt.Errorf("client %s: is neither an address nor a CIDR: %w", quoteTruncated(who), cairn.ErrInvalid)
 }

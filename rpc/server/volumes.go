@@ -41,10 +41,10 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 		return nil, err
 	}
 	if rule.Level != cairn.AccessRW && rule.Level != cairn.AccessRO {
-		return nil, fmt.Errorf("access level %s: want rw or ro: %w", quoted(req.GetLevel()), cairn.ErrInvalid)
+		return nil, fmt.Errorf("access level %s: want rw or ro: %w", quoteTruncated(req.GetLevel()), cairn.ErrInvalid)
 	}
 	_, rule.Secret = s.attachmentSecret(rule.ID)
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -77,7 +77,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 // DetachVolume revokes a host's access to a volume.
 func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRequest) (*pb.DetachVolumeResponse, error) {
 	var found *cairn.AccessRule
-	out, err := s.commit(ctx, change{
+	out, err := s.commitChange(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -116,9 +116,9 @@ func findAttachment(v *fsm.View, volume *cairn.Share, host string) (*cairn.Acces
 	case len(all) == 0:
 		return nil, fmt.Errorf("%s: is not attached to any host: %w", volume.Ref(), cairn.ErrNotFound)
 	case host == "":
-		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", volume.Ref(), len(all), joinTruncated(hosts), cairn.ErrInvalid)
+		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", volume.Ref(), len(all), joinUpToFiveNames(hosts), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", volume.Ref(), quoted(host), joinTruncated(hosts), cairn.ErrNotFound)
+	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", volume.Ref(), quoteTruncated(host), joinUpToFiveNames(hosts), cairn.ErrNotFound)
 }
 
 // ListAttachments returns a volume's attachments. Readers do not receive the connection secrets.
@@ -198,9 +198,8 @@ func (q *explainer) hostsDetachedByFailover(s *cairn.Share) (hosts []string) {
 	return hosts
 }
 
-// attachmentSuffix returns the summary clause that follows "is available" and names the volume's
-// hosts.
-func (q *explainer) attachmentSuffix(s *cairn.Share) string {
+// attachedHostsClause returns a clause such as ", attached to web1" for a volume's summary.
+func (q *explainer) attachedHostsClause(s *cairn.Share) string {
 	if !s.IsVolume() {
 		return ""
 	}
@@ -209,10 +208,10 @@ func (q *explainer) attachmentSuffix(s *cairn.Share) string {
 		hosts = append(hosts, rule.Who)
 	}
 	if ended := q.hostsDetachedByFailover(s); len(hosts) == 0 && len(ended) > 0 {
-		return ", not attached since a failover detached it from " + joinTruncated(ended)
+		return ", not attached since a failover detached it from " + joinUpToFiveNames(ended)
 	}
 	if len(hosts) == 0 {
 		return ", not attached"
 	}
-	return ", attached to " + joinTruncated(hosts)
+	return ", attached to " + joinUpToFiveNames(hosts)
 }

@@ -74,9 +74,9 @@ func TestAttachAndDetachVolume(t *testing.T) {
 	}
 }
 
-// TestVolumesOverISCSI checks that a volume defaults to a protocol that the cluster serves, and
-// that iSCSI hosts receive the rate limits which the target cannot enforce.
-func TestVolumesOverISCSI(t *testing.T) {
+// TestVolumeDefaultsToISCSIAndReportsRateLimits checks that a volume defaults to a protocol that
+// the cluster serves, and that iSCSI hosts receive the rate limits which the target cannot enforce.
+func TestVolumeDefaultsToISCSIAndReportsRateLimits(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))

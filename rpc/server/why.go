@@ -26,16 +26,16 @@ func (s *clusterService) Why(ctx context.Context, req *pb.WhyRequest) (*pb.WhyRe
 		}
 		outdated, v = err, s.cfg.State.View()
 	}
-	about, err := callerOf(ctx).findSubject(v, req.GetResource(), req.GetProject())
+	about, err := callerOf(ctx).findResource(v, req.GetResource(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	q := &explainer{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), actors: s.fetchActorReports(ctx, v, about)}
-	q.sync = s.fetchSyncStates(ctx, v, about.relevantReplicas(v))
+	q := &explainer{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), actors: s.fetchReconcileStatuses(ctx, v, about)}
+	q.sync = s.fetchSyncStates(ctx, v, about.replicasToQuery(v))
 	if about.share != nil && unreachableActiveReplica(v, about.share) != nil {
 		q.failoverWait = s.cfg.Replication.Waits(about.share.ID)
 	}
-	response := q.explain(about)
+	response := q.explainResource(about)
 	if outdated != nil {
 		response.Lines = append(response.Lines, &pb.WhyLine{Topic: "note", Text: fmt.Sprintf(
 			"this is the last known state of node %s, which may be outdated: %v", nodeName(v, s.cfg.Self), outdated)})
@@ -52,8 +52,8 @@ type subject struct {
 	pool     *cairn.Pool
 }
 
-// findSubject finds the resource given as kind/name or kind/ID.
-func (c *caller) findSubject(v *fsm.View, resource, project string) (about subject, err error) {
+// findResource finds the resource given as kind/name or kind/ID.
+func (c *caller) findResource(v *fsm.View, resource, project string) (about subject, err error) {
 	kind, name, _ := strings.Cut(resource, "/")
 	switch cairn.Kind(kind) {
 	case cairn.KindShare, cairn.KindVolume:
@@ -70,7 +70,7 @@ func (c *caller) findSubject(v *fsm.View, resource, project string) (about subje
 		about.share, err = c.findTaskShare(v, name, project)
 	case cairn.KindNode, cairn.KindPool:
 		if c.boundProject() != "" {
-			return about, fmt.Errorf("%s: user %s is bound to project %s: %w", quoted(resource), c.user.Name, c.boundProject(), cairn.ErrDenied)
+			return about, fmt.Errorf("%s: user %s is bound to project %s: %w", quoteTruncated(resource), c.user.Name, c.boundProject(), cairn.ErrDenied)
 		}
 		if cairn.Kind(kind) == cairn.KindNode {
 			about.node, err = findNode(v, name)
@@ -79,7 +79,7 @@ func (c *caller) findSubject(v *fsm.View, resource, project string) (about subje
 		}
 	default:
 		err = fmt.Errorf("resource %s: want share/NAME, volume/NAME, snapshot/SHARE/NAME, groupsnapshot/GROUP/NAME, replica/ID, task/SHARE, node/NAME or pool/NODE/NAME: %w",
-			quoted(resource), cairn.ErrInvalid)
+			quoteTruncated(resource), cairn.ErrInvalid)
 	}
 	return about, err
 }
@@ -91,7 +91,7 @@ func (c *caller) findReplica(v *fsm.View, id string) (*cairn.Replica, error) {
 			return r, nil
 		}
 	}
-	return nil, fmt.Errorf("replica %s: %w", quoted(id), cairn.ErrNotFound)
+	return nil, fmt.Errorf("replica %s: %w", quoteTruncated(id), cairn.ErrNotFound)
 }
 
 // findTaskShare finds a task's share, given the task's ID or the share's name or ID.
@@ -104,19 +104,20 @@ func (c *caller) findTaskShare(v *fsm.View, text, project string) (*cairn.Share,
 	return c.findShare(v, text, project)
 }
 
-// actorReport is a node's response to a query for a replica's actor, or the error of that query.
+// actorReport is the status of a replica's reconcile loop as its node reported it, or the error of
+// that query.
 type actorReport struct {
 	status ActorStatus
 	err    error
 }
 
-// fetchActorReports queries the nodes that host the subject's replicas. It skips nodes that are
-// down.
-func (s *Server) fetchActorReports(ctx context.Context, v *fsm.View, about subject) map[cairn.ReplicaID]actorReport {
+// fetchReconcileStatuses asks the nodes for the reconciliation status of the resource's replicas.
+// It skips nodes that are down.
+func (s *Server) fetchReconcileStatuses(ctx context.Context, v *fsm.View, about subject) map[cairn.ReplicaID]actorReport {
 	ctx, cancel := context.WithTimeout(ctx, nodeQueryTimeout)
 	defer cancel()
 	reports := map[cairn.ReplicaID]actorReport{}
-	for _, r := range about.relevantReplicas(v) {
+	for _, r := range about.replicasToQuery(v) {
 		if n := v.Node(r.Node); n != nil && n.State == cairn.NodeUp {
 			status, err := s.cfg.Explain(ctx, r.Node, r.ID)
 			reports[r.ID] = actorReport{status, err}
@@ -125,8 +126,8 @@ func (s *Server) fetchActorReports(ctx context.Context, v *fsm.View, about subje
 	return reports
 }
 
-// relevantReplicas returns the replicas whose actors are relevant to the subject.
-func (about subject) relevantReplicas(v *fsm.View) (all []*cairn.Replica) {
+// replicasToQuery returns the replicas whose reconciliation status helps to explain the resource.
+func (about subject) replicasToQuery(v *fsm.View) (all []*cairn.Replica) {
 	share := cairn.ShareID("")
 	switch {
 	case about.replica != nil:

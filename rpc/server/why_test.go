@@ -48,8 +48,8 @@ func (s *whyFixture) poolID(node string) cairn.PoolID {
 	return cairn.MakePoolID(s.nodeByName(node).id, "data")
 }
 
-// reportReplica applies n1's report on the fixture's replica, with the given fault.
-func (s *whyFixture) reportReplica(fault cairn.Fault) {
+// reportReplicaFault applies n1's report on the fixture's replica, with the given fault.
+func (s *whyFixture) reportReplicaFault(fault cairn.Fault) {
 	r := s.machine.View().Replica(fixtureReplica)
 	have := cairn.ReplicaHave{Presence: cairn.Present, Size: s.machine.View().Share(fixtureShare).Size, Fault: fault}
 	if r.Have.Presence == cairn.Absent && !fault.Healthy() {
@@ -58,8 +58,8 @@ func (s *whyFixture) reportReplica(fault cairn.Fault) {
 	s.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
 }
 
-// setTimeAgo makes subsequent commands appear to have happened the given duration before now.
-func (s *whyFixture) setTimeAgo(ago time.Duration) { s.at = s.now.Add(-ago) }
+// backdateCommands makes subsequent commands appear to have happened the given duration before now.
+func (s *whyFixture) backdateCommands(ago time.Duration) { s.at = s.now.Add(-ago) }
 
 func (s *whyFixture) setActorStatus(status ActorStatus) {
 	s.actors[fixtureReplica] = actorReport{status: status}
@@ -68,8 +68,8 @@ func (s *whyFixture) setActorStatus(status ActorStatus) {
 // requestSnapshotAndRule makes the share available, then requests a snapshot and an access rule
 // that stay pending.
 func (s *whyFixture) requestSnapshotAndRule() {
-	s.reportReplica(cairn.Fault{})
-	s.setTimeAgo(7 * time.Second)
+	s.reportReplicaFault(cairn.Fault{})
+	s.backdateCommands(7 * time.Second)
 	s.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: fixtureSnapshot, Share: fixtureShare, Name: "s1"}})
 	s.mustApply(&fsm.AllowAccess{Rule: cairn.AccessRule{ID: "r1", Share: fixtureShare, Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 }
@@ -89,7 +89,7 @@ func (s *whyFixture) createShareWithActiveDown(kind cairn.ShareType, state SyncS
 		have := cairn.ReplicaHave{Presence: cairn.Present, Size: gib, InSync: id == standby && state.Error == ""}
 		s.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: id, Generation: r.Generation, Epoch: r.Epoch, Have: have})
 	}
-	s.setTimeAgo(time.Minute)
+	s.backdateCommands(time.Minute)
 	s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeDown})
 	s.sync = map[cairn.ReplicaID]*SyncState{standby: &state}
 	return "share/docs"
@@ -113,7 +113,8 @@ func (s *whyFixture) createUnreadableStandby() cairn.ReplicaID {
 		Replicas: []fsm.Placement{{ID: active, Pool: s.poolID("n1")}, {ID: standby, Pool: s.poolID("n2")}},
 	})
 	s.mustApply(&fsm.AllowAccess{Rule: cairn.AccessRule{ID: "r4", Share: docs, Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
-	// The active replica reports again, because it gets the rule only after the standby is in sync.
+	// Report the active replica twice, because it receives the access rule only after the standby
+	// is in sync.
 	for _, id := range []cairn.ReplicaID{active, standby, active} {
 		r := s.machine.View().Replica(id)
 		have := cairn.ReplicaHave{Presence: cairn.Present, Size: gib, InSync: id == standby}
@@ -187,8 +188,8 @@ func (s *whyFixture) createFailedOverVolume() string {
 	s.mustApply(&fsm.AllowAccess{Rule: cairn.AccessRule{ID: "r-7", Share: volume, Kind: cairn.AccessHost, Who: "web1", Level: cairn.AccessRW, Secret: secret}})
 	s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeDown})
 	s.mustApply(&fsm.FailoverShares{Failovers: []fsm.Failover{{Share: volume, Replica: next, Epoch: 1, Snapshot: "y", Keep: "kept", Forced: true}}})
-	report(next) // The new active replica has reverted to the sync point.
-	report(next) // The new active replica is exported.
+	report(next) // First report: the new active replica has reverted to the last replicated snapshot.
+	report(next) // Second report: the new active replica is exported.
 	return "volume/db"
 }
 
@@ -224,7 +225,7 @@ func (s *whyFixture) createVolume(served bool, hosts ...string) string {
 // explain.
 var whyScenarios = map[string]func(s *whyFixture) string{
 	"creating, failing": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{Code: cairn.FaultNoSpace, Message: "the pool is full"})
+		s.reportReplicaFault(cairn.Fault{Code: cairn.FaultNoSpace, Message: "the pool is full"})
 		s.setActorStatus(ActorStatus{Step: "create", Attempts: 4, LastError: "mkdir: no space left on device", Next: s.now.Add(3 * time.Second)})
 		return "share/backups"
 	},
@@ -242,43 +243,43 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 		return "share/backups"
 	},
 	"creating, node down": func(s *whyFixture) string {
-		s.setTimeAgo(25 * time.Second)
+		s.backdateCommands(25 * time.Second)
 		s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeDown})
 		return "share/backups"
 	},
-	"all is well": func(s *whyFixture) string { s.reportReplica(cairn.Fault{}); return "share/backups" },
+	"all is well": func(s *whyFixture) string { s.reportReplicaFault(cairn.Fault{}); return "share/backups" },
 	"its pool hangs": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
+		s.reportReplicaFault(cairn.Fault{})
 		s.setActorStatus(ActorStatus{Since: s.now.Add(-12 * time.Second)})
 		return "share/backups"
 	},
 	"a long step": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
+		s.reportReplicaFault(cairn.Fault{})
 		s.setActorStatus(ActorStatus{Step: "create a sync point", Since: s.now.Add(-12 * time.Second)})
 		return "share/backups"
 	},
 	"dataset missing": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
-		s.setTimeAgo(10 * time.Second)
-		s.reportReplica(cairn.Fault{Code: cairn.FaultMissing, Message: "directory is gone"})
+		s.reportReplicaFault(cairn.Fault{})
+		s.backdateCommands(10 * time.Second)
+		s.reportReplicaFault(cairn.Fault{Code: cairn.FaultMissing, Message: "directory is gone"})
 		return "share/backups"
 	},
 	"extending": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
-		s.setTimeAgo(5 * time.Second)
+		s.reportReplicaFault(cairn.Fault{})
+		s.backdateCommands(5 * time.Second)
 		s.mustApply(&fsm.ResizeShare{ID: fixtureShare, Size: 2 * gib, Task: fixtureTask})
 		return "task/backups"
 	},
 	"shrink refused": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
+		s.reportReplicaFault(cairn.Fault{})
 		s.mustApply(&fsm.ResizeShare{ID: fixtureShare, Size: gib / 2, Task: fixtureTask})
-		s.setTimeAgo(5 * time.Second)
-		s.reportReplica(cairn.Fault{Code: cairn.FaultDataLoss, Message: "700MiB are used"})
-		s.reportReplica(cairn.Fault{})
+		s.backdateCommands(5 * time.Second)
+		s.reportReplicaFault(cairn.Fault{Code: cairn.FaultDataLoss, Message: "700MiB are used"})
+		s.reportReplicaFault(cairn.Fault{})
 		return "share/backups"
 	},
 	"deleting": func(s *whyFixture) string {
-		s.reportReplica(cairn.Fault{})
+		s.reportReplicaFault(cairn.Fault{})
 		s.mustApply(&fsm.DeleteShare{ID: fixtureShare})
 		return "share/backups"
 	},
@@ -328,7 +329,7 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 	},
 	"node up": func(s *whyFixture) string { return "node/n1" },
 	"node down": func(s *whyFixture) string {
-		s.setTimeAgo(2 * time.Minute)
+		s.backdateCommands(2 * time.Minute)
 		s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeDown})
 		return "node/n1"
 	},
@@ -364,12 +365,12 @@ func TestWhyExplainsEachScenario(t *testing.T) {
 		s := newWhyFixture(t)
 		resource := scenario(s)
 		v, admin := s.machine.View(), &caller{user: &cairn.User{Name: "admin", Role: cairn.UserAdmin}}
-		about, err := admin.findSubject(v, resource, "")
+		about, err := admin.findResource(v, resource, "")
 		if err != nil {
 			t.Fatal(err)
 		}
 		q := &explainer{view: v, now: s.now, raft: s.nodeByName("n1").Status(), actors: s.actors, sync: s.sync, failoverWait: s.failoverWait}
-		return formatExplanation(q.explain(about))
+		return formatExplanation(q.explainResource(about))
 	})
 	for name := range whyScenarios {
 		if !covered[name] {
@@ -386,8 +387,8 @@ func formatExplanation(response *pb.WhyResponse) string {
 	return out
 }
 
-// TestWhyQueriesHostingNode checks that the response of Why includes the actor status from the
-// replica's node.
+// TestWhyQueriesHostingNode checks that the response of the Why RPC includes the reconciliation
+// status from the replica's node.
 func TestWhyQueriesHostingNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
