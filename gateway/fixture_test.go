@@ -56,7 +56,7 @@ type testNode struct {
 	middleware func(w http.ResponseWriter, r *http.Request, files http.Handler)
 }
 
-// allowAllGuard is a guard that accepts every replica and epoch.
+// allowAllGuard is a stub of the lease check that lets every replica serve at every epoch.
 type allowAllGuard struct{}
 
 func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }

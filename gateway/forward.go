@@ -79,9 +79,11 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, p route) outco
 		Transport:      g.transport,
 		BufferPool:     &g.buffers,
 		FlushInterval:  10 * time.Millisecond, // Flush promptly, but send a small response in one write.
-		ModifyResponse: g.checkResponse,
+		ModifyResponse: g.detectNoEffectResponse,
 		ErrorHandler:   func(_ http.ResponseWriter, _ *http.Request, err error) { a.err = err },
-		ErrorLog:       log.New(io.Discard, "", 0), // The client notices a truncated response itself.
+		// Discard the proxy's log of interrupted responses, because the client notices the
+		// truncation itself.
+		ErrorLog: log.New(io.Discard, "", 0),
 	}
 	proxy.ServeHTTP(&deadlineWriter{w, http.NewResponseController(w), !r.ProtoAtLeast(1, 1)}, r.WithContext(ctx))
 	switch {
@@ -98,7 +100,8 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, p route) outco
 func (a *attempt) rewriteRequest(p *httputil.ProxyRequest) {
 	p.Out.URL.Scheme, p.Out.URL.Host = "https", string(a.to)
 	setClientHeaders(p.Out, p.In)
-	// With either header, http.Transport would treat the request as idempotent and retry it.
+	// Remove both idempotency headers, because they would make http.Transport retry the request on
+	// its own.
 	p.Out.Header.Del("Idempotency-Key")
 	p.Out.Header.Del("X-Idempotency-Key")
 	p.Out.Header.Del("Expect")
@@ -107,9 +110,9 @@ func (a *attempt) rewriteRequest(p *httputil.ProxyRequest) {
 	}
 }
 
-// checkResponse returns errUnchanged for a 503 response whose Config.Unchanged header says that the
-// request had no effect, and nil for any other response.
-func (g *Gateway) checkResponse(answer *http.Response) error {
+// detectNoEffectResponse returns errUnchanged for a 503 response whose Config.Unchanged header says
+// that the request had no effect, and nil for any other response.
+func (g *Gateway) detectNoEffectResponse(answer *http.Response) error {
 	if answer.StatusCode == http.StatusServiceUnavailable && answer.Header.Get(g.config.Unchanged) != "" {
 		return errUnchanged
 	}

@@ -34,7 +34,7 @@ import (
 )
 
 // DefaultWait is how long a request waits for an unavailable share. A failover with the default
-// lease takes a third of that.
+// lease takes about 5 seconds.
 const DefaultWait = 15 * time.Second
 
 // retryInterval is how often a waiting request is retried when the state has not changed.
@@ -54,8 +54,8 @@ type Config struct {
 	State State
 	// Local handles requests for the shares that this node exports.
 	Local http.Handler
-	// Unchanged names the header that Local, on any node, adds to a 503 response if the request had
-	// no effect.
+	// Unchanged is the name of the header with which a node's file server marks a 503 response to a
+	// request that had no effect.
 	Unchanged string
 	// Dial opens a mutually authenticated connection to the HTTP port of a node.
 	Dial func(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error)
@@ -137,7 +137,7 @@ func (g *Gateway) handleStateChange() {
 	}
 }
 
-func (g *Gateway) nextChange() <-chan struct{} {
+func (g *Gateway) nextStateChange() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.changed
@@ -150,7 +150,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	r = r.WithContext(r.Context())
 	r.Body = sent
 	g.dispatchRequest(w, r)
-	sent.drain(http.NewResponseController(w))
+	sent.discardRemainingBody(http.NewResponseController(w))
 }
 
 func (g *Gateway) dispatchRequest(w http.ResponseWriter, r *http.Request) {
@@ -169,30 +169,32 @@ func (g *Gateway) routeWithRetries(w http.ResponseWriter, r *http.Request) {
 	deadline := time.Now().Add(g.config.Wait)
 	original, waited := r.Body, false
 	for {
-		changed := g.nextChange() // Subscribe before the lookup, so that no change is missed.
+		changed := g.nextStateChange() // Subscribe before the lookup, so that no change is missed.
 		p := g.findRoute(r.URL.Path)
 		body := newAttemptBody(original, http.NewResponseController(w))
 		r.Body = body
 		end := outcomeUnchanged
 		switch {
 		case p.node == nil:
-			g.config.Local.ServeHTTP(w, r) // The local exporter writes the most precise error.
+			// No node serves the path. Let the local file server respond, because it gives the most
+			// precise error.
+			g.config.Local.ServeHTTP(w, r)
 			return
 		case p.node.ID == g.config.Self:
 			end = g.serveLocally(w, r)
 		case p.isExported:
 			end = g.forward(w, r, p)
 		}
-		untouched := body.detach()
+		untouched := body.rejectFurtherReads()
 		switch {
 		case end == outcomeResponded:
 			return
-		case end == outcomeUnknown && !(untouched && needsBody(r)):
+		case end == outcomeUnknown && !(untouched && needsBodyToTakeEffect(r)):
 			g.writeUnknownOutcome(w, p)
 			return
 		}
 		left := time.Until(deadline)
-		if !untouched || p.cannotFailOver() || left <= 0 || !waitForChange(r.Context(), changed, min(left, retryInterval)) {
+		if !untouched || p.cannotFailOver() || left <= 0 || !waitForStateChange(r.Context(), changed, min(left, retryInterval)) {
 			g.writeUnavailable(w, p)
 			return
 		}
@@ -207,16 +209,19 @@ func (g *Gateway) routeWithRetries(w http.ResponseWriter, r *http.Request) {
 type outcome int
 
 const (
-	outcomeResponded outcome = iota // the client got a response, or part of one and a closed connection
+	outcomeResponded outcome = iota // the client received a response, possibly cut short by a closed connection
 	outcomeUnchanged                // the request certainly had no effect
 	outcomeUnknown                  // the request may have taken effect
 )
 
-// needsBody reports whether the request cannot take effect until its body has arrived.
-func needsBody(r *http.Request) bool { return r.Method == http.MethodPut && r.ContentLength != 0 }
+// needsBodyToTakeEffect reports whether the request cannot take effect until its body has arrived.
+func needsBodyToTakeEffect(r *http.Request) bool {
+	return r.Method == http.MethodPut && r.ContentLength != 0
+}
 
-// waitForChange waits until changed is closed or d has passed. It returns false if ctx has ended.
-func waitForChange(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
+// waitForStateChange waits until the channel is closed or d has passed. It returns false if ctx has
+// ended.
+func waitForStateChange(ctx context.Context, changed <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -227,7 +232,7 @@ func waitForChange(ctx context.Context, changed <-chan struct{}, d time.Duration
 	return ctx.Err() == nil
 }
 
-// serveLocally passes the request to this node's exporter.
+// serveLocally passes the request to this node's file server.
 func (g *Gateway) serveLocally(w http.ResponseWriter, r *http.Request) outcome {
 	filter := &unchangedFilter{ResponseWriter: w, unchanged: g.config.Unchanged, savedHeader: w.Header().Clone()}
 	g.config.Local.ServeHTTP(filter, r)
@@ -305,8 +310,8 @@ func hasWritableExport(r *cairn.Replica) bool {
 	return slices.ContainsFunc(r.Have.Locations, func(l cairn.ExportLocation) bool { return !l.ReadOnly })
 }
 
-// routeToSnapshot routes to the snapshot's instance on the active replica. A diverged snapshot has
-// only one instance, which may be on any replica.
+// routeToSnapshot routes to the snapshot's copy on the active replica. A snapshot of writes lost in
+// a failover has only one copy, which may be on any replica.
 func routeToSnapshot(v *fsm.View, id cairn.SnapshotID) route {
 	snapshot := v.Snapshot(id)
 	if snapshot == nil || snapshot.Status != cairn.StatusAvailable {

@@ -44,7 +44,7 @@ func TestEveryNodeServesEveryShare(t *testing.T) {
 // A body that has returned io.EOF must keep returning it after the response has started, when the
 // server fails further reads. http.Transport reads twice at the end, and drops the connection on an
 // error.
-func TestBodyEOFIsSticky(t *testing.T) {
+func TestRequestBodyKeepsReturningEOF(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		control := http.NewResponseController(w)
 		body := &upload{ReadCloser: r.Body}
@@ -67,7 +67,8 @@ func TestBodyEOFIsSticky(t *testing.T) {
 	response.Body.Close()
 }
 
-// The client must receive the rejection although most of the body is still unsent.
+// If the server rejects an upload midway, the client must receive the error response although most
+// of the body is still unsent.
 func TestRejectionMidUploadReachesClient(t *testing.T) {
 	r := newTestCluster(t, 0)
 	client := r.newClient("127.0.0.1")
@@ -120,7 +121,8 @@ func TestBodiesAreStreamed(t *testing.T) {
 	}()
 	_, err = io.WriteString(sender, "first")
 	r.must(err)
-	<-begun // The rest of the body is not sent yet.
+	// The handler must start reading before the rest of the body is sent.
+	<-begun
 	_, err = sender.Write(make([]byte, 1<<20))
 	r.must(err)
 	r.must(sender.Close())
@@ -202,8 +204,10 @@ func TestRequestsWaitForFailover(t *testing.T) {
 	client := r.newClient("127.0.0.1")
 	d := r.nodes["n3"]
 	r.expectReply("before", d.sendRequest(client, "PUT", "old", "1"), http.StatusCreated, "")
-	r.must(r.nodes["n1"].server.Close())       // n1 crashes, but is not marked down yet.
-	d.gateway.transport.CloseIdleConnections() // A request on a stale connection would have an unknown outcome.
+	r.must(r.nodes["n1"].server.Close()) // n1 crashes, but is not marked down yet.
+	// Close idle connections to n1, because a request sent on one would have an unknown outcome and
+	// not be retried.
+	d.gateway.transport.CloseIdleConnections()
 	replies := make(chan reply, 2)
 	go func() { replies <- d.sendRequest(client, "PUT", "new", "2") }()
 	go func() { replies <- d.sendRequest(client, "MKCOL", "dir", "") }()
@@ -217,7 +221,8 @@ func TestRequestsWaitForFailover(t *testing.T) {
 	r.expectReply("GET of the written file", r.nodes["n2"].sendRequest(client, "GET", "new", ""), http.StatusOK, "2")
 }
 
-// The wait must time out, and the response must give the reason.
+// A request for a share that stays unavailable must time out, and the response must give the
+// reason.
 func TestUnavailableShareTimesOutWithReason(t *testing.T) {
 	r := newTestCluster(t, 50*time.Millisecond)
 	client := r.newClient("127.0.0.1")
@@ -256,8 +261,8 @@ func TestLocalRequestWaitsForExport(t *testing.T) {
 // This test breaks the connection between the nodes in every phase of a request. The request may be
 // retried only if the first attempt cannot have had an effect.
 func TestRetriesOnlyRequestsWithoutEffect(t *testing.T) {
-	// Close the connection like a crashed process. The server would otherwise wait for the body
-	// first.
+	// hangUp closes the connection immediately, as a crashed process would. If the handler merely
+	// returned, net/http would first wait for the request body.
 	hangUp := func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err == nil {
@@ -342,7 +347,8 @@ func TestFailoverCancelsHungRequests(t *testing.T) {
 	r.nodes["n1"].setMiddleware(func(_ http.ResponseWriter, q *http.Request, _ http.Handler) {
 		stuck <- struct{}{}
 		<-q.Context().Done()
-		// Returning would send a 200, which can reach the gateway while it closes the connection.
+		// Abort instead of returning. Returning would send a 200, which could reach the gateway
+		// before it has closed the connection.
 		panic(http.ErrAbortHandler)
 	})
 	put, mkcol := make(chan reply, 1), make(chan reply, 1)

@@ -20,7 +20,8 @@ import (
 // Users browse it, and clients such as Windows query every parent folder before they open a share.
 const FilesPath = "/files/"
 
-// IsIndexPath reports whether path is a folder above the shares, which Index serves.
+// IsIndexPath reports whether path is a parent folder of shares, such as /files/PROJECT. Index
+// serves these folders.
 func IsIndexPath(path string) bool {
 	path = strings.TrimSuffix(path, "/")
 	return path == "" || path == "/shares" || path == "/files" || strings.HasPrefix(path, FilesPath) && strings.Count(path, "/") == 2
@@ -40,7 +41,8 @@ func ShareResolver(state Viewer) func(project, name string) cairn.ShareID {
 // Viewer reads the node's own copy of the state.
 type Viewer interface{ View() *fsm.View }
 
-// Index serves the folders above the shares. Each client sees the shares that it may read.
+// Index serves the parent folders of the shares, such as /files/PROJECT. Each client sees the
+// shares that it may read.
 type Index struct {
 	State Viewer
 	Home  string // redirect target for a browser that requests /
@@ -92,7 +94,7 @@ func (f Index) listReadableShares(r *http.Request) listing {
 	return seen
 }
 
-// RulesOf returns the access rules of a share, without those of its snapshots.
+// ShareAccessRules returns the access rules of a share, without those of its snapshots.
 func RulesOf(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
 	for rule := range view.RulesOf(share, "") {
 		rules = append(rules, *rule)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// stallTimeout aborts a transfer that makes no progress. The local exporter uses the same limit.
+// stallTimeout aborts a transfer that makes no progress. The local file server uses the same limit.
 const stallTimeout = 2 * time.Minute
 
 // lingerTimeout is how long a client may keep sending after the response. It matches nginx's
@@ -36,16 +36,17 @@ func (u *upload) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// drain discards the rest of the request body after the response. Closing a connection while data
-// arrives resets it, and the client would see a network error instead of the reason for the
-// rejection. A body that was never read is not drained, because the client received no "100
-// Continue".
-func (u *upload) drain(control *http.ResponseController) {
+// discardRemainingBody discards the rest of the request body after the response. Closing a
+// connection while data arrives resets it, and the client would see a network error instead of the
+// reason for the rejection. A body that was never read is not drained, because the client received
+// no "100 Continue".
+func (u *upload) discardRemainingBody(control *http.ResponseController) {
 	if !u.started.Load() || u.ended.Load() || control.Flush() != nil {
 		return
 	}
-	_ = control.SetReadDeadline(time.Now().Add(lingerTimeout)) // Best effort, as in attemptBody.Read.
-	_, _ = io.Copy(io.Discard, u)                              // The response is already sent, so errors do not matter.
+	// Ignore the error, because not every ResponseWriter supports deadlines.
+	_ = control.SetReadDeadline(time.Now().Add(lingerTimeout))
+	_, _ = io.Copy(io.Discard, u) // The response is already sent, so errors do not matter.
 	_ = control.SetReadDeadline(time.Time{})
 }
 
@@ -77,10 +78,13 @@ func (b *attemptBody) Read(p []byte) (int, error) {
 	}
 	b.touched = true
 	b.mu.Unlock()
-	_ = b.control.SetReadDeadline(time.Now().Add(stallTimeout)) // Best effort: not every writer has deadlines.
+	// Ignore the error, because not every ResponseWriter supports deadlines.
+	_ = b.control.SetReadDeadline(time.Now().Add(stallTimeout))
 	n, err := b.inner.Read(p)
 	if err != nil {
-		_ = b.control.SetReadDeadline(time.Time{}) // After the body, the server reads to detect a disconnect.
+		// Clear the deadline at the end of the body, because net/http keeps reading the connection
+		// to detect a disconnect.
+		_ = b.control.SetReadDeadline(time.Time{})
 	}
 	return n, err
 }
@@ -88,8 +92,8 @@ func (b *attemptBody) Read(p []byte) (int, error) {
 // Close does nothing. The server closes the client's body at the end of the request.
 func (b *attemptBody) Close() error { return nil }
 
-// detach rejects all further reads, and reports whether the body is still unread.
-func (b *attemptBody) detach() (untouched bool) {
+// rejectFurtherReads rejects all further reads, and reports whether the body is still unread.
+func (b *attemptBody) rejectFurtherReads() (untouched bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.detached = true
@@ -111,15 +115,16 @@ func (p *deadlineWriter) WriteHeader(status int) {
 }
 
 func (p *deadlineWriter) Write(data []byte) (int, error) {
-	_ = p.control.SetWriteDeadline(time.Now().Add(stallTimeout)) // Best effort, as in attemptBody.Read.
+	// Ignore the error, because not every ResponseWriter supports deadlines.
+	_ = p.control.SetWriteDeadline(time.Now().Add(stallTimeout))
 	return p.ResponseWriter.Write(data)
 }
 
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (p *deadlineWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
-// unchangedFilter suppresses a 503 response of the local exporter that reports the request had no
-// effect, so that the gateway can retry the request.
+// unchangedFilter suppresses the local file server's 503 response if it says that the request had
+// no effect. The gateway can then retry the request.
 type unchangedFilter struct {
 	http.ResponseWriter
 	unchanged   string
