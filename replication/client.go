@@ -82,10 +82,12 @@ func (c *Client) SyncStates(ctx context.Context, node cairn.NodeID, standbys []c
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.stall)
 	defer cancel()
-	sentAt := time.Now() // Reported ages are subtracted from this time, so they are never underestimated.
+	// The node reports ages instead of timestamps. Subtract them from the send time, so that a
+	// standby's lag is never underestimated.
+	sentAt := time.Now()
 	response, err := peerv1.NewReplicationServiceClient(conn).GetSyncStates(ctx, &peerv1.GetSyncStatesRequest{Standbys: idsToStrings(standbys)})
 	if err != nil {
-		return nil, fmt.Errorf("node %s: %w", node, callError(ctx, err))
+		return nil, fmt.Errorf("node %s: %w", node, convertRPCError(ctx, err))
 	}
 	var states []replica.SyncState
 	for _, state := range response.GetStates() {
@@ -94,10 +96,10 @@ func (c *Client) SyncStates(ctx context.Context, node cairn.NodeID, standbys []c
 	return states, nil
 }
 
-// callError converts the error of a gRPC call. It returns the context's cause if ctx has ended. A
-// cancellation by the remote side becomes cairn.ErrUnavailable, so that it is not mistaken for a
-// local one.
-func callError(ctx context.Context, err error) error {
+// convertRPCError converts the error of a gRPC call. It returns the context's cause if ctx has
+// ended. A cancellation by the remote side becomes cairn.ErrUnavailable, so that it is not mistaken
+// for a local one.
+func convertRPCError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

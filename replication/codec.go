@@ -25,12 +25,12 @@ type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
 
-// chunk is sent instead of a PullResponse that contains a chunk. Sending it passes ownership of the
-// buffer to gRPC.
+// chunk is snapshot data that the codec encodes as a PullResponse without copying it. Sending it
+// passes ownership of the buffer to gRPC.
 type chunk struct{ mem.Buffer }
 
-// streamMessage is received instead of a PullResponse. It holds either a decoded message or chunk
-// data.
+// streamMessage is the zero-copy target into which the codec decodes a PullResponse. It holds
+// either a decoded message or chunk data.
 type streamMessage struct {
 	message *peerv1.PullResponse // nil if the message is a chunk
 	chunk   *mem.Reader          // chunk data; its buffers are recycled as they are read
@@ -64,7 +64,8 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if err := c.CodecV2.Unmarshal(data, p.message); err != nil {
 		return err
 	}
-	if in, ok := p.message.GetPart().(*peerv1.PullResponse_Chunk); ok { // The message has a chunk and unknown fields.
+	// A chunk takes this slow path only if its message also has unknown fields.
+	if in, ok := p.message.GetPart().(*peerv1.PullResponse_Chunk); ok {
 		p.message, p.chunk = nil, newBytesReader(in.Chunk)
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 
 // Data must arrive unchanged, and compressible data must use fewer bytes on the wire if compression
 // is enabled.
-func TestCompression(t *testing.T) {
+func TestCompressionShrinksStreamAndPreservesData(t *testing.T) {
 	l := newTestCluster(t)
 	same := bytes.Repeat([]byte("what is written here is written often; "), 100_000)
 	for name, c := range map[string]struct {
@@ -114,7 +114,9 @@ func TestCorruptCompressedChunkIsRejected(t *testing.T) {
 func TestCompressedStreamMemoryIsBounded(t *testing.T) {
 	const limit, all = 64 << 20, 256 << 20
 	l := newTestCluster(t)
-	block := randomBytes(chunkBytes) // Chunks are compressed independently, so repeating it saves nothing.
+	// Repeating one random block gives incompressible data, because chunks are compressed
+	// independently.
+	block := randomBytes(chunkBytes)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	h := l.startServerOn(listener, "n1", newFuncSource(func(_ context.Context, w io.Writer) error {

@@ -10,7 +10,7 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Driller runs failover drills on this node's standbys.
+// Driller tests failovers on clones of this node's standbys.
 type Driller interface {
 	Drill(ctx context.Context, standby cairn.ReplicaID) (replica.Drill, error)
 }
@@ -44,7 +44,8 @@ func (s *Server) ReadContent(ctx context.Context, request *peerv1.ReadContentReq
 	return &peerv1.ReadContentResponse{Content: contentToPB(content)}, nil
 }
 
-// Drill runs a failover drill on one of a node's standbys. The context's deadline limits the drill.
+// Drill tests a failover on a clone of one of a node's standbys. The context's deadline limits the
+// test.
 func (c *Client) Drill(ctx context.Context, node cairn.NodeID, standby cairn.ReplicaID) (replica.Drill, error) {
 	conn, err := c.conn(ctx, node)
 	if err != nil {
@@ -52,7 +53,7 @@ func (c *Client) Drill(ctx context.Context, node cairn.NodeID, standby cairn.Rep
 	}
 	response, err := peerv1.NewReplicationServiceClient(conn).Drill(ctx, &peerv1.DrillRequest{Standby: string(standby)})
 	if err != nil {
-		return replica.Drill{}, callError(ctx, err)
+		return replica.Drill{}, convertRPCError(ctx, err)
 	}
 	return drillFromPB(standby, response), nil
 }
@@ -67,7 +68,7 @@ func (c *Client) Content(ctx context.Context, node cairn.NodeID, id cairn.Replic
 	request := &peerv1.ReadContentRequest{Replica: string(id), Snapshot: string(snap)}
 	response, err := peerv1.NewReplicationServiceClient(conn).ReadContent(ctx, request)
 	if err != nil {
-		return replica.Content{}, fmt.Errorf("node %s: %w", node, callError(ctx, err))
+		return replica.Content{}, fmt.Errorf("node %s: %w", node, convertRPCError(ctx, err))
 	}
 	return contentFromPB(response.GetContent()), nil
 }

@@ -17,7 +17,7 @@ func (f drillerFunc) Drill(ctx context.Context, id cairn.ReplicaID) (replica.Dri
 	return f(ctx, id)
 }
 
-// The results and errors of Drill and Content must arrive unchanged.
+// The results and errors of Client.Drill and Client.Content must arrive over gRPC unchanged.
 func TestDrillAndContentRoundTrip(t *testing.T) {
 	l := newTestCluster(t)
 	want := replica.Drill{

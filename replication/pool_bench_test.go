@@ -71,14 +71,14 @@ func (d *poolPair) benchmarkTransfer(b *testing.B, size int) {
 		})
 		own += cpuTime(b, unix.RUSAGE_SELF) - busy
 		tools += cpuTime(b, unix.RUSAGE_CHILDREN) - children
-		idle += measureDuration(b, func() error { return d.pollUnchanged(ctx) })
-		d.deleteReceived(b)
+		idle += measureDuration(b, func() error { return d.simulateNoChangePull(ctx) })
+		d.deleteReceivedReplica(b)
 		driven := measureDuration(b, func() error {
 			r, w := io.Pipe()
 			go func() { w.CloseWithError(send(ctx, w)) }()
 			return receive(r)
 		})
-		d.deleteReceived(b)
+		d.deleteReceivedReplica(b)
 		piped := measureDuration(b, func() error { return runCommand("sh", "-c", d.pipe(snap.Root)) })
 		must(b, runCommand("sh", "-c", d.cleanup(snap.Root)))
 		stream, pipe = stream+streamed, pipe+piped
@@ -98,8 +98,9 @@ func (d *poolPair) benchmarkTransfer(b *testing.B, size int) {
 	b.ReportMetric(idle.Seconds()*1000/float64(b.N), "idle-ms")
 }
 
-// pollUnchanged performs the driver calls that both nodes make for a pull that finds no changes.
-func (d *poolPair) pollUnchanged(ctx context.Context) error {
+// simulateNoChangePull performs the driver calls that both nodes make for a pull that finds no
+// changes.
+func (d *poolPair) simulateNoChangePull(ctx context.Context) error {
 	if _, err := d.from.Stat(ctx, "s1-n1"); err != nil {
 		return err
 	}
@@ -116,8 +117,8 @@ func (d *poolPair) pollUnchanged(ctx context.Context) error {
 	return err
 }
 
-// deleteReceived deletes the received snapshot and its replica.
-func (d *poolPair) deleteReceived(b *testing.B) {
+// deleteReceivedReplica deletes the received snapshot and its replica.
+func (d *poolPair) deleteReceivedReplica(b *testing.B) {
 	b.Helper()
 	must(b, d.to.DeleteSnapshot(b.Context(), "s1-n2", 1, "snap"))
 	must(b, d.to.Delete(b.Context(), "s1-n2", 1))

@@ -73,7 +73,7 @@ func TestEmptyOfferSkipsCallback(t *testing.T) {
 	}
 }
 
-func TestPullAuthorization(t *testing.T) {
+func TestUnauthorizedOrStalePullIsRejected(t *testing.T) {
 	l := newTestCluster(t)
 	served := fakeSource{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 		t.Error("the source was called for an unauthorized pull")
@@ -204,7 +204,7 @@ func TestReceiverExitCancelsSender(t *testing.T) {
 
 // The goroutine that feeds a driver's receive command may still be in Read when the command exits.
 // That Read must end with the call, and must not change whether the stream counts as complete.
-func TestReadInProgressWhenCallbackReturns(t *testing.T) {
+func TestPendingReadEndsWhenPullCallbackReturns(t *testing.T) {
 	l := newTestCluster(t)
 	data := randomBytes(1000)
 	for _, complete := range []bool{true, false} {
@@ -298,7 +298,7 @@ func TestServerCloseEndsStreams(t *testing.T) {
 	}
 }
 
-func TestSyncStates(t *testing.T) {
+func TestStandbyProgressRoundTrips(t *testing.T) {
 	l := newTestCluster(t)
 	long := replica.SyncState{Replica: "s1-n2", Newest: "d", AsOf: time.Now().Add(-time.Hour), Behind: 1, Received: 2, Total: 3, Error: "why"}
 	h := l.startServer("n2", fakeSource{states: func(ids []cairn.ReplicaID) []replica.SyncState {

@@ -16,8 +16,9 @@ type limiter struct {
 	next time.Time // time at which all reserved tokens have accrued
 }
 
-// burst is how much unused rate may accumulate during a pause. chunksPerSecond makes chunks smaller
-// at low rates, so that each stream shows progress even if many share the rate.
+// burst is the longest idle time for which the rate limiter accumulates credit. chunksPerSecond
+// makes chunks smaller at low rates, so that each stream shows progress even if many streams share
+// the limit.
 const (
 	burst           = 100 * time.Millisecond
 	chunksPerSecond = 8

@@ -41,7 +41,7 @@ type streamReader struct {
 	size   int64
 	err    error // why the stream ended; io.EOF if it is complete
 	zstd   bool  // the chunks are compressed
-	xxh64  bool  // sum is XXH64 instead of SHA-256
+	xxh64  bool  // whether the checksum is XXH64 instead of SHA-256
 	// compressed and plain hold the current chunk of a compressed stream, before and after
 	// decompression.
 	compressed, plain []byte
@@ -50,20 +50,20 @@ type streamReader struct {
 // errAbandoned ends a stream that the consumer has stopped reading.
 var errAbandoned = errors.New("stream: abandoned by the receiver")
 
-// readOffer starts the call and waits for the offer.
+// readOffer starts the Pull RPC and waits for the stream's header (the offer).
 func (in *streamReader) readOffer(call func() (receiver, error)) (replica.Offer, error) {
 	timer := in.startStallTimer()
 	defer timer.Stop()
 	stream, err := call()
 	if err != nil {
-		return replica.Offer{}, callError(in.ctx, err)
+		return replica.Offer{}, convertRPCError(in.ctx, err)
 	}
 	in.stream, in.unread = stream, new(mem.Reader)
 	var first streamMessage
 	err = stream.RecvMsg(&first)
 	switch offer := first.message.GetOffer(); {
 	case err != nil && err != io.EOF:
-		return replica.Offer{}, callError(in.ctx, err)
+		return replica.Offer{}, convertRPCError(in.ctx, err)
 	case offer == nil:
 		return replica.Offer{}, corruptStreamError("begins without an offer")
 	case offer.GetZstd() && in.decompressor == nil:
@@ -77,8 +77,9 @@ func (in *streamReader) readOffer(call func() (receiver, error)) (replica.Offer,
 	}
 }
 
-// deliverToConsumer passes the stream to consume, and combines the results of both. It succeeds
-// only if consume read nothing or the entire verified stream.
+// deliverToConsumer passes the stream to the consume callback, and combines the callback's error
+// with the stream's. It succeeds only if the callback read nothing, or read the entire stream and
+// the checksum matched.
 func (in *streamReader) deliverToConsumer(offer replica.Offer, consume func(replica.Offer, io.Reader) error) error {
 	err := consume(offer, in)
 	if err != nil {
@@ -87,7 +88,8 @@ func (in *streamReader) deliverToConsumer(offer replica.Offer, consume func(repl
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if err == nil && in.err == nil && in.size > 0 && in.unread.Remaining() == 0 {
-		in.receiveNextChunk() // consume may have stopped exactly at the end, so read the trailer.
+		// The consumer may have read all data without reaching io.EOF, so receive the trailer now.
+		in.receiveNextChunk()
 	}
 	streamErr := in.err
 	if streamErr == io.EOF || errors.Is(streamErr, errAbandoned) {
@@ -213,7 +215,7 @@ func (in *streamReader) startStallTimer() *time.Timer {
 // interruptedError returns the error for a stream that the sender, the network or this node
 // interrupted.
 func (in *streamReader) interruptedError(err error) error {
-	err = callError(in.ctx, err)
+	err = convertRPCError(in.ctx, err)
 	if in.ctx.Err() != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ type sender interface {
 // the handler must stay free to end the call when the receiver stalls.
 type streamWriter struct {
 	ctx        context.Context
-	offer      *peerv1.PullResponse // nil once the offer has been sent
+	offer      *peerv1.PullResponse // stream header; nil once it has been sent
 	messages   chan any
 	done       chan struct{} // closed when sendLoop has returned
 	rate       *limiter
@@ -43,7 +43,7 @@ type streamWriter struct {
 
 	chunk   *[]byte // buffer being filled; nil if no data is buffered
 	flushed time.Time
-	xxh64   bool // sum is XXH64 instead of SHA-256
+	xxh64   bool // whether the checksum is XXH64 instead of SHA-256
 	sum     hash.Hash
 	size    int64
 }
@@ -110,8 +110,8 @@ func (o *streamWriter) flush() error {
 	return o.enqueue(chunk{out})
 }
 
-// finish sends the trailer, and waits until gRPC has accepted all messages.
-func (o *streamWriter) finish() error {
+// sendTrailerAndWait sends the trailer, and waits until gRPC has accepted all messages.
+func (o *streamWriter) sendTrailerAndWait() error {
 	if err := o.flush(); err != nil {
 		return err
 	}
@@ -129,7 +129,8 @@ func (o *streamWriter) finish() error {
 	})
 }
 
-// enqueue passes a message to sendLoop, preceded by the offer if that is still unsent.
+// enqueue passes a message to sendLoop. It first passes the stream's header (the offer), if that is
+// still unsent.
 func (o *streamWriter) enqueue(message any) error {
 	if offer := o.offer; offer != nil {
 		o.offer = nil

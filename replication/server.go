@@ -118,7 +118,8 @@ func (s *Server) Pull(request *peerv1.PullRequest, stream grpc.ServerStreamingSe
 	defer cancel(nil)
 	err := s.servePull(ctx, cancel, request, stream)
 	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx) // Report why the call was cancelled, because that caused the source's error.
+		// The send failed because the call was cancelled, so report the cause of the cancellation.
+		err = context.Cause(ctx)
 	}
 	return errs.ToStatus(err)
 }
@@ -138,7 +139,8 @@ func (s *Server) servePull(ctx context.Context, cancel context.CancelCauseFunc, 
 		return fmt.Errorf("share %s: offer of snapshot %q does not fit its stream", request.Share, offer.Snapshot)
 	}
 	message, compressor, xxh64 := offerToPB(offer), s.compressor, requestPB.GetXxh64()
-	if !requestPB.GetZstd() { // Older nodes cannot decompress.
+	// Do not compress for older nodes, which cannot decompress.
+	if !requestPB.GetZstd() {
 		compressor = nil
 	}
 	message.GetOffer().Zstd, message.GetOffer().Xxh64 = compressor != nil, xxh64
@@ -154,7 +156,7 @@ func (s *Server) servePull(ctx context.Context, cancel context.CancelCauseFunc, 
 		return fmt.Errorf("snapshot %s: %w", offer.Snapshot, err)
 	}
 	// failpoint: sent
-	return out.finish()
+	return out.sendTrailerAndWait()
 }
 
 // authorizePull checks a pull request against the state. Only the node that hosts a standby may

@@ -52,7 +52,7 @@ func (l *testCluster) startWatcher(self cairn.NodeID, hosts map[cairn.NodeID]*te
 	return woken
 }
 
-func TestHintsWakeStandbys(t *testing.T) {
+func TestNewSnapshotHintsWakeStandbys(t *testing.T) {
 	l := newTestCluster(t)
 	first, third := l.startServer("n1", fakeSource{}), l.startServer("n3", fakeSource{})
 	woken := l.startWatcher("n2", map[cairn.NodeID]*testServer{"n1": first, "n3": third})
@@ -89,7 +89,8 @@ func TestWatchResumesAfterRestart(t *testing.T) {
 	receiveOrFail(t, "a standby is woken", woken)
 	receiveOrFail(t, "the other is woken", woken)
 	first.Close()
-	first.grpc.GracefulStop() // Without Close, this would wait for the watch.
+	// GracefulStop would block on the open Watch stream if the server had not been closed first.
+	first.grpc.GracefulStop()
 	listener, err := net.Listen("tcp", first.address)
 	must(t, err)
 	again := l.startServerOn(listener, "n1", fakeSource{}, ServerConfig{})

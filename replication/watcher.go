@@ -82,8 +82,8 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// affectsReplicas reports whether changes may include a replica row. A share's active replica
-// cannot change otherwise.
+// affectsReplicas reports whether the state changes may touch the replica table. Every change of a
+// share's active replica does.
 func affectsReplicas(changes []fsm.Change) bool {
 	for _, change := range changes {
 		if change.Table == fsm.TableReplicas {
