@@ -44,7 +44,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func newDocsBackup(day int) Backup {
+func newTestBackupMetadata(day int) Backup {
 	return Backup{At: noonOnDay(day), Planned: day == 22, Of: cairn.Share{
 		ID: "s-1", Name: "docs", Project: "team-a", Format: cairn.FormatFiles, Protocol: cairn.ProtocolNFS, Type: "gold", Size: 1 << 30,
 	}}
@@ -85,12 +85,13 @@ func TestFileBackupAndRestore(t *testing.T) {
 	must(t, os.Chmod(first, 0o775|os.ModeSetgid))
 	must(t, os.Chtimes(first, noonOnDay(1), noonOnDay(1)))
 	monday := fingerprintTree(t, first)
-	one, err := r.SaveFiles(ctx, newDocsBackup(21), first)
+	one, err := r.SaveFiles(ctx, newTestBackupMetadata(21), first)
 	must(t, err)
-	must(t, os.Rename(first, later)) // Each snapshot is mounted at a different path.
+	// Rename the directory, because real snapshots are each mounted at a different path.
+	must(t, os.Rename(first, later))
 	must(t, os.WriteFile(filepath.Join(later, "plain"), []byte("changed"), 0o600))
 	tuesday := fingerprintTree(t, later)
-	two, err := r.SaveFiles(ctx, newDocsBackup(22), later)
+	two, err := r.SaveFiles(ctx, newTestBackupMetadata(22), later)
 	must(t, err)
 	if one.Stored < 4<<20 || two.Stored > 1<<20 || two.Bytes != one.Bytes+int64(len("changed")-len("seed")) {
 		t.Errorf("stored %d of %d bytes, then %d of %d", one.Stored, one.Bytes, two.Stored, two.Bytes)
@@ -139,7 +140,7 @@ func allocatedBytes(t *testing.T, file string) int64 {
 func TestEmptyShareBackupAndRestore(t *testing.T) {
 	r, from, to := newRepository(t), t.TempDir(), t.TempDir()
 	must(t, os.Chmod(from, 0o777|os.ModeSticky))
-	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), from)
+	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), from)
 	must(t, err)
 	must(t, r.RestoreFiles(t.Context(), b.ID, to))
 	entries, err := os.ReadDir(to)
@@ -196,7 +197,7 @@ func TestUnreadableFileAbortsBackup(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(bin, "restic"), []byte(weak), 0o700))
 		t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	}
-	_, err = r.SaveFiles(t.Context(), newDocsBackup(21), dir)
+	_, err = r.SaveFiles(t.Context(), newTestBackupMetadata(21), dir)
 	if !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), "closed") || strings.Contains(err.Error(), "\n") {
 		t.Errorf("with a file that cannot be read: %v", err)
 	}
@@ -242,7 +243,7 @@ func TestConfigurationErrorsAreActionable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := *whole
 			c.misconfigure(t, &r)
-			_, err := r.SaveFiles(t.Context(), newDocsBackup(21), t.TempDir())
+			_, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), t.TempDir())
 			if !errors.Is(err, c.is) || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "hunter2") || strings.Contains(err.Error(), "\n") {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
@@ -254,7 +255,7 @@ func TestConfigurationErrorsAreActionable(t *testing.T) {
 // was killed.
 func TestDeleteFailsWhileBackupRuns(t *testing.T) {
 	r := newRepository(t)
-	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), t.TempDir())
+	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), t.TempDir())
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	reader, writer := io.Pipe()

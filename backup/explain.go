@@ -54,7 +54,7 @@ func (r *Repository) explainError(err error) error {
 	}
 	summary := errorSummary(exit.Stderr)
 	switch {
-	case code == exitMissing && r.hasKeys():
+	case code == exitMissing && r.hasLocalKeyFiles():
 		return fmt.Errorf("repository %s: %s on node %s has keys but no file config; restore that file from a copy, and do not run restic init there: %w",
 			r.Name, r.Location, r.Node, cairn.ErrPrecondition)
 	case code == exitMissing:
@@ -72,9 +72,9 @@ func (r *Repository) explainError(err error) error {
 	return fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
 }
 
-// hasKeys reports whether the location is a local directory that still has a repository's key
-// files.
-func (r *Repository) hasKeys() bool {
+// hasLocalKeyFiles reports whether the location is a local directory that still has a repository's
+// key files.
+func (r *Repository) hasLocalKeyFiles() bool {
 	if !filepath.IsAbs(r.Location) {
 		return false
 	}
@@ -125,8 +125,8 @@ func errorSummary(stderr []byte) string {
 		text := strings.TrimSpace(string(line))
 		var message struct {
 			Kind    string `json:"message_type"`
-			Message string `json:"message"` // set in exit_error messages
-			Item    string `json:"item"`    // set in error messages
+			Message string `json:"message"` // set if Kind is "exit_error"
+			Item    string `json:"item"`    // set if Kind is "error"
 			Error   struct {
 				Message string `json:"message"`
 			} `json:"error"`

@@ -36,7 +36,7 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backu
 	case empty:
 		return r.runBackup(ctx, b, resticCmd{args: []string{"--stdin", "--stdin-filename", placeholderFile}, stdin: strings.NewReader("\n")})
 	}
-	if err := r.scanTree(ctx, &b, dir); err != nil {
+	if err := r.recordSpaceAndSymlinks(ctx, &b, dir); err != nil {
 		return Backup{}, err
 	}
 	// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot is

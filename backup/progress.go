@@ -9,7 +9,7 @@ import (
 // progress reports how many bytes a run of restic has processed. A nil progress reports nothing.
 type progress struct {
 	report func(done, total int64)
-	total  int64 // total bytes if restic cannot determine them, else 0
+	total  int64 // total bytes to process; set only if restic cannot determine the total itself
 }
 
 // quietFlag returns the flag that enables restic's status lines if p is not nil. It overrides an
@@ -22,7 +22,7 @@ func (p *progress) setTotal(total int64) {
 	}
 }
 
-func (p *progress) reportDone(done int64) {
+func (p *progress) reportBytesDone(done int64) {
 	if p != nil {
 		p.report(done, p.total)
 	}

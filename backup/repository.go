@@ -53,7 +53,7 @@ type Backup struct {
 	// It is 0 for volumes, and for backups that lack the "space" tag.
 	Space        int64
 	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
-	links        string // encoded non-UTF-8 link targets of a file share; see encodeLinks
+	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
 }
 
 // cleanupTimeout limits the removal of an incomplete backup.
@@ -72,8 +72,8 @@ func (r *Repository) List(ctx context.Context) ([]Backup, error) {
 	return all, err
 }
 
-// ListChecked is like List, but also returns a warning if some backups cannot be read. That is not
-// an error, because one damaged backup must not block the restore of the others.
+// ListWithWarnings is like List, but also returns a warning if some backups cannot be read. That is
+// not an error, because one damaged backup must not block the restore of the others.
 func (r *Repository) ListChecked(ctx context.Context) (all []Backup, warnings []string, err error) {
 	return r.listByTag(ctx, ownerTag)
 }
@@ -113,10 +113,10 @@ func (r *Repository) findBackup(ctx context.Context, id string) (Backup, error) 
 	if err != nil {
 		return Backup{}, err
 	}
-	return r.selectBackup(all, warnings, id)
+	return r.findBackupInList(all, warnings, id)
 }
 
-func (r *Repository) selectBackup(all []Backup, warnings []string, id string) (Backup, error) {
+func (r *Repository) findBackupInList(all []Backup, warnings []string, id string) (Backup, error) {
 	switch i := slices.IndexFunc(all, func(b Backup) bool { return b.ID == id }); {
 	case i >= 0:
 		return all[i], nil
@@ -132,8 +132,9 @@ func (r *Repository) Delete(ctx context.Context, ids ...string) error {
 	if err != nil {
 		return err
 	}
-	for _, id := range ids { // Restic would silently ignore unknown IDs.
-		if _, err := r.selectBackup(all, warnings, id); err != nil {
+	// Check that each backup exists, because restic would silently ignore unknown IDs.
+	for _, id := range ids {
+		if _, err := r.findBackupInList(all, warnings, id); err != nil {
 			return err
 		}
 	}
@@ -149,7 +150,9 @@ func (r *Repository) forgetAndPrune(ctx context.Context, ids ...string) error {
 	}
 	var stderr bytes.Buffer
 	_, err := r.runRestic(ctx, resticCmd{args: append([]string{"forget"}, ids...), stderr: &stderr})
-	if err != nil && !errors.Is(err, cairn.ErrCorrupt) { // Restic 0.19 reuses the exit code of an incomplete backup.
+	// Continue after ErrCorrupt: restic 0.19 reports a failed removal with the exit code of an
+	// incomplete backup. The listing below detects that failure.
+	if err != nil && !errors.Is(err, cairn.ErrCorrupt) {
 		return err
 	}
 	left, err := r.List(ctx)

@@ -47,7 +47,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	}
 	// 64 KiB is the kernel's limit for an extended attribute.
 	fix := &fileFixer{mapACL: mapACL, buffer: make([]byte, 64<<10)}
-	if fix.targets, err = decodeLinks(b.links); err != nil {
+	if fix.targets, err = decodeSymlinkTargets(b.links); err != nil {
 		return nil, fmt.Errorf("backup %s: tag links: %w: %w", id, err, cairn.ErrCorrupt)
 	}
 	found, err := r.resticVersion(ctx)
@@ -111,7 +111,7 @@ type fileFixer struct {
 
 func (p *fileFixer) fixRestoredEntry(n *tree.Node) (err error) {
 	switch {
-	case isLink(n):
+	case isSymlink(n):
 		err = p.restoreLinkTarget(n)
 	case p.mapACL != nil:
 		err = p.rewriteACL(n)
@@ -140,7 +140,9 @@ func (p *fileFixer) restoreLinkTarget(n *tree.Node) error {
 		return err
 	}
 	mode := parent.Mode & 0o7777
-	if err := unix.Fchmod(fd, mode|0o200); err != nil { // A server that is not root needs write permission.
+	// Make the parent directory writable, because a server that is not root could not replace the
+	// link otherwise.
+	if err := unix.Fchmod(fd, mode|0o200); err != nil {
 		return err
 	}
 	if err := unix.Unlinkat(fd, n.Name, 0); err != nil {
@@ -153,7 +155,8 @@ func (p *fileFixer) restoreLinkTarget(n *tree.Node) error {
 }
 
 func (p *fileFixer) rewriteACL(n *tree.Node) error {
-	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name) // This path stays short at any directory depth.
+	// Go through the directory's descriptor, so that the path stays short at any depth.
+	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name)
 	size, err := unix.Lgetxattr(path, aclAttribute, p.buffer)
 	switch {
 	case errors.Is(err, unix.ENODATA), errors.Is(err, unix.ENOTSUP):

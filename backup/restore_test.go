@@ -35,7 +35,7 @@ func TestNonUTF8LinkTargetsAreRestored(t *testing.T) {
 		must(t, os.Symlink(target, filepath.Join(from, name)))
 	}
 	must(t, os.Chtimes(filepath.Join(from, "d\xe9"), noonOnDay(1), noonOnDay(1)))
-	b, err := r.SaveFiles(ctx, newDocsBackup(21), from)
+	b, err := r.SaveFiles(ctx, newTestBackupMetadata(21), from)
 	must(t, err)
 	if warnings, err := r.RestoreTree(ctx, b.ID, to, nil); err != nil || len(warnings) > 0 {
 		t.Fatalf("restore: %q, %v", warnings, err)
@@ -67,7 +67,7 @@ func TestTooManyNonUTF8LinkTargets(t *testing.T) {
 		}
 		must(t, os.Symlink(target, filepath.Join(dir, fmt.Sprint(i))))
 	}
-	_, err := r.SaveFiles(t.Context(), newDocsBackup(21), dir)
+	_, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), dir)
 	if resticPreservesLinkTargets(t, r) {
 		must(t, err)
 	} else if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "install restic 0.16") {
@@ -88,7 +88,7 @@ func TestRestoreSpaceEstimate(t *testing.T) {
 		want = 0
 	}
 	var b Backup
-	if err := r.scanTree(t.Context(), &b, dir); err != nil || b.Space>>20 != want {
+	if err := r.recordSpaceAndSymlinks(t.Context(), &b, dir); err != nil || b.Space>>20 != want {
 		t.Errorf("space %d, %v; want %d MiB", b.Space, err, want)
 	}
 }
@@ -103,7 +103,7 @@ func TestRestoreMapsACLs(t *testing.T) {
 			t.Skipf("needs root and extended attributes: %v", err)
 		}
 	}
-	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), from)
+	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), from)
 	must(t, err)
 	_, err = r.RestoreTree(t.Context(), b.ID, to, func(acl []byte, _ uint32) []byte { return bytes.ToUpper(acl) })
 	must(t, err)
@@ -142,7 +142,7 @@ func TestUnreadableConfigDoesNotSuggestInit(t *testing.T) {
 // usable.
 func TestDamagedBackupDoesNotBlockOthers(t *testing.T) {
 	r, ctx := newRepository(t), t.Context()
-	good, err := r.SaveFiles(ctx, newDocsBackup(21), t.TempDir())
+	good, err := r.SaveFiles(ctx, newTestBackupMetadata(21), t.TempDir())
 	must(t, err)
 	// The file name is the SHA-256 of the content, so restic does not retry the read. Decryption
 	// then fails.
@@ -171,7 +171,7 @@ func TestFailedListingIsAnError(t *testing.T) {
 // simulates both. The deletion must fail without pruning.
 func TestFailedForgetSkipsPrune(t *testing.T) {
 	r := newRepository(t)
-	b, err := r.SaveFiles(t.Context(), newDocsBackup(21), t.TempDir())
+	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), t.TempDir())
 	must(t, err)
 	program, err := tool.Find("restic")
 	must(t, err)

@@ -31,9 +31,9 @@ const (
 	tooManyLinks = "*"
 )
 
-// scanTree walks dir and records in b what a restore needs besides restic's data: the required
-// space and the non-UTF-8 link targets.
-func (r *Repository) scanTree(ctx context.Context, b *Backup, dir string) error {
+// recordSpaceAndSymlinks walks dir and records in b what a restore needs besides restic's data: the
+// required space and the non-UTF-8 symbolic link targets.
+func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir string) error {
 	const block = 4096
 	found, err := r.resticVersion(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (r *Repository) scanTree(ctx context.Context, b *Backup, dir string) error 
 			space /= max(1, int64(n.Stat.Nlink))
 		}
 		b.Space = min(b.Space+space+block/4, cairn.MaxSize)
-		if !isLink(n) || len(links) > maxLinks {
+		if !isSymlink(n) || len(links) > maxLinks {
 			return nil
 		}
 		target, err := tree.Readlink(n.Dir.FD(), n.Name)
@@ -66,7 +66,7 @@ func (r *Repository) scanTree(ctx context.Context, b *Backup, dir string) error 
 	case err != nil:
 		return r.unreadableFilesError(strings.ToValidUTF8(err.Error(), "?"))
 	}
-	if b.links, err = encodeLinks(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
+	if b.links, err = encodeSymlinkTargets(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
 		return err
 	}
 	first, _, _ := bytes.Cut(links, []byte{0})
@@ -88,11 +88,11 @@ func walkTree(ctx context.Context, dir string, visit tree.Each) error {
 	return tree.Walk(ctx, top, visit)
 }
 
-func isLink(n *tree.Node) bool { return n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK }
+func isSymlink(n *tree.Node) bool { return n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK }
 
-// encodeLinks returns the value of the "links" tag: gzip in base64, "" for no links, or
-// tooManyLinks.
-func encodeLinks(links []byte) (string, error) {
+// encodeSymlinkTargets encodes symbolic link targets for the backup's "links" tag, as gzip in
+// base64. It returns "" if there are none, and tooManyLinks if they exceed the size limits.
+func encodeSymlinkTargets(links []byte) (string, error) {
 	if len(links) == 0 {
 		return "", nil
 	}
@@ -108,8 +108,8 @@ func encodeLinks(links []byte) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(packed.Bytes()), nil
 }
 
-// decodeLinks returns the recorded link targets by path.
-func decodeLinks(tag string) (map[string]string, error) {
+// decodeSymlinkTargets returns the symbolic link targets in a backup's "links" tag, by path.
+func decodeSymlinkTargets(tag string) (map[string]string, error) {
 	if tag == "" || tag == tooManyLinks {
 		return nil, nil
 	}

@@ -24,9 +24,9 @@ type Cluster interface {
 	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
 }
 
-// Service gives the API and other nodes access to a Store. Its backups and restores run without a
-// task. They serve clients of earlier releases, and clusters in which some node does not support
-// backup tasks yet.
+// Service gives the API and other nodes access to a Store. Its backups and restores are not tracked
+// as cluster tasks. They serve clients of earlier releases, and clusters in which some node does
+// not support backup tasks yet.
 type Service struct {
 	peerv1.UnimplementedBackupServiceServer
 	Self         cairn.NodeID
@@ -65,7 +65,7 @@ func (s *Service) LoadShare(ctx context.Context, request *peerv1.LoadShareReques
 	return &peerv1.LoadShareResponse{Warnings: warnings}, errs.ToStatus(err)
 }
 
-// Save implements server.Backups.
+// Save backs up a share on the given node. It implements server.Backups.
 func (s *Service) Save(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository string) (*pb.Backup, error) {
 	if node != s.Self {
 		conn, err := s.Cluster.Conn(ctx, node)
@@ -86,13 +86,14 @@ func (s *Service) Save(ctx context.Context, node cairn.NodeID, share cairn.Share
 	return backupToPB(repository, b), nil
 }
 
-// Load implements server.Backups.
+// Load restores a backup into a share on the given node. It implements server.Backups.
 func (s *Service) Load(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) error {
 	_, err := s.LoadChecked(ctx, node, share, repository, backup)
 	return err
 }
 
-// LoadChecked implements server.BackupChecker.
+// LoadChecked restores a backup like Load, and also returns warnings. It implements
+// server.BackupChecker.
 func (s *Service) LoadChecked(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) ([]string, error) {
 	if node != s.Self {
 		conn, err := s.Cluster.Conn(ctx, node)
@@ -149,7 +150,8 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 	case errors.Is(err, cairn.ErrPrecondition):
 		return err
 	case errors.Is(err, cairn.ErrNotFound), local == nil:
-		// If the local node has this repository too, assume that the name is correct.
+		// The remote node has the repository, or it did not respond and the local node has a
+		// repository of that name.
 		return nil
 	default:
 		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",
@@ -163,7 +165,8 @@ func (s *Service) List(ctx context.Context, name string) ([]*pb.Backup, error) {
 	return list, err
 }
 
-// ListChecked implements server.BackupChecker.
+// ListChecked returns a repository's backups, and warnings about unreadable ones. It implements
+// server.BackupChecker.
 func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, []string, error) {
 	r, err := s.Store.openRepository(name, nil)
 	if err != nil {

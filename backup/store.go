@@ -16,10 +16,10 @@ import (
 
 // Replicas gives access to the active replicas of this node.
 type Replicas interface {
-	// ReadSnapshot calls read with a temporary snapshot.
+	// ReadSnapshot takes a temporary snapshot of the replica and passes it to the read callback.
 	ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error
-	// RestoreInto calls write with the replica's object, and cancels it before the object is
-	// deleted.
+	// RestoreInto calls the write callback with the replica's storage object. It cancels the
+	// callback's context before that object is deleted.
 	RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error
 }
 
@@ -107,7 +107,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	return warnings, err
 }
 
-// Made implements saver.Copier.
+// Made lists the share's scheduled backups. It implements saver.Copier.
 func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (made []saver.Backup, err error) {
 	r, err := s.openRepository(name, nil)
 	if err != nil {

@@ -103,6 +103,6 @@ func (h *sparseWriter) Write(data []byte) (written int, err error) {
 		}
 		h.offset, written, data = h.offset+int64(len(part)), written+len(part), data[len(part):]
 	}
-	h.progress.reportDone(h.offset)
+	h.progress.reportBytesDone(h.offset)
 	return written, nil
 }
