@@ -84,7 +84,7 @@ func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
 		writeError(w, httpStatusForError(err), err)
 		return
 	}
-	ctx, api := c.connect(r, s.Person)
+	ctx, api := c.apiConnForUser(r, s.Person)
 	ctx, cancel := context.WithTimeout(ctx, actionTimeout)
 	defer cancel()
 	result := responseType.New().Interface()

@@ -30,8 +30,8 @@ var files embed.FS
 // Path is the URL path under which a node serves the console.
 const Path = "/console/"
 
-// contentSecurityPolicy lets a page load only the files in web, and prevents any text from being
-// run as a script.
+// contentSecurityPolicy lets a page load only the console's own static files, and prevents any text
+// from being run as a script.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
@@ -53,8 +53,9 @@ type Config struct {
 	OnBehalf func(ctx context.Context, who Person, address string) context.Context
 	// Grants yields the user's roles in additional projects. It may be nil.
 	Grants func(user string) iter.Seq[*cairn.Grant]
-	// User looks up the person's user. It returns ErrUnauthenticated if the certificate is not a
-	// user's newest one, and ErrUnavailable if the node cannot tell yet.
+	// User returns the stored user for a name and certificate serial number. It returns
+	// ErrUnauthenticated if the certificate is not the user's newest one, and ErrUnavailable if the
+	// node cannot tell yet.
 	User func(Person) (*cairn.User, error)
 	// Certificate returns the owner of the request's client certificate, or false if the client
 	// presented no valid certificate.
@@ -94,7 +95,7 @@ func New(config Config) (*Console, error) {
 	mux.HandleFunc("GET "+Path+"session", c.handleGetSession)
 	mux.HandleFunc("POST "+Path+"session", c.handleLogin)
 	mux.HandleFunc("DELETE "+Path+"session", c.handleLogout)
-	mux.HandleFunc("GET "+Path+"live", c.handleLive)
+	mux.HandleFunc("GET "+Path+"live", c.handleLiveUpdates)
 	mux.HandleFunc("POST "+Path+"call", c.handleCall)
 	c.handler = http.NewCrossOriginProtection().Handler(mux)
 	return c, nil
@@ -108,7 +109,8 @@ func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header.Set("Referrer-Policy", "no-referrer")
 	header.Set("Cross-Origin-Opener-Policy", "same-origin")
 	header.Set("Cross-Origin-Resource-Policy", "same-origin")
-	header.Set("Cache-Control", "no-cache") // a node upgrade changes the files
+	// Make browsers revalidate, because a node upgrade changes the static files.
+	header.Set("Cache-Control", "no-cache")
 	c.handler.ServeHTTP(w, r)
 }
 
@@ -120,8 +122,8 @@ func (c *Console) Close() {
 	}
 }
 
-// connect returns the context and the connection for API calls made as the given person.
-func (c *Console) connect(r *http.Request, who Person) (context.Context, grpc.ClientConnInterface) {
+// apiConnForUser returns the context and the connection for API calls made as the given person.
+func (c *Console) apiConnForUser(r *http.Request, who Person) (context.Context, grpc.ClientConnInterface) {
 	if c.config.Connect == nil {
 		return c.config.OnBehalf(r.Context(), who, remoteHost(r)), c.config.API
 	}

@@ -32,8 +32,8 @@ const (
 	maxWatches = 16
 )
 
-// handleLive streams a page's initial data and later changes as server-sent events.
-func (c *Console) handleLive(w http.ResponseWriter, r *http.Request) {
+// handleLiveUpdates streams a page's initial data and later changes as server-sent events.
+func (c *Console) handleLiveUpdates(w http.ResponseWriter, r *http.Request) {
 	s, _, err := c.authenticate(w, r)
 	if errors.Is(err, cairn.ErrUnavailable) {
 		writeError(w, httpStatusForError(err), err)
@@ -51,12 +51,12 @@ func (c *Console) handleLive(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer release()
-	ctx, api := c.connect(r, s.Person)
+	ctx, api := c.apiConnForUser(r, s.Person)
 	ctx, cancel := context.WithDeadline(ctx, s.expiresAt())
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()
 	l := &stream{w: w, control: http.NewResponseController(w), api: api}
-	follow, err := l.open(ctx, r)
+	follow, err := l.subscribeToEvents(ctx, r)
 	if err != nil {
 		writeError(w, httpStatusForError(err), err)
 		return
@@ -66,7 +66,8 @@ func (c *Console) handleLive(w http.ResponseWriter, r *http.Request) {
 	// The browser reconnects automatically. Clear its last event ID so that it starts from scratch,
 	// because the events after that ID may have been evicted.
 	if l.writeAndFlush("retry: 1000\n\n") == nil && l.forwardUpdates(ctx, follow) != nil {
-		// If this write is lost, the browser first tries to resume from its last event.
+		// Ignore the error. If this write is lost, the browser merely tries to resume from its last
+		// event first.
 		_ = l.writeAndFlush("id:\n\n")
 	}
 }
@@ -83,8 +84,9 @@ type stream struct {
 	control *http.ResponseController
 }
 
-// open parses the page's watches and event filter, and subscribes to the API's event stream.
-func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_FollowEventsClient, error) {
+// subscribeToEvents parses the page's watches and event filter, and subscribes to the API's event
+// stream.
+func (l *stream) subscribeToEvents(ctx context.Context, r *http.Request) (pb.EventService_FollowEventsClient, error) {
 	query := r.URL.Query()
 	if len(query["watch"]) > maxWatches {
 		return nil, fmt.Errorf("page: watches %d calls, at most %d are allowed: %w", len(query["watch"]), maxWatches, cairn.ErrInvalid)
@@ -105,7 +107,7 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 	if last, err := strconv.ParseUint(r.Header.Get("Last-Event-ID"), 10, 64); err == nil {
 		l.seq.Store(last)
 	} else if resource == "" {
-		first, err := historyStart(ctx, client, project, history)
+		first, err := seqBeforeRecentEvents(ctx, client, project, history)
 		if err != nil {
 			return nil, err
 		}
@@ -114,9 +116,10 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 	return client.FollowEvents(ctx, &pb.FollowEventsRequest{After: l.seq.Load(), Project: project, Resource: resource})
 }
 
-// historyStart returns the sequence number after which the newest n events follow, where n is
-// history. It returns 0 if the cluster retains no more events than that.
-func historyStart(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
+// seqBeforeRecentEvents returns the sequence number from which to resume in order to receive the
+// most recent events. The history parameter is their number. It returns 0 if the cluster retains no
+// more events than that.
+func seqBeforeRecentEvents(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	request := &pb.ListEventsRequest{PageSize: 1, Project: project, Read: &pb.Read{Stale: true}}
@@ -126,7 +129,7 @@ func historyStart(ctx context.Context, client pb.EventServiceClient, project str
 	}
 	request.After = response.GetNewest() - history
 	if _, err := client.ListEvents(ctx, request); err != nil {
-		return 0, nil // the event has been evicted
+		return 0, nil // Older events have been discarded, so start at the oldest retained one.
 	}
 	return request.After, nil
 }
@@ -197,7 +200,7 @@ func (l *stream) refreshWatches(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, one := range l.watches {
 		group.Go(func() error {
-			return one.refresh(ctx, l.api, func(u update) error { return l.sendEvent("update", u) })
+			return one.pollAndSendChanges(ctx, l.api, func(u update) error { return l.sendEvent("update", u) })
 		})
 	}
 	return group.Wait()

@@ -34,7 +34,7 @@ type logins struct {
 	bySecret map[string]login
 }
 
-func (l *logins) add(who Person, now time.Time) (string, login, error) {
+func (l *logins) createLink(who Person, now time.Time) (string, login, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	userLinks := 0
@@ -56,9 +56,9 @@ func (l *logins) add(who Person, now time.Time) (string, login, error) {
 	return secret, one, nil
 }
 
-// consume invalidates a login link and returns its owner. It fails if the link is unknown or has
+// redeemLink invalidates a login link and returns its owner. It fails if the link is unknown or has
 // expired.
-func (l *logins) consume(secret string, now time.Time) (Person, error) {
+func (l *logins) redeemLink(secret string, now time.Time) (Person, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	one, ok := l.bySecret[secret]
@@ -71,7 +71,7 @@ func (l *logins) consume(secret string, now time.Time) (Person, error) {
 
 // CreateLogin returns a single-use link that logs the person in, and the link's expiry time.
 func (c *Console) CreateLogin(who Person) (url string, expiresAt time.Time, err error) {
-	secret, one, err := c.logins.add(who, time.Now())
+	secret, one, err := c.logins.createLink(who, time.Now())
 	if err != nil {
 		return "", time.Time{}, err
 	}
@@ -85,7 +85,7 @@ func (c *Console) redeemToken(ctx context.Context, token string) (Person, error)
 		return Person{}, fmt.Errorf("login: the link is incomplete; run: cairn user login: %w", cairn.ErrInvalid)
 	}
 	if node == string(c.config.Self) {
-		return c.logins.consume(secret, time.Now())
+		return c.logins.redeemLink(secret, time.Now())
 	}
 	return c.config.Redeem(ctx, cairn.NodeID(node), secret)
 }
@@ -98,6 +98,6 @@ type Logins struct {
 
 // RedeemLogin implements peerv1.ConsoleServiceServer.
 func (l *Logins) RedeemLogin(_ context.Context, request *peerv1.RedeemLoginRequest) (*peerv1.RedeemLoginResponse, error) {
-	who, err := l.Console.logins.consume(request.GetSecret(), time.Now())
+	who, err := l.Console.logins.redeemLink(request.GetSecret(), time.Now())
 	return &peerv1.RedeemLoginResponse{User: who.User, Serial: who.Serial}, err
 }

@@ -111,7 +111,7 @@ func (c *Console) authenticate(w http.ResponseWriter, r *http.Request) (session,
 func (c *Console) setSessionCookie(w http.ResponseWriter, s session) {
 	value, err := c.encodeSession(s)
 	if err != nil {
-		// This error would be a bug. The browser is then logged out.
+		// Signing fails only because of a bug. Without a new cookie, the browser is logged out.
 		c.config.Logger.Error("console: cannot sign the session cookie", "error", err)
 		return
 	}
@@ -171,7 +171,7 @@ func (c *Console) handleLogin(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusBadRequest, fmt.Errorf("login: %v: %w", err, cairn.ErrInvalid))
 		return
 	}
-	who, err := c.identifyPerson(r, request.Token)
+	who, err := c.identifyLoginUser(r, request.Token)
 	var user *cairn.User
 	if err == nil {
 		user, err = c.config.User(who)
@@ -179,7 +179,8 @@ func (c *Console) handleLogin(w http.ResponseWriter, r *http.Request) {
 	e := audit.Entry{User: who.User, Address: remoteHost(r), Via: cairn.ViaConsole, Call: "login", Outcome: audit.OK}
 	if err != nil {
 		if e.Outcome, e.Refused = "Unauthenticated", true; errors.Is(err, cairn.ErrUnavailable) {
-			e.Outcome, e.Refused = "Unavailable", false // the credentials were not rejected
+			// Do not audit this as a rejection, because the credentials could not be checked.
+			e.Outcome, e.Refused = "Unavailable", false
 		}
 		c.config.Audit(e)
 		writeError(w, httpStatusForError(err), err)
@@ -192,7 +193,7 @@ func (c *Console) handleLogin(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, http.StatusOK, c.describeSession(s, user))
 }
 
-func (c *Console) identifyPerson(r *http.Request, token string) (Person, error) {
+func (c *Console) identifyLoginUser(r *http.Request, token string) (Person, error) {
 	if token != "" {
 		return c.redeemToken(r.Context(), token)
 	}

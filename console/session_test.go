@@ -119,11 +119,11 @@ func TestLoginLinkIsSingleUseAndExpires(t *testing.T) {
 	if who, err := c.redeemToken(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("second redemption: %v, %v", who, err)
 	}
-	secret, _, err := c.logins.add(ann, time.Now().Add(-loginTTL))
+	secret, _, err := c.logins.createLink(ann, time.Now().Add(-loginTTL))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if who, err := c.logins.consume(secret, time.Now()); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if who, err := c.logins.redeemLink(secret, time.Now()); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("after a minute: %v, %v", who, err)
 	}
 }

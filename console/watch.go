@@ -58,9 +58,11 @@ type watch struct {
 	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
 	fields       []protoreflect.Name          // row fields that the page displays; empty means all
 
-	lastDigest uint64            // digest of the last update sent; a list uses it only for errors
+	// digest of the last update sent, to suppress duplicates; for lists, only error updates are
+	// compared
+	lastDigest uint64
 	sent       map[string]uint64 // digests of the rows sent, by row ID
-	isComplete bool              // whether the page was told that its list is complete
+	isComplete bool              // whether the browser was told that it has the complete list
 }
 
 // update describes the changes in a watch's response.
@@ -69,7 +71,7 @@ type update struct {
 	Answer json.RawMessage   `json:"answer,omitempty"`
 	Rows   []json.RawMessage `json:"rows,omitempty"`
 	Gone   []string          `json:"gone,omitempty"`  // IDs of removed rows
-	Whole  bool              `json:"whole,omitempty"` // the page's list is complete with this update
+	Whole  bool              `json:"whole,omitempty"` // this update completes the browser's copy of the list
 	More   bool              `json:"more,omitempty"`  // the list was truncated at maxRows
 	Stale  bool              `json:"stale,omitempty"` // the response is a stale read of this node's state
 	Error  *errorBody        `json:"error,omitempty"`
@@ -110,15 +112,15 @@ func lookupMessageTypes(method string) (input, output protoreflect.MessageType, 
 	return input, output, err
 }
 
-// refresh repeats the call and sends the changes. It returns an error if sending fails or the user
-// is no longer authenticated.
-func (w *watch) refresh(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
+// pollAndSendChanges repeats the call and sends the changes. It returns an error if sending fails
+// or the user is no longer authenticated.
+func (w *watch) pollAndSendChanges(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
 	if w.rows != nil {
 		return w.refreshList(ctx, api, send)
 	}
-	response, stale, err := w.invoke(ctx, api, w.request)
+	response, stale, err := w.callWithStaleFallback(ctx, api, w.request)
 	if err != nil {
-		return w.reportError(ctx, err, send)
+		return w.sendErrorToBrowser(ctx, err, send)
 	}
 	text, err := protojson.Marshal(response)
 	if err != nil {
@@ -141,9 +143,9 @@ func (w *watch) sendIfChanged(u update, send func(update) error) error {
 	return nil
 }
 
-// reportError sends the error of a failed call to the page, which keeps its current data. It
+// sendErrorToBrowser sends the error of a failed call to the page, which keeps its current data. It
 // returns the error instead if the context is done or the user is no longer authenticated.
-func (w *watch) reportError(ctx context.Context, err error, send func(update) error) error {
+func (w *watch) sendErrorToBrowser(ctx context.Context, err error, send func(update) error) error {
 	text := status.Convert(err)
 	if ctx.Err() != nil || text.Code() == codes.Unauthenticated {
 		return err
@@ -158,11 +160,11 @@ func (w *watch) refreshList(ctx context.Context, api grpc.ClientConnInterface, s
 	for {
 		u, next, err := w.fetchPage(ctx, api, request, seen)
 		if err != nil {
-			return w.reportError(ctx, err, send)
+			return w.sendErrorToBrowser(ctx, err, send)
 		}
 		if next == "" || len(seen) >= maxRows {
 			u.More = next != ""
-			return w.sendLastPage(u, seen, send)
+			return w.sendFinalListUpdate(u, seen, send)
 		}
 		if len(u.Rows) > 0 {
 			if err := send(u); err != nil {
@@ -175,7 +177,7 @@ func (w *watch) refreshList(ctx context.Context, api grpc.ClientConnInterface, s
 
 // fetchPage returns the changed rows of one page of the list, and the token of the next page.
 func (w *watch) fetchPage(ctx context.Context, api grpc.ClientConnInterface, request proto.Message, seen map[string]bool) (u update, next string, err error) {
-	response, stale, err := w.invoke(ctx, api, request)
+	response, stale, err := w.callWithStaleFallback(ctx, api, request)
 	if err != nil {
 		return u, "", err
 	}
@@ -190,9 +192,9 @@ func (w *watch) fetchPage(ctx context.Context, api grpc.ClientConnInterface, req
 	return u, message.Get(message.Descriptor().Fields().ByName("next_page_token")).String(), nil
 }
 
-// sendLastPage sends the last page with the IDs of removed rows, unless the page's list is already
-// up to date.
-func (w *watch) sendLastPage(u update, seen map[string]bool, send func(update) error) error {
+// sendFinalListUpdate sends the last batch of changed rows together with the IDs of removed rows,
+// unless the browser's list is already up to date.
+func (w *watch) sendFinalListUpdate(u update, seen map[string]bool, send func(update) error) error {
 	for id := range w.sent {
 		if !seen[id] {
 			u.Gone = append(u.Gone, id)
@@ -229,9 +231,9 @@ func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, 
 	return nil
 }
 
-// invoke makes the API call. If a consistent read is unavailable or times out, it retries as a
-// stale read of this node's state.
-func (w *watch) invoke(ctx context.Context, api grpc.ClientConnInterface, request proto.Message) (response proto.Message, stale bool, err error) {
+// callWithStaleFallback makes the API call. If a consistent read is unavailable or times out, it
+// retries as a stale read of this node's state.
+func (w *watch) callWithStaleFallback(ctx context.Context, api grpc.ClientConnInterface, request proto.Message) (response proto.Message, stale bool, err error) {
 	try := func(request proto.Message) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
