@@ -10,10 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// TestCommitBeyondTheRequest sends a request that ends at entry 3, and has commit index 4, to a
-// follower whose own entry 4 was never committed. Raft builds such a request when an entry commits
-// between its reads of the last index and of the commit index.
-func TestCommitBeyondTheRequest(t *testing.T) {
+// TestCommitIndexIsCappedAtRequestEnd sends a request that ends at entry 3, and has commit index 4,
+// to a follower whose own entry 4 was never committed. Raft builds such a request when an entry
+// commits between its reads of the last index and of the commit index.
+func TestCommitIndexIsCappedAtRequestEnd(t *testing.T) {
 	for name, test := range map[string]struct {
 		guarded bool
 		applied uint64

@@ -29,14 +29,16 @@ type Contiguous struct {
 // GetLog implements raft.LogStore.
 func (c *Contiguous) GetLog(index uint64, log *raft.Log) error {
 	err := c.LogStore.GetLog(index, log)
-	if err != raft.ErrLogNotFound { // Raft also compares this error by identity.
+	// Compare with != instead of errors.Is, because Raft does not unwrap this error.
+	if err != raft.ErrLogNotFound {
 		return err
 	}
 	first, failed := c.FirstIndex()
 	if failed != nil {
 		return fmt.Errorf("first index of the log: %w", failed)
 	}
-	// Exclude index 1: it needs no predecessor, so a leader would send the synthetic entry.
+	// Synthesize the entry at the snapshot's index, except at index 1. That entry needs no
+	// predecessor, so a leader would replicate the fake entry.
 	if newest := c.Snapshots.Newest(); index > 1 && index == newest.Index && index+1 == first {
 		*log, err = raft.Log{Index: newest.Index, Term: newest.Term, Type: raft.LogNoop}, nil
 	}

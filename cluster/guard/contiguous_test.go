@@ -11,10 +11,10 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// TestFollowerLogNotContiguousWithSnapshot checks that an unguarded follower whose log does not
+// TestFollowerCatchesUpDespiteLogGap checks that an unguarded follower whose log does not
 // continue from its snapshot rejects all entries and receives the snapshot forever. With the guard,
 // it catches up.
-func TestFollowerLogNotContiguousWithSnapshot(t *testing.T) {
+func TestFollowerCatchesUpDespiteLogGap(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		pair func(*pair)
@@ -104,7 +104,9 @@ func (p *pair) checkReplication() {
 		<-time.After(10 * time.Second)
 	} else {
 		for range 10 {
-			<-p.installs.Loops() // Each loop report represents three snapshot installs, and no virtual time passes.
+			// Wait for three more snapshot installs. Sleeping would not work, because the install
+			// loop lets no virtual time pass.
+			<-p.installs.Loops()
 		}
 	}
 	if followed := p.second.AppliedIndex() == p.first.AppliedIndex(); followed != p.guarded {

@@ -9,20 +9,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestFollowerWithAFullDisk keeps a follower's disk full until an unguarded leader has backed up,
-// one entry per attempt, to the start of its log. The leader then sends a snapshot older than the
-// follower's state, which the follower installs. With the guard, the follower keeps its state and
-// resumes from there.
-func TestFollowerWithAFullDisk(t *testing.T) {
+// TestFollowerKeepsStateWhileDiskIsFull keeps a follower's disk full until an unguarded leader has
+// backed up, one entry per attempt, to the start of its log. The leader then sends a snapshot older
+// than the follower's state, which the follower installs. With the guard, the follower keeps its
+// state and resumes from there.
+func TestFollowerKeepsStateWhileDiskIsFull(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
 	}{{"control: without the guard", false}, {"with the guard", true}} {
-		t.Run(test.name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runFollowerWithAFullDisk(t, test.guarded) }) })
+		t.Run(test.name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runFollowerFullDiskTest(t, test.guarded) }) })
 	}
 }
 
-func runFollowerWithAFullDisk(t *testing.T, guarded bool) {
+func runFollowerFullDiskTest(t *testing.T, guarded bool) {
 	first, second := newMember("n1"), newMember("n2")
 	connectMembers([]*member{first, second})
 	full := &fullDiskLog{InmemStore: second.disk.InmemStore}

@@ -79,9 +79,9 @@ func TestLeadershipProofIgnoresLateResponses(t *testing.T) {
 			}
 		}
 		term := old.CurrentTerm()
-		release := old.wire.holdResponses(func(raft.ServerID, *raft.AppendEntriesRequest) bool { return true })
-		// Any later message would reveal the new term to the old leader, so wait until both of
-		// Raft's messages to each peer are held.
+		release := old.wire.delayResponses(func(raft.ServerID, *raft.AppendEntriesRequest) bool { return true })
+		// Wait until the responses to one heartbeat and one append per peer are being delayed. The
+		// old leader then sends nothing more, so it cannot learn of the new term.
 		for seen := map[heldResponse]bool{}; len(seen) < 4; {
 			seen[<-old.wire.late] = true
 		}
@@ -97,7 +97,8 @@ func TestLeadershipProofIgnoresLateResponses(t *testing.T) {
 
 		start := old.ledger.Mark()
 		verify := old.VerifyLeader()
-		<-time.After(time.Microsecond) // Let Raft register the verification.
+		// Let Raft's main loop receive the VerifyLeader request.
+		<-time.After(time.Microsecond)
 		release()
 		if err := verify.Error(); err != nil {
 			t.Fatalf("VerifyLeader() = %v, want nil: the test no longer reproduces the fault", err)
@@ -126,7 +127,7 @@ func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 			}
 		}
 		var sent atomic.Int32
-		release := first.wire.holdResponses(func(_ raft.ServerID, r *raft.AppendEntriesRequest) bool {
+		release := first.wire.delayResponses(func(_ raft.ServerID, r *raft.AppendEntriesRequest) bool {
 			if r.LeaderCommitIndex > 0 {
 				return false // Delay only heartbeats.
 			}
@@ -186,15 +187,16 @@ func TestLeadershipProofNeedsMajorityInTerm(t *testing.T) {
 	})
 }
 
-// TestHalfWrittenVote crashes a voter between the two writes of a vote. The candidate that it voted
-// for in an earlier term then requests a vote again, and must be denied because its log is behind.
-func TestHalfWrittenVote(t *testing.T) {
+// TestHalfWrittenVoteIsNotReused crashes a voter between the two writes of a vote. The candidate
+// that it voted for in an earlier term then requests a vote again, and must be denied because its
+// log is behind.
+func TestHalfWrittenVoteIsNotReused(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
 	}{{"control: without the guard", false}, {"with the guard", true}} {
 		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { runHalfWrittenVote(t, test.guarded) })
+			synctest.Test(t, func(t *testing.T) { runHalfWrittenVoteTest(t, test.guarded) })
 		})
 	}
 }
@@ -213,7 +215,7 @@ func (s *crashingStore) Set(key, value []byte) error {
 	return s.StableStore.Set(key, value)
 }
 
-func runHalfWrittenVote(t *testing.T, guarded bool) {
+func runHalfWrittenVoteTest(t *testing.T, guarded bool) {
 	disk := &crashingStore{StableStore: raft.NewInmemStore()}
 	voter, requester := newMember("voter"), newMember("asker")
 	voter.stable = disk
@@ -249,7 +251,8 @@ func runHalfWrittenVote(t *testing.T, guarded bool) {
 			<-time.After(time.Second)
 		}
 		if s, ok := voter.stable.(*guard.VoteStore); ok {
-			voter.stable = &guard.VoteStore{StableStore: s.StableStore} // A crash discards the buffered term.
+			// Simulate a crash with a new VoteStore, which loses the term buffered in memory.
+			voter.stable = &guard.VoteStore{StableStore: s.StableStore}
 		}
 		_, voter.wire.InmemTransport = raft.NewInmemTransport("voter")
 		connectMembers([]*member{voter, requester})
@@ -324,7 +327,9 @@ func runSnapshotInstallLoop(t *testing.T) {
 		t.Errorf("noticed %+v", loop)
 	}
 	for range 10 {
-		<-installs.Loops() // The fault persists: each report stands for three more installs.
+		// The install loop continues: each value on the channel means three more installs of the
+		// snapshot.
+		<-installs.Loops()
 	}
 	if second.AppliedIndex() > at {
 		t.Fatal("the follower has caught up by itself: the test no longer shows the fault")
@@ -359,8 +364,9 @@ func runSnapshotInstallLoop(t *testing.T) {
 func TestStuckLeadershipTransferIsDetected(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	for range 40 {
-		members := startCluster(t, 3, true, timeout) // The guard disables pipelining, as in production.
-		stuck := interruptTransfer(t, members)
+		// Use this package's Transport, which disables pipelining as in production.
+		members := startCluster(t, 3, true, timeout)
+		stuck := provokeStuckLeaderTransfer(t, members)
 		if stuck == nil {
 			stopMembers(t, members)
 			continue
@@ -382,9 +388,9 @@ func TestStuckLeadershipTransferIsDetected(t *testing.T) {
 	t.Fatal("no transfer got stuck: the test no longer reproduces the fault")
 }
 
-// interruptTransfer returns a leader that permanently rejects writes, or nil if this attempt did
-// not trigger the fault.
-func interruptTransfer(t *testing.T, members []*member) *member {
+// provokeStuckLeaderTransfer returns a leader that permanently rejects writes, or nil if this
+// attempt did not trigger the fault.
+func provokeStuckLeaderTransfer(t *testing.T, members []*member) *member {
 	t.Helper()
 	old := waitForLeader(t, members, 10*time.Second)
 	if old == nil {
@@ -397,9 +403,9 @@ func interruptTransfer(t *testing.T, members []*member) *member {
 	if target == old {
 		target = members[1]
 	}
-	// Replication to the target blocks in a call and does not drain its one-slot queue, which the
-	// first transfer fills. The second transfer then blocks on that queue forever.
-	release := old.wire.holdResponses(func(id raft.ServerID, request *raft.AppendEntriesRequest) bool {
+	// Block replication to the target, so that it does not drain its one-slot queue. The first
+	// leadership transfer fills that queue, and the second then blocks on it forever.
+	release := old.wire.delayResponses(func(id raft.ServerID, request *raft.AppendEntriesRequest) bool {
 		return id == target.id && len(request.Entries) > 0
 	})
 	write := old.Apply([]byte("x"), time.Second)

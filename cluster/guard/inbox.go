@@ -72,7 +72,7 @@ func (i *inbox) forwardRPCs() {
 		select {
 		case rpc := <-i.inner.Consumer():
 			if !i.intercept(rpc) {
-				i.deliver(rpc, nil)
+				i.deliverToRaft(rpc, nil)
 			}
 		case <-i.closed:
 			return
@@ -80,8 +80,8 @@ func (i *inbox) forwardRPCs() {
 	}
 }
 
-// deliver blocks until Raft's main loop accepts rpc. It reports false if timeout fires first.
-func (i *inbox) deliver(rpc raft.RPC, timeout <-chan time.Time) bool {
+// deliverToRaft blocks until Raft's main loop accepts rpc. It reports false if timeout fires first.
+func (i *inbox) deliverToRaft(rpc raft.RPC, timeout <-chan time.Time) bool {
 	select {
 	case i.consumer <- rpc:
 	case <-i.closed:
@@ -98,14 +98,14 @@ func (i *inbox) handleHeartbeat(rpc raft.RPC) {
 	select {
 	case i.consumer <- rpc:
 		return
-	default: // The main loop is busy.
+	default: // Raft's main loop is busy and cannot take the heartbeat.
 	}
 	request, ok := rpc.Command.(*raft.AppendEntriesRequest)
 	r := i.raft.Load()
 	switch {
 	case !ok || r == nil:
-		i.deliver(rpc, nil)
-	case isKnownLeader(r, request):
+		i.deliverToRaft(rpc, nil)
+	case isStaleOrFromKnownLeader(r, request):
 		i.respondToHeartbeat(rpc, r, request)
 	default:
 		i.recordNewerLeader(r, request)
@@ -113,15 +113,15 @@ func (i *inbox) handleHeartbeat(rpc raft.RPC) {
 		// response, so wait only for a limited time.
 		timeout := time.NewTimer(i.deliveryTimeout)
 		defer timeout.Stop()
-		if !i.deliver(rpc, timeout.C) {
+		if !i.deliverToRaft(rpc, timeout.C) {
 			i.respondToHeartbeat(rpc, r, request)
 		}
 	}
 }
 
-// isKnownLeader reports whether a heartbeat comes from Raft's current leader or from an earlier
-// term, and so does not change Raft's state.
-func isKnownLeader(r *raft.Raft, request *raft.AppendEntriesRequest) bool {
+// isStaleOrFromKnownLeader reports whether a heartbeat comes from an earlier term or from Raft's
+// current leader, and so does not change Raft's state.
+func isStaleOrFromKnownLeader(r *raft.Raft, request *raft.AppendEntriesRequest) bool {
 	term := r.CurrentTerm()
 	_, leader := r.LeaderWithID()
 	return request.Term < term || request.Term == term && r.State() == raft.Follower && leader == raft.ServerID(request.ID)
@@ -149,7 +149,9 @@ func (i *inbox) recordNewerLeader(r *raft.Raft, request *raft.AppendEntriesReque
 func (i *inbox) respondToHeartbeat(rpc raft.RPC, r *raft.Raft, request *raft.AppendEntriesRequest) {
 	term := r.CurrentTerm()
 	select {
-	case <-i.closed: // The next Raft instance may have voted since.
+	case <-i.closed:
+		// Fail once the transport is closed, because a restarted Raft instance may have voted in a
+		// later term.
 		rpc.Respond(nil, raft.ErrTransportShutdown)
 	default:
 		rpc.Respond(&raft.AppendEntriesResponse{

@@ -122,10 +122,10 @@ func (l *testNode) stop(t *testing.T) {
 	}
 }
 
-// TestVoteOfAnEarlierTerm delivers a candidate's deciding vote after a heartbeat from a later
-// term's leader. Without the guard that term gets two leaders, because the heartbeat changes the
-// term without waking the loop that counts votes.
-func TestVoteOfAnEarlierTerm(t *testing.T) {
+// TestVoteFromEarlierTermElectsNoLeader delivers a candidate's deciding vote after a heartbeat from
+// a later term's leader. Without the guard that term gets two leaders, because the heartbeat
+// changes the term without waking the loop that counts votes.
+func TestVoteFromEarlierTermElectsNoLeader(t *testing.T) {
 	for name, guarded := range map[string]bool{"control: without the guard": false, "with the guard": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -143,10 +143,10 @@ func TestVoteOfAnEarlierTerm(t *testing.T) {
 	}
 }
 
-// TestEntryOfALaterTerm submits a write to a leader after a heartbeat from a later term's leader,
-// c. Without the guard the entry is written in c's term, where c may write another entry at the
-// same index. Nodes would then treat both entries as identical.
-func TestEntryOfALaterTerm(t *testing.T) {
+// TestOldLeaderWritesNoEntryInLaterTerm submits a write to a leader after a heartbeat from a later
+// term's leader, c. Without the guard the entry is written in c's term, where c may write another
+// entry at the same index. Nodes would then treat both entries as identical.
+func TestOldLeaderWritesNoEntryInLaterTerm(t *testing.T) {
 	for name, guarded := range map[string]bool{"control: without the guard": false, "with the guard": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -173,9 +173,9 @@ func TestEntryOfALaterTerm(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsWhileTheDiskHangs checks that a node whose main loop hangs in a write still
+// TestHeartbeatsAreAnsweredWhileDiskHangs checks that a node whose main loop hangs in a write still
 // responds to heartbeats, and reports a later term's leader as its successor.
-func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
+func TestHeartbeatsAreAnsweredWhileDiskHangs(t *testing.T) {
 	responded := func(response <-chan raft.RPCResponse) *raft.AppendEntriesResponse {
 		select {
 		case response := <-response:

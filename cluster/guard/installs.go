@@ -47,7 +47,8 @@ func (s *Installs) Newest() Point {
 	return s.newest
 }
 
-// Loops returns a channel that receives a snapshot's position on every third consecutive install.
+// Loops returns a channel that signals a snapshot install loop. It receives the snapshot's index
+// and term on every third consecutive install of the same snapshot.
 func (s *Installs) Loops() <-chan Point { return s.loops }
 
 // Watch wraps log so that each append resets the install counter.
@@ -91,11 +92,11 @@ func (i *countingSink) Close() error {
 	if err := i.SnapshotSink.Close(); err != nil {
 		return err
 	}
-	i.installs.recordInstall(i.snapshot)
+	i.installs.countSnapshotInstall(i.snapshot)
 	return nil
 }
 
-func (s *Installs) recordInstall(snapshot Point) {
+func (s *Installs) countSnapshotInstall(snapshot Point) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if snapshot.Index > s.newest.Index {
@@ -109,7 +110,7 @@ func (s *Installs) recordInstall(snapshot Point) {
 	}
 	select {
 	case s.loops <- snapshot:
-	default: // One pending report is enough.
+	default: // A loop notification is already pending.
 	}
 }
 

@@ -18,7 +18,7 @@ const writeRetry = time.Second
 
 // retryWrite repeats write until it succeeds, blocking Raft meanwhile. Retrying is safe, because
 // the write is the same each time and has not been acknowledged. If the engine stops, retryWrite
-// terminates Raft's goroutine, because Raft could handle neither result.
+// terminates Raft's goroutine, because Raft can be given neither an error nor a false success.
 func (p Persistence) retryWrite(what string, write func() error) error {
 	err := write()
 	if err == nil || p.Logger == nil {

@@ -6,15 +6,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// positionQueryTag marks a pre-vote request as a position query. The query carries the sender's
-// position and the position that the sender recorded for the receiver, and the response carries the
-// reverse. It uses a pre-vote because the Raft port is available as early as votes are, and because
-// older releases treat it as an ordinary pre-vote, which changes nothing.
+// positionQueryTag marks a pre-vote request as a query for log positions. The query and its
+// response each carry two positions: that of the node that sends the message, and the one that it
+// has recorded for the other node. A pre-vote is used because the Raft port is available as early
+// as votes are, and because older releases treat the query as an ordinary pre-vote, which changes
+// nothing.
 const positionQueryTag = "cairn: how far was I?"
 
-// queryPosition sends this node's position and its record of the peer's position, and returns the
-// peer's equivalent report.
-func (t *Transport) queryPosition(peer raft.Server, self raft.ServerID, own Position) (positionReport, error) {
+// queryLogPosition sends peer this node's log position and the position recorded for peer. It
+// returns the peer's own position and the position that the peer recorded for this node.
+func (t *Transport) queryLogPosition(peer raft.Server, self raft.ServerID, own Position) (positionReport, error) {
 	seen, err := t.rewind.positions.getPosition(peer.ID)
 	if err != nil {
 		return positionReport{}, err
@@ -42,8 +43,8 @@ func parsePositionQuery(request *raft.RequestPreVoteRequest) (seen Position, ok 
 	return Position{}, false
 }
 
-// handlePositionQuery records the sender's position and responds with the previously recorded one
-// and this node's own.
+// handlePositionQuery records the sender's log position. It responds with the position previously
+// recorded for the sender, and with this node's own position.
 func (t *Transport) handlePositionQuery(rpc raft.RPC, request *raft.RequestPreVoteRequest, seen Position) {
 	own, ok := t.rewind.member.Position()
 	if !ok {
@@ -56,7 +57,7 @@ func (t *Transport) handlePositionQuery(rpc raft.RPC, request *raft.RequestPreVo
 		rpc.Respond(nil, err)
 		return
 	}
-	t.rewind.processReport(t, from, positionReport{seen: seen, own: theirs, supported: true}, own)
+	t.rewind.processPositionReport(t, from, positionReport{seen: seen, own: theirs, supported: true}, own)
 	rpc.Respond(&raft.RequestPreVoteResponse{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(positionQueryTag), Addr: own.encode(before.encode(nil))},
 	}, nil)
@@ -96,13 +97,14 @@ func (t *Transport) interceptRPC(rpc raft.RPC) (consumed bool) {
 func (t *Transport) handleVoteRequest(rpc raft.RPC, from raft.RPCHeader, term uint64, last Point, newRejection func(term uint64) any) {
 	hasReport := true
 	<-t.rewind.firstExchangeDone
-	for _, server := range t.rewind.member.Servers() { // Raft itself rejects candidates outside the configuration.
+	// Require a position report only from configured servers. Raft itself rejects other candidates.
+	for _, server := range t.rewind.member.Servers() {
 		if server.ID == raft.ServerID(from.ID) {
 			hasReport = t.rewind.ensurePositionReport(t, server)
 		}
 	}
 	if hasReport && t.rewind.canVoteFor(term, last) {
-		t.inbox.deliver(rpc, nil)
+		t.inbox.deliverToRaft(rpc, nil)
 		return
 	}
 	own, _ := t.rewind.member.Position()
@@ -114,7 +116,7 @@ func (t *Transport) handleVoteRequest(rpc raft.RPC, from raft.RPCHeader, term ui
 func (t *Transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, request *raft.RequestPreVoteRequest, response *raft.RequestPreVoteResponse) error {
 	if t.rewind != nil {
 		<-t.rewind.firstExchangeDone
-		t.rewind.exchangeWithPeer(t, raft.Server{ID: id, Address: to})
+		t.rewind.exchangePositionsWith(t, raft.Server{ID: id, Address: to})
 	}
 	if err := t.checkMayRequestVote(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
 		return err
@@ -151,7 +153,7 @@ func (t *Transport) checkMayRequestVote(id raft.ServerID, to raft.ServerAddress,
 // raiseTerm makes Raft adopt a later term. It injects a vote request from a candidate with an empty
 // log, which Raft denies after adopting the term.
 func (i *inbox) raiseTerm(term uint64) {
-	i.deliver(raft.RPC{
+	i.deliverToRaft(raft.RPC{
 		Command: &raft.RequestVoteRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, Term: term,
 			LeadershipTransfer: true, // Without this flag, a node that has a leader ignores the request.

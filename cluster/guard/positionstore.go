@@ -48,17 +48,17 @@ func positionKey(id raft.ServerID) []byte { return []byte("Seen/" + string(id)) 
 func (m *positionStore) getPosition(id raft.ServerID) (Position, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.loadLocked(id)
+	return m.loadPositionLocked(id)
 }
 
-func (m *positionStore) loadLocked(id raft.ServerID) (Position, error) {
+func (m *positionStore) loadPositionLocked(id raft.ServerID) (Position, error) {
 	if seen, ok := m.seen[id]; ok {
 		return seen, nil
 	}
 	record, err := m.store.Get(positionKey(id))
 	switch {
 	case err != nil && err.Error() == "not found" || err == nil && len(record) == 0:
-		// Raft detects a missing key in the same way, by the error's text.
+		// No position is stored. Like Raft, detect the missing key by the error's text.
 	case err != nil:
 		return Position{}, fmt.Errorf("position of node %s: %w", id, err)
 	case len(record) != positionSize:
@@ -74,7 +74,7 @@ func (m *positionStore) loadLocked(id raft.ServerID) (Position, error) {
 func (m *positionStore) recordPosition(id raft.ServerID, now Position) (before Position, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if before, err = m.loadLocked(id); err != nil {
+	if before, err = m.loadPositionLocked(id); err != nil {
 		return Position{}, err
 	}
 	after := Position{Term: max(before.Term, now.Term), Last: before.Last}

@@ -112,7 +112,7 @@ func (w *faultyTransport) checkReachable(to raft.ServerAddress) error {
 	return nil
 }
 
-func (w *faultyTransport) holdResponses(only func(raft.ServerID, *raft.AppendEntriesRequest) bool) (release func()) {
+func (w *faultyTransport) delayResponses(only func(raft.ServerID, *raft.AppendEntriesRequest) bool) (release func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	until := make(chan struct{})
@@ -146,7 +146,8 @@ func newMember(id string) *member {
 	}
 }
 
-// start starts the member's Raft instance, with or without the guards.
+// start starts the member's Raft instance. If guarded is set, it uses this package's Transport and
+// Disk wrappers.
 func (m *member) start(t *testing.T, guarded bool, timeout time.Duration) {
 	t.Helper()
 	config := raft.DefaultConfig()

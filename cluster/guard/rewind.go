@@ -14,11 +14,12 @@ import (
 // has forgotten its votes and the entries that it acknowledged, so its vote could elect a node that
 // lacks committed entries.
 //
-// Voters therefore report their positions to each other and persist the reports. A node exchanges
-// no vote with a peer until it has learned the position that the peer recorded for it. If that
-// position is ahead of its own, the node votes only for a candidate (itself included) whose log is
-// as new as the logs of enough other voters. One of those voters has every committed entry that the
-// node may have acknowledged. The restriction ends once the node has caught up with a leader.
+// Voters therefore report their log positions to each other and persist the reports. Before a node
+// requests or grants a vote, it asks the peer which position the peer recorded for it. If the
+// recorded position is ahead of its actual one, the node was rolled back. It then votes only for a
+// candidate (itself included) whose log is as new as the logs of enough other voters. One of those
+// voters has every committed entry that the node may have acknowledged. The restriction ends once
+// the node has caught up with a leader.
 type Rewind struct {
 	self              raft.ServerID
 	member            Member
@@ -73,7 +74,7 @@ var (
 	errNoPositionReport = errors.New("the peer has not yet reported this node's log position")
 )
 
-// NewRewind returns a guard that persists the positions of other voters in store.
+// NewRewind returns a Rewind that persists the log positions of other voters in store.
 func NewRewind(self raft.ServerID, member Member, store raft.StableStore, timing RewindTiming, logger *slog.Logger) *Rewind {
 	return &Rewind{
 		self: self, member: member, positions: &positionStore{store: store, seen: make(map[raft.ServerID]Position)}, timing: timing, logger: logger,
@@ -110,7 +111,7 @@ func (r *Rewind) ExchangePositions(t *Transport) {
 	if !ok || !isVoter(servers, r.self) {
 		return
 	}
-	behind := r.Behind() && !r.checkCaughtUp(own)
+	behind := r.Behind() && !r.clearRollbackIfCaughtUp(own)
 	var calls sync.WaitGroup
 	for _, server := range servers {
 		if server.ID == r.self || server.Suffrage != raft.Voter {
@@ -120,7 +121,7 @@ func (r *Rewind) ExchangePositions(t *Transport) {
 		lastSent, known := r.sent[server.ID]
 		r.mu.Unlock()
 		if behind || !known || lastSent != own {
-			calls.Go(func() { r.exchangeWithPeer(t, server) })
+			calls.Go(func() { r.exchangePositionsWith(t, server) })
 		}
 	}
 	done := make(chan struct{})
@@ -133,13 +134,13 @@ func (r *Rewind) ExchangePositions(t *Transport) {
 	case <-time.After(r.timing.Answer):
 	}
 	if behind {
-		r.recordCatchUpGoal()
+		r.recordLeaderLogEnd()
 	}
 }
 
-// exchangeWithPeer sends this node's position to a peer and processes the peer's report. At most
-// one exchange per peer runs at a time.
-func (r *Rewind) exchangeWithPeer(t *Transport, server raft.Server) {
+// exchangePositionsWith sends this node's position to a peer and processes the peer's report. At
+// most one exchange per peer runs at a time.
+func (r *Rewind) exchangePositionsWith(t *Transport, server raft.Server) {
 	own, ok := r.member.Position()
 	r.mu.Lock()
 	if !ok || r.querying[server.ID] {
@@ -148,7 +149,7 @@ func (r *Rewind) exchangeWithPeer(t *Transport, server raft.Server) {
 	}
 	r.querying[server.ID] = true
 	r.mu.Unlock()
-	report, err := t.queryPosition(server, r.self, own)
+	report, err := t.queryLogPosition(server, r.self, own)
 	r.mu.Lock()
 	delete(r.querying, server.ID)
 	if err == nil {
@@ -156,19 +157,19 @@ func (r *Rewind) exchangeWithPeer(t *Transport, server raft.Server) {
 	}
 	r.mu.Unlock()
 	if err == nil { // After an error, a later call retries the exchange.
-		r.processReport(t, server.ID, report, own)
+		r.processPositionReport(t, server.ID, report, own)
 	}
 }
 
-// processReport stores a peer's report, from a query or a response, and checks it for evidence that
-// this node was rolled back.
-func (r *Rewind) processReport(t *Transport, from raft.ServerID, report positionReport, own Position) {
+// processPositionReport stores the log positions that a peer reported, and checks them for evidence
+// that this node's disk was rolled back.
+func (r *Rewind) processPositionReport(t *Transport, from raft.ServerID, report positionReport, own Position) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	_, reportedBefore := r.reports[from]
 	r.reports[from] = report
-	// Only a peer's first report counts. Later, Raft may legitimately truncate uncommitted entries
-	// and shorten the log.
+	// Look for a rollback only in a peer's first report. Later, Raft may legitimately truncate
+	// uncommitted entries and shorten this node's log.
 	if reportedBefore || r.lost.detectedAt.IsZero() && own.Term >= report.seen.Term && !report.seen.Last.isNewerThan(own.Last) {
 		return
 	}
@@ -177,15 +178,16 @@ func (r *Rewind) processReport(t *Transport, from raft.ServerID, report position
 		r.logger.Error("raft: this node's data directory was rolled back: another node has seen a newer log on it; until it has caught up, it votes only for candidates that have all committed entries",
 			"entry", own.Last.Index, "seen", report.seen.Last.Index, "by", from)
 	}
-	// Any candidate that this node voted for has also reached the term of that vote.
+	// Advance to the peer's term, to cover any vote that this node has forgotten: a candidate that
+	// received such a vote has reached the vote's term.
 	if r.lost.term = max(r.lost.term, report.seen.Term, report.own.Term); r.lost.term > own.Term {
 		go t.inbox.raiseTerm(r.lost.term)
 	}
 }
 
-// checkCaughtUp clears the rollback state and reports true if this node is the leader, or if its
-// log has reached the recorded end of the leader's log.
-func (r *Rewind) checkCaughtUp(own Position) bool {
+// clearRollbackIfCaughtUp clears the rollback state and reports true if this node is the leader, or
+// if its log has reached the recorded end of the leader's log.
+func (r *Rewind) clearRollbackIfCaughtUp(own Position) bool {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -197,9 +199,9 @@ func (r *Rewind) checkCaughtUp(own Position) bool {
 	return true
 }
 
-// recordCatchUpGoal records the end of a new leader's log as the position that this node must
+// recordLeaderLogEnd records the end of a new leader's log as the position that this node must
 // reach.
-func (r *Rewind) recordCatchUpGoal() {
+func (r *Rewind) recordLeaderLogEnd() {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -219,7 +221,7 @@ func (r *Rewind) ensurePositionReport(t *Transport, peer raft.Server) bool {
 		return ok
 	}
 	if !known() {
-		r.exchangeWithPeer(t, peer)
+		r.exchangePositionsWith(t, peer)
 	}
 	return known()
 }
@@ -249,8 +251,8 @@ func (r *Rewind) canVoteFor(term uint64, last Point) bool {
 			}
 		}
 	}
-	// A committed entry is on a majority. With reports from this many other voters, at least one of
-	// them has it, regardless of what this node lost.
+	// Require reports from enough other voters to overlap every majority. At least one of them then
+	// has each committed entry, regardless of what this node lost.
 	return known >= voters-voters/2 || time.Since(r.lost.detectedAt) > r.timing.Patience
 }
 

@@ -30,19 +30,22 @@ func (r *fullDiskLog) StoreLogs(logs []*raft.Log) error {
 	return r.InmemStore.StoreLogs(logs)
 }
 
-// TestSuffixOnAFullDisk makes a former leader truncate its uncommitted entries and fail to write
-// their replacement. Unguarded, it stops replicating even after the disk recovers, because Raft
-// still assumes that the deleted entries exist. With the guard it catches up.
-func TestSuffixOnAFullDisk(t *testing.T) {
+// TestTruncatedLogIsRewrittenAfterFullDisk makes a former leader truncate its uncommitted entries
+// and fail to write their replacement. Unguarded, it stops replicating even after the disk
+// recovers, because Raft still assumes that the deleted entries exist. With the guard it catches
+// up.
+func TestTruncatedLogIsRewrittenAfterFullDisk(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
 	}{{"control: without the guard", false}, {"with the guard", true}} {
-		t.Run(test.name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runSuffixOnAFullDisk(t, test.guarded) }) })
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runTruncationOnFullDiskTest(t, test.guarded) })
+		})
 	}
 }
 
-func runSuffixOnAFullDisk(t *testing.T, guarded bool) {
+func runTruncationOnFullDiskTest(t *testing.T, guarded bool) {
 	first, second := newMember("n1"), newMember("n2")
 	connectMembers([]*member{first, second})
 	servers := raft.Configuration{Servers: []raft.Server{
@@ -82,8 +85,8 @@ func runSuffixOnAFullDisk(t *testing.T, guarded bool) {
 	if full.writes.Load() == failing {
 		t.Error("no write has failed")
 	}
-	// The applied index alone proves nothing under an unguarded leader: see
-	// TestCommitBeyondTheRequest.
+	// Check the follower's last entry too. With a plain Raft leader, the follower may apply entries
+	// that conflict with the leader's; see TestCommitIndexIsCappedAtRequestEnd.
 	var last raft.Log
 	hasLast := full.GetLog(first.LastIndex(), &last) == nil && last.Term == first.CurrentTerm()
 	if followed := hasLast && second.AppliedIndex() == first.AppliedIndex(); followed != guarded {
@@ -94,9 +97,9 @@ func runSuffixOnAFullDisk(t *testing.T, guarded bool) {
 	}
 }
 
-// TestSuffixGuardReturnsUnrelatedWriteErrors checks that errors are returned to Raft for writes
+// TestOrdinaryAppendErrorsAreNotRetried checks that errors are returned to Raft for writes
 // that replace no truncated suffix, including writes after a completed replacement.
-func TestSuffixGuardReturnsUnrelatedWriteErrors(t *testing.T) {
+func TestOrdinaryAppendErrorsAreNotRetried(t *testing.T) {
 	full := &fullDiskLog{InmemStore: raft.NewInmemStore()}
 	log := &guard.Suffix{LogStore: full, Persistence: guard.Persistence{Stopped: make(chan struct{}), Logger: slog.New(slog.DiscardHandler)}}
 	mustSucceed(t, log.StoreLogs([]*raft.Log{{Index: 1}, {Index: 2}, {Index: 3}}))

@@ -22,9 +22,9 @@ type Transfer struct {
 	watching atomic.Bool
 }
 
-// DetectStuck must be called when a transfer caused a write to be rejected. It probes until the
-// rejections stop (false) or outlast Limit (true). While one call is probing, other calls return
-// false immediately.
+// DetectStuck reports whether a leadership transfer is stuck. Call it when a transfer has caused a
+// write to be rejected. It attempts writes, and returns true if they are still rejected after
+// t.Limit. While one call is running, other calls return false immediately.
 func (t *Transfer) DetectStuck(ctx context.Context) (stuck bool) {
 	if !t.watching.CompareAndSwap(false, true) {
 		return false

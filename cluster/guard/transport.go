@@ -26,10 +26,10 @@ type Inner interface {
 }
 
 // Transport wraps a Raft transport. It stops replicating while the local disk hangs, so that the
-// followers elect another leader. It records acknowledgements in the ledger and routes incoming
-// RPCs through its inbox.
+// followers elect another leader. It records the peers' acknowledgements in a Ledger, and routes
+// all incoming RPCs through Raft's main loop.
 //
-// Replication is not pipelined, because a pipeline bypasses the guard and measures slower with
+// Replication is not pipelined, because a pipeline would bypass these checks and is slower with
 // group commit.
 type Transport struct {
 	Inner
@@ -73,8 +73,8 @@ func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, reque
 	if waiting := t.disk.Waiting(); waiting > t.limit {
 		return fmt.Errorf("%w for %s", ErrDiskHung, waiting.Round(time.Millisecond))
 	}
-	// The follower commits up to its own last entry, but the request only verifies its log this
-	// far.
+	// Cap the commit index at the request's last entry. Otherwise the follower could commit later
+	// entries of its own, which the request has not verified.
 	request.LeaderCommitIndex = min(request.LeaderCommitIndex, request.PrevLogEntry+uint64(len(request.Entries)))
 	mark := t.ledger.Mark()
 	if err := t.Inner.AppendEntries(id, to, request, response); err != nil {
@@ -94,7 +94,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, reque
 // is sent after it. An unresponsive peer blocks one goroutine until the underlying transport times
 // out.
 func (t *Transport) Heartbeat(peer raft.Server, self raft.ServerID, term uint64) {
-	t.enqueueForPeer(peer, lane{peer: peer.ID}, t.newEmptyAppend(self, term))
+	t.enqueueAppendEntries(peer, lane{peer: peer.ID}, t.newEmptyAppend(self, term))
 }
 
 // Commit notifies peer that the leader's log is committed up to entry. Raft itself does so only
@@ -104,7 +104,7 @@ func (t *Transport) Heartbeat(peer raft.Server, self raft.ServerID, term uint64)
 func (t *Transport) Commit(peer raft.Server, self raft.ServerID, term uint64, entry Point) {
 	request := t.newEmptyAppend(self, term)
 	request.PrevLogEntry, request.PrevLogTerm, request.LeaderCommitIndex = entry.Index, entry.Term, entry.Index
-	t.enqueueForPeer(peer, lane{peer: peer.ID, commit: true}, request)
+	t.enqueueAppendEntries(peer, lane{peer: peer.ID, commit: true}, request)
 }
 
 func (t *Transport) newEmptyAppend(self raft.ServerID, term uint64) *raft.AppendEntriesRequest {
@@ -113,7 +113,7 @@ func (t *Transport) newEmptyAppend(self raft.ServerID, term uint64) *raft.Append
 	}
 }
 
-func (t *Transport) enqueueForPeer(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) enqueueAppendEntries(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_, inFlight := t.next[to]
@@ -122,15 +122,16 @@ func (t *Transport) enqueueForPeer(peer raft.Server, to lane, request *raft.Appe
 		return
 	}
 	t.next[to] = nil
-	go t.sendQueuedToPeer(peer, to, request)
+	go t.sendQueuedAppendEntries(peer, to, request)
 }
 
-func (t *Transport) sendQueuedToPeer(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) sendQueuedAppendEntries(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	for pause := firstPause; request != nil; {
 		response := &raft.AppendEntriesResponse{}
-		// A failure records no acknowledgement, and Raft logs its own errors.
+		// Errors need no handling: a failed call records no acknowledgement, and Raft logs the
+		// failures of its own calls.
 		err := t.AppendEntries(peer.ID, peer.Address, request, response)
-		retry := err == nil && to.commit && didCommitOvertakeEntry(request, response) && pause <= lastPause
+		retry := err == nil && to.commit && didCommitArriveBeforeEntry(request, response) && pause <= lastPause
 		if retry {
 			time.Sleep(pause)
 			pause *= 4
@@ -146,16 +147,17 @@ func (t *Transport) sendQueuedToPeer(peer raft.Server, to lane, request *raft.Ap
 	}
 }
 
-// A commit notification can overtake its entry at a peer that was not needed for the majority. It
-// is then resent, with backoff between these bounds.
+// A commit notification can reach a slow follower before the entry that it refers to. The
+// notification is then resent, with backoff between these bounds.
 const (
 	firstPause = time.Millisecond
 	lastPause  = 16 * time.Millisecond
-	// maxRetryLag is in entries. A peer that lags more learns of the commit while it catches up.
+	// maxRetryLag is the most entries by which a peer may lag for a commit notification to be
+	// resent. A peer that lags more learns of the commit while it catches up.
 	maxRetryLag = 64
 )
 
-func didCommitOvertakeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
+func didCommitArriveBeforeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
 	return !response.Success && response.Term == request.Term && response.LastLog < request.PrevLogEntry && request.PrevLogEntry-response.LastLog <= maxRetryLag
 }
 
