@@ -54,8 +54,8 @@ func (e *Engine) proposeEntry(commands [][]byte, deadline time.Time) ([]fsm.Resu
 			return nil, err
 		}
 	case <-i.done:
-		// On shutdown Raft never resolves the futures of committed but unapplied entries, and a
-		// hung disk never completes a write.
+		// Stop waiting, because the future may never resolve: at shutdown Raft abandons committed
+		// but unapplied entries, and a hung disk never completes a write.
 		return nil, fmt.Errorf("raft: was stopped: %w", cairn.ErrUnknownOutcome)
 	}
 	// failpoint: committed
@@ -69,8 +69,8 @@ func (e *Engine) proposeEntry(commands [][]byte, deadline time.Time) ([]fsm.Resu
 	return []fsm.Result{result}, nil
 }
 
-// batchLimits returns the maximum number of entries in flight and of commands per entry. Bundling
-// is off while any node is too old to decode bundles.
+// batchLimits returns the maximum number of entries in flight and of commands per entry. It allows
+// only one command per entry while any node is too old to decode a batch.
 func (e *Engine) batchLimits() (entries, commands int) {
 	if e.machine.View().CommandVersion() < fsm.BundleVersion {
 		return math.MaxInt, 1
@@ -157,7 +157,7 @@ func (e *Engine) writableInstance(ctx context.Context) (*instance, error) {
 func (e *Engine) awaitProposal(future raft.Future) error {
 	err := future.Error()
 	if errors.Is(err, raft.ErrLeadershipTransferInProgress) {
-		e.watchTransfer()
+		e.watchForStuckTransfer()
 	}
 	return translateRaftError(err)
 }
@@ -177,9 +177,9 @@ func translateRaftError(err error) error {
 	}
 }
 
-// watchTransfer monitors a leadership transfer that blocks writes, and restarts Raft if the
+// watchForStuckTransfer monitors a leadership transfer that blocks writes, and restarts Raft if the
 // transfer is stuck. Its goroutine exits with the engine's context.
-func (e *Engine) watchTransfer() {
+func (e *Engine) watchForStuckTransfer() {
 	go func() {
 		if e.transfer.DetectStuck(e.ctx) {
 			select {
@@ -190,8 +190,8 @@ func (e *Engine) watchTransfer() {
 	}()
 }
 
-// probeWrite commits a barrier to test whether Raft accepts writes.
-func (e *Engine) probeWrite(ctx context.Context) error {
+// probeRaftAcceptsWrites commits a barrier to test whether Raft accepts writes.
+func (e *Engine) probeRaftAcceptsWrites(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, e.config.Timing.Heartbeat)
 	defer cancel()
 	return e.commitBarrier(ctx)

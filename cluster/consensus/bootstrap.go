@@ -19,7 +19,8 @@ func BootstrapFromSnapshot(dir string, state *fsm.Snapshot, term uint64, self ra
 		return fmt.Errorf("raft snapshots: %w", err)
 	}
 	servers := raft.Configuration{Servers: []raft.Server{self}}
-	_, addresses := raft.NewInmemTransport("") // The transport only encodes peers in Raft's legacy snapshot format.
+	// The snapshot store needs a transport only to encode peer addresses, so a dummy one suffices.
+	_, addresses := raft.NewInmemTransport("")
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, state.Index(), term, servers, state.Index(), addresses)
 	if err != nil {
 		return fmt.Errorf("raft snapshot: %w", err)

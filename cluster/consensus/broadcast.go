@@ -8,8 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// commitBroadcastDelay is how long a commit notification waits for another entry that would carry
-// it. This halves the messages for a client that writes sequentially.
+// commitBroadcastDelay is how long the leader delays announcing a new commit index, in case the
+// next entry carries that index anyway. This halves the messages for a client that writes
+// sequentially.
 const commitBroadcastDelay = 2 * time.Millisecond
 
 // scheduleCommitBroadcast starts the broadcast delay. The queue calls it when no entry is in
@@ -33,7 +34,9 @@ func (e *Engine) broadcastCommit() {
 	}
 	var newest raft.Log
 	if err := i.logs.GetLog(i.CommitIndex(), &newest); err != nil {
-		return // Raft's own messages will carry the commit index, and Raft reports log errors.
+		// Skip the broadcast. Raft's own messages will carry the commit index, and Raft reports log
+		// errors itself.
+		return
 	}
 	for _, server := range e.Servers() {
 		if server.ID != e.config.ID {

@@ -212,10 +212,10 @@ func TestRaftShutdownUnblocksCallers(t *testing.T) {
 	}
 }
 
-// TestRestartUnderLoad restarts Raft in place while commands are queued and in flight. Every caller
-// must get a truthful result: acknowledged commands are in the state, and commands reported as not
-// done are absent.
-func TestRestartUnderLoad(t *testing.T) {
+// TestResultsStayAccurateAcrossRaftRestart restarts Raft in place while commands are queued and in
+// flight. Every caller must get a truthful result: acknowledged commands are in the state, and
+// commands reported as not done are absent.
+func TestResultsStayAccurateAcrossRaftRestart(t *testing.T) {
 	e := startVoters(t, 1)[0]
 	waitFor(t, "it leads", e.Leading)
 	const clients = 32

@@ -20,8 +20,8 @@ type Config struct {
 	Timing  Timing
 	// Clock is a monotonic clock that includes suspend time. It timestamps the proof of leadership.
 	Clock func() time.Duration
-	// Middleware, if set, wraps the log store, below the guards: for fault injection and
-	// measurement.
+	// Middleware, if set, wraps the log store for fault injection and measurement. The wrappers of
+	// package guard are applied on top of it.
 	Middleware func(raft.LogStore) raft.LogStore
 	Logger     *slog.Logger
 }
@@ -68,12 +68,13 @@ func DefaultTiming() Timing {
 	}
 }
 
-// maxAppendEntries limits a message to a lagging follower. With full bundles the message has 8 MiB,
-// which even a slow network carries within Timing.RPC. It also limits the batches in which Raft
-// writes entries, although only a few entries are in flight at a time.
+// maxAppendEntries is the maximum number of entries in a message to a lagging follower. With
+// entries of the maximum size the message has 8 MiB, which even a slow network carries within
+// Timing.RPC. Raft also uses it to limit its write batches, although only a few entries are in
+// flight at a time.
 //
-// BatchApplyCh stays off. It gains a few percent with 128 callers, but it would leave callers
-// waiting when the engine stops.
+// Raft's BatchApplyCh option stays off. It gains a few percent with 128 callers, but it would leave
+// callers waiting when the engine stops.
 const maxAppendEntries = 64
 
 func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
@@ -82,9 +83,9 @@ func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
 	config.Logger = Logger(c.Logger)
 	config.HeartbeatTimeout = c.Timing.Heartbeat
 	config.ElectionTimeout = c.Timing.Heartbeat
-	// The leader steps down no sooner than followers would start an election. With half this
-	// timeout, a CPU-starved machine changes leader every half minute although no follower misses
-	// it. Neither leases nor reads rely on this timeout; see confirmLeadership.
+	// Let the leader step down no sooner than followers would start an election. With half this
+	// timeout, a leader on a CPU-starved machine steps down every half minute although no follower
+	// has timed out. Neither node leases nor reads rely on this timeout; see confirmLeadership.
 	config.LeaderLeaseTimeout = c.Timing.Heartbeat
 	config.CommitTimeout = c.Timing.Commit
 	config.MaxAppendEntries = maxAppendEntries
@@ -92,7 +93,9 @@ func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
 	config.SnapshotInterval = c.Timing.SnapshotCheck
 	config.TrailingLogs = c.Timing.TrailingLogs
 	config.NoLegacyTelemetry = true
-	config.ShutdownOnRemove = false // The node handles its own removal once it learns of it.
+	// Keep Raft running after this node is removed, because package cluster stops the node once it
+	// learns of the removal.
+	config.ShutdownOnRemove = false
 	config.NotifyCh = notify
 	return config
 }

@@ -65,7 +65,8 @@ func (l faultRecordingLog) StoreLogs(entries []*raft.Log) error {
 	return l.fault.recordWrite(l.reserve.retryOnFullDisk(func() error { return l.LogStore.StoreLogs(entries) }))
 }
 
-// DeleteRange implements raft.LogStore. bbolt needs new pages to delete old ones.
+// DeleteRange implements raft.LogStore. On a full disk it releases reserved space, because bbolt
+// needs new pages even to delete entries.
 func (l faultRecordingLog) DeleteRange(from, to uint64) error {
 	return l.reserve.retryOnFullDisk(func() error { return l.LogStore.DeleteRange(from, to) })
 }

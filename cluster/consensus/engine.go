@@ -72,10 +72,10 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 		terms: make(chan bool), failed: make(chan error, 1), restarts: make(chan string, 1),
 		lifetime: lifetime{ctx: ctx, cancel: cancel, supervisorDone: make(chan struct{})},
 	}
-	e.reads = NewRounds(ctx, e.runReadRound)
+	e.reads = NewRounds(ctx, e.runReadIndexRound)
 	e.queue = newProposalQueue(e.proposeEntry, e.batchLimits, e.scheduleCommitBroadcast)
 	e.commitTimer = time.AfterFunc(commitBroadcastDelay, e.broadcastCommit)
-	e.transfer = &guard.Transfer{Probe: e.probeWrite, Limit: 2 * config.Timing.Heartbeat, Interval: config.Timing.Heartbeat / 4}
+	e.transfer = &guard.Transfer{Probe: e.probeRaftAcceptsWrites, Limit: 2 * config.Timing.Heartbeat, Interval: config.Timing.Heartbeat / 4}
 	var err error
 	if e.stores, err = openStores(&config, ctx.Done()); err != nil {
 		cancel()
@@ -94,8 +94,9 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 	return e, nil
 }
 
-// startInstance starts a new Raft instance. After an in-place restart the state machine is already
-// past the newest snapshot, unless Raft was stopped while installing that snapshot.
+// startInstance starts a new Raft instance. It restores the newest snapshot only if the state
+// machine is behind that snapshot. After a restart within the process, that is the case only if
+// Raft was stopped during a snapshot install.
 func (e *Engine) startInstance(bootstrap *raft.Configuration) error {
 	i := &instance{ledger: guard.NewLedger(e.config.Clock), notify: make(chan bool, 8), leader: make(chan raft.Observation, 8), done: make(chan struct{})}
 	config := e.config.raftConfig(i.notify)
@@ -131,7 +132,7 @@ func (e *Engine) startInstance(bootstrap *raft.Configuration) error {
 	}))
 	e.instance.Store(i)
 	e.changed.broadcast()
-	e.running.Go(func() { e.forwardLeadership(i) })
+	e.running.Go(func() { e.publishLeadershipChanges(i) })
 	return nil
 }
 
@@ -141,8 +142,9 @@ func (i *instance) stop(limit time.Duration) error {
 	i.once.Do(func() {
 		stopped := make(chan error, 1)
 		go func() {
-			// Wait only briefly, because a stuck transfer may be the reason for stopping.
-			i.waitForTransfers(limit / 10)
+			// Wait only briefly for leadership transfers, because a stuck one may be the reason for
+			// stopping.
+			i.waitForLeaderTransfers(limit / 10)
 			stopped <- i.Shutdown().Error()
 		}()
 		select {
@@ -155,9 +157,9 @@ func (i *instance) stop(limit time.Duration) error {
 	return i.err
 }
 
-// forwardLeadership publishes the instance's leadership changes. When the instance stops, it
+// publishLeadershipChanges publishes the instance's leadership changes. When the instance stops, it
 // reports leadership as lost.
-func (e *Engine) forwardLeadership(i *instance) {
+func (e *Engine) publishLeadershipChanges(i *instance) {
 	leads := false
 	emit := func(now bool) {
 		leads = now
@@ -186,9 +188,9 @@ func (e *Engine) forwardLeadership(i *instance) {
 	}
 }
 
-// superviseRaft restarts the Raft instance when a guard detects a fault that needs a restart. It
-// also triggers snapshots by command count, because Raft counts only entries and one entry can hold
-// many commands to replay.
+// superviseRaft restarts the Raft instance when package guard detects a fault that needs a restart.
+// It also triggers snapshots by command count, because Raft counts only entries and one entry can
+// hold many commands to replay.
 func (e *Engine) superviseRaft() {
 	defer close(e.supervisorDone)
 	check := time.NewTicker(e.config.Timing.SnapshotCheck)
@@ -204,7 +206,7 @@ func (e *Engine) superviseRaft() {
 			err = e.repairConflictingLog(loop)
 		case why := <-e.restarts:
 			e.config.Logger.Error("raft: restarted in place", "why", why)
-			err = e.restartInstance(func() error { return nil })
+			err = e.restartRaft(func() error { return nil })
 		case <-e.ctx.Done():
 			return
 		}
@@ -223,8 +225,8 @@ func (e *Engine) takeSnapshot(r *raft.Raft) {
 	}
 }
 
-// restartInstance stops Raft, calls whileStopped, and starts a new instance on the same stores.
-func (e *Engine) restartInstance(whileStopped func() error) error {
+// restartRaft stops Raft, calls whileStopped, and starts a new instance on the same stores.
+func (e *Engine) restartRaft(whileStopped func() error) error {
 	if err := e.instance.Load().stop(e.config.Timing.Stop); err != nil {
 		return err
 	}
@@ -245,7 +247,7 @@ func (e *Engine) repairConflictingLog(loop guard.Point) error {
 		e.config.Logger.Error("raft: the leader keeps resending the same snapshot, although the local log does not conflict with it; see the leader's log", "index", loop.Index)
 		return nil
 	}
-	return e.restartInstance(func() error {
+	return e.restartRaft(func() error {
 		if conflict, err := e.stores.snapshots.Contradicts(loop, e.stores.logs); err != nil || !conflict {
 			return err
 		}
@@ -265,8 +267,8 @@ func (e *Engine) Failed() <-chan error { return e.failed }
 // restart replaces the instance.
 func (e *Engine) Raft() *raft.Raft { return e.instance.Load().Raft }
 
-// Leading reports whether this node believes that it is the leader and has applied all earlier
-// terms. Only ReadIndex confirms leadership.
+// Leading reports whether this node believes that it is the leader and has applied all entries of
+// earlier terms. Only ReadIndex confirms leadership.
 func (e *Engine) Leading() bool {
 	ready := e.ready.Load()
 	i := e.instance.Load()

@@ -335,10 +335,10 @@ func TestDirectoryIsLocked(t *testing.T) {
 	}
 }
 
-// TestStoresOnAFullDisk checks that writing terms and votes allocates no space, because Raft panics
-// if such a write fails on a full disk. It also checks that a partial snapshot left by a crash is
-// deleted.
-func TestStoresOnAFullDisk(t *testing.T) {
+// TestTermAndVoteWritesNeedNoDiskSpace checks that writing terms and votes allocates no space,
+// because Raft panics if such a write fails on a full disk. It also checks that a partial snapshot
+// left by a crash is deleted.
+func TestTermAndVoteWritesNeedNoDiskSpace(t *testing.T) {
 	dir := t.TempDir()
 	half := filepath.Join(dir, "snapshots", "1-2-3.tmp")
 	if err := os.MkdirAll(half, 0o700); err != nil {

@@ -128,7 +128,9 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 				return
 			}
 			newest := n.newestSnapshot()
-			if applied, _ := n.appliedIndexes(); newest.index > applied { // This mirrors Engine.startInstance.
+			// Like Engine.startInstance, restore the snapshot only if the state machine is behind
+			// it.
+			if applied, _ := n.appliedIndexes(); newest.index > applied {
 				restore(n, newest)
 			}
 			n.applied, n.snapshotIndex = newest.index, 0

@@ -12,11 +12,13 @@ import (
 )
 
 const (
-	// maxInFlight is the maximum number of entries in flight. One entry is written and replicated
-	// while the next collects new commands. More entries would each hold fewer commands.
+	// maxInFlight is the maximum number of proposed but unfinished log entries. One entry is
+	// written and replicated while the next collects new commands. A higher limit would only put
+	// fewer commands into each entry.
 	maxInFlight = 2
-	// maxBundled and maxBundleBytes limit a bundle. The caller of a bundle's first command also
-	// waits for its last one, and Raft caches recent entries in memory and sends many per message.
+	// maxBundled and maxBundleBytes limit the commands batched into one log entry. A large batch
+	// delays its first command. It also costs memory and message size, because Raft caches recent
+	// entries and sends many per message.
 	maxBundled     = 256
 	maxBundleBytes = 128 << 10
 )
@@ -65,7 +67,7 @@ func (q *proposalQueue) submit(ctx context.Context, data []byte) (fsm.Result, er
 	case <-p.done:
 		return p.result, p.err
 	case <-ctx.Done():
-		if q.withdraw(p) {
+		if q.removeIfQueued(p) {
 			return fsm.Result{}, fmt.Errorf("raft: the command was still queued at the deadline: %w", cairn.ErrUnavailable)
 		}
 		return fsm.Result{}, fmt.Errorf("raft: no answer before the deadline: %w", cairn.ErrUnknownOutcome)
@@ -89,8 +91,8 @@ func (q *proposalQueue) enqueue(p *proposal) bool {
 	return true
 }
 
-// withdraw removes p from the queue. It reports false if p was already proposed.
-func (q *proposalQueue) withdraw(p *proposal) bool {
+// removeIfQueued removes p from the queue. It reports false if p was already proposed.
+func (q *proposalQueue) removeIfQueued(p *proposal) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	i := slices.Index(q.waiting, p)
@@ -130,8 +132,8 @@ func (q *proposalQueue) proposeUntilEmpty() {
 	}
 }
 
-// takeBatch dequeues the oldest commands that fit into one entry, at least one. If the queue is
-// empty, it frees the caller's slot, and last reports whether no entry remains in flight.
+// takeBatch dequeues the oldest commands that fit into one log entry, at least one. If the queue is
+// empty, it decrements q.inFlight instead. The result last is true if no entry remains in flight.
 func (q *proposalQueue) takeBatch(maxCommands int) (batch []*proposal, last bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

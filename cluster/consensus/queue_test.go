@@ -190,7 +190,8 @@ func TestQueueBatchesCommands(t *testing.T) {
 			p.expectOutcomes("nothing, unknown, not done, nothing", a, b, c, d)
 			first.decided <- nil
 			p.expectEntry("d").decided <- nil
-			second.decided <- nil // The caller has already timed out.
+			// Commit command b, whose caller has already timed out.
+			second.decided <- nil
 			p.expectOutcomes("a, d", a, d)
 		},
 		"leadership lost": func(p *fakeLog) {
@@ -236,9 +237,9 @@ func TestQueueBatchesCommands(t *testing.T) {
 	}
 }
 
-// TestQueueWithoutBundling checks that, while a node is too old for bundles, each command is
-// proposed immediately as its own entry.
-func TestQueueWithoutBundling(t *testing.T) {
+// TestQueueDoesNotBatchForOldNodes checks that, while a node is too old for bundles, each command
+// is proposed immediately as its own entry.
+func TestQueueDoesNotBatchForOldNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLog(t, math.MaxInt, 1)
 		for _, c := range []string{"a", "b", "c", "d"} {

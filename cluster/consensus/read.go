@@ -18,9 +18,9 @@ var errLeadershipUnconfirmed = fmt.Errorf("leader: could not confirm its leaders
 // started after their call.
 func (e *Engine) ReadIndex(ctx context.Context) (uint64, error) { return e.reads.Do(ctx) }
 
-// runReadRound runs the ReadIndex protocol (section 6.4 of the Raft thesis). It confirms leadership
-// with the peer acknowledgements that guard.Ledger records.
-func (e *Engine) runReadRound(ctx context.Context) (uint64, error) {
+// runReadIndexRound runs the ReadIndex protocol (section 6.4 of the Raft thesis). It confirms
+// leadership with the peer acknowledgements that guard.Ledger records.
+func (e *Engine) runReadIndexRound(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, e.config.Timing.Read)
 	defer cancel()
 	if !e.Leading() {
@@ -71,8 +71,8 @@ func (e *Engine) leadershipProof(i *instance, term uint64) (guard.Mark, bool) {
 	return i.ledger.Proof(term, e.Voters(), e.config.ID)
 }
 
-// ProofAge returns the time since this node was last provably the only leader. ok is false if it is
-// not the leader. Leases count from that moment, not from now.
+// ProofAge returns the time since the last moment at which this node was provably the only leader.
+// Node leases count from that moment, not from now. ok is false if this node is not the leader.
 func (e *Engine) ProofAge() (age time.Duration, ok bool) {
 	if !e.Leading() {
 		return 0, false

@@ -14,8 +14,8 @@ const (
 	reserveFile = "reserve"
 	// reserveBytes is enough space for the journal to fill up and be copied to the database.
 	reserveBytes = 4 << 20
-	// reserveStep is the amount released at a time. It is small because the process that filled the
-	// disk may consume the space first.
+	// reserveStep is the number of reserved bytes released at a time. It is small because the
+	// process that filled the disk may consume the released space before Raft does.
 	reserveStep = 128 << 10
 )
 

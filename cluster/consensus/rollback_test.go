@@ -103,9 +103,9 @@ func TestRolledBackVoterCannotElectStaleLeader(t *testing.T) {
 	})
 }
 
-// TestRollbackInSmallCluster checks that a cluster of one or two voters elects a leader after one
-// voter is rolled back. With two voters, no data is lost.
-func TestRollbackInSmallCluster(t *testing.T) {
+// TestSmallClusterElectsLeaderAfterDiskRollback checks that a cluster of one or two voters elects a
+// leader after one voter is rolled back. With two voters, no data is lost.
+func TestSmallClusterElectsLeaderAfterDiskRollback(t *testing.T) {
 	for voters, want := range map[int]string{1: "old", 2: "newer"} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newVirtualCluster(t, voters, DefaultTiming())

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 )
 
-// TestRoundsNeverServeALateCaller checks the ReadIndex rule that a caller who arrives during a
+// TestLateCallerWaitsForNextRound checks the ReadIndex rule that a caller who arrives during a
 // round must wait for the next round.
-func TestRoundsNeverServeALateCaller(t *testing.T) {
+func TestLateCallerWaitsForNextRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var state, ran atomic.Uint64
 		rounds := consensus.NewRounds(t.Context(), func(context.Context) (uint64, error) {

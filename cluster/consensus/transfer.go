@@ -32,9 +32,9 @@ func (e *Engine) TransferLeadership(ctx context.Context, to *raft.Server) error 
 	}
 }
 
-// waitForTransfers waits up to limit for Raft to resolve all leadership transfers. Raft never
+// waitForLeaderTransfers waits up to limit for Raft to resolve all leadership transfers. Raft never
 // resolves a transfer that is still queued at shutdown.
-func (i *instance) waitForTransfers(limit time.Duration) {
+func (i *instance) waitForLeaderTransfers(limit time.Duration) {
 	transfer := i.transfer.Load()
 	if transfer == nil {
 		return

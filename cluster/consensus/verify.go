@@ -27,7 +27,7 @@ func (s *stores) verifyConsistency(dir string, snapshots *raft.FileSnapshotStore
 	if err != nil {
 		return err
 	}
-	if err := s.verifyEntries(from+1, last); err != nil {
+	if err := s.verifyEntriesReadable(from+1, last); err != nil {
 		if len(damaged) > 0 {
 			return damagedSnapshotError(dir, damaged[0].ID)
 		}
@@ -36,11 +36,12 @@ func (s *stores) verifyConsistency(dir string, snapshots *raft.FileSnapshotStore
 	if len(damaged) > 0 && damaged[0].Index > max(last, from) {
 		return damagedSnapshotError(dir, damaged[0].ID)
 	}
-	if err := s.verifyTerm(dir, max(last, from)); err != nil {
+	if err := s.verifyTermIsStored(dir, max(last, from)); err != nil {
 		return err
 	}
 	if unread, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin")); last == 0 && from == 0 && len(unread) > 0 {
-		// Raft's List omits a snapshot whose metadata is unreadable.
+		// Snapshot data exists that the store's List method omitted, so the snapshot's metadata
+		// must be unreadable.
 		return damagedSnapshotError(dir, filepath.Base(filepath.Dir(unread[0])))
 	}
 	for _, snapshot := range damaged {
@@ -77,8 +78,9 @@ func findIntactSnapshot(snapshots *raft.FileSnapshotStore) (index uint64, damage
 	return 0, damaged, nil
 }
 
-// verifyEntries checks that the entries from index to last, which a start replays, are readable.
-func (s *stores) verifyEntries(index, last uint64) (err error) {
+// verifyEntriesReadable checks that the entries from index to last, which a start replays, are
+// readable.
+func (s *stores) verifyEntriesReadable(index, last uint64) (err error) {
 	defer func() {
 		if p := recover(); p != nil { // DecodeConfiguration panics on invalid data.
 			err = fmt.Errorf("entry %d: %v", index, p)
@@ -98,9 +100,9 @@ func (s *stores) verifyEntries(index, last uint64) (err error) {
 	return nil
 }
 
-// verifyTerm rejects a node that has entries but no term, because it could vote twice in one term.
-// A log of format 1 is accepted without a term, as in the first release.
-func (s *stores) verifyTerm(dir string, last uint64) error {
+// verifyTermIsStored rejects a node that has entries but no term, because it could vote twice in
+// one term. A log of format 1 is accepted without a term, as in the first release.
+func (s *stores) verifyTermIsStored(dir string, last uint64) error {
 	term, err := s.stable.Get(keyTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return fmt.Errorf("raft term: %w", err)
