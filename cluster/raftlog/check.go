@@ -103,10 +103,10 @@ func (c *pageChecker) checkPage(id uint64, low, high []byte) error {
 	if _, err := c.file.ReadAt(page[c.pageSize:], int64((id+1)*c.pageSize)); err != nil {
 		return err
 	}
-	return c.checkElements(id, page, low, high)
+	return c.checkPageElements(id, page, low, high)
 }
 
-func (c *pageChecker) checkElements(id uint64, page, low, high []byte) error {
+func (c *pageChecker) checkPageElements(id uint64, page, low, high []byte) error {
 	elements, ok := parseElements(page)
 	if !ok {
 		return fmt.Errorf("page %d is invalid", id)
@@ -126,7 +126,7 @@ func (c *pageChecker) checkElements(id uint64, page, low, high []byte) error {
 		case len(e.value) < bucketHeader:
 			err = fmt.Errorf("page %d has an invalid bucket", id)
 		case binary.NativeEndian.Uint64(e.value) == 0:
-			err = c.checkElements(id, e.value[bucketHeader:], nil, nil)
+			err = c.checkPageElements(id, e.value[bucketHeader:], nil, nil)
 		default:
 			err = c.checkPage(binary.NativeEndian.Uint64(e.value), nil, nil)
 		}
@@ -143,8 +143,8 @@ type element struct {
 	isBranch, isBucket bool
 }
 
-// parseElements returns false unless the page is a branch or a leaf that contains all of its
-// elements.
+// parseElements returns the elements of a bbolt page. It reports false if the page is neither a
+// branch nor a leaf, or if an element extends beyond the page.
 func parseElements(page []byte) ([]element, bool) {
 	if len(page) < pageHeader {
 		return nil, false

@@ -45,7 +45,9 @@ func TestDamagedPagesNeverPanic(t *testing.T) {
 		_, err = store.LastIndex()
 		must(t, err)
 		for i := range uint64(entries) {
-			_ = store.GetLog(i+1, new(raft.Log)) // The entry's contents may be damaged.
+			// Ignore the error, because the entry's contents may be damaged. Only a panic fails the
+			// test.
+			_ = store.GetLog(i+1, new(raft.Log))
 		}
 		must(t, store.StoreLog(newEntry(entries+1, 1, 10)))
 	})

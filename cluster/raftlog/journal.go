@@ -22,8 +22,8 @@ import (
 const (
 	// pageSize aligns records, so that a torn write cannot damage an earlier record.
 	pageSize = 4096
-	// journalSize is the size at which the journal restarts from offset 0. Overwriting changes no
-	// file metadata, which would need an extra flush.
+	// journalSize is the size at which the journal restarts from offset 0. Overwriting avoids the
+	// extra metadata flush that growing the file would need.
 	journalSize = 1 << 20
 
 	checksumSize = 8

@@ -29,8 +29,10 @@ type Log struct {
 	upgraded func() bool
 	database database
 
-	writing sync.Mutex // held for each change; readers do not wait for the disk
-	journal *journal   // journal of new entries; nil if the log has format 1
+	// writing serializes writes to the log. Readers do not take it, so they never wait for the
+	// disk.
+	writing sync.Mutex
+	journal *journal // journal of new entries; nil if the log has format 1
 
 	mu     sync.RWMutex
 	recent []raft.Log // in-memory copy of the journal's entries
@@ -86,7 +88,7 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 	if err != nil {
 		return err
 	}
-	if l.journal == nil || !continuesLog(last, entries) || !l.journal.hasSpaceFor(entries) {
+	if l.journal == nil || !areEntriesContiguous(last, entries) || !l.journal.hasSpaceFor(entries) {
 		if err := l.flushJournal(); err != nil {
 			return err
 		}
@@ -104,8 +106,8 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 }
 
 // blockJournalOnError marks the journal as full if err is not nil, and returns err. After a failed
-// database write the last entry on disk is unknown, so the journal must not extend the database
-// until its next commit.
+// database write, the database's last entry is unknown. New entries must therefore bypass the
+// journal until a database write succeeds.
 func (l *Log) blockJournalOnError(err error) error {
 	if err != nil && l.journal != nil {
 		l.journal.markFull()
@@ -113,8 +115,8 @@ func (l *Log) blockJournalOnError(err error) error {
 	return err
 }
 
-// continuesLog reports whether entries directly follow index last of a non-empty log.
-func continuesLog(last uint64, entries []*raft.Log) bool {
+// areEntriesContiguous reports whether entries directly follow index last of a non-empty log.
+func areEntriesContiguous(last uint64, entries []*raft.Log) bool {
 	for i, entry := range entries {
 		if entry.Index != last+1+uint64(i) {
 			return false
@@ -129,7 +131,8 @@ func (l *Log) flushJournal() error {
 	if l.journal == nil {
 		return nil
 	}
-	// The journal stays marked as full after an error, because the seed on disk is then unknown.
+	// Mark the journal as full until the flush succeeds. After an error it is unknown which
+	// checksum seed is on disk, so no record may be appended.
 	l.journal.markFull()
 	if len(l.recent) > 0 {
 		entries := make([]*raft.Log, len(l.recent))

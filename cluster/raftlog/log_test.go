@@ -63,7 +63,7 @@ func readAllEntries(t rapid.TB, l raft.LogStore) (all []*raft.Log) {
 		must(t, l.GetLog(index, all[len(all)-1]))
 	}
 	for _, outside := range []uint64{first - 1, last + 1} {
-		// Raft also compares this error by identity.
+		// Compare with != instead of errors.Is, because Raft does not unwrap this error.
 		if err := l.GetLog(outside, new(raft.Log)); err != raft.ErrLogNotFound {
 			t.Fatalf("entry %d of a log from %d to %d: %v", outside, first, last, err)
 		}
@@ -215,7 +215,7 @@ func TestLongPrefixIsDeleted(t *testing.T) {
 	}
 }
 
-func TestDamagedJournal(t *testing.T) {
+func TestJournalToleratesOnlyTornLastRecord(t *testing.T) {
 	flip := func(at int) func(string) error {
 		return func(path string) error {
 			data, err := os.ReadFile(path)
@@ -281,7 +281,8 @@ func readAsFormat1(t *testing.T, dir string) ([]*raft.Log, error) {
 
 // TestMigrationToFormat2 starts from the log of a killed server of release d41cd92.
 func TestMigrationToFormat2(t *testing.T) {
-	for name, left := range map[string]map[string]string{ // Each case lists the files left beside the renamed database.
+	// Each case lists the files that an interrupted migration left next to the renamed database.
+	for name, left := range map[string]map[string]string{
 		"without a crash":         nil,
 		"crash after the rename":  {},
 		"crash within the notice": {format1File: ""},

@@ -27,13 +27,14 @@ const (
 	seedKey      = "JournalSeed"
 	lockTimeout  = time.Second
 
-	// format2Notice replaces the content of format1File. An older release fails to open it, instead
-	// of starting without the newest entries.
+	// format2Notice is the text written to format1File by the migration to format 2. An older
+	// release then fails to open the log, instead of starting without the newest entries.
 	format2Notice = "This log has format 2 (entries.db and journal), which earlier versions of Cairn cannot read. Keep this file.\n"
 )
 
 // Open opens or creates the log in a directory that no other process uses. The log stays in format
-// 1 until upgraded reports that no older release will open it again.
+// 1, without a journal, until the upgraded callback reports that no older release will open it
+// again.
 func Open(dir string, upgraded func() bool) (*Log, error) {
 	path, err := databasePath(dir)
 	if err != nil {
@@ -58,7 +59,9 @@ func databasePath(dir string) (string, error) {
 		}
 		return filepath.Join(dir, format1File), nil
 	}
-	if err == nil && info.Size() == 0 { // Only a complete database is given this name.
+	// An empty file is corrupt, because the migration renames only a complete database to this
+	// path.
+	if err == nil && info.Size() == 0 {
 		return "", fmt.Errorf("%s: is empty: %w", path, cairn.ErrCorrupt)
 	}
 	return path, err
@@ -81,7 +84,8 @@ func OpenDatabase(path string) (store *raftboltdb.BoltStore, err error) {
 
 func openBolt(path string) (_ *raftboltdb.BoltStore, err error) {
 	defer func() {
-		if p := recover(); p != nil { // checkDatabase does not validate a stored freelist.
+		// bbolt can still panic on a damaged freelist, which checkDatabase does not validate.
+		if p := recover(); p != nil {
 			err = corruptError(fmt.Errorf("%v", p))
 		}
 	}()
@@ -132,7 +136,7 @@ func (l *Log) replayJournal() error {
 	}
 	// Skip entries that were copied to the database before a crash.
 	entries = slices.DeleteFunc(entries, func(e *raft.Log) bool { return e.Index <= last })
-	if len(entries) > 0 && !continuesLog(last, entries) {
+	if len(entries) > 0 && !areEntriesContiguous(last, entries) {
 		return fmt.Errorf("begins with entry %d, but %s ends with entry %d: %w", entries[0].Index, databaseFile, last, cairn.ErrCorrupt)
 	}
 	for _, entry := range entries {
@@ -141,8 +145,8 @@ func (l *Log) replayJournal() error {
 	return nil
 }
 
-// migrateToFormat2 prepares the files of format 2. Storing the first seed completes the migration.
-// It copies no entries, and each step is idempotent.
+// migrateToFormat2 renames the database and creates the journal. The migration is complete once the
+// journal's first checksum seed is stored. It copies no entries, and each step is idempotent.
 func (l *Log) migrateToFormat2() error {
 	path, err := databasePath(l.dir)
 	if err != nil {
