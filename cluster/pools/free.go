@@ -24,21 +24,23 @@ type Tracker interface {
 }
 
 // FreeSpace periodically measures the free space of the node's pools. It omits a pool that does not
-// respond, which placement treats as unknown. When a pool's notes change, it requests that the node
-// be announced to the cluster again.
+// respond, and placement treats that pool's free space as unknown. When a driver's status messages
+// (Info.Notes) change, FreeSpace requests that the node register with the cluster again.
 type FreeSpace struct {
 	pools      Set
 	interval   time.Duration
 	logger     *slog.Logger
 	reannounce chan<- struct{}
 	loops      Tracker
-	notes      map[cairn.PoolID][]string // each pool's notes from the last measurement
+	// notes holds each driver's status messages from the last measurement.
+	notes map[cairn.PoolID][]string
 
 	mu   sync.Mutex
 	free map[cairn.PoolID]int64
 }
 
-// NewFreeSpace creates a FreeSpace. It sends on reannounce when the notes of a pool change.
+// NewFreeSpace creates a FreeSpace. It sends on reannounce when the status messages of a pool's
+// driver change.
 func NewFreeSpace(pools Set, timeoutScale int, reannounce chan<- struct{}, tracker Tracker, logger *slog.Logger) *FreeSpace {
 	return &FreeSpace{
 		pools: pools, interval: measureInterval * time.Duration(max(1, timeoutScale)), logger: logger, reannounce: reannounce, loops: tracker,
@@ -53,7 +55,7 @@ func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 	return maps.Clone(f.free)
 }
 
-// Measure queries each pool once.
+// Measure queries each pool's free space once.
 func (f *FreeSpace) Measure(ctx context.Context) {
 	for _, p := range f.pools {
 		ctx, cancel := context.WithTimeout(ctx, f.interval)
@@ -69,15 +71,15 @@ func (f *FreeSpace) Measure(ctx context.Context) {
 		}
 		f.mu.Unlock()
 		if err == nil {
-			f.recordNotes(p, info.Notes)
+			f.reportChangedPoolStatus(p, info.Notes)
 			f.loops.Record(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsToError(info.Notes))
 		}
 	}
 }
 
-// recordNotes logs the notes that are new since the last measurement, and requests an announcement
-// if the notes changed.
-func (f *FreeSpace) recordNotes(p *Pool, notes []string) {
+// reportChangedPoolStatus logs the driver's status messages that are new since the last
+// measurement. If the messages changed, it requests that the node register with the cluster again.
+func (f *FreeSpace) reportChangedPoolStatus(p *Pool, notes []string) {
 	old, known := f.notes[p.ID]
 	f.notes[p.ID] = notes
 	if !known || slices.Equal(old, notes) {
@@ -90,11 +92,12 @@ func (f *FreeSpace) recordNotes(p *Pool, notes []string) {
 	}
 	select {
 	case f.reannounce <- struct{}{}:
-	default: // A pending announcement will include this change.
+	default:
+		// A request to register again is already pending, and will include this change.
 	}
 }
 
-// Run measures periodically until ctx ends.
+// Run measures the pools' free space periodically until ctx ends.
 func (f *FreeSpace) Run(ctx context.Context) {
 	ticker := time.NewTicker(f.interval)
 	defer ticker.Stop()
@@ -108,7 +111,8 @@ func (f *FreeSpace) Run(ctx context.Context) {
 	}
 }
 
-// warningsToError returns the notes of a pool that need an operator's action as one error, or nil.
+// warningsToError combines the warnings among a driver's status messages into one error. It returns
+// nil if there are none.
 func warningsToError(notes []string) error {
 	var warnings []string
 	for _, note := range notes {

@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// poolWithNotes is a fake pool whose Info returns the given notes.
+// poolWithNotes is a fake pool whose Info method returns the given status messages.
 type poolWithNotes struct {
 	drivers.Pool
 	notes []string
@@ -26,11 +26,11 @@ type nopTracker struct{}
 func (nopTracker) Begin(cairn.LoopID, time.Duration) func(error) { return func(error) {} }
 func (nopTracker) Record(cairn.LoopID, error)                    {}
 
-// A new note must be logged once. Both its appearance and its disappearance must trigger an
-// announcement.
-func TestChangedNotesTriggerAnnouncement(t *testing.T) {
+// A driver's new status message must be logged once. Both its appearance and its disappearance must
+// make the node register with the cluster again.
+func TestPoolStatusChangeTriggersReregistration(t *testing.T) {
 	driver := &poolWithNotes{notes: []string{"as always"}}
-	s := startOpening(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
+	s := openStorageAsync(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
 	<-s.attempted
 	reannounce, log := make(chan struct{}, 1), &strings.Builder{}
 	f := NewFreeSpace(Set{{Config: Config{Name: "fast"}, ID: "n1/fast", storage: s}}, 1, reannounce, nopTracker{}, slog.New(slog.NewTextHandler(log, nil)))

@@ -52,7 +52,7 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	if err := p.checkMounted(); err != nil || dry {
 		return err
 	}
-	return p.storage.replace(ctx)
+	return p.storage.recreateEmptyPool(ctx)
 }
 
 // checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
@@ -89,8 +89,8 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 type Set []*Pool
 
 // Open opens the pools. A previously used pool that is missing does not prevent the others from
-// being served. A new pool that cannot be opened is an error, because the operator who added it is
-// there to read it. The caller must close the set even after an error.
+// being served. A new pool that cannot be opened is an error, because the operator who has just
+// added it will see the message. The caller must close the set even after an error.
 func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Config, logger *slog.Logger) (pools Set, err error) {
 	for _, config := range configs {
 		used, _, err := WasUsed(dataDir, config.Name)
@@ -98,7 +98,7 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}
 		p := &Pool{ID: cairn.MakePoolID(node, config.Name), Config: config, dataDir: dataDir}
-		p.storage = startOpening(ctx, used, p.openDriver)
+		p.storage = openStorageAsync(ctx, used, p.openDriver)
 		pools = append(pools, p)
 	}
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
@@ -148,8 +148,8 @@ func (s Set) Find(id cairn.PoolID) *Pool {
 	return nil
 }
 
-// Drivers returns the drivers that the actors start with. AwaitMissing later reports the pools that
-// are missing at this point.
+// Drivers returns each pool's driver, or a placeholder if its disk is missing. It remembers the
+// missing pools for AwaitMissingDisks.
 func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
 	all := make(map[cairn.PoolID]drivers.Pool, len(s))
 	for _, p := range s {
@@ -159,7 +159,8 @@ func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
 	return all
 }
 
-// AwaitMissing calls found for each pool that Drivers returned as missing, when its disk is back.
+// AwaitMissingDisks waits for the disks that were missing when Drivers was called. It calls found
+// for each pool whose disk returns.
 func (s Set) AwaitMissing(ctx context.Context, found func(*Pool)) {
 	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.wasMissing })
 	ticker := time.NewTicker(time.Second)

@@ -14,9 +14,10 @@ import (
 )
 
 // supportedProtocols returns the sorted protocols over which the node can export the pool's
-// replicas, and a note for each exporter that cannot.
+// replicas, and an explanation for each unsupported protocol.
 func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (protocols []cairn.Protocol, notes []string) {
-	if info.ReadOnly { // Placement and promotion skip a pool without protocols.
+	// Offer no protocols for a read-only pool, so that placement and promotion skip it.
+	if info.ReadOnly {
 		return nil, nil
 	}
 	for _, protocol := range slices.Sorted(maps.Keys(exporters)) {
@@ -35,8 +36,8 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 	return protocols, notes
 }
 
-// MissingRow returns the state row for a pool whose storage is missing: the previous row old, which
-// may be nil, with a fault that gives the reason.
+// DescribeMissing returns the record to store in the replicated state for a pool whose disk is
+// missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
 func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Pool {
 	node, name := p.ID.Split()
 	row := cairn.Pool{ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver}
@@ -49,7 +50,7 @@ func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Poo
 	return row
 }
 
-// Row queries the driver, and returns the pool's row for the replicated state.
+// Describe queries the driver, and returns the pool's record for the replicated state.
 func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.FencedExporter) (cairn.Pool, error) {
 	driver := p.Driver()
 	info, err := driver.Info(ctx)

@@ -13,15 +13,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// A pool must advertise only the protocols that the node's exporters can serve from it, and have a
-// note for each of the others.
+// A pool must advertise only the protocols that the node's exporters can serve from it, and explain
+// why each other protocol is unsupported.
 func TestSupportedProtocols(t *testing.T) {
 	const overNFS, overWebDAV = cairn.ProtocolNFS, cairn.ProtocolWebDAV
 	const filesystem, exporter = drivers.EnforcedByFileSystem, drivers.EnforcedByExporter
 	kernel := &nfs.Exporter{}
 	newGanesha := func(change func(*ganesha.Config)) drivers.Exporter {
 		config := ganesha.DefaultConfig()
-		// With this binary, the exporter finds no support for btrfs subvolumes.
+		// With /bin/true as the Ganesha binary, the exporter detects no support for btrfs
+		// subvolumes.
 		config.Binary, config.StateDir, config.ServiceAddresses = "/bin/true", t.TempDir(), []netip.Addr{netip.IPv6Loopback()}
 		change(&config)
 		e, err := ganesha.New(config)

@@ -49,8 +49,9 @@ type storage struct {
 	lastErr error
 }
 
-// startOpening returns a storage, and starts the goroutine that opens it.
-func startOpening(ctx context.Context, used bool, open func(ctx context.Context, used bool) (drivers.Pool, error)) *storage {
+// openStorageAsync returns a pool's storage immediately, and opens its driver in a background
+// goroutine.
+func openStorageAsync(ctx context.Context, used bool, open func(ctx context.Context, used bool) (drivers.Pool, error)) *storage {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s := &storage{
 		open: open, used: used, cancel: cancel, attempted: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
@@ -127,8 +128,8 @@ func (s *storage) lastError() error {
 	return s.lastErr
 }
 
-// replace creates an empty pool at the location of the lost storage.
-func (s *storage) replace(ctx context.Context) error {
+// recreateEmptyPool creates an empty pool at the location of the lost storage.
+func (s *storage) recreateEmptyPool(ctx context.Context) error {
 	result := make(chan error, 1)
 	select {
 	case s.replaceRequests <- result:
@@ -150,7 +151,8 @@ func (s *storage) close() error {
 	s.cancel()
 	select {
 	case <-s.done:
-	case <-time.After(closeTimeout): // The disk hangs. The goroutine ends with the process.
+	case <-time.After(closeTimeout):
+		// Give up on a hung disk. The goroutine that is opening it ends with the process.
 		return nil
 	}
 	if closer, ok := s.currentDriver().(io.Closer); ok {
@@ -209,8 +211,9 @@ func FindFormerPool(id *cluster.Identity, name string) *cairn.Pool {
 }
 
 // recordPoolUsed writes the marker file which records that the pool has been initialized. If power
-// fails before that, the next start treats the pool as new, and an unmounted disk as empty. Its
-// shares are then reported as missing. That is a fault, and they are not re-created empty.
+// fails before the file is written, the next start treats the pool as new, and may mistake an
+// unmounted disk for an empty pool. The pool's shares are then reported as missing, but are not
+// re-created empty.
 func recordPoolUsed(dataDir string, config Config) error {
 	text := ""
 	if own, err := isOnOwnFileSystem(config.Path); err != nil {
@@ -222,8 +225,8 @@ func recordPoolUsed(dataDir string, config Config) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
-	// Rewrite the file only if its content changes. If the system disk is full, keep the old
-	// content, because that must not make the pool missing.
+	// Rewrite the marker file only if its content changes. Ignore a rewrite that fails on a full
+	// system disk, so that the pool stays available.
 	path := filepath.Join(dir, config.Name)
 	old, readErr := os.ReadFile(path)
 	if readErr == nil && string(old) == text {

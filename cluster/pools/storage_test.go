@@ -71,7 +71,9 @@ func TestMissingDiskIsUnavailableUntilItReturns(t *testing.T) {
 		if _, err := pools[0].Driver().Stat(t.Context(), replicaID); err != nil {
 			t.Errorf("available pool: %v", err)
 		}
-		missing := pools[1].Driver().(replica.Missing) // The replica actor relies on this interface.
+		// The placeholder driver must implement replica.Missing, by which callers recognize a
+		// missing disk.
+		missing := pools[1].Driver().(replica.Missing)
 		if _, err := missing.Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrNotFound) {
 			t.Errorf("a replica of the missing pool: %v", err)
 		}
@@ -134,7 +136,7 @@ func TestHungDiskBlocksNeitherOpenNorClose(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := pools[1].storage.replace(ctx); !errors.Is(err, cairn.ErrTimeout) {
+		if err := pools[1].storage.recreateEmptyPool(ctx); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("replace: %v", err)
 		}
 		mustSucceed(t, pools.Close())
