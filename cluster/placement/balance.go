@@ -12,8 +12,8 @@ const (
 	// imbalanceThreshold is the minimum difference in utilization between two pools for a replica
 	// to move. It keeps a balanced cluster stable.
 	imbalanceThreshold = 0.1
-	// maxMovesPerPlan limits the length of a plan. By the time these moves finish, shares have been
-	// created and deleted.
+	// maxMovesPerPlan limits the length of a plan. A longer plan would be outdated before it
+	// finishes, because shares are created and deleted meanwhile.
 	maxMovesPerPlan = 100
 )
 

@@ -13,8 +13,9 @@ import (
 
 // Creation describes a new share: an empty one, a clone, or an existing object to manage.
 type Creation struct {
-	Share    cairn.Share // share fields that do not depend on the state
-	Protocol string      // "" selects the format's default protocol
+	// Share holds the requested fields of the share that do not depend on the cluster's state.
+	Share    cairn.Share
+	Protocol string // "" selects the format's default protocol
 	Replicas int
 	Address  string // service address of the share, or ""
 
@@ -31,9 +32,11 @@ type Creation struct {
 
 // Adoption names an existing object that becomes the share.
 type Adoption struct {
-	Pool  string    // the object's pool, as "node/pool"
-	Adopt string    // the object's name; "" creates a new object
-	Found fsm.Found // the object's observed state, if it is an orphan
+	Pool  string // the object's pool, as "node/pool"
+	Adopt string // the object's name; "" creates a new object
+	// Found is the observed state of the storage object, if it is an orphan (on disk but unknown to
+	// the cluster).
+	Found fsm.Found
 	Task  cairn.TaskID
 }
 
@@ -41,7 +44,8 @@ type Adoption struct {
 type Decision struct {
 	Exists bool            // the name is in use, so the share was not placed
 	From   cairn.ReplicaID // the replica that sends the snapshot; "" for a clone within a pool
-	fenced bool            // the share needs a network fence
+	// fenced is true if the share needs network fencing of its former node at a failover.
+	fenced bool
 }
 
 // Resolver resolves the names in a Creation. It hides resources that the caller may not see.
@@ -55,8 +59,8 @@ type Resolver interface {
 // IsDerived reports whether the share starts with the data of a snapshot or another share.
 func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
 
-// ReplayCommand returns the create command without any placement. That is sufficient to replay an
-// idempotency token.
+// ReplayCommand returns the create command without choosing pools. That suffices for a retried
+// request, whose result is looked up by its idempotency token.
 func (c *Creation) ReplayCommand() fsm.Command {
 	share := c.Share
 	share.Format = cmp.Or(share.Format, cairn.FormatFiles)
@@ -75,8 +79,8 @@ func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Com
 	fenced := fsm.CreateFencedShare{Create: *cmd, Address: c.Address}
 	switch {
 	case c.IsDerived():
-		// The command type must not depend on placement, because an idempotency token is bound to
-		// one command type.
+		// Use this command type for every clone, wherever it is placed. A retry with the same
+		// idempotency token must produce the same command type.
 		return &fsm.CreateFromSnapshot{Create: fenced, From: c.From}
 	case c.fenced:
 		return &fenced
@@ -95,7 +99,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err != nil {
 		return nil, err
 	}
-	kind, err := resolveType(v, &share)
+	kind, err := resolveShareType(v, &share)
 	if err != nil {
 		return nil, err
 	}
@@ -148,8 +152,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	return c.buildCommand(share, pools), nil
 }
 
-// resolveType returns the type that a new share names, or the default type of its format.
-func resolveType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
+// resolveShareType returns the type that a new share names, or the default type of its format.
+func resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
 	name := cmp.Or(share.Type, cairn.DefaultType)
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
@@ -196,8 +200,9 @@ func (c *Creation) inheritFromSource(v *fsm.View, share *cairn.Share, names Reso
 	return origin, nil
 }
 
-// AddNeighbours adds affinity rules. The request then requires the node of the active replica of
-// each share in near, and excludes the nodes of all replicas of the shares in far.
+// AddNeighbours adds affinity rules to the request. For each share in the near list, the new
+// replica must be on the node of that share's active replica. For each share in the far list, it
+// must avoid all nodes with a replica of that share.
 func (r *Request) AddNeighbours(v *fsm.View, near, far []string, find func(*fsm.View, string) (*cairn.Share, error)) error {
 	for i, text := range slices.Concat(near, far) {
 		share, err := find(v, text)
@@ -242,8 +247,8 @@ func (s replicaSet) placeAllReplicas(req Request) (pools []cairn.PoolID, err err
 	return pools, nil
 }
 
-// placeInPool places a clone in the pool of its source, so that no data is copied.
-func (s replicaSet) placeInPool(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
+// placeCloneInSourcePool places a clone in the pool of its source, so that no data is copied.
+func (s replicaSet) placeCloneInSourcePool(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
 	req.Pool, req.Needs = pool, []cairn.Capability{cairn.CapClone}
 	return s.placeAllReplicas(req)
 }
@@ -265,7 +270,7 @@ func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.Snapshot
 		if replica == nil || !replica.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
 			continue
 		}
-		pools, err := s.placeInPool(req, replica.Pool)
+		pools, err := s.placeCloneInSourcePool(req, replica.Pool)
 		if err == nil {
 			return pools, "", nil
 		}
@@ -286,7 +291,7 @@ func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.Snapshot
 
 // placeShareClone places the clone of a share whose active replica is in the pool source.
 func (s replicaSet) placeShareClone(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
-	pools, err := s.placeInPool(req, source.ID)
+	pools, err := s.placeCloneInSourcePool(req, source.ID)
 	if err == nil || !slices.Contains(source.Capabilities, cairn.CapReplicate) {
 		return pools, err
 	}

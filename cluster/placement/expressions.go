@@ -121,9 +121,10 @@ func (w expressions) rejectionReason(req Request, c Candidate) string {
 	return "the type excludes it: " + w.filter.Source().String()
 }
 
-// goodnessScore returns the type's goodness for the pool, scaled to between 0 and 1. As in Cinder,
-// an expression that fails or is out of range scores 0.
-func (w expressions) goodnessScore(req Request, c Candidate) float64 {
+// evalScoreExpression evaluates the share type's scoring expression (SpecGoodness) for the pool,
+// scaled to between 0 and 1. As in OpenStack Cinder, an expression that fails or is out of range
+// scores 0.
+func (w expressions) evalScoreExpression(req Request, c Candidate) float64 {
 	result, err := expr.Run(w.goodness, newExprEnv(req, c))
 	if value, ok := result.(float64); ok && err == nil && value >= 0 && value <= 100 {
 		return value / 100

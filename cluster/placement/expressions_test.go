@@ -29,13 +29,13 @@ func TestCheckSpecValidatesExpressions(t *testing.T) {
 	}
 }
 
-// requestWithExpressions returns a request whose type has the given filter and goodness
+// requestWithExpressions returns a request whose share type has the given filter and scoring
 // expressions.
 func requestWithExpressions(filter, goodness string) Request {
 	return newRequest(func(r *Request) { r.Type.Specs = map[string]string{SpecFilter: filter, SpecGoodness: goodness} })
 }
 
-func TestFilterAndGoodnessExpressions(t *testing.T) {
+func TestExpressionsFilterAndScorePools(t *testing.T) {
 	fast, slow := newCandidate("n1", "fast", func(c *Candidate) {
 		c.Node.Labels, c.Provisioned, c.Leaders = map[string]string{"disk": "ssd"}, 80*gib, 9
 	}), newCandidate("n2", "slow")

@@ -34,8 +34,8 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	newFilter("free space", false, checkFreeSpace),
 }
 
-// newFilter wraps check, which returns a reason or "", as the filter named rule. permanent means
-// that neither time nor free space changes the result.
+// newFilter returns a pool filter with the name in rule. The check function returns the reason for
+// rejecting a pool, or "". Set permanent if waiting or freeing space cannot change a rejection.
 func newFilter(rule string, permanent bool, check func(Request, Candidate) string) func(*evaluator, Candidate) *fsm.Misfit {
 	return func(j *evaluator, c Candidate) *fsm.Misfit {
 		return newPoolRejection(rule, permanent, check(j.Request, c))

@@ -35,7 +35,7 @@ func SimulateNodeLoss(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate)
 			}
 		}
 		for _, r := range lost {
-			loss := Loss{Share: share, Lost: r, Active: bestSurvivor(v, share, others)}
+			loss := Loss{Share: share, Lost: r, Active: bestSurvivingReplica(v, share, others)}
 			if loss.Active == nil {
 				loss.Reason = "there is no other complete replica to copy"
 			} else {
@@ -52,9 +52,9 @@ func (l *Loss) Automatic(v *fsm.View) bool {
 	return l.Active != nil && (l.Active.State == cairn.ReplicaActive || l.Active.State == cairn.ReplicaInSync && v.Type(l.Share.Type).Failover == cairn.FailoverAuto)
 }
 
-// bestSurvivor returns the surviving replica that would serve the share. It prefers the active
-// replica, then one that is in sync, then one that is out of sync.
-func bestSurvivor(v *fsm.View, share *cairn.Share, left []*cairn.Replica) *cairn.Replica {
+// bestSurvivingReplica returns the surviving replica that would serve the share. It prefers the
+// active replica, then one that is in sync, then one that is out of sync.
+func bestSurvivingReplica(v *fsm.View, share *cairn.Share, left []*cairn.Replica) *cairn.Replica {
 	for _, state := range []cairn.ReplicaState{cairn.ReplicaActive, cairn.ReplicaInSync, cairn.ReplicaOutOfSync} {
 		for _, r := range left {
 			if node := v.Node(r.Node); r.State == state && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp {

@@ -56,7 +56,7 @@ type Verdict struct {
 	Accepted  bool
 	Filter    string // name of the first filter that rejected the pool
 	Reason    string // why the filter rejected the pool
-	permanent bool   // neither time nor free space changes the rejection
+	permanent bool   // waiting or freeing space cannot make the pool acceptable
 	Note      string // warning about an accepted pool
 	Score     float64
 	Terms     []Term
@@ -151,7 +151,8 @@ func (j *evaluator) evaluateAll(candidates []Candidate) (all []Verdict) {
 	return all
 }
 
-// score returns the weighted sum of all weighers. It passes each term to onTerm, which may be nil.
+// score returns the pool's score, the weighted sum of all ranking criteria. It passes each summand
+// to onTerm, which may be nil.
 func (j *evaluator) score(c Candidate, onTerm func(Term)) (sum float64) {
 	for _, w := range weighers {
 		if w.needsGoodness && j.exprs.goodness == nil {

@@ -215,7 +215,9 @@ func TestPlaceProperties(t *testing.T) {
 				t.Fatalf("chose %+v, best is %+v", verdicts[i], best)
 			}
 			at := candidates[slices.IndexFunc(candidates, func(c Candidate) bool { return c.Pool.ID == chosen.ID })]
-			if at.Provisioned+req.Size > at.Pool.Total || at.Pool.Frozen { // These pools are not over-subscribed.
+			// The test's pools allow no over-subscription, so the share must fit into the total
+			// size.
+			if at.Provisioned+req.Size > at.Pool.Total || at.Pool.Frozen {
 				t.Fatalf("chose %+v for %d bytes", at, req.Size)
 			}
 		}

@@ -24,9 +24,10 @@ type route struct {
 	fromActive, toActive *int
 }
 
-// BalanceRoles returns a sequence of promotions after which no node has two or more active replicas
-// more than a node that could take one over. This restores a node's load after it was drained or
-// down. Each share changes at most once.
+// BalanceRoles returns a sequence of standby promotions that evens out the number of active
+// replicas per node. It stops when no promotion could move an active replica to a node that has at
+// least two fewer. This restores a node's load after it was drained or down. Each share changes at
+// most once.
 func BalanceRoles(v *fsm.View) []RoleChange {
 	return selectRoleChanges(collectPossiblePromotions(v))
 }
@@ -62,8 +63,8 @@ func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (chang
 	}
 }
 
-// hasPendingChange drops the leading changes whose share has already changed, and reports whether
-// any remain.
+// hasPendingChange reports whether the route still has a promotion for a share that is not in done.
+// It discards the promotions before that one.
 func (r *route) hasPendingChange(done map[cairn.ShareID]bool) bool {
 	for len(r.changes) > 0 && done[r.changes[0].Share.ID] {
 		r.changes = r.changes[1:]

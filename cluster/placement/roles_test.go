@@ -29,7 +29,7 @@ func describeRoleChanges(v *fsm.View) (texts []string) {
 	return texts
 }
 
-func TestBalanceRoles(t *testing.T) {
+func TestBalanceRolesSpreadsActiveReplicas(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		shares [][]int // per share: the nodes with a replica, the active one first

@@ -3,15 +3,17 @@ package placement
 // weighers rank the pools that passed every filter. Free capacity weighs more than an even spread
 // of active replicas, because a full pool is an outage and a busy node is not.
 var weighers = []struct {
-	name          string
-	weight        float64
-	needsGoodness bool // applies only to types with a goodness expression
+	name   string
+	weight float64
+	// needsGoodness limits the weigher to share types that define a scoring expression
+	// (SpecGoodness).
+	needsGoodness bool
 	value         func(*evaluator, Candidate) float64
 }{
 	{"free capacity", 1, false, scoreFreeCapacity},
 	{"few leaders", 0.5, false, scoreFewActiveReplicas},
-	// The operator's own expression outweighs both other weighers together.
-	{"goodness", 2, true, func(j *evaluator, c Candidate) float64 { return j.exprs.goodnessScore(j.Request, c) }},
+	// The operator's scoring expression weighs more than free capacity and replica spread together.
+	{"goodness", 2, true, func(j *evaluator, c Candidate) float64 { return j.exprs.evalScoreExpression(j.Request, c) }},
 }
 
 // scoreFreeCapacity returns the fraction of the pool's capacity that remains unprovisioned after
