@@ -22,7 +22,7 @@ const KeyBytes = 32
 // Identity holds a node's name and certificate, the CA and the cluster's keys. The certificate and
 // the CA can be replaced while the node runs; all other fields are immutable.
 type Identity struct {
-	Cluster cairn.Cluster // cluster row as of node startup
+	Cluster cairn.Cluster // the cluster's record as of node startup
 	Node    cairn.NodeID
 	Name    string
 	// GossipKey encrypts gossip. ClusterKey derives secrets that every node must be able to
@@ -78,7 +78,8 @@ func (b Bundle) PEM() []byte {
 // adminName is the user name of the first administrator.
 const adminName = "admin"
 
-// adminTTL is long because the first administrator renews the certificates of all other users.
+// adminTTL is the lifetime of the first administrator's certificate. It is long because that user
+// renews the certificates of all other users.
 const adminTTL = 5 * 365 * 24 * time.Hour
 
 // Bootstrap creates the identity of a new cluster's first node: the CA, the cluster's keys, and
@@ -181,7 +182,7 @@ func (i *Identity) issueAdmin(name string, now time.Time) (Bundle, error) {
 	}, nil
 }
 
-// Serial formats a certificate's serial number as it is stored in the user's row.
+// Serial formats a certificate's serial number as the replicated state stores it for a user.
 func Serial(certificate *x509.Certificate) string { return certificate.SerialNumber.Text(16) }
 
 // verifyCredential checks that a certificate was issued to this node by a trusted CA and matches
@@ -235,7 +236,8 @@ func (i *Identity) Renew(der, keyPEM []byte) error {
 		return err
 	}
 	if next := i.Successor(); next != nil && i.Issuer() == next && !bytes.Equal(credential.Certificate[1], next.Certificate.Raw) {
-		// The leader is about to switch to the new CA too, so a retry will succeed.
+		// Reject a certificate from the old CA once this node has one from the new CA. The leader
+		// is about to switch too, so a retry will succeed.
 		return fmt.Errorf("node certificate: is signed by the CA that is being replaced: %w", cairn.ErrUnavailable)
 	}
 	if err := replaceFile(identityDir(i.dataDir), fileNode, credentialPEM(der, keyPEM)); err != nil {

@@ -214,7 +214,8 @@ func TestUserCertificateCannotActAsNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	posing := id.ServerConfig(tls.NoClientCert, identity.ProtocolRaft)
-	posing.GetConfigForClient = nil // The callback would return the node's certificate.
+	// Clear GetConfigForClient, which would present the node's certificate instead of the user's.
+	posing.GetConfigForClient = nil
 	posing.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &user, nil }
 	if err := runHandshake(t, posing, id.ClientConfig(identity.ProtocolRaft, "")); err == nil {
 		t.Error("a user certificate was accepted as a node's")

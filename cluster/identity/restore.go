@@ -57,7 +57,8 @@ func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now t
 		return nil, err
 	}
 	r := &Restored{Identity: i, Admin: *i.Founder, bundle: bundle}
-	i.Founder = nil // The restored state is already initialised.
+	// Clear Founder, which is needed only to initialise a new cluster's state.
+	i.Founder = nil
 	return r, nil
 }
 

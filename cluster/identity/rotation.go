@@ -58,7 +58,7 @@ func (i *Identity) Roots() *x509.CertPool {
 	return pool
 }
 
-// EncodeAuthorities returns the certificates of Roots and their keys, as PEM.
+// EncodeAuthorities returns the certificates and private keys of all trusted CAs, as PEM.
 func (i *Identity) EncodeAuthorities() (certificates, keys []byte, err error) {
 	for _, a := range i.authorities.Load().listCAs() {
 		certPEM, keyPEM, err := a.EncodePEM()
@@ -97,7 +97,7 @@ func (i *Identity) Secret() []byte {
 func (i *Identity) Prepare(next *Authority) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
-	if err := i.promoteSuccessorFiles(); err != nil {
+	if err := i.makeSuccessorCAFilesCurrent(); err != nil {
 		return err
 	}
 	certPEM, keyPEM, err := next.EncodePEM()
@@ -138,16 +138,17 @@ func (i *Identity) CommitAuthority(fingerprint string) error {
 	defer i.caFilesMu.Unlock()
 	if next := i.Successor(); next != nil && next.Fingerprint() == fingerprint {
 		// This write is the commit point. Afterwards the old CA is untrusted, even after a crash.
-		if err := i.writeRecord(identityDir(i.dataDir), fingerprint); err != nil {
+		if err := i.writeIdentityFile(identityDir(i.dataDir), fingerprint); err != nil {
 			return err
 		}
 		i.authorities.Store(&trustedCAs{current: next})
 	}
-	return i.promoteSuccessorFiles()
+	return i.makeSuccessorCAFilesCurrent()
 }
 
-// promoteSuccessorFiles moves a successor that has become the current CA into ca.crt and ca.key.
-func (i *Identity) promoteSuccessorFiles() error {
+// makeSuccessorCAFilesCurrent moves a successor that has become the current CA into ca.crt and
+// ca.key.
+func (i *Identity) makeSuccessorCAFilesCurrent() error {
 	dir, current := identityDir(i.dataDir), i.Authority()
 	successor, err := loadSuccessor(dir)
 	if err != nil || successor == nil || successor.Fingerprint() != current.Fingerprint() {

@@ -97,7 +97,8 @@ func loadAuthorities(dir, fingerprint string) (*trustedCAs, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A crash interrupted promoteSuccessorFiles, so ca.crt and ca.key may belong to different CAs.
+	// A crash interrupted makeSuccessorCAFilesCurrent, so ca.crt and ca.key may belong to different
+	// CAs.
 	if successor != nil && successor.Fingerprint() == fingerprint {
 		return &trustedCAs{current: successor}, nil
 	}
@@ -182,7 +183,7 @@ func (i *Identity) commitStagingDir(s *stagingDir) error {
 			return err
 		}
 	}
-	if err := i.writeRecord(s.dir, known.current.Fingerprint()); err != nil {
+	if err := i.writeIdentityFile(s.dir, known.current.Fingerprint()); err != nil {
 		return err
 	}
 	// failpoint: committing
@@ -205,8 +206,8 @@ func (i *Identity) commitStagingDir(s *stagingDir) error {
 	return nil
 }
 
-// writeRecord writes identity.json, which names the current CA by its fingerprint.
-func (i *Identity) writeRecord(dir, fingerprint string) error {
+// writeIdentityFile writes identity.json, which names the current CA by its fingerprint.
+func (i *Identity) writeIdentityFile(dir, fingerprint string) error {
 	cluster := i.Cluster
 	cluster.CAFingerprint = fingerprint
 	data, err := json.MarshalIndent(identityRecord{

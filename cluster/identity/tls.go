@@ -28,7 +28,9 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 		},
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
-				return nil // Where a certificate is required, auth has already rejected the client.
+				// Accept a client without a certificate: if the auth policy required one,
+				// crypto/tls has already rejected the client.
+				return nil
 			}
 			subject, err := PeerOf(state)
 			if err == nil && state.NegotiatedProtocol == ProtocolRaft {
