@@ -25,7 +25,7 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 	inventory := fsm.Encode(meta, &fsm.RegisterPools{Node: node.ID, Pools: pools})
 	for {
 		attempt, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
-		index, err := n.announceOnce(attempt, registration, inventory)
+		index, err := n.tryRegisterWithLeader(attempt, registration, inventory)
 		if err == nil {
 			err = n.engine.WaitApplied(attempt, index)
 		}
@@ -33,12 +33,14 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 		if err == nil {
 			n.life.registered.Store(true)
 			n.life.announced.Store(true)
-			n.reportRollback(ctx, meta, node)
+			n.recordDiskRollbackEvent(ctx, meta, node)
 			return nil
 		}
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
-			return n.removedError() // The node's join token is consumed and its row was deleted.
+			// A denial means that the node was removed: its join token is consumed and its node
+			// record is deleted.
+			return n.removedError()
 		case isPermanentError(err):
 			return err
 		}
@@ -53,9 +55,9 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 // Announced reports whether this process has registered the node and its pools with the cluster.
 func (n *Node) Announced() bool { return n.life.announced.Load() }
 
-// reportRollback records an event for operators if this node's disk was rolled back to an older
-// image. The event is purely informational.
-func (n *Node) reportRollback(ctx context.Context, meta fsm.Meta, node cairn.Node) {
+// recordDiskRollbackEvent records an event for operators if this node's disk was rolled back to an
+// older image. The event is purely informational.
+func (n *Node) recordDiskRollbackEvent(ctx context.Context, meta fsm.Meta, node cairn.Node) {
 	forgot := n.engine.LostEntries(ctx)
 	if forgot == 0 {
 		return
@@ -66,8 +68,9 @@ func (n *Node) reportRollback(ctx context.Context, meta fsm.Meta, node cairn.Nod
 	}
 }
 
-func (n *Node) announceOnce(ctx context.Context, registration, inventory []byte) (uint64, error) {
-	if err := n.LogError(); err != nil { // Announcing would mark the node as up although it cannot write.
+func (n *Node) tryRegisterWithLeader(ctx context.Context, registration, inventory []byte) (uint64, error) {
+	// Do not announce while the Raft log is unwritable, because announcing marks the node as up.
+	if err := n.LogError(); err != nil {
 		return 0, err
 	}
 	leader, err := n.findLeader(ctx)
@@ -97,7 +100,7 @@ func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 			continue // Another member may know the leader.
 		}
 		leader := cairn.NodeID(hello.GetLeaderId())
-		n.peers.addHint(leader, hello.GetLeaderAddress())
+		n.peers.addAddressHint(leader, hello.GetLeaderAddress())
 		return leader, nil
 	}
 	return "", n.noLeaderError()
@@ -118,8 +121,8 @@ func (n *Node) handleAnnouncement(ctx context.Context, sender cairn.NodeID, requ
 			return 0, err
 		}
 	}
-	// Hold the liveness lock so that the node cannot be marked down between its registration and
-	// the lifting of its lease fence.
+	// Hold the liveness lock, so that the node cannot be marked down after it is registered but
+	// before it may get leases again.
 	select {
 	case t.liveness <- struct{}{}:
 	case <-ctx.Done():
@@ -134,7 +137,7 @@ func (n *Node) handleAnnouncement(ctx context.Context, sender cairn.NodeID, requ
 	// failpoint: registered
 	t.leases.RecordCommit(sender, true, result.Index)
 	t.leases.RecordHeartbeat(sender, 0)
-	t.wakeReconciler()
+	t.wakeMembershipLoop()
 	if _, err := n.commitCommand(ctx, request.GetRegisterPools()); err != nil {
 		return 0, err
 	}
@@ -173,18 +176,19 @@ func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
 	}
-	// A single node with a wrong clock must not be able to purge the recycle bin.
+	// Check the sender's clock, so that a single node with a wrong clock cannot purge shares from
+	// the recycle bin.
 	if _, purges := command.(*fsm.ExpireShare); purges {
 		if err := n.checkClock(meta.At); err != nil {
 			return err
 		}
 	}
-	return checkSender(sender, meta, command)
+	return checkNodeMaySendCommand(sender, meta, command)
 }
 
-// checkSender rejects a decoded command unless nodes may send it and both its subject and its actor
-// are the sender.
-func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error {
+// checkNodeMaySendCommand accepts a command only if nodes may send its type, it concerns the
+// sending node, and meta names that node as the issuer.
+func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error {
 	var subject cairn.NodeID
 	switch c := command.(type) {
 	case *fsm.RegisterNode:

@@ -14,8 +14,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Apply proposes a command and waits for its result. A follower forwards only commands about itself
-// (its row, pools and reports) to the leader.
+// Apply proposes a command and waits for its result. A follower forwards to the leader only
+// commands about itself: its registration, pools and reports.
 //
 // A rejection by the state machine is returned in Result.Err. An error means that the command was
 // not decided: cairn.ErrUnavailable and cairn.ErrUpgrade guarantee that it had no effect. After
@@ -27,11 +27,11 @@ func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Res
 	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
-	if checkSender(n.identity.Node, meta, c) == nil {
+	if checkNodeMaySendCommand(n.identity.Node, meta, c) == nil {
 		return n.applyOrForward(ctx, data)
 	}
-	// This node built the command from decisions that it made as leader. If another node leads now,
-	// the caller must send the original request there.
+	// Do not forward the command, because this node built it from decisions that it made as leader.
+	// If another node leads now, the caller must send the original request to that node.
 	for {
 		result, err := n.engine.Apply(ctx, data)
 		if !errors.Is(err, consensus.ErrNotLeader) {
@@ -71,7 +71,7 @@ func (n *Node) AwaitLeader(ctx context.Context) (cairn.NodeID, string, error) {
 // applyOrForward proposes a command about this node, locally or through the leader. It retries only
 // after an error that guarantees that the command had no effect.
 func (n *Node) applyOrForward(ctx context.Context, data []byte) (result fsm.Result, err error) {
-	err = n.withLeader(ctx, func(leader cairn.NodeID) (err error) {
+	err = n.callLeaderWithRetry(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == n.identity.Node {
 			result, err = n.engine.Apply(ctx, data)
 		} else {
@@ -113,10 +113,10 @@ func (n *Node) forwardToLeader(ctx context.Context, leader cairn.NodeID, data []
 	return result, nil
 }
 
-// withLeader invokes call with the current leader's ID, and retries for up to Timing.Election if
-// that node is unavailable or no longer leads. call must return consensus.ErrNotLeader or
-// cairn.ErrUnavailable only if it had no effect.
-func (n *Node) withLeader(ctx context.Context, call func(cairn.NodeID) error) error {
+// callLeaderWithRetry invokes call with the current leader's ID, and retries for up to
+// Timing.Election if that node is unavailable or no longer leads. call must return
+// consensus.ErrNotLeader or cairn.ErrUnavailable only if it had no effect.
+func (n *Node) callLeaderWithRetry(ctx context.Context, call func(cairn.NodeID) error) error {
 	timeout := time.NewTimer(n.config.Timing.Election)
 	defer timeout.Stop()
 	for {
@@ -172,15 +172,15 @@ func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Con
 	return context.WithTimeout(ctx, timeout)
 }
 
-// clusterMeta returns the metadata for a command that the cluster itself issues.
-func (n *Node) clusterMeta() fsm.Meta {
+// internalCommandMeta returns the metadata for a command that the cluster itself issues.
+func (n *Node) internalCommandMeta() fsm.Meta {
 	return fsm.Meta{At: n.config.Now().UnixNano(), Actor: "cluster"}
 }
 
 // applyLocally proposes a leader-only command through the local engine. It never forwards, because
 // the command would be invalid in another leader's term.
 func (n *Node) applyLocally(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	data := fsm.Encode(n.clusterMeta(), c)
+	data := fsm.Encode(n.internalCommandMeta(), c)
 	result, err := n.engine.Apply(ctx, data)
 	if err != nil {
 		return fsm.Result{}, err

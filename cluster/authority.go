@@ -23,7 +23,7 @@ import (
 func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 	n.life.authority.Lock()
 	defer n.life.authority.Unlock()
-	cluster, err := n.committedClusterRow(ctx)
+	cluster, err := n.committedClusterRecord(ctx)
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) error {
 	n.life.authority.Lock()
 	defer n.life.authority.Unlock()
-	cluster, err := n.committedClusterRow(ctx)
+	cluster, err := n.committedClusterRecord(ctx)
 	if err != nil {
 		return err
 	}
@@ -74,9 +74,9 @@ func (n *Node) combineResultError(result fsm.Result, err error) error {
 	return errors.Join(err, result.Err)
 }
 
-// committedClusterRow returns the cluster's row after all earlier proposals have been applied or
-// discarded. It must run on the leader.
-func (n *Node) committedClusterRow(ctx context.Context) (*cairn.Cluster, error) {
+// committedClusterRecord returns the cluster's record in the replicated state, after all earlier
+// proposals have been applied or discarded. It must run on the leader.
+func (n *Node) committedClusterRecord(ctx context.Context) (*cairn.Cluster, error) {
 	if !n.engine.Leading() {
 		return nil, n.notLeaderError()
 	}
@@ -161,7 +161,7 @@ func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
 		return err
 	}
 	if cluster := n.View().Cluster(); cluster != nil && cluster.NextCA != "" && cluster.NextCA != next.Fingerprint() {
-		// The caller was the leader when it started the rotation, and was then paused.
+		// Reject a request from a former leader that was paused while a newer CA rotation started.
 		return fmt.Errorf("CA: is being replaced by another one: %w", cairn.ErrExists)
 	}
 	if err := n.identity.Prepare(next); err != nil || !request.GetAdopt() {
@@ -170,7 +170,7 @@ func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
 	return n.identity.Adopt(n.certificateHosts(), n.config.Now())
 }
 
-// watchCA keeps the node's trusted CAs in sync with the cluster's row until the node stops.
+// watchCA keeps the node's trusted CAs in sync with the replicated state until the node stops.
 func (n *Node) watchCA() {
 	changed := make(chan struct{}, 1)
 	defer n.machine.Subscribe(func(changes []fsm.Change) {

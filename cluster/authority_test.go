@@ -93,7 +93,7 @@ func TestReplaceAuthority(t *testing.T) {
 		c.Open(i)
 	}
 	c.Grow(5)
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 }
 
 // issueUserCert creates a user and returns the user's certificate.

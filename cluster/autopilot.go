@@ -74,8 +74,8 @@ func targetVoterCount(servers int) int {
 	return servers
 }
 
-// newAutopilot returns the autopilot for this term. It only promotes and demotes servers; the node
-// rows determine membership.
+// newAutopilot returns the Raft autopilot for this term. It only promotes and demotes servers; the
+// replicated state determines membership.
 func (t *term) newAutopilot() *autopilot.Autopilot {
 	timing := t.node.config.Timing
 	return autopilot.New(t.raft, autopilotDelegate{t},

@@ -82,8 +82,8 @@ type Timing struct {
 	Raft      consensus.Timing
 	Lease     lease.Terms
 	Heartbeat time.Duration // interval between lease renewals
-	// Probe is the interval between gossip's liveness probes. The node searches for members that
-	// gossip does not know at ten times this interval; once found, gossip tracks them itself.
+	// Probe is the interval between gossip's liveness probes. Once every ten intervals, the node
+	// also searches for members that gossip does not know yet.
 	Probe time.Duration
 	// Election is how long a call waits for a leader before it fails.
 	Election time.Duration
@@ -149,7 +149,9 @@ func (c *Config) setDefaults(timeoutScale int) {
 	if c.Gossip.Bind == "" {
 		host, _, _ := net.SplitHostPort(c.Advertise) // Open has validated the address.
 		if net.ParseIP(host) == nil {
-			host = "0.0.0.0" // A host name may resolve to an address that is not local.
+			// Listen on all interfaces, because a host name may resolve to an address that is not
+			// local.
+			host = "0.0.0.0"
 		}
 		c.Gossip.Bind = net.JoinHostPort(host, "0")
 	}

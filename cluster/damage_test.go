@@ -14,23 +14,23 @@ import (
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 )
 
-// TestDamagedDataDirectory damages each file of a stopped node in several ways. The node must
+// TestDamagedDataDirNeverPanics damages each file of a stopped node in several ways. The node must
 // either start or return a one-line error with advice, and must never panic.
-func TestDamagedDataDirectory(t *testing.T) {
+func TestDamagedDataDirNeverPanics(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Timing.Raft.SnapshotEvery, c.Timing.Raft.SnapshotCheck, c.Timing.Raft.TrailingLogs = 20, c.Timing.Heartbeat, 2
 	c.Grow(1)
 	original := c.Nodes[0].DataDir
 	for i := range 25 {
-		writeViaLeader(t, c, "t"+strings.Repeat("x", i))
+		createShareTypeOnLeader(t, c, "t"+strings.Repeat("x", i))
 	}
 	c.WaitFor("a snapshot", func() bool {
 		found, _ := filepath.Glob(filepath.Join(original, "raft/snapshots/*[0-9]/state.bin"))
 		return len(found) > 0
 	})
 	c.Restart(0) // A restart moves the journal's entries to the database.
-	writeViaLeader(t, c, "last")
+	createShareTypeOnLeader(t, c, "last")
 	c.Kill(0)
 
 	overwrite := func(from int) func(string) error {
@@ -89,7 +89,8 @@ func TestDamagedDataDirectory(t *testing.T) {
 					if err := node.Close(); err != nil || strings.Contains(", "+fatal+",", ", "+name+",") {
 						t.Errorf("the node has started (%v)", err)
 					}
-				case errors.Is(err, cairn.ErrNotFound): // A missing identity has different advice.
+				case errors.Is(err, cairn.ErrNotFound):
+					// A missing identity is accepted: its error gives other advice than --rejoin.
 				case !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), "--rejoin") || strings.Contains(err.Error(), "\n"):
 					t.Errorf("got %q, want one line of advice", err)
 				}

@@ -53,7 +53,7 @@ func (n *Node) broadcastHello(ctx context.Context, addresses []string) iter.Seq[
 					n.config.Logger.Debug("member does not respond", "address", address, "error", err)
 					hello = nil
 				} else {
-					n.peers.addHint(cairn.NodeID(hello.GetNodeId()), address)
+					n.peers.addAddressHint(cairn.NodeID(hello.GetNodeId()), address)
 				}
 				responses <- hello
 			}()

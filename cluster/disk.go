@@ -22,8 +22,8 @@ func (n *Node) LogError() error {
 }
 
 // hasWritableMajority reports whether a majority of voters send heartbeats and can write their
-// logs. Only then does a node that cannot write lose its lease; otherwise no node could take over
-// its shares.
+// logs. A node with an unwritable log loses its lease only if such a majority exists, because
+// otherwise no node could take over its shares.
 func (t *term) hasWritableMajority() bool {
 	voters, writing := t.node.engine.Voters(), 0
 	for _, id := range voters {
@@ -35,9 +35,10 @@ func (t *term) hasWritableMajority() bool {
 	return writing > len(voters)/2
 }
 
-// reportLogError records the log write error for which a node is about to be marked down. The node
-// cannot record it without a lease, but it reports its own recovery.
-func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
+// commitLogWriteFailure commits a failure report for a node that is about to be marked down because
+// it cannot write its log. The leader does so because the node has no lease. The node later reports
+// its recovery itself.
+func (t *term) commitLogWriteFailure(ctx context.Context, id cairn.NodeID) {
 	newest, _, _ := t.reports.latestReport(id)
 	c := &fsm.ReportLoops{Node: id, Failing: []cairn.LoopFailure{{
 		Node: id, ID: cairn.LoopID{Loop: cairn.LoopState}, Owner: string(id), Since: t.node.config.Now().UnixNano(),

@@ -74,7 +74,7 @@ func TestFullLeaderDiskTriggersElection(t *testing.T) {
 func TestClusterRecoversFromFullDisksOnAllNodes(t *testing.T) {
 	t.Parallel()
 	c, logs := startClusterWithFaultyLogs(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	for _, l := range logs {
 		l.full.Store(true)
 	}
@@ -84,7 +84,7 @@ func TestClusterRecoversFromFullDisksOnAllNodes(t *testing.T) {
 	for _, l := range logs {
 		l.full.Store(false)
 	}
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	mustReadShareType(t, c, c.Leader(), "before")
 }
 

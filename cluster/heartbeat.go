@@ -70,7 +70,7 @@ func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequen
 	if err != nil {
 		return err
 	}
-	stream, err := openHeartbeats(ctx, conn)
+	stream, err := openHeartbeatStream(ctx, conn)
 	if err != nil {
 		return errorFromStatus(err)
 	}
@@ -109,11 +109,11 @@ func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequen
 	}
 }
 
-// openHeartbeats opens a heartbeat stream with gRPC's transparent retry disabled. gRPC reopens a
-// stream that the server has not started to process, unless the stream's Context method was called.
-// While the retry waits for a connection, Recv would block Send, and the node would not notice that
-// the leader has stopped responding.
-func openHeartbeats(ctx context.Context, conn grpc.ClientConnInterface) (peerv1.PeerService_HeartbeatClient, error) {
+// openHeartbeatStream opens a heartbeat stream, and calls its Context method to disable gRPC's
+// transparent retry. Otherwise gRPC would reopen a stream that the server has not started to
+// process. While that retry waits for a connection, Recv blocks Send, so the node would not notice
+// that the leader has stopped responding.
+func openHeartbeatStream(ctx context.Context, conn grpc.ClientConnInterface) (peerv1.PeerService_HeartbeatClient, error) {
 	stream, err := peerv1.NewPeerServiceClient(conn).Heartbeat(ctx)
 	if err == nil {
 		_ = stream.Context()
@@ -154,7 +154,8 @@ func (n *Node) updateLease(sent time.Duration, response *peerv1.HeartbeatRespons
 		n.lease.Revoke()
 	case response.GetTtlNanos() > 0:
 		now := n.config.Clock()
-		if left := n.lease.Left(now); left != 0 { // The node has held a lease before.
+		// Record the remaining lease time only if the node has held a lease before.
+		if left := n.lease.Left(now); left != 0 {
 			n.margin.recordRenewal(now, left)
 		}
 		n.lease.Grant(sent, time.Duration(response.GetProofAgeNanos()), time.Duration(response.GetTtlNanos()))

@@ -70,7 +70,7 @@ func TestHeartbeatsEndWithTheirConnection(t *testing.T) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	stream, err := openHeartbeats(ctx, conn)
+	stream, err := openHeartbeatStream(ctx, conn)
 	if err == nil {
 		_, err = stream.Recv()
 	}

@@ -29,7 +29,8 @@ func Init(c InitConfig) (*Identity, error) {
 // none.
 func LoadIdentity(dataDir string) (*Identity, error) {
 	id, err := identity.Load(dataDir)
-	if err != nil && id != nil { // The node's name was readable, so the advice can include it.
+	// Include the node's name in the recovery advice if the name was readable.
+	if err != nil && id != nil {
 		return id, addRecoveryAdvice(err, dataDir, id.Name)
 	}
 	return id, addRecoveryAdvice(err, dataDir, "NAME")

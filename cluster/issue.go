@@ -34,8 +34,8 @@ func (n *Node) deriveSecret(purpose, token, name string) ([]byte, error) {
 
 // CreateToken creates a join token for a node with the given name, and returns it with the node's
 // future ID. A ttl of 0 means one hour. CreateToken must run on the leader, after the leader has
-// announced itself. If another node's row came first, the node that created the cluster would count
-// as removed.
+// registered itself with Announce. If another node registered first, the node that created the
+// cluster would be missing from the member list and count as removed.
 func (n *Node) CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (string, cairn.NodeID, error) {
 	id, err := uuid.NewV7()
 	if err != nil {
@@ -84,8 +84,9 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	if err != nil {
 		return "", "", err
 	}
-	t.wakeReconciler()
-	row := n.View().Token(cairn.TokenID(result.ID)) // On a retry, this is the row that the first attempt created.
+	t.wakeMembershipLoop()
+	// On a retry, result.ID identifies the token that the first attempt created.
+	row := n.View().Token(cairn.TokenID(result.ID))
 	if row == nil {
 		return "", "", fmt.Errorf("join token for node %s: the request was carried out, and it is gone since, used or deleted: %w", token.Name, cairn.ErrNotFound)
 	}
@@ -101,8 +102,9 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	return text, row.Node, err
 }
 
-// IssueUser signs a user's certificate request and commits the user's row. The certificate is valid
-// only once that row holds its serial number. IssueUser must run on the leader.
+// IssueUser signs a user's certificate request and commits the user to the replicated state. The
+// certificate is valid only once the state holds its serial number. IssueUser must run on the
+// leader.
 func (n *Node) IssueUser(ctx context.Context, meta fsm.Meta, name string, role cairn.UserRole, project cairn.ProjectID,
 	csrDER []byte, ttl time.Duration) ([]byte, error) {
 	if !n.engine.Leading() {

@@ -48,9 +48,9 @@ func editToken(t *testing.T, text string, change func(*cluster.Token)) string {
 	return text
 }
 
-// TestJoinRejections checks that each failed join returns a clear one-line error and leaves no
-// identity in the data directory.
-func TestJoinRejections(t *testing.T) {
+// TestFailedJoinLeavesNoIdentity checks that each failed join returns a clear one-line error and
+// leaves no identity in the data directory.
+func TestFailedJoinLeavesNoIdentity(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	other := clustertest.Start(t, 1)
@@ -113,9 +113,9 @@ func TestJoinRejections(t *testing.T) {
 	}
 }
 
-// TestNoJoinBeforeFirstNodeAnnounces checks that no token is issued before the first node has a
-// row. Rows define membership, so if another node's row came first, the first node would count as
-// permanently removed.
+// TestNoJoinBeforeFirstNodeAnnounces checks that no join token is issued before the first node has
+// registered. If another node registered first, the first node would be missing from the member
+// list and count as permanently removed.
 func TestNoJoinBeforeFirstNodeAnnounces(t *testing.T) {
 	t.Parallel()
 	c, dir := clustertest.New(t), t.TempDir()
@@ -170,7 +170,8 @@ func TestJoinRetryAfterCrash(t *testing.T) {
 	c := clustertest.Start(t, 1)
 	token, dir, before := c.Token("n2"), t.TempDir(), filepath.Join(t.TempDir(), "before")
 	first, err := cluster.Join(t.Context(), cluster.JoinConfig{DataDir: dir, Token: token, Now: func() time.Time {
-		// Join reads the clock just before it sends the request.
+		// Save the directory as it is before the request: Join calls Now just before it sends the
+		// request.
 		if err := os.CopyFS(before, os.DirFS(dir)); err != nil {
 			t.Error(err)
 		}

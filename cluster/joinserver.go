@@ -49,7 +49,7 @@ func (s *joinServer) Join(ctx context.Context, request *peerv1.JoinRequest) (*pe
 	ctx, cancel := context.WithTimeout(ctx, s.node.config.Timing.Call)
 	defer cancel()
 	var response *peerv1.JoinResponse
-	err := s.node.withLeader(ctx, func(leader cairn.NodeID) (err error) {
+	err := s.node.callLeaderWithRetry(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == s.node.identity.Node {
 			response, err = s.node.admitJoiner(ctx, request)
 			return err
@@ -58,7 +58,7 @@ func (s *joinServer) Join(ctx context.Context, request *peerv1.JoinRequest) (*pe
 		if err != nil {
 			return err
 		}
-		// Retrying is safe, because the same key gets the same response.
+		// Retrying is safe, because a join request with the same public key gets the same response.
 		admitted, err := peerv1.NewPeerServiceClient(conn).Admit(ctx, &peerv1.AdmitRequest{Request: request})
 		response = admitted.GetResponse()
 		return errorFromStatus(err)
@@ -76,7 +76,7 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 	if err := n.checkClock(request.GetWallTime()); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
-	if err := n.checkVersion(request.GetCommandVersion()); err != nil {
+	if err := n.checkJoinerVersion(request.GetCommandVersion()); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	keyHash, err := identity.KeyHash(request.GetCertificateRequest())
@@ -86,14 +86,15 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 	consume := &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
 	}
-	// A client without a valid token must not cause a write to every node's log.
+	// Validate the token with a dry run first, so that a client without a valid token cannot cause
+	// a write to every node's log.
 	if _, err := n.ReadView(ctx); err != nil {
 		return nil, err
 	}
-	if result := n.machine.DryRun(n.clusterMeta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
+	if result := n.machine.DryRun(n.internalCommandMeta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
 		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
-	command := fsm.Encode(n.clusterMeta(), consume)
+	command := fsm.Encode(n.internalCommandMeta(), consume)
 	if token := n.View().Token(cairn.TokenID(request.GetTokenId())); token != nil && token.Rejoin && len(token.UsedBy) == 0 {
 		if err := n.ensureRemovedFromRaft(ctx, token.Node); err != nil {
 			return nil, err
@@ -121,16 +122,18 @@ func (n *Node) ensureRemovedFromRaft(ctx context.Context, node cairn.NodeID) err
 		if err := n.engine.BeginTerm(ctx); err != nil {
 			return err
 		}
-		if n.engine.Raft().CurrentTerm() == term { // In the same term, the barrier also committed all earlier entries.
+		// If the term is unchanged, the barrier entry from BeginTerm also committed all earlier
+		// entries.
+		if n.engine.Raft().CurrentTerm() == term {
 			return nil
 		}
 	}
 	return fmt.Errorf("node %s: is still being removed from Raft's configuration; try again: %w", n.nodeName(node), cairn.ErrUnavailable)
 }
 
-// checkVersion rejects a joining machine whose command version is too old to read the state. The
-// token remains valid.
-func (n *Node) checkVersion(joiner uint32) error {
+// checkJoinerVersion rejects a joining machine whose command version is too old to read the state.
+// The token remains valid.
+func (n *Node) checkJoinerVersion(joiner uint32) error {
 	if needed := n.View().CommandVersion(); max(joiner, fsm.FirstVersion) < needed {
 		return fmt.Errorf("this machine has an older version of Cairn than the cluster; install the version of the other nodes: %w", cairn.ErrUpgrade)
 	}
@@ -153,7 +156,7 @@ func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte) (*peerv1.JoinRespo
 	for pool := range view.PoolsOf(node) {
 		formerPools.Pools = append(formerPools.Pools, *pool)
 	}
-	pools := fsm.Encode(n.clusterMeta(), formerPools)
+	pools := fsm.Encode(n.internalCommandMeta(), formerPools)
 	certPEM, keyPEM, err := n.identity.EncodeAuthorities()
 	if err != nil {
 		return nil, err

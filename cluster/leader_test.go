@@ -57,8 +57,8 @@ func TestTransferLeadership(t *testing.T) {
 	}
 }
 
-// TestIssueUser checks that the certificate names the user, that the user's row holds its serial
-// number, and that a retry returns the same serial number.
+// TestIssueUser checks that the certificate names the user, that the replicated state holds its
+// serial number, and that a retry returns the same serial number.
 func TestIssueUser(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
@@ -124,7 +124,8 @@ func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 		}}
 	}
 	releaseDuty := sync.OnceFunc(func() { close(release) })
-	defer releaseDuty() // Closing a node waits for its jobs.
+	// Unblock the leader job on exit, because closing a node waits for its jobs.
+	defer releaseDuty()
 	c.Grow(nodes)
 	first := c.Leader()
 	firstIndex := c.Index(first)
@@ -140,7 +141,7 @@ func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 		}
 		return nil
 	}
-	// Under load, additional elections may occur.
+	// Retry the transfer, because a loaded machine may cause extra elections.
 	c.WaitFor("another node becomes leader and runs its job", func() bool {
 		_ = first.TransferLeadership(t.Context(), "")
 		return otherLeader() != nil
@@ -154,7 +155,8 @@ func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 		elected = status.Term
 		return status.Leader == first.Identity().Node && status.Term > before
 	})
-	// A leader whose term had started would serve this read.
+	// The read must fail, because the re-elected leader may not serve until its job from the
+	// previous term has returned.
 	if _, err := observer.ReadView(t.Context()); err == nil && observer.Status().Term == elected || started[firstIndex].Load() != terms {
 		t.Errorf("a term started while the previous term's job was still running")
 	}
@@ -167,9 +169,9 @@ func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 	})
 }
 
-// TestCommandDoesNotWaitForADeadLeader checks that forwarding to a dead leader gives up early.
-// Otherwise all reports of the node would queue behind that command, including the report of a
-// promoted standby.
+// TestCommandDoesNotWaitForADeadLeader checks that a follower soon gives up forwarding a command to
+// a dead leader. Otherwise all of the follower's status reports would queue behind that command,
+// including the report that a standby replica has taken over.
 func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)

@@ -11,8 +11,8 @@ import (
 )
 
 // handleHeartbeat responds to a heartbeat from an authenticated node. It grants a lease only if the
-// node is committed as up, has applied that entry, and is not fenced. The lease counts from the
-// last moment at which this node was provably the leader.
+// node is not fenced, is marked as up, and has applied the log entry that marks it as up. The lease
+// counts from the last moment at which this node was provably the leader.
 func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	row := t.node.View().Node(node)
 	if row == nil {
@@ -29,8 +29,9 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 		response.Revoked = true
 		return response, nil
 	}
-	// The node is catching up or its lease is withheld. A lease that it still holds stays valid,
-	// because its roles have not changed without it.
+	// Neither renew nor revoke the lease while the node is catching up or Withhold is in effect.
+	// Its current lease stays valid, because its replicas have not been reassigned without its
+	// knowledge.
 	if !grant {
 		return response, nil
 	}
@@ -43,10 +44,10 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 // Withhold stops renewing the lease of a node that may be up, and returns once that lease has
 // certainly expired. It must run on the leader.
 //
-// The guarantee lasts only for the leader's term, because the next leader grants leases again;
-// holds reports whether the term continues. After release(index), the node gets a lease once it has
-// applied that log entry. A caller that does not know its command's outcome must not call release.
-// After an error, nothing is withheld.
+// The guarantee lasts only for the leader's term, because the next leader grants leases again. The
+// returned holds function reports whether the term continues. After release(index), the node gets a
+// lease once it has applied that log entry. A caller that does not know its command's outcome must
+// not call release. After an error, nothing is withheld.
 func (n *Node) Withhold(ctx context.Context, node cairn.NodeID) (holds func() bool, release func(index uint64), err error) {
 	t := n.term.Load()
 	if t == nil {
@@ -105,7 +106,7 @@ func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	ctx, cancel := context.WithTimeout(ctx, t.node.config.Timing.Call)
 	defer cancel()
 	if newState == cairn.NodeDown {
-		t.reportLogError(ctx, id)
+		t.commitLogWriteFailure(ctx, id)
 	}
 	result, err := t.node.applyLocally(ctx, &fsm.SetNodeState{Node: id, State: newState})
 	if err != nil {

@@ -29,9 +29,9 @@ func (s *heartbeatBlocker) blockHeartbeats() {
 
 func (s *heartbeatBlocker) unblockHeartbeats() { close(*s.wait.Swap(nil)) }
 
-// watchLeaseWhenDown returns a channel that reports whether the server holds a lease at the moment
-// it is committed as down.
-func watchLeaseWhenDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
+// observeLeaseAtMarkDown returns a channel that reports whether the server holds a lease at the
+// moment it is committed as down.
+func observeLeaseAtMarkDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
 	down := make(chan bool, 1)
 	return down, s.Machine().Subscribe(func([]fsm.Change) {
 		if s.View().Node(s.Identity().Node).State == cairn.NodeDown {
@@ -58,7 +58,7 @@ func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	victim := c.Nodes[2]
 	id := victim.Identity().Node
 	c.WaitFor("the node holds a lease", func() bool { return victim.LeaseValid() })
-	down, cancel := watchLeaseWhenDown(victim)
+	down, cancel := observeLeaseAtMarkDown(victim)
 	defer cancel()
 	heartbeats.blockHeartbeats()
 	if <-down {
@@ -74,9 +74,9 @@ func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	}
 }
 
-// TestWithheldLease checks that the lease of a running node has expired when Withhold returns, and
-// is granted again after release.
-func TestWithheldLease(t *testing.T) {
+// TestWithheldLeaseExpiresAndResumes checks that the lease of a running node has expired when
+// Withhold returns, and is granted again after release.
+func TestWithheldLeaseExpiresAndResumes(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Grow(3)
@@ -86,10 +86,10 @@ func TestWithheldLease(t *testing.T) {
 		leader := c.Leader()
 		holds, release, err := leader.Withhold(t.Context(), id)
 		if err != nil {
-			return false // The leader changed.
+			return false // Retry, because the leader changed.
 		}
 		valid := victim.LeaseValid()
-		// The read proves that no other node became leader meanwhile.
+		// A successful linearizable read proves that no other node became leader meanwhile.
 		if _, err := leader.ReadView(t.Context()); valid && err == nil && holds() {
 			t.Error("the node holds a lease after Withhold returned")
 		}

@@ -14,13 +14,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// The node rows define membership, and Raft's configuration follows them. Adding, moving or
-// removing a node commits its row first. The leader then reconciles the configuration, immediately
-// or after a crash.
+// The node records in the replicated state define membership. Adding, moving or removing a node
+// first commits the change to its record. The leader then updates Raft's configuration to match,
+// immediately or after a crash.
 
 func raftID(id cairn.NodeID) raft.ServerID { return raft.ServerID(id) }
 
-// configChange is one step that brings Raft's configuration in line with the node rows.
+// configChange is one step that makes Raft's configuration match the node records in the replicated
+// state.
 type configChange struct {
 	kind    configChangeKind
 	id      raft.ServerID
@@ -36,8 +37,8 @@ const (
 	changeTransferLeadership configChangeKind = "handover"
 )
 
-// planConfigChanges returns the changes that make Raft's configuration match the node rows. Without
-// rows the cluster is not initialised, so it returns none.
+// planConfigChanges returns the changes that make Raft's configuration match the given node
+// records. It returns none if nodes is empty, because the cluster is then not initialised yet.
 func planConfigChanges(self cairn.NodeID, servers []raft.Server, nodes []*cairn.Node) []configChange {
 	if len(nodes) == 0 {
 		return nil
@@ -68,8 +69,8 @@ func planConfigChanges(self cairn.NodeID, servers []raft.Server, nodes []*cairn.
 	return changes
 }
 
-// reconcileMembership keeps Raft's configuration in line with the node rows. It runs periodically
-// and when woken.
+// reconcileMembership keeps Raft's configuration in line with the node records in the replicated
+// state. It runs periodically and when woken.
 func (t *term) reconcileMembership(ctx context.Context) {
 	ticker := time.NewTicker(t.node.config.Timing.Pilot)
 	defer ticker.Stop()
@@ -119,17 +120,18 @@ func awaitFuture(ctx context.Context, future raft.Future) error {
 	}
 }
 
-func (t *term) wakeReconciler() {
+func (t *term) wakeMembershipLoop() {
 	select {
 	case t.wake <- struct{}{}:
 	default:
 	}
 }
 
-// isAdmitted reports whether peer may connect as a member. A peer is admitted if a node row or
-// Raft's configuration names it and its incarnation is current. Unknown peers are also admitted
-// while the local state is stale, because a node that was offline may not know its new leader yet.
-func (n *Node) isAdmitted(peer identity.Subject) bool {
+// isAdmittedMember reports whether peer may connect as a member. The replicated state or Raft's
+// configuration must list the peer, and its certificate must not predate a loss of its data
+// directory. Unknown peers are also admitted while the local state is stale, because a node that
+// was offline may not know its new leader yet.
+func (n *Node) isAdmittedMember(peer identity.Subject) bool {
 	id := cairn.NodeID(peer.Name)
 	if n.checkIncarnation(peer) != nil {
 		return false
@@ -151,8 +153,8 @@ func (n *Node) checkIncarnation(peer identity.Subject) error {
 	return nil
 }
 
-// watchMembers reacts to changes of the node rows. It closes connections to removed nodes, and
-// stops this node if it was removed.
+// watchMembers reacts to membership changes in the replicated state. It closes connections to
+// removed nodes, and stops this node if it was removed.
 func (n *Node) watchMembers() {
 	changed := make(chan struct{}, 1)
 	cancel := n.machine.Subscribe(func(changes []fsm.Change) {
@@ -208,12 +210,12 @@ func (n *Node) removedError() error {
 		n.identity.Name, n.identity.Cluster.Name, cairn.ErrDenied)
 }
 
-// RemoveMember permanently removes a node. It must run on the leader. It first deletes the node's
-// row, which is the commit point, and any leader then removes the node from Raft's configuration. A
-// rejection is returned in Result.Err.
+// RemoveMember permanently removes a node. It must run on the leader. The removal takes effect once
+// the node's record is deleted from the replicated state. Any leader then removes the node from
+// Raft's configuration. A rejection is returned in Result.Err.
 //
 // RemoveMember waits for the configuration change. If ctx expires first, it returns
-// cairn.ErrUnknownOutcome, although the row is already deleted.
+// cairn.ErrUnknownOutcome, although the record is already deleted.
 func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID, force bool) (fsm.Result, error) {
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
@@ -225,7 +227,7 @@ func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID,
 	if err != nil || result.Err != nil {
 		return result, err
 	}
-	t.wakeReconciler()
+	t.wakeMembershipLoop()
 	for {
 		if id == n.identity.Node || !n.isInRaftConfig(id) {
 			return result, nil // If the leader removed itself, its successor updates the configuration.
@@ -273,7 +275,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to cairn.NodeID) error {
 	defer n.life.transfer.Unlock()
 	var server *raft.Server // nil lets Raft choose the target.
 	if to != "" {
-		found, err := n.findTransferTarget(to)
+		found, err := n.findLeaderTransferTarget(to)
 		if err != nil {
 			return err
 		}
@@ -285,9 +287,9 @@ func (n *Node) TransferLeadership(ctx context.Context, to cairn.NodeID) error {
 	return nil
 }
 
-// findTransferTarget returns the node's entry in Raft's configuration, provided that it is another
-// voter.
-func (n *Node) findTransferTarget(id cairn.NodeID) (raft.Server, error) {
+// findLeaderTransferTarget returns the node's entry in Raft's configuration, provided that it is
+// another voter.
+func (n *Node) findLeaderTransferTarget(id cairn.NodeID) (raft.Server, error) {
 	for _, server := range n.engine.Servers() {
 		switch {
 		case server.ID != raftID(id):

@@ -51,7 +51,7 @@ type lifecycle struct {
 	running      sync.WaitGroup
 	opened       chan struct{} // closed once all components exist; Raft contacts peers before Open returns
 	stopped      chan error
-	registered   atomic.Bool              // this process has seen the node's row in the replicated state
+	registered   atomic.Bool              // this process has seen this node listed in the replicated state
 	announced    atomic.Bool              // this process has registered the node's pools and addresses
 	transfer     sync.Mutex               // serializes leadership transfers; a second one can wedge the first
 	authority    sync.Mutex               // serializes the steps of a CA rotation

@@ -22,8 +22,9 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// writeViaLeader creates a share type on the current leader, retrying across leader changes.
-func writeViaLeader(t *testing.T, c *clustertest.Cluster, name string) {
+// createShareTypeOnLeader creates a share type on the current leader, retrying across leader
+// changes.
+func createShareTypeOnLeader(t *testing.T, c *clustertest.Cluster, name string) {
 	t.Helper()
 	c.WaitFor("a write", func() bool {
 		err := clustertest.Write(t.Context(), c.Leader(), name)
@@ -36,7 +37,7 @@ func mustReadShareType(t *testing.T, c *clustertest.Cluster, s *clustertest.Serv
 	c.WaitFor("a read at "+s.Name, func() bool {
 		view, err := s.ReadView(t.Context())
 		if errors.Is(err, cairn.ErrUnavailable) {
-			return false // An election is in progress.
+			return false // Retry, because an election is in progress.
 		}
 		if err != nil || view.Type(name) == nil {
 			t.Fatalf("%s does not see %s: stale, or %v", s.Name, name, err)
@@ -50,7 +51,7 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	for i := range 20 {
 		name := fmt.Sprintf("t%d", i)
-		writeViaLeader(t, c, name)
+		createShareTypeOnLeader(t, c, name)
 		for _, s := range c.Nodes {
 			mustReadShareType(t, c, s, name)
 		}
@@ -67,11 +68,11 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 func TestLeaderFailover(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	old := c.Leader()
 	id, index := old.Identity().Node, c.Index(old)
 	c.Kill(index)
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	c.WaitFor("the dead node is committed as down", func() bool {
 		return c.Leader().View().Node(id).State == cairn.NodeDown
 	})
@@ -87,7 +88,7 @@ func TestUnavailableWithoutQuorum(t *testing.T) {
 	c := clustertest.New(t)
 	c.Timing.Election = 500 * time.Millisecond
 	c.Grow(3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	leader := c.Leader()
 	for i, s := range c.Nodes {
 		if s != leader {
@@ -114,9 +115,9 @@ func TestUnavailableWithoutQuorum(t *testing.T) {
 	}
 }
 
-// TestReadsDuringTransfers transfers leadership while writes continue. Every node must immediately
-// see every acknowledged write.
-func TestReadsDuringTransfers(t *testing.T) {
+// TestReadsStayFreshDuringLeaderTransfers transfers leadership while writes continue. Every node
+// must immediately see every acknowledged write.
+func TestReadsStayFreshDuringLeaderTransfers(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	for round := range 8 {
@@ -124,7 +125,7 @@ func TestReadsDuringTransfers(t *testing.T) {
 		leader := c.Leader()
 		transferred := make(chan error, 1)
 		go func() { transferred <- leader.TransferLeadership(t.Context(), "") }()
-		writeViaLeader(t, c, name)
+		createShareTypeOnLeader(t, c, name)
 		for _, s := range c.Nodes {
 			mustReadShareType(t, c, s, name)
 		}
@@ -167,7 +168,7 @@ func TestNonVoterReplacesFailedVoter(t *testing.T) {
 		}
 		return voters == 5 && replaced
 	})
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	for i, s := range c.Nodes {
 		if i != victim {
 			mustReadShareType(t, c, s, "after")
@@ -188,7 +189,7 @@ func TestCatchUpFromSnapshot(t *testing.T) {
 	}
 	c.Kill(away)
 	for i := range 100 {
-		writeViaLeader(t, c, fmt.Sprintf("t%d", i))
+		createShareTypeOnLeader(t, c, fmt.Sprintf("t%d", i))
 	}
 	c.Restart(away)
 	mustReadShareType(t, c, c.Nodes[away], "t0")
@@ -234,7 +235,7 @@ func TestNodeChangesAddress(t *testing.T) {
 	if c.Nodes[moved].Address == old {
 		t.Fatal("the node restarted on the same port, want a new one")
 	}
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	mustReadShareType(t, c, c.Nodes[moved], "after")
 	c.Settle()
 }
@@ -244,7 +245,7 @@ func TestNodeChangesAddress(t *testing.T) {
 func TestAllNodesChangeAddress(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	for i, s := range c.Nodes {
 		c.Kill(i)
 		silent, err := net.Listen("tcp", s.Address)
@@ -274,7 +275,7 @@ func TestAllNodesChangeAddress(t *testing.T) {
 		}
 		return true
 	})
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 }
 
 func TestRemovedNodeStops(t *testing.T) {
@@ -296,7 +297,7 @@ func TestRemovedNodeStops(t *testing.T) {
 			t.Error("the removed node is still a member")
 		}
 	}
-	expectRemoved(t, victim)
+	expectNodeStopsAsRemoved(t, victim)
 	conn, err := victim.Conn(t.Context(), leader.Identity().Node)
 	if err != nil {
 		t.Fatal(err)
@@ -309,10 +310,10 @@ func TestRemovedNodeStops(t *testing.T) {
 	if err := victim.Announce(ctx, cairn.Node{}, nil); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("Announce() by the removed node = %v, want a rejection", err)
 	}
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 }
 
-func expectRemoved(t *testing.T, s *clustertest.Server) {
+func expectNodeStopsAsRemoved(t *testing.T, s *clustertest.Server) {
 	t.Helper()
 	select {
 	case err := <-s.Stopped():
@@ -324,9 +325,9 @@ func expectRemoved(t *testing.T, s *clustertest.Server) {
 	}
 }
 
-// TestNodeRemovedWhileDown checks that a node that was removed while it was down is rejected when
-// it restarts.
-func TestNodeRemovedWhileDown(t *testing.T) {
+// TestNodeRemovedWhileDownIsRejected checks that a node that was removed while it was down is
+// rejected when it restarts.
+func TestNodeRemovedWhileDownIsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	away := 0
@@ -356,7 +357,7 @@ func TestLeaderRemovesItself(t *testing.T) {
 	if err != nil || result.Err != nil {
 		t.Fatal(err, result.Err)
 	}
-	expectRemoved(t, old)
+	expectNodeStopsAsRemoved(t, old)
 	c.Kill(c.Index(old))
 	c.WaitFor("the new leader removes the old one from Raft's configuration", func() bool {
 		leader := c.Leader()
@@ -384,7 +385,8 @@ func TestNodeMayOnlySendCommandsAboutItself(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Under load, additional elections may occur.
+	// inOneTerm retries its callback until no election interrupts it. A loaded machine may cause
+	// extra elections.
 	inOneTerm := func(do func()) {
 		t.Helper()
 		c.WaitFor("a whole call in one term of the leader", func() bool {
@@ -432,8 +434,8 @@ func TestNodeMayOnlySendCommandsAboutItself(t *testing.T) {
 	if _, err := peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: fsm.Bundle([][]byte{pools, pools})}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a bundle: got %v, want %v", err, codes.InvalidArgument)
 	}
-	// Repeat through Node.Apply, which forwards the node's own command once and does not send other
-	// commands.
+	// Repeat the checks through Node.Apply on the follower, which must forward only commands about
+	// the follower itself.
 	var result fsm.Result
 	inOneTerm(func() { result, err = follower.Apply(t.Context(), meta(own), &fsm.RegisterNode{Node: node}) })
 	if err != nil || result.Err != nil {
@@ -450,7 +452,7 @@ func TestCheckpointsAreTaken(t *testing.T) {
 	c := clustertest.New(t)
 	c.Timing.Checkpoint = 50 * time.Millisecond
 	c.Grow(3)
-	writeViaLeader(t, c, "x")
+	createShareTypeOnLeader(t, c, "x")
 	for _, s := range c.Nodes {
 		c.WaitFor("a checkpoint on "+s.Name, func() bool { index, _ := s.Machine().LastCheckpoint(); return index > 0 })
 		if at, diverged := s.Machine().Divergence(); diverged {
@@ -498,16 +500,16 @@ func TestCertificateIsRenewed(t *testing.T) {
 	})
 	c.Configure = nil
 	c.Restart(node) // The restart loads the renewed certificate from disk.
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	mustReadShareType(t, c, c.Nodes[node], "after")
 }
 
-// TestAllCertificatesExpired starts a cluster that was powered off until all node certificates
-// expired, so that no leader can renew them.
-func TestAllCertificatesExpired(t *testing.T) {
+// TestClusterStartsWithAllCertificatesExpired starts a cluster that was powered off until all node
+// certificates expired, so that no leader can renew them.
+func TestClusterStartsWithAllCertificatesExpired(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	for i, s := range c.Nodes {
 		node := s.Identity()
 		c.Kill(i)
@@ -526,12 +528,13 @@ func TestAllCertificatesExpired(t *testing.T) {
 	for i := range c.Nodes {
 		c.Open(i)
 	}
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	mustReadShareType(t, c, c.Nodes[0], "before")
 }
 
-// TestCertificateFollowsHosts checks that a node gets a new certificate when its host names change.
-func TestCertificateFollowsHosts(t *testing.T) {
+// TestCertificateIsRenewedWhenHostsChange checks that a node gets a new certificate when its host
+// names change.
+func TestCertificateIsRenewedWhenHostsChange(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 2)
 	node := 0

@@ -52,9 +52,9 @@ func newPeers(id *Identity, checkIncarnation func(identity.Subject) error, addre
 	}
 }
 
-// addHint records an address that a member reported for a node. The address is tried last, and the
-// handshake verifies the node's identity.
-func (p *peers) addHint(id cairn.NodeID, address string) {
+// addAddressHint records an address that a member reported for a node. The address is tried last,
+// and the handshake verifies the node's identity.
+func (p *peers) addAddressHint(id cairn.NodeID, address string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hints[id] = address
@@ -104,7 +104,8 @@ func (p *peers) readyConn(ctx context.Context, id cairn.NodeID) (*grpc.ClientCon
 		return nil, err
 	}
 	conn.Connect()
-	conn.ResetConnectBackoff() // A peer that was down may have just restarted.
+	// Reconnect immediately, because a peer that was down may have just restarted.
+	conn.ResetConnectBackoff()
 	for failures := 0; ; {
 		state := conn.GetState()
 		switch state {
@@ -115,7 +116,7 @@ func (p *peers) readyConn(ctx context.Context, id cairn.NodeID) (*grpc.ClientCon
 		case connectivity.TransientFailure:
 			failures++
 		}
-		// The first failure may stem from an earlier connection attempt.
+		// Tolerate one failure, because it may stem from an earlier connection attempt.
 		if failures > 1 || state == connectivity.Shutdown || !conn.WaitForStateChange(ctx, state) {
 			return nil, fmt.Errorf("node %s: does not answer at %s: %w", id, strings.Join(p.candidateAddresses(id), ", "), cairn.ErrUnavailable)
 		}
@@ -163,7 +164,8 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 		go func(left int) {
 			for range left {
 				if late := <-attempts; late.err == nil {
-					_ = late.conn.Close() // The connection was never used.
+					// Close a connection that succeeded too late to be used.
+					_ = late.conn.Close()
 				}
 			}
 		}(running)

@@ -59,7 +59,7 @@ func (s *peerServer) authorizeMember(ctx context.Context) (cairn.NodeID, error) 
 }
 
 func (s *peerServer) checkMembership(from identity.Subject) error {
-	if !s.node.isAdmitted(from) {
+	if !s.node.isAdmittedMember(from) {
 		return fmt.Errorf("node %s: is not a member of the cluster: %w", from.Name, cairn.ErrNotFound)
 	}
 	return nil

@@ -58,8 +58,9 @@ func (p *raftPort) acceptConnections() {
 		current := p.current
 		p.mu.Unlock()
 		peer, err := identity.PeerOf(conn.(*tls.Conn).ConnectionState())
-		if err != nil || current == nil || !p.node.isAdmitted(peer) || !current.deliverConn(peer, conn) {
-			_ = conn.Close() // A legitimate member will dial again.
+		if err != nil || current == nil || !p.node.isAdmittedMember(peer) || !current.deliverConn(peer, conn) {
+			// Drop the connection. A legitimate member will dial again.
+			_ = conn.Close()
 		}
 	}
 }
@@ -83,7 +84,7 @@ func (p *raftPort) disconnectNonMembers() {
 	current := p.current
 	p.mu.Unlock()
 	if current != nil {
-		current.closeConnsUnless(p.node.isAdmitted)
+		current.closeConnsUnless(p.node.isAdmittedMember)
 	}
 }
 
@@ -135,7 +136,8 @@ func (s *streamLayer) closeConnsUnless(keep func(identity.Subject) bool) {
 	defer s.mu.Unlock()
 	for conn, from := range s.accepted {
 		if !keep(from) {
-			_ = conn.Close() // Raft's reader sees the error.
+			// Raft notices the closed connection on its next read.
+			_ = conn.Close()
 			delete(s.accepted, conn)
 		}
 	}

@@ -17,7 +17,7 @@ func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	var stalled error
-	err := n.withLeader(ctx, func(leader cairn.NodeID) error {
+	err := n.callLeaderWithRetry(ctx, func(leader cairn.NodeID) error {
 		if leader == n.identity.Node {
 			_, err := n.engine.ReadIndex(ctx) // ReadIndex also waits for the local state to catch up.
 			return err

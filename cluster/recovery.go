@@ -40,7 +40,8 @@ func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
 		return nil, err
 	}
 	dir := filepath.Join(dataDir, "raft")
-	if _, err := os.Stat(dir); err != nil { // Opening the log would create the directory.
+	// Check that the directory exists, because opening the log would create it.
+	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("node %s: has no state to continue with: %w: %w", id.Name, err, cairn.ErrPrecondition)
 	}
 	log, err := consensus.OpenOffline(dir, logger)
@@ -84,7 +85,7 @@ func (r *Recovery) Check(ctx context.Context, names []string) ([]*cairn.Node, er
 		lost = append(lost, node)
 	}
 	members := r.probeMembers(ctx, lost)
-	return lost, errors.Join(r.checkRecoveryIsSafe(members), r.checkVersions(members))
+	return lost, errors.Join(r.checkRecoveryIsSafe(members), r.checkSurvivorVersions(members))
 }
 
 // probeMembers concurrently probes all other members that are not already marked lost.
@@ -158,17 +159,17 @@ func (r *Recovery) checkRecoveryIsSafe(members []probedMember) error {
 		}
 	}
 	if remaining > voters/2 {
-		return fmt.Errorf("%d of %d voters are not lost, which is a quorum; start them, and they will elect a leader%s: %w", remaining, voters, lostFlagHint(silent), cairn.ErrPrecondition)
+		return fmt.Errorf("%d of %d voters are not lost, which is a quorum; start them, and they will elect a leader%s: %w", remaining, voters, adviceToDeclareNodesLost(silent), cairn.ErrPrecondition)
 	}
 	if len(silent) > 0 {
-		return fmt.Errorf("%s: does not answer; start its server, because it may have newer decisions than this node%s: %w", strings.Join(silent, ", "), lostFlagHint(silent), cairn.ErrPrecondition)
+		return fmt.Errorf("%s: does not answer; start its server, because it may have newer decisions than this node%s: %w", strings.Join(silent, ", "), adviceToDeclareNodesLost(silent), cairn.ErrPrecondition)
 	}
 	return nil
 }
 
-// lostFlagHint returns advice to declare the unresponsive nodes lost as well, or "" if there are
-// none.
-func lostFlagHint(silent []string) string {
+// adviceToDeclareNodesLost returns advice to declare the unresponsive nodes lost as well, or "" if
+// there are none.
+func adviceToDeclareNodesLost(silent []string) string {
 	if len(silent) == 0 {
 		return ""
 	}
@@ -180,8 +181,9 @@ func (r *Recovery) hasOlderLogThan(other *peerv1.HelloResponse) bool {
 	return other.GetLastTerm() > last.Term || other.GetLastTerm() == last.Term && other.GetLastIndex() > last.Index
 }
 
-// checkVersions fails if a remaining node is too old to apply the command that marks nodes as lost.
-func (r *Recovery) checkVersions(members []probedMember) error {
+// checkSurvivorVersions fails if a remaining node is too old to apply the command that marks nodes
+// as lost.
+func (r *Recovery) checkSurvivorVersions(members []probedMember) error {
 	for _, m := range members {
 		if needs := fsm.Version(&fsm.SetNodeState{Lost: true}); !m.lost && m.CommandVersion < needs {
 			return fmt.Errorf("node %s: runs an older version that cannot continue without lost nodes; switch it off, and add --lost %[1]s: %w", m.Name, cairn.ErrUpgrade)

@@ -17,7 +17,7 @@ import (
 func TestRecoveryFromQuorumLoss(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	const survivor = 1
 	lost := []int{0, 2}
 	c.WaitFor("the survivor has the first write", func() bool { return c.Nodes[survivor].View().Type("before") != nil })
@@ -39,7 +39,8 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	expectRejected("answers", names...)
 	expectRejected("quorum", names[0])
 	c.Kill(lost[1])
-	// The kernel accepts connections for a paused process, which may resume later.
+	// Simulate a paused node, which may resume later: the kernel accepts its connections, but
+	// nothing responds.
 	paused, err := net.Listen("tcp", c.Nodes[lost[1]].Address)
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +71,7 @@ func TestRecoveryFromQuorumLoss(t *testing.T) {
 	c.Open(lost[0]) // In their old configuration, the two lost nodes form a quorum.
 	c.Open(lost[1])
 	for _, i := range lost {
-		expectRemoved(t, c.Nodes[i])
+		expectNodeStopsAsRemoved(t, c.Nodes[i])
 	}
 	mustReadShareType(t, c, c.Nodes[survivor], "after")
 }

@@ -18,7 +18,7 @@ import (
 func TestRejoinWithEmptyDataDir(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	index := slices.IndexFunc(c.Nodes, func(s *clustertest.Server) bool { return !s.IsLeader() })
 	s := c.Nodes[index]
 	name, id, old := s.Name, s.Identity().Node, s.DataDir
@@ -59,9 +59,10 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 		defer func() { c.Nodes = c.Nodes[:3] }()
 		defer c.Kill(3)
 		c.Open(3)
-		expectRemoved(t, c.Nodes[3])
+		expectNodeStopsAsRemoved(t, c.Nodes[3])
 	})
-	c.Restart(index) // On restart, the node would report a disk rollback if it suspected one.
+	// Restart the node to check that it does not mistake the rejoin for a disk rollback.
+	c.Restart(index)
 	c.Settle()
 	for e := range c.Leader().View().Events(0) {
 		if e.Kind == "node.rewound" {
@@ -69,7 +70,7 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 		}
 	}
 	c.Kill((index + 1) % 3)
-	writeViaLeader(t, c, "after")
+	createShareTypeOnLeader(t, c, "after")
 	mustReadShareType(t, c, s, "after")
 }
 
@@ -77,7 +78,7 @@ func TestRejoinWithEmptyDataDir(t *testing.T) {
 func TestRejoinAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 2)
-	writeViaLeader(t, c, "before")
+	createShareTypeOnLeader(t, c, "before")
 	c.WaitFor("the survivor has the first write", func() bool { return c.Nodes[0].View().Type("before") != nil })
 	c.Kill(0)
 	c.Kill(1)

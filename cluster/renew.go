@@ -98,7 +98,7 @@ func (n *Node) renewCertificate(ctx context.Context) error {
 		return n.identity.Renew(der, keyPEM)
 	}
 	var der []byte
-	err = n.withLeader(ctx, func(leader cairn.NodeID) (err error) {
+	err = n.callLeaderWithRetry(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == n.identity.Node {
 			der, err = n.identity.Issuer().SignNode(csr, leader, n.identity.Incarnation(), n.config.Now())
 			return err

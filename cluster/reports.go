@@ -10,8 +10,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// heartbeatReports holds the leader's soft state: the latest heartbeat of each node in this term. A
-// decision based on these values copies them into its command.
+// heartbeatReports holds the latest heartbeat of each node in this term, in the leader's memory
+// only. The values are not replicated, so a command that depends on them must carry a copy.
 type heartbeatReports struct {
 	clock lease.Clock
 

@@ -44,7 +44,7 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if node == nil {
 		return fmt.Errorf("node %s: is not in the backup; it has: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrNotFound)
 	}
-	// The state machine computes the same incarnation number.
+	// Compute the node's new incarnation number in the same way as the state machine will.
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,

@@ -32,8 +32,10 @@ func TestRolledBackNodeCatchesUp(t *testing.T) {
 	}
 	replace(dir, image)
 	write("newer")
-	c.Restart(old) // The node fetches the new entry.
-	// Retry, because on a busy machine the peers may not record the position in time.
+	// Restart the node so that it replicates the entry written above.
+	c.Restart(old)
+	// Retry, because on a busy machine the peers may not record the node's log position before its
+	// disk is rolled back.
 	c.WaitFor("a rollback event", func() bool {
 		c.Restart(old) // On startup the node reports its log position to its peers.
 		replace(image, dir)

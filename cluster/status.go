@@ -23,11 +23,13 @@ type Status struct {
 
 // Member describes one node in a Status.
 type Member struct {
-	Node      *cairn.Node
-	InRaft    bool
-	Votes     bool
-	Answers   bool // gossip can reach the node; only a hint
-	Heard     bool // the leader has a heartbeat from this term, which fills the fields below
+	Node    *cairn.Node
+	InRaft  bool
+	Votes   bool
+	Answers bool // gossip can reach the node; only a hint
+	// Heard is true if the leader has received a heartbeat from the node in this term. The fields
+	// below come from that heartbeat.
+	Heard     bool
 	Silent    time.Duration
 	Skew      time.Duration // offset of the node's wall clock; positive means ahead of the leader
 	LastLog   uint64

@@ -32,8 +32,8 @@ type term struct {
 	liveness chan struct{}
 }
 
-// watchLeadership starts and stops terms as this node gains and loses leadership. A term stops
-// completely before the next one starts.
+// watchLeadership starts and stops the leader's background work as this node gains and loses
+// leadership. The work of one term stops completely before that of the next starts.
 func (n *Node) watchLeadership() {
 	stop := func() {}
 	defer func() { stop() }()
@@ -43,7 +43,7 @@ func (n *Node) watchLeadership() {
 			stop()
 			stop = func() {}
 			if leads {
-				stop = n.startTerm()
+				stop = n.startLeaderLoops()
 			}
 		case err := <-n.engine.Failed():
 			n.life.reportFatalError(err)
@@ -53,13 +53,14 @@ func (n *Node) watchLeadership() {
 	}
 }
 
-// startTerm starts a term's goroutines and returns a function that stops them and waits for them.
-func (n *Node) startTerm() (stop func()) {
+// startLeaderLoops starts the leader's goroutines for one term, and returns a function that stops
+// them and waits for them.
+func (n *Node) startLeaderLoops() (stop func()) {
 	ctx, cancel := context.WithCancel(n.life.ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		n.runTerm(ctx)
+		n.runLeaderLoops(ctx)
 	}()
 	return func() {
 		cancel()
@@ -67,7 +68,7 @@ func (n *Node) startTerm() (stop func()) {
 	}
 }
 
-func (n *Node) runTerm(ctx context.Context) {
+func (n *Node) runLeaderLoops(ctx context.Context) {
 	if !n.retryWhileLeader(ctx, "leader: cannot start its term", n.engine.BeginTerm) || !n.retryWhileLeader(ctx, "leader: cannot initialise the cluster", n.initCluster) {
 		return
 	}
@@ -161,17 +162,18 @@ func (t *term) runCheckpoints(ctx context.Context) {
 			return
 		}
 		previous, digest := t.node.machine.LastCheckpoint()
-		data := fsm.Encode(t.node.clusterMeta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
+		data := fsm.Encode(t.node.internalCommandMeta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
 		result, err := t.node.engine.Apply(ctx, data)
 		if err != nil {
-			return // The next checkpoint covers the same state.
+			// Ignore the error, because the next checkpoint also covers this state.
+			return
 		}
 		last, due = result.Index, time.Now().Add(timing.Checkpoint)
 	})
 }
 
-// tokenGrace is how long a used token is retained after it expires. The machine that used it may
-// not have started yet, and needs the token's row to register.
+// tokenGrace is how long a used join token is retained after it expires. The machine that used it
+// may not have started yet, and can register only while the token is stored.
 const tokenGrace = 24 * time.Hour
 
 // deleteExpiredTokens deletes join tokens that can no longer be used.

@@ -303,7 +303,7 @@ func (c *Cluster) describeNodes() string {
 func Meta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
 
 // Write creates a share type with the given name through s. It is the smallest command that leaves
-// a row in the state.
+// a record in the replicated state.
 func Write(ctx context.Context, s *Server, name string) error {
 	result, err := s.Apply(ctx, Meta(), &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	if err == nil {

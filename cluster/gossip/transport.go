@@ -15,8 +15,8 @@ import (
 const (
 	maxStreams     = 128
 	maxStreamBytes = 512 << 10
-	// bindAttempts applies to port 0, where the UDP port that matches the chosen TCP port may be in
-	// use.
+	// bindAttempts is how often binding to port 0 is tried. An attempt fails if the UDP port with
+	// the number of the chosen TCP port is in use.
 	bindAttempts = 10
 )
 
@@ -53,13 +53,15 @@ func (t *boundedTransport) forwardStreams() {
 			return
 		}
 		if recent[next] != nil {
-			_ = recent[next].Close() // The stream is usually closed already.
+			// Close the oldest stream. Ignore the error, because it is usually closed already.
+			_ = recent[next].Close()
 		}
 		recent[next] = conn
 		select {
 		case t.streams <- boundedStream{conn, io.LimitReader(conn, maxStreamBytes)}:
 		case <-t.closed:
-			_ = conn.Close() // The stream was never read.
+			// The transport is shutting down, so drop the unread stream.
+			_ = conn.Close()
 			return
 		}
 	}

@@ -185,7 +185,8 @@ func (t *Table) Withhold(node cairn.NodeID) bool {
 func (t *Table) Release(node cairn.NodeID, index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e := t.nodes[node]; e != nil && e.withheld > 0 { // Forget may have dropped the node meanwhile.
+	// The entry is nil if Table.Forget has dropped the node since the Withhold call.
+	if e := t.nodes[node]; e != nil && e.withheld > 0 {
 		e.withheld--
 		e.requiredIndex = max(e.requiredIndex, index)
 	}

@@ -26,7 +26,7 @@ import (
 // backlog is the number of established connections queued per listener. Further ones are dropped.
 const backlog = 1024
 
-// pinner is a connection that can be exempted when its listener evicts idle connections.
+// pinner is a connection whose Pin method stops its listener from evicting it when idle.
 type pinner interface{ Pin() }
 
 // Protocols maps each ALPN name to its TLS server configuration.
@@ -68,7 +68,9 @@ func New(inner net.Listener, protocols Protocols, handshakeTimeout time.Duration
 			for _, name := range hello.SupportedProtos {
 				switch config := protocols[name]; {
 				case config == nil:
-				case config.GetConfigForClient != nil: // crypto/tls does not call a nested GetConfigForClient.
+				case config.GetConfigForClient != nil:
+					// Call the protocol's own GetConfigForClient here, because crypto/tls does not
+					// call a nested one.
 					return config.GetConfigForClient(hello)
 				default:
 					return config, nil
@@ -200,7 +202,8 @@ func (l *listener) Close() error {
 	for {
 		select {
 		case conn := <-l.conns:
-			_ = conn.Close() // The connection will never be accepted.
+			// Close the queued connection, which will never be accepted.
+			_ = conn.Close()
 		default:
 			return nil
 		}
