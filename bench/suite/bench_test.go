@@ -41,7 +41,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("stream", r.benchReplicationStream)
 	b.Run("failover", r.benchLeaderFailover)
 	b.Run("takeover", r.benchTakeover)
-	b.Run("fleet", r.benchFleetFailover)
+	b.Run("fleet", r.benchManySharesFailover)
 	b.Run("restart", r.benchRestart)
 	b.Run("zone", r.benchZoneFailure)
 	b.Run("size", r.benchStateSize)
@@ -159,8 +159,8 @@ func measureInterleaved(b *testing.B, clients, calls int, prepare func(), worklo
 // n > 0.
 type workload func(round int) func(ctx context.Context, n int) error
 
-// newFixedWorkload returns a workload that makes the same call in every round.
-func newFixedWorkload(call func(ctx context.Context, n int) error) workload {
+// newSameCallWorkload returns a workload that makes the same call in every round.
+func newSameCallWorkload(call func(ctx context.Context, n int) error) workload {
 	return func(int) func(ctx context.Context, n int) error { return call }
 }
 
@@ -181,7 +181,7 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 		return err
 	}
 	samples := measureInterleaved(b, 1, writesOne, func() { l.cluster.deleteSharesExcept(keptShare) },
-		newFixedWorkload(echo), newFixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newSameCallWorkload(echo), newSameCallWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("one%d", round))
 		})
 	one := row{
@@ -197,7 +197,7 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 func (r *report) benchCreateManyClients(b *testing.B, l *apiFixture) {
 	calls := min(writesMany, maxShares(b))
 	samples := measureInterleaved(b, manyClients, calls, func() { l.cluster.deleteSharesExcept(keptShare) },
-		newFixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newSameCallWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("many%d", round))
 		})
 	r.addRow(compareRates("committed creation, "+formatClientCount(manyClients), samples[1], "raw Raft", samples[0]))
@@ -212,7 +212,7 @@ func (r *report) benchGet(b *testing.B, l *apiFixture, clients, calls int) {
 			return err
 		}
 	}
-	samples := measureInterleaved(b, clients, calls, func() {}, newFixedWorkload(read(l.echo)), newFixedWorkload(read(l.leader.Shares())), newFixedWorkload(read(l.cluster.anyServer.Shares())))
+	samples := measureInterleaved(b, clients, calls, func() {}, newSameCallWorkload(read(l.echo)), newSameCallWorkload(read(l.leader.Shares())), newSameCallWorkload(read(l.cluster.anyServer.Shares())))
 	for i, where := range []string{"the leader", "any node"} {
 		one := compareRates(fmt.Sprintf("linearizable get at %s, %s", where, formatClientCount(clients)), samples[i+1], "an echo", samples[0])
 		if clients == 1 {

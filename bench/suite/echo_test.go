@@ -40,16 +40,16 @@ func (e *echoService) GetShare(context.Context, *cairnv1.GetShareRequest) (*cair
 // startEchoServer starts an echoService that returns the given share, and returns a client for it.
 func startEchoServer(b *testing.B, share *cairnv1.Share) cairnv1.ShareServiceClient {
 	b.Helper()
-	return serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
+	return startShareAPIServer(b, func(creds credentials.TransportCredentials) *grpc.Server {
 		server := grpc.NewServer(grpc.Creds(creds))
 		cairnv1.RegisterShareServiceServer(server, &echoService{share: share})
 		return server
 	})
 }
 
-// serveShares starts a gRPC server with mutual TLS, and returns a client that authenticates as the
-// user admin.
-func serveShares(b *testing.B, newServer func(credentials.TransportCredentials) *grpc.Server) cairnv1.ShareServiceClient {
+// startShareAPIServer starts a gRPC server with mutual TLS, and returns a client that authenticates
+// as the user admin.
+func startShareAPIServer(b *testing.B, newServer func(credentials.TransportCredentials) *grpc.Server) cairnv1.ShareServiceClient {
 	b.Helper()
 	certificate, pool := newSelfSignedCert(b)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

@@ -105,7 +105,7 @@ func (v *etcdComparison) getShare(ctx context.Context, n int) error {
 func (r *report) benchAgainstEtcd(b *testing.B) {
 	peer, s := startEtcd(b), startServers(b, 3, "", noopPools)
 	v := &etcdComparison{etcd: peer, shares: s.leaderClient().Shares(), keys: s.createShares(512)}
-	s.awaitAvailable()
+	s.awaitSharesAvailable()
 	for _, write := range []func(context.Context, int) error{v.etcdPut, v.updateShare} {
 		_, err := runLoad(b.Context(), manyClients, len(v.keys), write)
 		mustSucceed(b, err)
@@ -123,9 +123,9 @@ func (r *report) benchAgainstEtcd(b *testing.B) {
 		changes        goal
 	}{{1, 500, goalAtLeast(1.2)}, {16, 2500, goalAtLeast(1.2)}, {128, 8000, goalAtLeast(3)}, {512, 10_000, goalAtLeast(3)}}
 	for _, l := range loads {
-		compare("committed change", l.clients, l.calls, l.changes, newFixedWorkload(v.etcdPut), newFixedWorkload(v.updateShare))
+		compare("committed change", l.clients, l.calls, l.changes, newSameCallWorkload(v.etcdPut), newSameCallWorkload(v.updateShare))
 	}
 	for _, l := range loads {
-		compare("linearizable get", l.clients, 2*l.calls, goalAtLeast(3), newFixedWorkload(v.etcdGet), newFixedWorkload(v.getShare))
+		compare("linearizable get", l.clients, 2*l.calls, goalAtLeast(3), newSameCallWorkload(v.etcdGet), newSameCallWorkload(v.getShare))
 	}
 }

@@ -21,9 +21,9 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// fleetSize returns how many shares fail over together. CAIRN_BENCH_FLEET overrides the default of
-// 1000, to which the goal applies.
-func fleetSize() int {
+// failoverShareCount returns how many shares fail over together. CAIRN_BENCH_FLEET overrides the
+// default of 1000, to which the goal applies.
+func failoverShareCount() int {
 	if n, err := strconv.Atoi(os.Getenv("CAIRN_BENCH_FLEET")); err == nil && n > 0 {
 		return n
 	}
@@ -42,11 +42,11 @@ type fleet struct {
 	ids, passwords []string
 }
 
-func newFleet(b *testing.B, n int) *fleet {
+func startClusterWithShares(b *testing.B, n int) *fleet {
 	b.Helper()
 	f := &fleet{processCluster: startFailoverCluster(b, "30GiB"), ids: make([]string, n), passwords: make([]string, n)}
-	// Fill the other pools, because placement prefers the emptiest pool and only then the node with
-	// the fewest active replicas.
+	// Fill the other servers' pools, so that all active replicas land on the first server.
+	// Placement weighs free space more than an even spread of active replicas.
 	for _, other := range f.Servers()[1:] {
 		_, err := f.clientFor(other).Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "ballast-" + other.Name, Size: 20 << 30, Zone: other.Zone()})
 		f.mustSucceed(err)
@@ -73,9 +73,9 @@ func newFleet(b *testing.B, n int) *fleet {
 	return f
 }
 
-// awaitSettled waits until every share has its active replica on the first server and a standby in
-// sync.
-func (f *fleet) awaitSettled(n int) {
+// awaitAllSharesInSync waits until every share has its active replica on the first server and a
+// standby in sync.
+func (f *fleet) awaitAllSharesInSync(n int) {
 	f.b.Helper()
 	first := f.Servers()[0]
 	f.mustSucceed(local.Await(f.b.Context(), "all shares in sync", func(ctx context.Context) (bool, error) {
@@ -162,30 +162,30 @@ func putOneByte(ctx context.Context, files *http.Client, url, password string) e
 	return err
 }
 
-// benchFleetFailover kills a node with many active replicas, and measures the time until all of its
-// shares are writable on other nodes.
-func (r *report) benchFleetFailover(b *testing.B) {
-	n := fleetSize()
-	f := newFleet(b, n)
-	f.awaitSettled(n)
+// benchManySharesFailover kills a node with many active replicas, and measures the time until all
+// of its shares are writable on other nodes.
+func (r *report) benchManySharesFailover(b *testing.B) {
+	n := failoverShareCount()
+	f := startClusterWithShares(b, n)
+	f.awaitAllSharesInSync(n)
 	old, observer := f.Servers()[0], f.Servers()[1]
 	startedAt := time.Now()
 	baseline := slices.Max(f.writeToAllShares(startedAt, observer))
-	f.awaitSettled(n)
+	f.awaitAllSharesInSync(n)
 	startedAt = time.Now()
 	f.mustSucceed(old.Kill())
 	took := f.writeToAllShares(startedAt, observer)
 	all := slices.Max(took)
-	down, decided, promoted := f.failoverMilestones(observer, startedAt)
+	down, decided, promoted := f.readFailoverPhaseTimes(observer, startedAt)
 	r.addRow(row{
 		title: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: goalAtMost(15),
 		detail: fmt.Sprintf("lease over after %v, decided after %v, taken over after %v; the writes alone: %v", down, decided, promoted, baseline.Round(time.Millisecond)),
 	})
 }
 
-// failoverMilestones derives three durations from the event log: until the node was marked down,
-// until the last failover was committed, and until the last new active replica took over.
-func (f *fleet) failoverMilestones(observer *local.Server, startedAt time.Time) (down, decided, promoted time.Duration) {
+// readFailoverPhaseTimes derives three durations from the event log: until the node was marked
+// down, until the last failover was committed, and until the last new active replica took over.
+func (f *fleet) readFailoverPhaseTimes(observer *local.Server, startedAt time.Time) (down, decided, promoted time.Duration) {
 	f.b.Helper()
 	for after, more := uint64(0), true; more; {
 		events, err := f.clientFor(observer).Events().ListEvents(f.b.Context(), &cairnv1.ListEventsRequest{

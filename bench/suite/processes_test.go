@@ -104,8 +104,8 @@ func (s *processCluster) createShares(n int) (ids []string) {
 	return ids
 }
 
-// awaitAvailable waits until every share is available.
-func (s *processCluster) awaitAvailable() {
+// awaitSharesAvailable waits until every share is available.
+func (s *processCluster) awaitSharesAvailable() {
 	s.b.Helper()
 	for api, token, more := s.leaderClient(), "", true; more; more = token != "" {
 		s.mustSucceed(local.Await(s.b.Context(), "available shares", func(ctx context.Context) (bool, error) {

@@ -106,11 +106,12 @@ func cpuModelName(b *testing.B) string {
 	return runtime.GOARCH
 }
 
-// regressionTolerance is the fraction by which a guarded ratio may drop.
+// regressionTolerance is the fraction by which a throughput ratio that CI checks may drop.
 const regressionTolerance = 0.3
 
-// findRegressions compares the guarded rows with an earlier page. It uses the best round, because a
-// busy machine slows down some rounds, while slower code slows down all of them.
+// findRegressions compares the results that CI checks (isGuarded) with an earlier report page. It
+// uses the best round, because a busy machine slows down some rounds, while slower code slows down
+// all of them.
 func (r *report) findRegressions(page string) (regressions []string) {
 	guarded := slices.DeleteFunc(slices.Clone(r.rows), func(r row) bool { return !r.isGuarded })
 	if len(guarded) == 0 {
@@ -128,7 +129,8 @@ func (r *report) findRegressions(page string) (regressions []string) {
 	return regressions
 }
 
-// TestLosses checks that findRegressions reports guarded rows that dropped or are missing.
+// TestLosses checks that findRegressions reports CI-checked results that have dropped or are
+// missing.
 func TestLosses(t *testing.T) {
 	page := (&report{rows: []row{{title: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).renderPage("any")
 	for name, c := range map[string]struct {

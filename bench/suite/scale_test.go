@@ -24,7 +24,7 @@ func (r *report) benchBatchCreate(b *testing.B) {
 			began := time.Now()
 			s.createShares(10_000)
 			committed = append(committed, time.Since(began).Seconds())
-			s.awaitAvailable()
+			s.awaitSharesAvailable()
 			available = append(available, time.Since(began).Seconds())
 		})
 	}
@@ -39,7 +39,7 @@ func (r *report) benchWatchers(b *testing.B) {
 	const watchers, changes = 1000, 100
 	s := startServers(b, 3, "", noopPools)
 	api, share := s.leaderClient(), s.createShares(1)[0]
-	s.awaitAvailable()
+	s.awaitSharesAvailable()
 	leader, err := s.Leader(b.Context())
 	mustSucceed(b, err)
 	idle := measureRounds(func() float64 { return measureIdleCPU(b, leader, 2*time.Second) })
@@ -91,7 +91,7 @@ func (r *report) benchRestart(b *testing.B) {
 	s := startServers(b, 1, "30GiB", dirPools)
 	server, n := s.Servers()[0], min(goalReplicas, maxShares(b))
 	ids, web := s.createShares(n), s.newHTTPClient()
-	s.awaitAvailable()
+	s.awaitSharesAvailable()
 	api := s.leaderClient()
 	_, err := runLoad(b.Context(), manyClients, n, func(ctx context.Context, i int) error {
 		_, err := api.Access().AllowAccess(ctx, &cairnv1.AllowAccessRequest{Target: &cairnv1.AccessTarget{Share: ids[i]}, Kind: "ip", Who: "127.0.0.0/8", Level: "ro"})

@@ -16,7 +16,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// The numbers of nodes and zones in a generated state. The nodes exist only as rows and do not run.
+// The numbers of nodes and zones in a generated state. The nodes are only records in that state and
+// do not run.
 const (
 	stateNodes = 200
 	stateZones = 4
@@ -89,17 +90,17 @@ func (s *stateBuilder) addThousandShares() {
 		})
 		s.shares++
 	}
-	s.settleReplicas(ids)
+	s.reportUntilReplicasConverge(ids)
 	for _, id := range ids {
 		s.applyCommand(&fsm.AllowAccess{Rule: cairn.AccessRule{ID: newID[cairn.RuleID](), Share: id, Kind: cairn.AccessIP, Who: "192.0.2.0/24", Level: cairn.AccessRW}})
 		s.applyCommand(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: newID[cairn.SnapshotID](), Share: id, Name: "first"}})
 	}
-	s.settleReplicas(ids)
+	s.reportUntilReplicasConverge(ids)
 }
 
-// settleReplicas applies replica reports on behalf of the nodes until all replicas of the shares
-// are settled.
-func (s *stateBuilder) settleReplicas(ids []cairn.ShareID) {
+// reportUntilReplicasConverge applies replica status reports on behalf of the nodes, until every
+// replica of the shares is in its desired state.
+func (s *stateBuilder) reportUntilReplicasConverge(ids []cairn.ShareID) {
 	for before := uint64(0); before != s.index; {
 		before = s.index
 		v := s.machine.View()
@@ -107,7 +108,9 @@ func (s *stateBuilder) settleReplicas(ids []cairn.ShareID) {
 			for r := range v.ReplicasOf(id) {
 				if !r.Settled() {
 					s.applyCommand(newReplicaReport(v, r))
-					break // This report may have changed the other replica.
+					// Read the state again, because this report may have changed the share's other
+					// replica.
+					break
 				}
 			}
 		}

@@ -65,13 +65,13 @@ func startSingleVoter(b *testing.B, shares int) *singleVoter {
 	l.builtHeap = after - before
 	mustSucceed(b, consensus.BootstrapFromSnapshot(l.dir, state, 1, raft.Server{ID: singleVoterID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
 	for range rounds - 1 {
-		l.restoreAndLead(b)
+		l.measureRestoreAndElection(b)
 		mustSucceed(b, l.engine.Close())
 	}
-	l.restoreAndLead(b)
+	l.measureRestoreAndElection(b)
 	b.Cleanup(func() { mustSucceed(b, l.engine.Close()) })
 	api := server.New(server.Config{State: l, Leadership: l, Storage: server.Storage{PoolFree: func(cairn.PoolID) int64 { return -1 }}})
-	l.shares = serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
+	l.shares = startShareAPIServer(b, func(creds credentials.TransportCredentials) *grpc.Server {
 		g := grpc.NewServer(api.Options(creds)...)
 		api.Register(g)
 		return g
@@ -79,13 +79,15 @@ func startSingleVoter(b *testing.B, shares int) *singleVoter {
 	return l
 }
 
-// restoreAndLead restores the snapshot, waits until the voter is leader, and records both
-// durations.
-func (l *singleVoter) restoreAndLead(b *testing.B) {
+// measureRestoreAndElection restores the snapshot, waits until the voter is leader, and records
+// both durations.
+func (l *singleVoter) measureRestoreAndElection(b *testing.B) {
 	port, err := net.Listen("tcp", "127.0.0.1:0")
 	mustSucceed(b, err)
 	l.machine, l.engine = fsm.New(), nil
-	debug.FreeOSMemory() // A new process must also get its memory from the kernel.
+	// Return memory to the kernel, so that the measurement includes allocating it as a new process
+	// would.
+	debug.FreeOSMemory()
 	began := time.Now()
 	l.engine, err = consensus.Open(consensus.Config{
 		Dir: l.dir, ID: singleVoterID, Machine: l.machine, Clock: lease.Boottime, Logger: slog.New(slog.DiscardHandler),
@@ -137,7 +139,7 @@ func (r *report) benchStateSize(b *testing.B) {
 // milliseconds.
 func (l *singleVoter) measureLatencies(b *testing.B, shares int) (get, page, create []float64) {
 	p50 := func(calls int, call func(context.Context, int) error) []float64 {
-		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, newFixedWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
+		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, newSameCallWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
 	}
 	get = p50(1000, func(ctx context.Context, _ int) error {
 		_, err := l.shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: shareName(rand.N(shares))})

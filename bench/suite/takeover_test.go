@@ -72,9 +72,9 @@ func (s *processCluster) clientFor(server *local.Server) *client.Client {
 	return api
 }
 
-// awaitInSync waits until all three replicas are settled and in sync, and returns the active
-// replica's server and a standby's server.
-func (s *processCluster) awaitInSync() (active, other *local.Server) {
+// awaitReplicasInSync waits until all three replicas are in their desired state and in sync. It
+// returns the active replica's server and a standby's server.
+func (s *processCluster) awaitReplicasInSync() (active, other *local.Server) {
 	s.b.Helper()
 	s.mustSucceed(local.Await(s.b.Context(), "three replicas in sync", func(ctx context.Context) (bool, error) {
 		response, err := s.clientFor(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
@@ -92,9 +92,10 @@ func (s *processCluster) awaitInSync() (active, other *local.Server) {
 	return active, other
 }
 
-// awaitWritable retries a write until a server other than old acknowledges it, and returns that
-// time. It looks up the share's location at observer.
-func (s *processCluster) awaitWritable(observer, old *local.Server) time.Time {
+// awaitWritableElsewhere retries a write until the share's former server, old, has been replaced
+// and the new one acknowledges it. It returns that time. It asks the observer server for the
+// share's location.
+func (s *processCluster) awaitWritableElsewhere(observer, old *local.Server) time.Time {
 	s.b.Helper()
 	ca, err := s.CA()
 	s.mustSucceed(err)
@@ -128,10 +129,10 @@ type takeoverPhases struct {
 
 func (s *processCluster) measureTakeover() takeoverPhases {
 	s.b.Helper()
-	old, observer := s.awaitInSync()
+	old, observer := s.awaitReplicasInSync()
 	began := time.Now()
 	s.mustSucceed(old.Kill())
-	p := takeoverPhases{writable: s.awaitWritable(observer, old).Sub(began)}
+	p := takeoverPhases{writable: s.awaitWritableElsewhere(observer, old).Sub(began)}
 	events, err := s.clientFor(observer).Events().ListEvents(s.b.Context(), &cairnv1.ListEventsRequest{
 		Project: "*", Since: began.UTC().Format(time.RFC3339Nano), Read: &cairnv1.Read{Stale: true},
 	})
@@ -139,7 +140,8 @@ func (s *processCluster) measureTakeover() takeoverPhases {
 	for _, event := range events.GetEvents() {
 		at, err := time.Parse(time.RFC3339Nano, event.GetAt())
 		s.mustSucceed(err)
-		switch event.GetKind() { // All event times come from this machine's clock.
+		// Event times are comparable with began, because all servers use this machine's clock.
+		switch event.GetKind() {
 		case "node.down":
 			p.down = at.Sub(began)
 		case "share.failover":
@@ -174,9 +176,9 @@ func (r *report) benchTakeover(b *testing.B) {
 // measurePromotion returns the seconds from a planned promotion until the share is writable again.
 func (s *processCluster) measurePromotion() float64 {
 	s.b.Helper()
-	old, _ := s.awaitInSync()
+	old, _ := s.awaitReplicasInSync()
 	began := time.Now()
 	_, err := s.clientFor(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
 	s.mustSucceed(err)
-	return s.awaitWritable(old, old).Sub(began).Seconds()
+	return s.awaitWritableElsewhere(old, old).Sub(began).Seconds()
 }
