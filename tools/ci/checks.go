@@ -30,16 +30,16 @@ func stepBudgets() map[string]int {
 type check struct {
 	step string
 	dir  string // the package; "" if the step is not divided by package
-	// paths lists files and directories, in addition to the package, whose changes count as direct
-	// changes to the check.
+	// paths lists further files and directories that belong to the check. Changing one of them
+	// counts like changing the package itself.
 	paths []string
 	// roots are the packages that the check compiles. A change to their code or imports selects the
-	// check at sample depth.
+	// check's short (sample) run.
 	roots []string
 
 	sampleCost  int
-	fullCost    int      // 0 if the check has only one depth
-	sampleTests []string // lab tests to run at sample depth; nil means all
+	fullCost    int      // cost of the full run; 0 if it is the same as the short run
+	sampleTests []string // lab tests of the short (sample) run; nil means all
 }
 
 const server = "cmd/cairn"
@@ -50,7 +50,7 @@ func allChecks(t *tree) []check {
 		{step: "upgrade-d41cd92", sampleCost: 115, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
 		{step: "upgrade-2a9d78e", sampleCost: 110, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
 		{step: "chaos", sampleCost: 180, roots: []string{server}},
-		{step: "virtual", sampleCost: 100, fullCost: 320, roots: t.testRoots("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
+		{step: "virtual", sampleCost: 100, fullCost: 320, roots: t.packageAndTestImports("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
 		{step: "failpoints", sampleCost: 105, paths: []string{
 			"actors", "cluster", "chaos/failpoint",
 			"systemtest/failpoint_test.go", "systemtest/failpointbackup_test.go", "systemtest/failpointlife_test.go",
@@ -63,26 +63,26 @@ func allChecks(t *tree) []check {
 	for _, dir := range slices.Sorted(maps.Keys(t.packages)) {
 		p := t.packages[dir]
 		add := func(step string, c check) {
-			c.step, c.dir, c.roots = step, dir, append(t.testRoots(dir), c.roots...)
+			c.step, c.dir, c.roots = step, dir, append(t.packageAndTestImports(dir), c.roots...)
 			checks = append(checks, c)
 		}
 		// This condition matches UNIT in the Makefile.
 		if len(p.tests) > 0 && !isAtOrUnder(dir, "systemtest") && dir != "drivers/samba" {
-			add("race", check{sampleCost: raceCost(dir)})
+			add("race", check{sampleCost: raceTestSeconds(dir)})
 		}
-		if isAtOrUnder(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isSweepTest) {
-			full := sweepCost(dir)
+		if isAtOrUnder(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isFaultSweepTest) {
+			full := faultSweepSeconds(dir)
 			add("sweep", check{sampleCost: 3 + full/8, fullCost: 3 + full})
 		}
 		if slices.ContainsFunc(p.labTests, func(name string) bool { return !strings.HasPrefix(name, "TestLabRecord") }) {
-			add("lab", labCheck(dir))
+			add("lab", labCheckForPackage(dir))
 		}
 	}
 	return checks
 }
 
-// testRoots returns the package and the packages that its tests import.
-func (t *tree) testRoots(dir string) []string {
+// packageAndTestImports returns the package and the packages that its tests import.
+func (t *tree) packageAndTestImports(dir string) []string {
 	roots := []string{dir}
 	if p := t.packages[dir]; p != nil {
 		roots = append(roots, p.testImports...)
@@ -90,13 +90,13 @@ func (t *tree) testRoots(dir string) []string {
 	return roots
 }
 
-func isSweepTest(test string) bool {
+func isFaultSweepTest(test string) bool {
 	return strings.Contains(test, "Crash") || strings.Contains(test, "FullDiskSweep")
 }
 
-// raceCost estimates the seconds that a package's tests take with the race detector, including
-// compilation.
-func raceCost(dir string) int {
+// raceTestSeconds estimates the seconds that a package's tests take with the race detector,
+// including compilation.
+func raceTestSeconds(dir string) int {
 	return 5 + map[string]int{
 		"actors/replica": 100, "fsm": 60, "drivers/lvm": 60, "drivers/btrfs": 50, "drivers/dir": 45, "cluster": 40,
 		"chaos/virtual": 35, "cmd/cairn/cli": 30, "rpc/server": 25, "drivers/webdav": 20, "failover": 20, "cmd/cairn/node": 15,
@@ -105,13 +105,13 @@ func raceCost(dir string) int {
 	}[dir]
 }
 
-func sweepCost(dir string) int {
+func faultSweepSeconds(dir string) int {
 	return cmp.Or(map[string]int{"drivers/lvm": 200, "drivers/btrfs": 180, "drivers/dir": 140, "actors/replica": 150, "drivers/zfs": 40}[dir], 5)
 }
 
-// labCheck returns the costs and the fixed sample of a package's lab tests. The costs assume three
-// concurrent guests.
-func labCheck(dir string) check {
+// labCheckForPackage returns the estimated durations of a package's lab (VM) tests, and the tests
+// of its short run. The estimates assume three concurrent VMs.
+func labCheckForPackage(dir string) check {
 	c, ok := map[string]check{
 		"actors/replica":    {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},
 		"deploy/lab":        {sampleCost: 60, fullCost: 600, sampleTests: []string{"TestLabManage"}, roots: []string{server}},

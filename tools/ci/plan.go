@@ -32,25 +32,26 @@ type plan struct {
 	cost int
 }
 
-// newPlan spends the budget in three rounds. First, each step runs samples within its own budget,
-// changed packages before importers. The remainder goes to changed packages only: first to the
-// samples that did not fit, and then to full depth.
+// newPlan selects checks within the time budget, in three rounds. First, each CI step gets short
+// (sample) runs within its own budget, changed packages before their importers. Second, changed
+// packages get the short runs that did not fit. Third, the remaining time upgrades changed packages
+// to full runs.
 func newPlan(t *tree, c change) *plan {
 	p := &plan{jobs: affectedJobs(t, c)}
 	budgets := stepBudgets()
 	for _, j := range p.jobs {
-		if j.sampleCost <= budgets[j.step] && p.trySpend(j.sampleCost) {
+		if j.sampleCost <= budgets[j.step] && p.tryChargeTimeBudget(j.sampleCost) {
 			budgets[j.step] -= j.sampleCost
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.isChanged && j.depth == omitted && p.trySpend(j.sampleCost) {
+		if j.isChanged && j.depth == omitted && p.tryChargeTimeBudget(j.sampleCost) {
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.trySpend(j.fullCost-j.sampleCost)) {
+		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.tryChargeTimeBudget(j.fullCost-j.sampleCost)) {
 			j.depth = full
 		}
 	}
@@ -58,7 +59,7 @@ func newPlan(t *tree, c change) *plan {
 	return p
 }
 
-func (p *plan) trySpend(cost int) bool {
+func (p *plan) tryChargeTimeBudget(cost int) bool {
 	if p.cost+cost > budget {
 		return false
 	}
@@ -97,8 +98,8 @@ func affectedJobs(t *tree, c change) []*job {
 	return append(changed, importers...)
 }
 
-// makeTarget returns the argument that the Makefile needs to run the job at the given depth.
-func (j *job) makeTarget(d depth) string {
+// makefileArgument returns the argument that the Makefile needs to run the job at the given depth.
+func (j *job) makefileArgument(d depth) string {
 	switch {
 	case j.dir == "":
 		return "all"
@@ -116,7 +117,7 @@ func (p *plan) String() string {
 	}
 	for _, j := range p.jobs {
 		if j.depth != omitted {
-			text += fmt.Sprintln(j.step, j.depth, j.makeTarget(j.depth))
+			text += fmt.Sprintln(j.step, j.depth, j.makefileArgument(j.depth))
 		}
 	}
 	return text
@@ -127,7 +128,7 @@ func (p *plan) explain() string {
 	var selected, left string
 	for _, j := range p.jobs {
 		line := func(d depth) string {
-			return fmt.Sprintf("  %-16s %-6s %-40s %s\n", j.step, d, j.makeTarget(d), j.reason)
+			return fmt.Sprintf("  %-16s %-6s %-40s %s\n", j.step, d, j.makefileArgument(d), j.reason)
 		}
 		if j.depth != omitted {
 			selected += line(j.depth)

@@ -86,8 +86,8 @@ func TestPlanForFullChangeFitsBudget(t *testing.T) {
 		case j.depth == omitted && j.step == "race":
 			t.Errorf("the race step's budget does not cover %s", j.dir)
 		case j.depth == omitted:
-			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.makeTarget(full)) {
-				t.Errorf("%s %s is omitted silently", j.step, j.makeTarget(full))
+			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.makefileArgument(full)) {
+				t.Errorf("%s %s is omitted silently", j.step, j.makefileArgument(full))
 			}
 		case j.depth == full:
 			cost += max(j.sampleCost, j.fullCost)
