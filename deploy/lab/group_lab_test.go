@@ -55,7 +55,7 @@ func TestLabGroup(t *testing.T) {
 	go func() { revived <- g.restartAfterKill(n3) }()
 	g.snapshotAndVerify()
 	mustSucceed(t, <-revived)
-	g.deleteAll()
+	g.deleteGroupAndMembers()
 }
 
 // group is a test fixture: three nodes with pools of all drivers, and shares and volumes that
@@ -172,7 +172,8 @@ func (g *group) snapshotAndVerify() {
 			return true, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(out, &snapshot)
 		}
 		g.logPhase(err.Error())
-		// A server counts as down if its restart takes longer than its lease.
+		// Also retry if the node is reported as down, which happens when its server's restart
+		// outlasts its lease.
 		if !strings.Contains(err.Error(), "you can repeat the command") && !strings.Contains(err.Error(), "which has it, is down") {
 			err = local.Fatal(err)
 		}
@@ -236,9 +237,9 @@ func (g *group) restartAfterKill(server *local.Server) error {
 	return server.Start()
 }
 
-// deleteAll deletes the group and its members. Otherwise the kernel's iSCSI target would keep the
-// node's network namespace alive.
-func (g *group) deleteAll() {
+// deleteGroupAndMembers deletes the group and its members. Otherwise the kernel's iSCSI target
+// would keep the node's network namespace alive.
+func (g *group) deleteGroupAndMembers() {
 	g.Helper()
 	for _, m := range g.members {
 		m.release()

@@ -28,7 +28,7 @@ func TestLabISCSIFailover(t *testing.T) {
 	s.files.writeDuring("a promotion", func() error {
 		return local.Await(t.Context(), "a promotion", func(ctx context.Context) (bool, error) {
 			_, err := s.cluster.Run(ctx, "share", "promote", "volume/db", "--to", "n2", "--yes", "--timeout", "5m")
-			// A busy machine can cancel the promotion.
+			// Retry a cancelled promotion, which a busy machine can cause.
 			if err != nil && !strings.Contains(err.Error(), "was cancelled") {
 				err = local.Fatal(err)
 			}
@@ -57,7 +57,8 @@ func TestLabISCSIFailover(t *testing.T) {
 		case strings.Contains(err.Error(), "unmount it first"):
 			return true, nil
 		}
-		return false, err // The old attachment must expire first.
+		// Retry until the volume's attachment to the old node has expired.
+		return false, err
 	}))
 	runCommand(t, "umount", s.dir)
 	device = s.attachVolume()
@@ -66,8 +67,8 @@ func TestLabISCSIFailover(t *testing.T) {
 	s.files.remountAndVerify(device)
 	runCommand(t, "umount", s.dir)
 	s.runCLI("volume", "detach", "db", "--here")
-	// Delete the volume, or the kernel's target would keep the node's network namespace alive. The
-	// old node may have preserved diverged snapshots.
+	// Delete the volume, or the kernel's iSCSI target would keep the node's network namespace
+	// alive. Pass --snapshots, because the old node may have kept snapshots of its diverged data.
 	s.runCLI("volume", "delete", "db", "--snapshots", "--yes")
 }
 

@@ -38,7 +38,8 @@ func TestLabKernelModulesWork(t *testing.T) {
 		{"iscsi_target_mod", func(t *testing.T) {
 			const fabric = "/sys/kernel/config/target/iscsi"
 			if err := os.Mkdir(fabric, 0o755); errors.Is(err, fs.ErrExist) {
-				return // A server has already created the configfs directory.
+				// The module works: a Cairn server has already created its configfs directory.
+				return
 			} else if err != nil {
 				t.Fatal(err)
 			}

@@ -48,13 +48,14 @@ func TestLabNFSFailover(t *testing.T) {
 	stale.takeoverAt = time.Now()
 	s.writeAndVerify("after-kill")
 	writtenAt := time.Now()
-	s.waitForStaleWrites(stale, active)
+	s.waitForOldNodeWriteAttempt(stale, active)
 	if table := s.nodeForServer(active).Must("exportfs", "-s"); !strings.Contains(table, strings.TrimPrefix(s.source, ":")) {
 		t.Errorf("the kernel of %s stopped serving, so the fence was not tested:\n%s", active.Name, table)
 	}
 	mustSucceed(t, active.Start())
-	s.verifyRejoin(active, stale)
-	s.waitForSyncPoint(writtenAt) // also waits until there is a standby again
+	s.verifyOldNodeWasFenced(active, stale)
+	// Wait until there is a standby again and it has the files written so far.
+	s.waitForSyncPoint(writtenAt)
 
 	active = s.activeServer()
 	stale = s.startStaleWriter(active)
@@ -63,9 +64,9 @@ func TestLabNFSFailover(t *testing.T) {
 	s.waitForTakeover(active, load, "partition", start)
 	stale.takeoverAt = time.Now()
 	s.writeAndVerify("after-partition")
-	s.waitForStaleWrites(stale, active)
+	s.waitForOldNodeWriteAttempt(stale, active)
 	s.net.Heal()
-	s.verifyRejoin(active, stale)
+	s.verifyOldNodeWasFenced(active, stale)
 
 	load.stopAndVerify()
 	for _, file := range []string{"settled", "rewritten", "after-kill", "after-partition"} {
@@ -115,18 +116,18 @@ func (s *nfsFailover) waitForTakeover(old *local.Server, load *nfsLoad, fault st
 	s.Logf("%s of the active replica's node to the next read and write by the service address: %s", fault, time.Since(start).Round(time.Millisecond))
 }
 
-// waitForStaleWrites checks that the old node is reachable, and waits for another attempt to write
-// to it.
-func (s *nfsFailover) waitForStaleWrites(stale *staleWriter, old *local.Server) {
+// waitForOldNodeWriteAttempt checks that the formerly active node is reachable, and waits until the
+// client has tried another write to it.
+func (s *nfsFailover) waitForOldNodeWriteAttempt(stale *staleWriter, old *local.Server) {
 	s.Helper()
 	runCommand(s.T, "ping", "-n", "-q", "-c", "1", "-w", "30", old.Host)
 	stale.waitForAttempts(1)
 }
 
-// verifyRejoin waits until the old node has withdrawn the share and removed its packet filter
-// fence. It then checks that the old node acknowledged no write that started after the new active
-// node had acknowledged one.
-func (s *nfsFailover) verifyRejoin(old *local.Server, stale *staleWriter) {
+// verifyOldNodeWasFenced waits until the old node has withdrawn the share and removed its packet
+// filter fence. It then checks that the old node acknowledged no write that started after the new
+// active node had acknowledged one.
+func (s *nfsFailover) verifyOldNodeWasFenced(old *local.Server, stale *staleWriter) {
 	s.Helper()
 	mustSucceed(s.T, s.cluster.AwaitUp(s.Context(), old))
 	mustSucceed(s.T, local.Await(s.Context(), "the removal of the fence on "+old.Name, func(ctx context.Context) (bool, error) {

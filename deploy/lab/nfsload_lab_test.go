@@ -176,8 +176,8 @@ func (l *nfsLoad) stopAndVerify() {
 	l.s.logPhase(fmt.Sprintf("%d reads verified, %d writes", result.Jobs[0].Read.Total, result.Jobs[1].Write.Total))
 }
 
-// staleWriter keeps writing to one node's own address, regardless of errors. It is on that node's
-// side of every partition.
+// staleWriter is an NFS client that keeps writing to one node's own address, even after a failover
+// and regardless of errors. Partitions never separate it from that node.
 type staleWriter struct {
 	takeoverAt     time.Time // time by which the new active node had acknowledged a write
 	stop           context.CancelFunc

@@ -76,7 +76,7 @@ func TestLabLinkFaults(t *testing.T) {
 	}
 }
 
-func TestLabNodeIsolation(t *testing.T) {
+func TestLabNodesHaveOwnNamespaces(t *testing.T) {
 	net := netlab.New(t, 2)
 	a, b := net.Nodes[0], net.Nodes[1]
 	shared := t.TempDir()
