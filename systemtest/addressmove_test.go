@@ -21,10 +21,10 @@ const volumeAddress = "10.77.0.201" // service address of the volume; the share 
 // retryTimeout is how long the NFS client keeps retrying one operation.
 const retryTimeout = time.Minute
 
-// TestMoveBehindServiceAddress moves an NFS share and an iSCSI volume to another node and back
-// while clients that know only the service address keep writing. Like kernel clients, they retry
-// requests that get no response. No request may fail, and no acknowledged write may be lost.
-func TestMoveBehindServiceAddress(t *testing.T) {
+// TestClientsKeepServiceAddressDuringMove moves an NFS share and an iSCSI volume to another node
+// and back while clients that know only the service address keep writing. Like kernel clients, they
+// retry requests that get no response. No request may fail, and no acknowledged write may be lost.
+func TestClientsKeepServiceAddressDuringMove(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"mkfs.btrfs", "ganesha.nfsd", "tgtd", "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -32,7 +32,7 @@ func TestMoveBehindServiceAddress(t *testing.T) {
 		}
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 2) }, func(t *testing.T, n *networkCluster) {
-		n.startWithGanesha(2, "[iscsi]\nserver = \"tgt\"\n\n")
+		n.startServersWithGanesha(2, "[iscsi]\nserver = \"tgt\"\n\n")
 		for name, format := range map[string]string{"files": "files", "disks": "block"} {
 			n.mustRun(nil, "type", "create", name, "--format", format, "--spec", "replication_type=dr", "--spec", "failover=auto")
 		}
@@ -41,8 +41,8 @@ func TestMoveBehindServiceAddress(t *testing.T) {
 		n.mustRun(nil, "volume", "create", "db", "--type", "disks", "--size", "64MiB", "--proto", "iscsi", "--service-address", volumeAddress+bridgeBits)
 		files, disk := n.mountNFS("docs"), n.attachISCSI("db")
 		written, flushed := n.startBackgroundClient(files.writeFile), n.startBackgroundClient(disk.writeBlock)
-		n.moveAndMoveBack("share", "docs", written)
-		n.moveAndMoveBack("volume", "db", flushed)
+		n.moveToOtherNodeAndBack("share", "docs", written)
+		n.moveToOtherNodeAndBack("volume", "db", flushed)
 		for i := range written.stopAndWait() {
 			n.mustSucceed(files.verifyFile(t.Context(), i))
 		}
@@ -50,9 +50,9 @@ func TestMoveBehindServiceAddress(t *testing.T) {
 	})
 }
 
-// moveAndMoveBack moves a share or volume to the other node and back, and checks that the client
-// makes progress after each move.
-func (n *networkCluster) moveAndMoveBack(kind, name string, client *backgroundClient) {
+// moveToOtherNodeAndBack moves a share or volume to the other node and back, and checks that the
+// client makes progress after each move.
+func (n *networkCluster) moveToOtherNodeAndBack(kind, name string, client *backgroundClient) {
 	n.t.Helper()
 	target := &replicatedShare{n.cluster, kind + "/" + name, ""}
 	for range 2 {
@@ -83,7 +83,8 @@ func (n *networkCluster) mountNFS(share string) *nfsMount {
 	return &nfsMount{client}
 }
 
-// retryUntilResponse repeats do until the server responds or retryTimeout expires.
+// retryUntilResponse calls the do function repeatedly until the server responds or retryTimeout
+// expires.
 func (m *nfsMount) retryUntilResponse(ctx context.Context, do func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()

@@ -33,7 +33,8 @@ func TestApplyManifest(t *testing.T) {
 	_, example, _ := strings.Cut(string(page), "```yaml\n")
 	example, _, _ = strings.Cut(example, "```")
 
-	// Only the server can reject the oversized share, and the share is applied after the type.
+	// The manifest has a valid type followed by an oversized share, which only the server can
+	// reject. The type must not be created either.
 	c.runCLI("apply", "-f", c.writeManifest(strings.Replace(example, "64M", "1P", 1))).expectFailure(t, exitPrecondition, "web.yaml:17:", "no pool fits")
 	c.runCLI("type", "show", "kept").expectFailure(t, exitNotFound)
 

@@ -71,7 +71,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if restored.GetName() != "docs2" || restored.GetSize() != 1<<30 {
 		t.Errorf("restored: %v", &restored)
 	}
-	if got := c.getFile(c.openShare(&restored), "kept"); !bytes.Equal(got, content) {
+	if got := c.getFile(c.grantAccessAndConnect(&restored), "kept"); !bytes.Equal(got, content) {
 		t.Errorf("restored %d bytes, want the %d that were backed up", len(got), len(content))
 	}
 

@@ -152,7 +152,7 @@ func TestDocumentedStateBackup(t *testing.T) {
 		if c.mustSucceed(err); len(files) != 1 {
 			t.Fatalf("backups: %q", files)
 		}
-		c.mustSucceed(os.Remove(files[0])) // The next backup may get the same file name.
+		c.mustSucceed(os.Remove(files[0])) // Remove the backup, because the next one may get the same file name.
 	}
 	if passphrases[0] != passphrases[1] {
 		t.Error("the second run replaced the passphrase of earlier backups")

@@ -77,7 +77,7 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 	interrupt("restore", "backup", "restore", "vault", "docs", "--as", "again")
 	var restored cairnv1.Share
 	c.mustRun(&restored, "share", "show", "again")
-	if got := c.getFile(c.openShare(&restored), "large"); !bytes.Equal(got, content) {
+	if got := c.getFile(c.grantAccessAndConnect(&restored), "large"); !bytes.Equal(got, content) {
 		t.Errorf("restored %d bytes that differ from the %d of the backup", len(got), len(content))
 	}
 }

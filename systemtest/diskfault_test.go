@@ -82,9 +82,9 @@ func mountFaultyDisk(t *testing.T, at string) *disk.Disk {
 	return d
 }
 
-// TestHungLeaderDisk hangs the leader's disk. Another server must become leader and accept writes
-// within 5 s. When the disk recovers, the old leader rejoins as a follower.
-func TestHungLeaderDisk(t *testing.T) {
+// TestHungLeaderDiskCausesElection hangs the leader's disk. Another server must become leader and
+// accept writes within 5 s. When the disk recovers, the old leader rejoins as a follower.
+func TestHungLeaderDiskCausesElection(t *testing.T) {
 	t.Parallel()
 	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
 		old := f.leaderServer()
@@ -101,18 +101,18 @@ func TestHungLeaderDisk(t *testing.T) {
 	})
 }
 
-// TestHungPool hangs the disk under the active replica. The share blocks and `cairn why` reports
-// the reason. An operator then forces a promotion. When the disk recovers, the old active replica
-// syncs as a standby.
-func TestHungPool(t *testing.T) {
+// TestPromotionRecoversFromHungPool hangs the disk under the active replica. The share blocks and
+// `cairn why` reports the reason. An operator then forces a promotion. When the disk recovers, the
+// old active replica syncs as a standby.
+func TestPromotionRecoversFromHungPool(t *testing.T) {
 	t.Parallel()
 	withFaultyDisksAt(t, 3, (*local.Server).PoolDir, func(t *testing.T, f *faultyCluster) {
-		s := f.createReplicatedWith("auto", "300ms", "docs", "64MiB", 2)
+		s := f.createShareWithFailoverPolicy("auto", "300ms", "docs", "64MiB", 2)
 		s.writeFile("first", "one")
-		s.awaitNoLag()
+		s.awaitNoReplicationLag()
 		old := s.activeServer()
 		f.disks[old.Name].Set(disk.Fault{Hang: true})
-		files, err := s.dialActive(t.Context())
+		files, err := s.dialActiveReplica(t.Context())
 		f.mustSucceed(err)
 		defer files.Close()
 		if err := files.Put(t.Context(), "second", strings.NewReader("two"), 3); err == nil {
@@ -132,15 +132,15 @@ func TestHungPool(t *testing.T) {
 			t.Errorf("the share is still served by %s", old.Name)
 		}
 		f.disks[old.Name].Set(disk.Fault{})
-		s.awaitSync(2)
+		s.awaitReplicasInSync(2)
 		s.expectFile("first", "one")
 		s.expectFile("third", "three")
 	})
 }
 
-// TestFailingLeaderDisk makes every write to the leader's disk fail. Another server becomes leader.
-// The old leader logs the error, keeps running, and rejoins when the disk recovers.
-func TestFailingLeaderDisk(t *testing.T) {
+// TestFailingLeaderDiskCausesElection makes every write to the leader's disk fail. Another server
+// becomes leader. The old leader logs the error, keeps running, and rejoins when the disk recovers.
+func TestFailingLeaderDiskCausesElection(t *testing.T) {
 	t.Parallel()
 	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
 		old := f.leaderServer()
@@ -161,9 +161,9 @@ func TestFailingLeaderDisk(t *testing.T) {
 	})
 }
 
-// TestSlowFollowerDisk delays every disk operation of a follower by 300 ms. The other servers must
-// not wait for it.
-func TestSlowFollowerDisk(t *testing.T) {
+// TestSlowFollowerDiskDoesNotDelayOthers delays every disk operation of a follower by 300 ms. The
+// other servers must not wait for it.
+func TestSlowFollowerDiskDoesNotDelayOthers(t *testing.T) {
 	t.Parallel()
 	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
 		leader := f.leaderServer()
@@ -182,9 +182,9 @@ func TestSlowFollowerDisk(t *testing.T) {
 	})
 }
 
-// TestLostUnsyncedWrites kills all servers and drops or tears their unsynced writes. Every
-// acknowledged change must survive.
-func TestLostUnsyncedWrites(t *testing.T) {
+// TestCommitsSurviveLossOfUnsyncedWrites kills all servers and drops or tears their unsynced
+// writes. Every acknowledged change must survive.
+func TestCommitsSurviveLossOfUnsyncedWrites(t *testing.T) {
 	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		t.Run(fmt.Sprintf("torn=%t", torn), func(t *testing.T) {
@@ -230,7 +230,8 @@ func TestLostUnsyncedWrites(t *testing.T) {
 	}
 }
 
-// writeViaOtherServers retries change n through the servers other than old until it commits.
+// writeViaOtherServers sets the test counter in the share's metadata to n. It retries through all
+// servers except the given one until the write commits.
 func (f *faultyCluster) writeViaOtherServers(old *local.Server, n int) {
 	f.t.Helper()
 	var others []*local.Server
@@ -249,8 +250,8 @@ func (f *faultyCluster) writeViaOtherServers(old *local.Server, n int) {
 	})
 }
 
-// awaitRecovery restarts the server if it has exited, waits until it is up, and checks that it has
-// change n and the same state as the other servers.
+// awaitRecovery restarts the server if it has exited, and waits until it is up. The server must
+// then have the same state as the others, with the test counter at n.
 func (f *faultyCluster) awaitRecovery(s *local.Server, n int) {
 	f.t.Helper()
 	if !s.Running() {
@@ -264,10 +265,10 @@ func (f *faultyCluster) awaitRecovery(s *local.Server, n int) {
 	}
 }
 
-// TestPowerLoss keeps all data of a server on one ext4 image. After each acknowledged operation it
-// copies the image, which omits data that is only in the page cache. A server that starts from the
-// copy must have every acknowledged change.
-func TestPowerLoss(t *testing.T) {
+// TestAcknowledgedChangesSurvivePowerLoss keeps all data of a server on one ext4 image. After each
+// acknowledged operation it copies the image, which omits data that is only in the page cache. A
+// server that starts from the copy must have every acknowledged change.
+func TestAcknowledgedChangesSurvivePowerLoss(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		if os.Geteuid() != 0 {

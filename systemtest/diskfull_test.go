@@ -13,9 +13,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestPoolFull fills a pool's disk. An upload fails and preserves the old file. A snapshot reports
-// why it is blocked and completes once space is free. No data is leaked.
-func TestPoolFull(t *testing.T) {
+// TestFullPoolFailsUploadsWithoutDataLoss fills a pool's disk. An upload fails and preserves the
+// old file. A snapshot reports why it is blocked and completes once space is free. No data is
+// leaked.
+func TestFullPoolFailsUploadsWithoutDataLoss(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -55,9 +56,9 @@ func TestPoolFull(t *testing.T) {
 	})
 }
 
-// TestRaftLogFull fills the disk of a voter. The other voters keep committing without it. Once
-// space is free, the voter rejoins and reaches the same state.
-func TestRaftLogFull(t *testing.T) {
+// TestVoterRecoversFromFullRaftLogDisk fills the disk of a voter. The other voters keep committing
+// without it. Once space is free, the voter rejoins and reaches the same state.
+func TestVoterRecoversFromFullRaftLogDisk(t *testing.T) {
 	t.Parallel()
 	for _, role := range []string{"leader", "follower"} {
 		t.Run(role, func(t *testing.T) { testRaftLogFull(t, role == "leader") })

@@ -16,7 +16,7 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	// The one-hour interval prevents automatic syncs during the test.
-	s := c.createReplicatedWith("manual", "1h", "docs", "1GiB", 2)
+	s := c.createShareWithFailoverPolicy("manual", "1h", "docs", "1GiB", 2)
 	old := s.activeServer()
 	s.writeFile("alone", "only on "+old.Name)
 	s.mustSucceed(old.Kill())
@@ -39,7 +39,7 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 		name = diverged[0].GetName()
 		return err == nil, err
 	})
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 	var rescued cairnv1.Share
 	s.mustRun(&rescued, "share", "create", "rescued", "--from-snapshot", "docs/"+name, "--type", "copies")
 	s.mustRun(nil, "access", "allow", "rescued", "ip", "127.0.0.0/8", "rw")

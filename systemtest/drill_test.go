@@ -14,22 +14,22 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFailoverDrill runs a failover drill. It then kills the standby's server during one drill, and
-// the active replica's server during another. No clone may be left behind, and the next drill must
-// succeed.
+// TestFailoverDrill runs a failover drill, which tests a temporary clone of the standby. It then
+// kills the standby's server during one drill, and the active replica's server during another. No
+// clone may be left behind, and the next drill must succeed.
 func TestFailoverDrill(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicatedWith("manual", "300ms", "docs", "1GiB", 2)
-	files, err := s.dialActive(t.Context())
+	s := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "1GiB", 2)
+	files, err := s.dialActiveReplica(t.Context())
 	c.mustSucceed(err)
 	defer files.Close()
 	content := bytes.Repeat([]byte("some content "), 1<<20)
 	for n := range 8 {
 		c.mustSucceed(files.Put(t.Context(), fmt.Sprint("file-", n), bytes.NewReader(content), int64(len(content))))
 	}
-	s.awaitNoLag()
-	s.runDrill(8, int64(8*len(content)))
+	s.awaitNoReplicationLag()
+	s.runFailoverDrill(8, int64(8*len(content)))
 
 	active, standby := s.activeAndStandby()
 	for _, victim := range []*local.Server{standby, active} {
@@ -37,7 +37,7 @@ func TestFailoverDrill(t *testing.T) {
 		go func() {
 			ended <- s.runCLIAt([]*local.Server{s.findThirdServer(active, standby)}, "drill", "docs", "--timeout", "20s")
 		}()
-		s.waitUntil(20*time.Second, "a clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) > 0, nil })
+		s.waitUntil(20*time.Second, "a clone", func(context.Context) (bool, error) { return len(s.listFailoverDrillClones(standby)) > 0, nil })
 		s.mustSucceed(victim.Kill())
 		if o := <-ended; o.code == 0 {
 			t.Logf("the drill finished before %s was killed", victim.Name)
@@ -45,12 +45,12 @@ func TestFailoverDrill(t *testing.T) {
 			t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 		}
 		s.mustSucceed(victim.Start())
-		s.waitUntil(30*time.Second, "the deletion of the clone", func(context.Context) (bool, error) { return len(s.listDrillClones(standby)) == 0, nil })
-		s.awaitSync(2)
-		s.awaitNoLag()
-		s.runDrill(8, int64(8*len(content)))
+		s.waitUntil(30*time.Second, "the deletion of the clone", func(context.Context) (bool, error) { return len(s.listFailoverDrillClones(standby)) == 0, nil })
+		s.awaitReplicasInSync(2)
+		s.awaitNoReplicationLag()
+		s.runFailoverDrill(8, int64(8*len(content)))
 	}
-	s.testDrillOnCorruptStandby(standby)
+	s.testDrillDetectsCorruptStandby(standby)
 	s.mustSucceed(standby.Kill())
 	s.waitUntil(20*time.Second, "a refusal", func(context.Context) (bool, error) {
 		o := s.runCLIAt([]*local.Server{active}, "drill", "docs")
@@ -76,9 +76,9 @@ func (s *replicatedShare) activeAndStandby() (active, standby *local.Server) {
 	return active, standby
 }
 
-// runDrill runs a failover drill. It checks that the drill finds the given number of files and
-// bytes, and leaves no clone behind.
-func (s *replicatedShare) runDrill(files, size int64) {
+// runFailoverDrill runs a failover drill. It checks that the drill finds the given number of files
+// and bytes, and leaves no clone behind.
+func (s *replicatedShare) runFailoverDrill(files, size int64) {
 	s.t.Helper()
 	var d cairnv1.DrillShareResponse
 	s.mustRun(&d, "drill", "share/docs")
@@ -86,14 +86,15 @@ func (s *replicatedShare) runDrill(files, size int64) {
 		s.t.Errorf("drill: %v", &d)
 	}
 	_, standby := s.activeAndStandby()
-	if left := s.listDrillClones(standby); len(left) > 0 {
+	if left := s.listFailoverDrillClones(standby); len(left) > 0 {
 		s.t.Errorf("drill clones left on %s: %v", standby.Name, left)
 	}
 	s.t.Logf("drill of %d MiB: clone %d ms, export %d ms, RTO %d ms, RPO %d ms", size>>20, d.GetCloneMs(), d.GetExportMs(), d.GetRtoMs(), d.GetRpoMs())
 }
 
-// listDrillClones returns the drill clones in a server's pool, including incomplete ones.
-func (s *replicatedShare) listDrillClones(server *local.Server) (found []string) {
+// listFailoverDrillClones returns the temporary clones that failover drills created in a server's
+// pool, including incomplete ones.
+func (s *replicatedShare) listFailoverDrillClones(server *local.Server) (found []string) {
 	s.t.Helper()
 	objects, err := server.Objects()
 	s.mustSucceed(err)
@@ -105,9 +106,9 @@ func (s *replicatedShare) listDrillClones(server *local.Server) (found []string)
 	return found
 }
 
-// testDrillOnCorruptStandby changes a byte of the standby's snapshots directly on disk. The drill
-// must fail and still clean up.
-func (s *replicatedShare) testDrillOnCorruptStandby(standby *local.Server) {
+// testDrillDetectsCorruptStandby changes a byte of the standby's snapshots directly on disk. The
+// drill must fail and still clean up.
+func (s *replicatedShare) testDrillDetectsCorruptStandby(standby *local.Server) {
 	s.t.Helper()
 	changed, err := filepath.Glob(filepath.Join(standby.PoolDir(), "*", "snapshots", "*", "file-3"))
 	s.mustSucceed(err)
@@ -122,11 +123,11 @@ func (s *replicatedShare) testDrillOnCorruptStandby(standby *local.Server) {
 	if o.code != 1 || !strings.Contains(o.stdout, "DIFFERS") || !strings.Contains(o.stderr, "differs from the one on the active replica") {
 		s.t.Errorf("%d files damaged: exit %d: %s%s", len(changed), o.code, o.stdout, o.stderr)
 	}
-	if left := s.listDrillClones(standby); len(left) > 0 {
+	if left := s.listFailoverDrillClones(standby); len(left) > 0 {
 		s.t.Errorf("left: %v", left)
 	}
 	s.runCLI("share", "promote", "docs", "--to", standby.Name).expectFailure(s.t, exitPrecondition, "is corrupt")
 	s.mustRun(nil, "replica", "resync", "docs", standby.Name)
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 	s.mustRun(nil, "drill", "docs")
 }

@@ -19,9 +19,10 @@ func (c *cluster) replaceInConfig(s *local.Server, old, changed string) {
 	c.mustSucceed(os.WriteFile(s.File, text, 0o600))
 }
 
-// TestHostNameInURL sets a host name in the http option. The share's URL must use that name and
-// pass certificate verification. File modes must not depend on the umask that the server inherited.
-func TestHostNameInURL(t *testing.T) {
+// TestShareURLUsesConfiguredHostName sets a host name in the http option. The share's URL must use
+// that name and pass certificate verification. File modes must not depend on the umask that the
+// server inherited.
+func TestShareURLUsesConfiguredHostName(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s, err := c.Prepare()
@@ -45,9 +46,9 @@ func TestHostNameInURL(t *testing.T) {
 	}
 }
 
-// TestNewProtocolAfterRestart checks that the first request after a restart can use a protocol that
-// was just added to the server's configuration.
-func TestNewProtocolAfterRestart(t *testing.T) {
+// TestAddedProtocolIsUsableAfterRestart checks that the first request after a restart can use a
+// protocol that was just added to the server's configuration.
+func TestAddedProtocolIsUsableAfterRestart(t *testing.T) {
 	if _, err := exec.LookPath("smbd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and smbd: apt-get install samba libnss-wrapper")
 	}

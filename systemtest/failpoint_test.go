@@ -69,7 +69,7 @@ func TestFailpoints(t *testing.T) {
 			t.Logf("%d of %d failpoints reached", len(reached), len(p.all))
 			missing = slices.DeleteFunc(missing, func(name string) bool { return slices.Contains(reached, name) })
 			for _, name := range p.selectFailpoints(random, kills, reached) {
-				p.killAt(t, h, name)
+				p.testKillAtFailpoint(t, h, name)
 				all = append(all, killRecord{kind.name, name})
 			}
 		})
@@ -102,8 +102,8 @@ func loadFailpoints(t *testing.T) *failpointSet {
 	return p
 }
 
-// selectFailpoints chooses the failpoints to kill at. A numeric kills value is split equally among
-// the four scenarios.
+// selectFailpoints chooses the failpoints at which one scenario kills a server. If the kills
+// argument is a number, each of the four scenarios gets a quarter of it.
 func (p *failpointSet) selectFailpoints(random *rand.Rand, kills string, reached []string) []string {
 	random.Shuffle(len(reached), func(i, j int) { reached[i], reached[j] = reached[j], reached[i] })
 	if n, err := strconv.Atoi(kills); err == nil {
@@ -142,12 +142,13 @@ func (p *failpointSet) findReachedFailpoints(t *testing.T, h scenario) []string 
 // errKilled cancels the scenario when a process has been killed at the armed failpoint.
 var errKilled = errors.New("killed at a failpoint")
 
-// errRetryFailed marks the error of a step that was retried after the kill.
+// errRetryFailed wraps the error of a step that failed again when it was retried after a failpoint
+// killed a process.
 var errRetryFailed = errors.New("after the kill")
 
-// killAt arms the named failpoint, runs the scenario, and verifies the recovery. The first process
-// that reaches the failpoint dies.
-func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
+// testKillAtFailpoint arms the named failpoint, runs the scenario, and verifies the recovery. The
+// first process that reaches the failpoint dies.
+func (p *failpointSet) testKillAtFailpoint(t *testing.T, h scenario, name string) {
 	t.Helper()
 	startedAt := time.Now()
 	if err := os.WriteFile(filepath.Join(p.dir, failpoint.Armed), []byte(name), 0o600); err != nil {
@@ -184,9 +185,9 @@ func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
 	}
 }
 
-// suspendIf disarms the failpoint and ignores reached failpoints until release is called. It does
-// nothing if shouldSuspend is false.
-func (p *failpointSet) suspendIf(shouldSuspend bool) (release func() error, err error) {
+// suspendFailpointsIf disarms the failpoint and ignores reached failpoints until release is called.
+// It does nothing if shouldSuspend is false.
+func (p *failpointSet) suspendFailpointsIf(shouldSuspend bool) (release func() error, err error) {
 	armed, reached := filepath.Join(p.dir, failpoint.Armed), filepath.Join(p.dir, failpoint.Reached)
 	if !shouldSuspend {
 		return func() error { return nil }, nil
@@ -210,7 +211,7 @@ func (p *failpointSet) killMarkerPath() string {
 // killedPID returns the ID of the process that died at the armed failpoint, or 0 if none has.
 func (p *failpointSet) killedPID() int {
 	_, number, _ := strings.Cut(filepath.Base(p.killMarkerPath()), failpoint.Killed)
-	pid, _ := strconv.Atoi(number) // An empty string yields 0.
+	pid, _ := strconv.Atoi(number) // If no process was killed, number is empty and Atoi returns 0.
 	return pid
 }
 
@@ -261,7 +262,7 @@ func (b *bootstrapScenario) runWorkload(context.Context) error {
 		}
 	})
 	b.c = &cluster{inner, b.t}
-	release, err := b.points.suspendIf(b.joinOnly)
+	release, err := b.points.suspendFailpointsIf(b.joinOnly)
 	if err != nil {
 		return err
 	}
@@ -314,8 +315,8 @@ func (b *bootstrapScenario) ensureStarted(s *local.Server) error {
 	return b.c.AwaitUp(b.t.Context(), s)
 }
 
-// retryAfterKill runs do, and runs it once more if a process was killed during the first attempt.
-// Retrying must be all that an operator needs to do.
+// retryAfterKill calls the do function, and calls it once more if a process was killed during the
+// first attempt. An operator must need nothing but this retry to recover.
 func (b *bootstrapScenario) retryAfterKill(do func() error) error {
 	before := b.points.killedPID()
 	err := do()

@@ -16,7 +16,7 @@ const backupFileName = "letter"
 // exerciseBackups backs up a share, deletes it, and restores the backup as a new share.
 func (l *workloadScenario) exerciseBackups(ctx context.Context) error {
 	name, restored := l.uniqueName("saved"), l.uniqueName("restored")
-	created, err := l.createOpenShare(ctx, name)
+	created, err := l.createLoopbackWritableShare(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -77,9 +77,9 @@ func (l *workloadScenario) awaitBackupTasks() {
 	})
 }
 
-// checkBackups checks that every restored share is complete and that every listed backup can be
-// restored.
-func (l *workloadScenario) checkBackups(shares map[string]bool) {
+// checkBackupsRestorable checks that every restored share is complete and that every listed backup
+// can be restored.
+func (l *workloadScenario) checkBackupsRestorable(shares map[string]bool) {
 	l.t.Helper()
 	if len(l.Servers()) > 1 {
 		return // Only the single-server cluster has a backup repository.

@@ -34,8 +34,9 @@ type workloadScenario struct {
 	*cluster
 	points    *failpointSet
 	docs      share
-	runNumber int // number of the current run
-	// The acknowledged state: the content of each file in docs, and whether each share exists.
+	runNumber int // number of times that runWorkload has been called
+	// The acknowledged state: the content of each file in the share l.docs, and whether each share
+	// exists.
 	files  map[string]string
 	exists map[string]bool
 }
@@ -58,7 +59,7 @@ func newWorkloadScenario(t *testing.T, p *failpointSet, servers int) *workloadSc
 
 func (l *workloadScenario) runWorkload(ctx context.Context) error {
 	l.runNumber++
-	parts := []func(context.Context) error{l.restartServers, l.exerciseFiles, l.exerciseShares, l.exerciseVolumes, l.exerciseImages, l.exerciseManage}
+	parts := []func(context.Context) error{l.restartServers, l.exerciseFiles, l.exerciseShares, l.exerciseVolumes, l.exerciseImages, l.exerciseDirectoryAdoption}
 	if len(l.Servers()) > 1 {
 		parts = append(parts, l.exerciseReplication)
 	} else {
@@ -99,8 +100,8 @@ func (l *workloadScenario) runCommands(ctx context.Context, commands ...string) 
 	return nil
 }
 
-// createOpenShare creates a share that all loopback clients may write, and returns it.
-func (l *workloadScenario) createOpenShare(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
+// createLoopbackWritableShare creates a share that all loopback clients may write, and returns it.
+func (l *workloadScenario) createLoopbackWritableShare(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
 	var created cairnv1.Share
 	if err := l.runCommand(ctx, &created, append([]string{"share", "create", name, "--size", "16MiB"}, args...)...); err != nil {
 		return nil, err
@@ -144,8 +145,8 @@ func (l *workloadScenario) restartServers(ctx context.Context) error {
 	return nil
 }
 
-// exerciseFiles runs the WebDAV methods that modify files. It also writes a file to docs that must
-// survive the kill.
+// exerciseFiles runs the WebDAV methods that modify files. It also writes a file to the share
+// l.docs, which must survive when a failpoint kills the server.
 func (l *workloadScenario) exerciseFiles(ctx context.Context) error {
 	name := l.uniqueName("file")
 	content := strings.Repeat(name+" ", 500)
@@ -153,7 +154,7 @@ func (l *workloadScenario) exerciseFiles(ctx context.Context) error {
 		return err
 	}
 	l.files[name] = content
-	created, err := l.createOpenShare(ctx, l.uniqueName("files"))
+	created, err := l.createLoopbackWritableShare(ctx, l.uniqueName("files"))
 	if err != nil {
 		return err
 	}
@@ -189,7 +190,7 @@ func (l *workloadScenario) exerciseVolumes(ctx context.Context) error {
 // exerciseShares resizes, snapshots, clones and reverts a share.
 func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 	name, clone := l.uniqueName("share"), l.uniqueName("clone")
-	created, err := l.createOpenShare(ctx, name)
+	created, err := l.createLoopbackWritableShare(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -199,7 +200,7 @@ func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 	if err := l.runCommands(ctx, "share extend "+name+" 32MiB", "share shrink "+name+" 16MiB", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
-	if _, err := l.createOpenShare(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
+	if _, err := l.createLoopbackWritableShare(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
 		return err
 	}
 	if err := l.runCommands(ctx, "share revert "+name+" s --yes"); err != nil {
@@ -229,9 +230,10 @@ func (l *workloadScenario) putFiles(ctx context.Context, created *cairnv1.Share,
 	return nil
 }
 
-// exerciseManage adopts an unmanaged directory that contains several file types, replicates it if
-// there are several servers, and unmanages it.
-func (l *workloadScenario) exerciseManage(ctx context.Context) error {
+// exerciseDirectoryAdoption turns an existing directory with several file types into a share
+// (`share manage`). It replicates the share if there are several servers, and then releases the
+// directory again.
+func (l *workloadScenario) exerciseDirectoryAdoption(ctx context.Context) error {
 	name := l.uniqueName("foreign")
 	server := l.Servers()[0]
 	if err := createUnmanagedDir(filepath.Join(server.PoolDir(), name)); err != nil {
@@ -250,7 +252,7 @@ func (l *workloadScenario) exerciseManage(ctx context.Context) error {
 		return err
 	}
 	if copies {
-		if err := l.replicateManagedShare(ctx, name, &managed); err != nil {
+		if err := l.replicateAdoptedShare(ctx, name, &managed); err != nil {
 			return err
 		}
 	}
@@ -260,7 +262,7 @@ func (l *workloadScenario) exerciseManage(ctx context.Context) error {
 	return os.RemoveAll(filepath.Join(server.PoolDir(), name))
 }
 
-func (l *workloadScenario) replicateManagedShare(ctx context.Context, name string, managed *cairnv1.Share) error {
+func (l *workloadScenario) replicateAdoptedShare(ctx context.Context, name string, managed *cairnv1.Share) error {
 	if err := l.runCommands(ctx, "replica add "+name); err != nil {
 		return err
 	}
@@ -271,7 +273,8 @@ func (l *workloadScenario) replicateManagedShare(ctx context.Context, name strin
 	if err := l.putFiles(ctx, managed, "next"); err != nil {
 		return err
 	}
-	if err := l.awaitReplicated(ctx, s); err != nil { // Wait for the second, incremental stream too.
+	// Wait until the new file is replicated, which takes an incremental stream.
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
 	share, err := s.getShare(ctx)
@@ -306,7 +309,7 @@ func createUnmanagedDir(dir string) error {
 // replica.
 func (l *workloadScenario) exerciseReplication(ctx context.Context) error {
 	s := &replicatedShare{cluster: l.cluster, name: l.uniqueName("copied")}
-	created, err := l.createOpenShare(ctx, s.name, "--type", "copies", "--replicas", "2")
+	created, err := l.createLoopbackWritableShare(ctx, s.name, "--type", "copies", "--replicas", "2")
 	if err != nil {
 		return err
 	}
@@ -385,12 +388,12 @@ func (l *workloadScenario) verifyRecovery() {
 		}
 	}
 	l.awaitSameState()
-	l.verifyAndCleanUp()
+	l.verifyAndDeleteTestShares()
 }
 
-// verifyAndCleanUp compares the existing shares with the acknowledged ones, and deletes the
-// leftovers of an interrupted run.
-func (l *workloadScenario) verifyAndCleanUp() {
+// verifyAndDeleteTestShares compares the existing shares with the acknowledged ones, and deletes
+// the shares that an interrupted workload left behind.
+func (l *workloadScenario) verifyAndDeleteTestShares() {
 	l.t.Helper()
 	ctx := l.t.Context()
 	api, err := l.API(l.Servers()[0])
@@ -415,8 +418,8 @@ func (l *workloadScenario) verifyAndCleanUp() {
 	for _, s := range snapshots.GetSnapshots() {
 		l.cluster.mustSucceed(l.runCommands(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
 	}
-	l.checkBackups(found)
-	l.checkImports(found)
+	l.checkBackupsRestorable(found)
+	l.checkImportedVolumesComplete(found)
 	for name := range found {
 		if name != "docs" {
 			l.cluster.mustSucceed(l.deleteShare(ctx, name))
@@ -431,9 +434,9 @@ func (l *workloadScenario) verifyAndCleanUp() {
 }
 
 // isConvergedWithReplicas is like isConverged, but allows shares with any number of replicas. It
-// reports whether every share and snapshot is healthy, every replica is settled and in sync, and
-// the pools match the replicated state. It ignores sync points and directories that the test
-// created.
+// reports whether every share and snapshot is healthy, every replica has converged and is in sync,
+// and the pools match the replicated state. It ignores replication snapshots (sync points) and
+// directories that the test created.
 func (c *cluster) isConvergedWithReplicas(ctx context.Context) (bool, error) {
 	if err := c.EmptyBin(ctx); err != nil {
 		return false, err
@@ -469,7 +472,9 @@ func (c *cluster) isConvergedWithReplicas(ctx context.Context) (bool, error) {
 			return false, fmt.Errorf("snapshot %s/%s is %s (%v)", s.GetShareName(), s.GetName(), s.GetStatus(), s.GetFault())
 		}
 		if diverged[s.GetId()] = s.GetDiverged(); s.GetDiverged() {
-			continue // A diverged snapshot exists only on the formerly active replica.
+			// A diverged snapshot (unreplicated writes saved after a failover) exists only on the
+			// formerly active replica.
+			continue
 		}
 		for _, r := range replicas[s.GetShare()] {
 			want[r.GetNode()] = append(want[r.GetNode()], path.Join(r.GetId(), "snapshots", s.GetId()))

@@ -17,7 +17,7 @@ import (
 func TestGatewayURLSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicated("docs", 2)
+	s := c.createReplicatedShare("docs", 2)
 	share, err := s.getShare(t.Context())
 	s.mustSucceed(err)
 	if n := len(share.GetLocations()); n != 3 || !share.GetLocations()[0].GetPreferred() || share.GetLocations()[1].GetPreferred() {
@@ -34,7 +34,7 @@ func TestGatewayURLSurvivesFailover(t *testing.T) {
 	for n := range 20 {
 		s.mustSucceed(putRecordFile(t.Context(), files, n))
 	}
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	s.mustSucceed(old.Kill())
 	began, unknown := time.Now(), 0
 	for n := 20; n < 40; n++ {

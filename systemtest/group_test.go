@@ -13,10 +13,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestGroupSnapshot writes numbered files round-robin to three shares on three nodes, each file
-// only after the previous one was acknowledged. If a group snapshot contains a file, it must
-// contain all earlier files, even if the coordinating node was killed meanwhile.
-func TestGroupSnapshot(t *testing.T) {
+// TestGroupSnapshotPreservesWriteOrder writes numbered files round-robin to three shares on three
+// nodes, each file only after the previous one was acknowledged. If a group snapshot contains a
+// file, it must contain all earlier files, even if the coordinating node was killed meanwhile.
+func TestGroupSnapshotPreservesWriteOrder(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	var members []share

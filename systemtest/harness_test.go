@@ -85,7 +85,8 @@ func newCluster(t *testing.T) *cluster {
 func newClusterWithConfig(t *testing.T, cfg local.Config) *cluster {
 	t.Helper()
 	cfg.Dir, cfg.PoolSize = t.TempDir(), "10GiB"
-	if !cfg.FirstRelease { // The first release depends on its environment, so it runs without the launcher.
+	// The first release cannot cope with the unusual environment that the launcher script sets up.
+	if !cfg.FirstRelease {
 		cfg.Launcher = launcher
 	}
 	// The launcher changes the working directory, so the path must be absolute.
@@ -270,11 +271,12 @@ func (c *cluster) createShare(name, size string) share {
 	c.t.Helper()
 	var created cairnv1.Share
 	c.mustRun(&created, "share", "create", name, "--size", size)
-	return c.openShare(&created)
+	return c.grantAccessAndConnect(&created)
 }
 
-// openShare grants the user "tester" write access to a share and creates a WebDAV client for it.
-func (c *cluster) openShare(created *cairnv1.Share) share {
+// grantAccessAndConnect grants the user "tester" write access to a share and creates a WebDAV
+// client for it.
+func (c *cluster) grantAccessAndConnect(created *cairnv1.Share) share {
 	c.t.Helper()
 	name := created.GetName()
 	var access cairnv1.AllowAccessResponse

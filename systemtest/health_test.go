@@ -16,9 +16,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// awaitStatus waits until cairn status prints all the words, and returns its exit code. Callers
-// name a project, because the disk below the pools may be full enough to degrade the cluster.
-func (c *cluster) awaitStatus(project string, words ...string) (code int) {
+// awaitStatusOutput waits until `cairn status` prints all the words, and returns its exit code. It
+// queries one project, because a nearly full disk on the test machine could degrade the
+// cluster-wide status.
+func (c *cluster) awaitStatusOutput(project string, words ...string) (code int) {
 	c.t.Helper()
 	c.waitUntil(time.Minute, fmt.Sprintf("cairn status to show %q", words), func(context.Context) (bool, error) {
 		o := c.runCLI("status", "--project", project)
@@ -58,7 +59,7 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	repository := filepath.Join(filepath.Dir(server.Dir), local.Repository)
 	c.createShare("docs", "16MiB")
 	c.mustRun(nil, "share", "create", "other", "--size", "16MiB", "--project", "web")
-	if code := c.awaitStatus("default", "project default is healthy"); code != 0 {
+	if code := c.awaitStatusOutput("default", "project default is healthy"); code != 0 {
 		t.Errorf("healthy: exit code %d", code)
 	}
 
@@ -67,7 +68,7 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	c.mustRun(nil, "backup", "schedule", "docs", "1h", "--keep", "3", "--to", "offsite")
 	c.mustSucceed(os.Rename(repository, repository+".unplugged"))
 	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor")
-	if code := c.awaitStatus("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
+	if code := c.awaitStatusOutput("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
 		t.Errorf("at risk: exit code %d", code)
 	}
 	c.expectOutput([]string{"why", "share/docs"}, "is available, but is at risk: backup fails")
@@ -76,10 +77,10 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 
 	c.mustSucceed(os.Rename(repository+".unplugged", repository))
 	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor again")
-	c.awaitStatus("default", "is healthy")
+	c.awaitStatusOutput("default", "is healthy")
 	c.expectOutput([]string{"events", "share/docs"}, "backup no longer fails")
 
-	if code := c.awaitStatus("web", "is degraded", "share/other", "scheduled snapshot", "quota"); code != 1 {
+	if code := c.awaitStatusOutput("web", "is degraded", "share/other", "scheduled snapshot", "quota"); code != 1 {
 		t.Errorf("degraded: exit code %d", code)
 	}
 	c.mustSucceed(server.Kill())
@@ -88,9 +89,9 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	}
 }
 
-// TestReadOnlyPool checks that a pool whose file system became read-only appears in `cairn status`
-// and receives no new shares.
-func TestReadOnlyPool(t *testing.T) {
+// TestReadOnlyPoolGetsNoNewShares checks that a pool whose file system became read-only appears in
+// `cairn status` and receives no new shares.
+func TestReadOnlyPoolGetsNoNewShares(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -102,16 +103,17 @@ func TestReadOnlyPool(t *testing.T) {
 		if err := syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT, "abort"); err != nil {
 			t.Skipf("needs ext4 on a loop device: %v", err)
 		}
-		c.awaitStatus("*", "pool/"+server.Name, "read-only")
+		c.awaitStatusOutput("*", "pool/"+server.Name, "read-only")
 		if o := c.runCLI("share", "create", "docs", "--size", "1MiB", "--timeout", "10s"); o.code != exitPrecondition {
 			t.Errorf("share create: exit code %d: %s", o.code, o.stderr)
 		}
 	})
 }
 
-// TestStalledReplication leaves the active replica's disk without space for another sync point. The
-// standby's state remains in_sync, so only the share's health shows that replication has stalled.
-func TestStalledReplication(t *testing.T) {
+// TestHealthReportsStalledReplication leaves the active replica's disk without space for another
+// sync point. The standby's state remains in_sync, so only the share's health shows that
+// replication has stalled.
+func TestHealthReportsStalledReplication(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -121,24 +123,24 @@ func TestStalledReplication(t *testing.T) {
 			mountSmallFS(t, server.PoolDir(), 256<<20)
 		}
 		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
-		s := c.createReplicatedWith("auto", "1s", "docs", "64MiB", 2)
+		s := c.createShareWithFailoverPolicy("auto", "1s", "docs", "64MiB", 2)
 		s.writeFile("large", string(bytes.Repeat([]byte("large "), 4<<20)))
-		s.awaitNoLag()
-		c.awaitStatus("default", "is healthy")
+		s.awaitNoReplicationLag()
+		c.awaitStatusOutput("default", "is healthy")
 
 		active := s.activeServer()
 		ballast := filepath.Join(active.PoolDir(), "ballast")
 		fillFileSystem(t, ballast, 12<<20)
 		s.writeFile("small", "one more")
-		c.awaitStatus("default", "is at risk", "replication fails on node "+active.Name, "space")
+		c.awaitStatusOutput("default", "is at risk", "replication fails on node "+active.Name, "space")
 		c.expectOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
 		c.mustSucceed(os.Remove(ballast))
-		c.awaitStatus("default", "is healthy")
+		c.awaitStatusOutput("default", "is healthy")
 
 		var share cairnv1.Share
 		c.mustRun(&share, "share", "show", "docs")
 		standby := c.Server(share.GetReplicas()[1].GetNode())
 		c.mustSucceed(standby.Kill())
-		c.awaitStatus("*", "is at risk", "node/"+standby.Name+": unavailable since", "2 of 3 voters", "the standby in pool "+standby.Name)
+		c.awaitStatusOutput("*", "is at risk", "node/"+standby.Name+": unavailable since", "2 of 3 voters", "the standby in pool "+standby.Name)
 	})
 }

@@ -48,18 +48,18 @@ func (l *workloadScenario) verifyImportedImage(ctx context.Context, name string)
 	return err
 }
 
-// checkImports checks that every imported volume is complete.
-func (l *workloadScenario) checkImports(shares map[string]bool) {
+// checkImportedVolumesComplete checks that every imported volume is complete.
+func (l *workloadScenario) checkImportedVolumesComplete(shares map[string]bool) {
 	l.t.Helper()
 	for name := range shares {
 		if strings.HasPrefix(name, "volume/imported-") {
-			l.awaitDetached(name) // An export that the kill interrupted may have left an attachment.
+			l.awaitVolumeDetached(name) // An export that the kill interrupted may have left an attachment.
 			l.cluster.mustSucceed(l.verifyImportedImage(l.t.Context(), name))
 		}
 	}
 }
 
-func (c *cluster) awaitDetached(volume string) {
+func (c *cluster) awaitVolumeDetached(volume string) {
 	c.t.Helper()
 	c.waitUntil(3*cairn.TransferLease, "no attachment of "+volume, func(context.Context) (bool, error) {
 		o := c.runCLI("volume", "attachments", volume, "-o", "name")
@@ -78,7 +78,8 @@ func (h *volumeHost) startImageTransfer(temp string, args ...string) (cli *exec.
 	h.waitUntil(time.Minute, "qemu-img", func(context.Context) (bool, error) {
 		lists, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", cli.Process.Pid))
 		for _, list := range lists {
-			children, _ := os.ReadFile(list) // The thread may have exited.
+			// Ignore the error, because the CLI's thread may have exited since the Glob.
+			children, _ := os.ReadFile(list)
 			for child := range strings.FieldsSeq(string(children)) {
 				if line, _ := os.ReadFile("/proc/" + child + "/cmdline"); bytes.Contains(line, []byte("driver=nbd")) {
 					qemu, err = strconv.Atoi(child)
@@ -94,7 +95,7 @@ func (h *volumeHost) startImageTransfer(temp string, args ...string) (cli *exec.
 // must end without intervention and leave no volume, attachment, file or process behind.
 func TestKillDuringImportAndExport(t *testing.T) {
 	t.Parallel()
-	h, temp := startNBD(t), t.TempDir()
+	h, temp := startNBDCluster(t), t.TempDir()
 	image := filepath.Join(h.dir, "disk.raw")
 	h.mustSucceed(os.WriteFile(image, newBootImage(16<<20), 0o600))
 	h.mustRun(nil, "type", "create", "slow", "--format", "block", "--spec", cairn.SpecBytes+"=65536")
@@ -135,7 +136,7 @@ func TestKillDuringImportAndExport(t *testing.T) {
 		}
 	}
 	awaitDeleted("second")
-	h.awaitDetached("db")
+	h.awaitVolumeDetached("db")
 	for _, pid := range orphans {
 		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(line, []byte("qemu-img")) {
 			t.Errorf("qemu-img (PID %d) is still running after the CLI exited", pid)

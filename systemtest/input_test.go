@@ -66,9 +66,9 @@ var rejectedCommands = []struct {
 	{"manage with a path", []string{"share", "manage", "x", "--pool", "n1/data", "--object", "../data", "--size", "1GiB"}, exitUsage, []string{"../data"}},
 }
 
-// TestBadInput checks that each invalid command prints a one-line error, exits with the documented
-// code, and leaves the replicated state unchanged.
-func TestBadInput(t *testing.T) {
+// TestInvalidCommandsChangeNothing checks that each invalid command prints a one-line error, exits
+// with the documented code, and leaves the replicated state unchanged.
+func TestInvalidCommandsChangeNothing(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	docs := c.createShare("docs", "1GiB")
@@ -99,14 +99,14 @@ func TestBadInput(t *testing.T) {
 		}
 	})
 	t.Run("shrink below usage", func(t *testing.T) { testShrinkBelowUsage(t, c.forSubtest(t), docs) })
-	t.Run("manage a missing object", func(t *testing.T) { testManageMissingObject(t, c.forSubtest(t)) })
+	t.Run("manage a missing object", func(t *testing.T) { testAdoptMissingObject(t, c.forSubtest(t)) })
 }
 
-// testManageMissingObject tries to manage an object that does not exist. Only the node can detect
-// this, so the task keeps retrying with a fault until an operator cancels it or creates the object.
-// Manila calls this state manage_error. Nothing may be created in the pool, and the name must be
-// reusable.
-func testManageMissingObject(t *testing.T, c *cluster) {
+// testAdoptMissingObject runs `share manage` to adopt a pool object that does not exist. Only the
+// node can detect this, so the task keeps retrying with a fault until an operator cancels it or
+// creates the object. Manila calls this state manage_error. Nothing may be created in the pool, and
+// the name must be reusable.
+func testAdoptMissingObject(t *testing.T, c *cluster) {
 	manage := []string{"share", "manage", "x", "--pool", "n1/data", "--object", "nothing", "--size", "1GiB", "--timeout", "10s"}
 	c.runCLI(manage...).expectFailure(t, exitNotFound, "nothing")
 	c.mustRun(nil, "task", "cancel", "x")

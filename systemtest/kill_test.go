@@ -12,16 +12,16 @@ import (
 )
 
 const (
-	// minKills is the minimum number of processes that TestRandomKills kills.
+	// minKills is the minimum number of processes that TestClusterConvergesAfterRandomKills kills.
 	minKills = 24
 	// convergenceTimeout is how long the cluster may take to converge after a fault.
 	convergenceTimeout = 30 * time.Second
 )
 
-// TestRandomKills kills servers with SIGKILL at random moments while clients create, resize,
-// snapshot and delete shares and write files. Afterwards the cluster must converge, every
-// acknowledged file must exist, and the pools must match the replicated state exactly.
-func TestRandomKills(t *testing.T) {
+// TestClusterConvergesAfterRandomKills kills servers with SIGKILL at random moments while clients
+// create, resize, snapshot and delete shares and write files. Afterwards the cluster must converge,
+// every acknowledged file must exist, and the pools must match the replicated state exactly.
+func TestClusterConvergesAfterRandomKills(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	seed := testseed.Get(t)

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// TestIdleConnections opens more idle connections than a port's limit, and checks that real clients
-// are still served.
-func TestIdleConnections(t *testing.T) {
+// TestIdleConnectionsDoNotBlockClients opens more idle connections than a port's limit, and checks
+// that real clients are still served.
+func TestIdleConnectionsDoNotBlockClients(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	server := c.leaderServer()

@@ -18,7 +18,7 @@ import (
 const loadClients = 3
 
 // loadGenerator runs several API clients that each operate on their own shares, one client that
-// snapshots and clones docs, and one client that writes files.
+// snapshots and clones the share "docs", and one client that writes files.
 type loadGenerator struct {
 	c        *cluster
 	api      *client.Client
@@ -48,7 +48,7 @@ func startLoad(c *cluster, docs share, seed uint64) *loadGenerator {
 		})
 	}
 	random := rand.New(rand.NewPCG(seed, loadClients+1))
-	l.group.Go(func() { l.repeatUntilStopped(func(n int) { l.snapshotAndCloneDocs(n, random) }) })
+	l.group.Go(func() { l.repeatUntilStopped(func(n int) { l.snapshotAndCloneBusyShare(n, random) }) })
 	l.group.Go(func() { l.repeatUntilStopped(l.writeFile) })
 	c.t.Cleanup(func() { _ = api.Close() })
 	return l
@@ -110,7 +110,7 @@ func (l *loadGenerator) runShareLifecycle(name string, random *rand.Rand) {
 		})
 	}
 	if random.IntN(8) == 0 {
-		return // Keep this share.
+		return // Skip the deletion for one share in eight.
 	}
 	l.runOperation(func(ctx context.Context) error {
 		_, err := snapshots.DeleteSnapshot(ctx, &cairnv1.DeleteSnapshotRequest{Share: name, Snapshot: "s"})
@@ -122,9 +122,9 @@ func (l *loadGenerator) runShareLifecycle(name string, random *rand.Rand) {
 	})
 }
 
-// snapshotAndCloneDocs snapshots the share that is being written and creates a share from the
+// snapshotAndCloneBusyShare snapshots the share that is being written and creates a share from the
 // snapshot. Both operations copy all files, so kills are likely to interrupt them.
-func (l *loadGenerator) snapshotAndCloneDocs(n int, random *rand.Rand) {
+func (l *loadGenerator) snapshotAndCloneBusyShare(n int, random *rand.Rand) {
 	snapshot, clone := fmt.Sprintf("snapshot-%d", n), fmt.Sprintf("clone-%d", n)
 	var id string
 	l.runOperation(func(ctx context.Context) error {

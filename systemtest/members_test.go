@@ -53,9 +53,9 @@ func (c *cluster) readCounter(ctx context.Context, s *local.Server, share string
 	return strconv.Atoi(response.GetShare().GetMetadata()["touched"])
 }
 
-// TestVotersAndNonVoters checks that five of seven members are voters, that a non-voter replaces a
-// removed voter, and that the cluster tolerates two dead voters.
-func TestVotersAndNonVoters(t *testing.T) {
+// TestNonVoterReplacesRemovedVoter checks that five of seven members are voters, that a non-voter
+// replaces a removed voter, and that the cluster tolerates two dead voters.
+func TestNonVoterReplacesRemovedVoter(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 7)
 	c.waitUntil(time.Minute, "the versions of all nodes", func(context.Context) (bool, error) {

@@ -35,8 +35,8 @@ func TestMetricsEndpoint(t *testing.T) {
 	c.mustSucceed(err)
 	c.mustSucceed(os.WriteFile(restricted.File, append(config, "\n[metrics]\nallow = [\"192.0.2.1\"]\n"...), 0o600))
 	c.mustSucceed(c.Start(t.Context(), 3))
-	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 3)
-	files, err := s.dialActive(t.Context())
+	s := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "64MiB", 3)
+	files, err := s.dialActiveReplica(t.Context())
 	c.mustSucceed(err)
 	c.mustSucceed(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, 3<<20)), 3<<20))
 

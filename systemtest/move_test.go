@@ -67,9 +67,9 @@ func TestMoveShareBetweenNodes(t *testing.T) {
 	}
 }
 
-// TestMoveOnOneNode moves a share and a volume between two pools of a single node. The share moves
-// there and back while a client writes.
-func TestMoveOnOneNode(t *testing.T) {
+// TestMoveBetweenPoolsOfOneNode moves a share and a volume between two pools of a single node. The
+// share moves there and back while a client writes.
+func TestMoveBetweenPoolsOfOneNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	server := c.Servers()[0]
@@ -106,9 +106,9 @@ func TestMoveOnOneNode(t *testing.T) {
 	c.runCLI("share", "move", "docs").expectFailure(t, 5, "cannot move")
 }
 
-// TestDrainAndRebalanceRoles drains a node, undoes the drain, and checks that a rebalance spreads
-// the active replicas evenly again.
-func TestDrainAndRebalanceRoles(t *testing.T) {
+// TestRebalanceSpreadsActivesAfterDrain drains a node, undoes the drain, and checks that a
+// rebalance spreads the active replicas evenly again.
+func TestRebalanceSpreadsActivesAfterDrain(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr")
@@ -196,7 +196,8 @@ func TestDrainMovesUnreplicatedShares(t *testing.T) {
 	})
 	c.mustSucceed(c.Server("n1").Kill())
 	out := c.runCLI("share", "list", "-H").stdout
-	// The leading space skips replicas on n1 that await deletion, which are listed after a comma.
+	// No share may still be on n1. Replicas there that only await deletion follow a comma in the
+	// output, so the pattern with a leading space does not match them.
 	if strings.Count(out, "default") != 5 || strings.Contains(out, " n1/data") || strings.Contains(out, "node_down") {
 		t.Errorf("unexpected share list after n1 was stopped: %s", out)
 	}

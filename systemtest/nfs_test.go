@@ -28,8 +28,8 @@ type nfsShare struct {
 	url string // format string for a file's URL; %s is the file name
 }
 
-// startNFS starts one server that exports a dir pool through Ganesha, and creates a share.
-func startNFS(t *testing.T) *nfsShare {
+// startNFSCluster starts one server that exports a dir pool through Ganesha, and creates a share.
+func startNFSCluster(t *testing.T) *nfsShare {
 	t.Helper()
 	for _, program := range []string{"ganesha.nfsd", "nfs-cat", "nfs-cp"} {
 		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
@@ -111,7 +111,7 @@ func (s *nfsShare) expectNFSError(what, name string, args ...string) {
 // rules are enforced.
 func TestShareOverNFS(t *testing.T) {
 	t.Parallel()
-	s := startNFS(t)
+	s := startNFSCluster(t)
 	s.expectNFSError("a read without a rule", "nfs-cat", s.fileURL("file"))
 	s.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.0/8", "rw")
 	local := filepath.Join(t.TempDir(), "file")
@@ -181,7 +181,8 @@ func (s *nfsShare) testChaosNFSClient(root string) {
 // which a client's root user writes get the given owner.
 func (s *nfsShare) testRootSquash(local, first string, uid, gid uint32) {
 	s.t.Helper()
-	s.mustSucceed(os.Chmod(filepath.Dir(first), 0o777)) // The share's root directory belongs to root.
+	// Let the squashed user write to the share's top directory, which belongs to root.
+	s.mustSucceed(os.Chmod(filepath.Dir(first), 0o777))
 	s.mustRun(nil, "share", "set", "docs", "nfs:squash=all", fmt.Sprintf("nfs:anonuid=%d", uid), fmt.Sprintf("nfs:anongid=%d", gid))
 	attempt := 0
 	s.waitUntil(time.Minute, "a file owned by the squashed user", func(ctx context.Context) (bool, error) {

@@ -15,10 +15,10 @@ import (
 
 // testFailoverDrill runs a failover drill. During the drill, the standby's Ganesha exports a clone
 // to its own node.
-func (s *fencedNFS) testFailoverDrill() {
+func (s *nfsFailoverFixture) testFailoverDrill() {
 	s.t.Helper()
 	s.writeRecords(3)
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	var d cairnv1.DrillShareResponse
 	s.waitUntil(time.Minute, "a drill over NFS", func(context.Context) (bool, error) {
 		o := s.runCLI("drill", "docs", "-o", "json")
@@ -32,7 +32,7 @@ func (s *fencedNFS) testFailoverDrill() {
 		s.t.Errorf("drill: %v", &d)
 	}
 	_, standby := s.activeAndStandby()
-	if left := s.listDrillClones(standby); len(left) > 0 {
+	if left := s.listFailoverDrillClones(standby); len(left) > 0 {
 		s.t.Errorf("drill clones left on %s: %v", standby.Name, left)
 	}
 	served, err := os.ReadFile(filepath.Join(standby.DataDir(), "ganesha", "ganesha.conf"))

@@ -49,11 +49,11 @@ func TestNFSFailover(t *testing.T) {
 		}
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
-		s := startFencedNFS(t, n)
+		s := startNFSFailoverFixture(t, n)
 		s.testFailoverDrill()
-		s.testUnmanagedServer()
-		s.testKillActive()
-		s.testSuspendActive()
+		s.testForeignGaneshaIsBlocked()
+		s.testKillActiveServer()
+		s.testSuspendActiveServer()
 	})
 }
 
@@ -86,39 +86,39 @@ func createBridge(t *testing.T, n int) (*wires.Network, error) {
 	return created, created.RunCommands(t.Context(), commands)
 }
 
-// fencedNFS is an NFS share with automatic failover, together with the records that its client
-// wrote.
-type fencedNFS struct {
+// nfsFailoverFixture is an NFS share with automatic failover, together with the numbered files
+// (records) that its client wrote.
+type nfsFailoverFixture struct {
 	*replicatedShare
 	id      string
 	records []string // file name of each record, indexed by record number
 }
 
-func startFencedNFS(t *testing.T, n *networkCluster) *fencedNFS {
+func startNFSFailoverFixture(t *testing.T, n *networkCluster) *nfsFailoverFixture {
 	t.Helper()
-	n.startWithGanesha(3, "")
+	n.startServersWithGanesha(3, "")
 	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms")
 	var created cairnv1.Share
 	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
 	for _, who := range []string{clientAddress, "127.0.0.1"} {
 		n.mustRun(nil, "access", "allow", "docs", "ip", who, "rw")
 	}
-	s := &fencedNFS{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
-	s.awaitSync(2)
+	s := &nfsFailoverFixture{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
+	s.awaitReplicasInSync(2)
 	return s
 }
 
-// startWithGanesha starts servers that each have a btrfs pool and a Ganesha. extraConfig is added
-// to each server's configuration.
-func (n *networkCluster) startWithGanesha(servers int, extraConfig string) {
+// startServersWithGanesha starts servers that each have a btrfs pool and a Ganesha. extraConfig is
+// added to each server's configuration.
+func (n *networkCluster) startServersWithGanesha(servers int, extraConfig string) {
 	n.t.Helper()
-	exposeSubvolumes(n.t, n.prepareOnBtrfs(servers, extraConfig+"[nfs]\nserver = \"ganesha\"\ngrace = \"3s\"\nsubvolumes = true\n\n"))
+	exposeSubvolumesToGanesha(n.t, n.prepareServersOnBtrfs(servers, extraConfig+"[nfs]\nserver = \"ganesha\"\ngrace = \"3s\"\nsubvolumes = true\n\n"))
 	n.mustSucceed(n.Start(n.t.Context(), servers))
 }
 
-// prepareOnBtrfs prepares servers that each have a btrfs pool, and returns the pool directories.
-// extraConfig is added to each server's configuration.
-func (n *networkCluster) prepareOnBtrfs(servers int, extraConfig string) (pools []string) {
+// prepareServersOnBtrfs prepares servers that each have a btrfs pool, and returns the pool
+// directories. extraConfig is added to each server's configuration.
+func (n *networkCluster) prepareServersOnBtrfs(servers int, extraConfig string) (pools []string) {
 	n.t.Helper()
 	for range servers {
 		s, err := n.Prepare()
@@ -151,8 +151,8 @@ func mountBtrfs(t *testing.T, dir string) {
 	})
 }
 
-// exposeSubvolumes makes the subvolumes of the btrfs pools visible to Ganesha.
-func exposeSubvolumes(t *testing.T, pools []string) {
+// exposeSubvolumesToGanesha makes the subvolumes of the btrfs pools visible to Ganesha.
+func exposeSubvolumesToGanesha(t *testing.T, pools []string) {
 	t.Helper()
 	listed, err := nfs.ListSubvolumes(t.Context(), t.TempDir(), pools)
 	if err != nil {
@@ -165,10 +165,11 @@ func exposeSubvolumes(t *testing.T, pools []string) {
 	})
 }
 
-// testKillActive kills the active replica's server, and checks the failover and the rejoin.
-func (s *fencedNFS) testKillActive() {
+// testKillActiveServer kills the active replica's server. It checks that the share fails over, and
+// that the restarted server rejoins as a standby.
+func (s *nfsFailoverFixture) testKillActiveServer() {
 	s.writeRecords(5)
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	old := s.activeServer()
 	stale := s.startStaleNFSClient(old)
 	s.mustSucceed(old.Kill())
@@ -176,34 +177,34 @@ func (s *fencedNFS) testKillActive() {
 	s.expectFailover(old, stale, "kill -9")
 	s.mustSucceed(orphan.Kill())
 	s.mustSucceed(old.Start())
-	s.expectRejoin(old, stale)
+	s.expectRejoinAsStandby(old, stale)
 }
 
-// testSuspendActive suspends the active replica's server until another server takes over, and then
-// checks the rejoin.
-func (s *fencedNFS) testSuspendActive() {
+// testSuspendActiveServer suspends the active replica's server until another server takes over. It
+// checks that the resumed server rejoins as a standby.
+func (s *nfsFailoverFixture) testSuspendActiveServer() {
 	s.writeRecords(5)
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	old := s.activeServer()
 	stale := s.startStaleNFSClient(old)
 	s.mustSucceed(old.Signal(syscall.SIGSTOP))
 	s.expectFailover(old, stale, "SIGSTOP")
 	s.mustSucceed(old.Signal(syscall.SIGCONT))
-	s.expectRejoin(old, stale)
+	s.expectRejoinAsStandby(old, stale)
 }
 
 // expectFailover waits until the client can write through the service address again, and checks
 // that every synced record survived. The NFS server that still runs on the old node must be
 // unreachable for clients.
-func (s *fencedNFS) expectFailover(old *local.Server, stale *staleNFSClient, what string) {
+func (s *nfsFailoverFixture) expectFailover(old *local.Server, stale *staleNFSClient, what string) {
 	s.t.Helper()
 	startedAt, synced := time.Now(), len(s.records)
-	s.awaitActiveMoved(old)
+	s.awaitActiveReplicaMoved(old)
 	s.writeRecords(1)
 	stale.failedOverAt = time.Now()
 	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, time.Since(startedAt).Round(time.Millisecond))
 	for i := range synced {
-		s.expectRecord(i)
+		s.expectRecordReadable(i)
 	}
 	s.waitUntil(time.Minute, "the NFS server that still runs on "+old.Name, func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, old.Name, "nfs-cat", s.fileURL("127.0.0.1", s.records[0]))
@@ -216,9 +217,9 @@ func (s *fencedNFS) expectFailover(old *local.Server, stale *staleNFSClient, wha
 	s.writeRecords(1)
 }
 
-// awaitActiveMoved waits until every server other than old knows that the active replica has left
-// old. Until then, writes may still go to old.
-func (s *replicatedShare) awaitActiveMoved(old *local.Server) {
+// awaitActiveReplicaMoved waits until all other servers know that the server old no longer hosts
+// the active replica. Until then, they may still send writes there.
+func (s *replicatedShare) awaitActiveReplicaMoved(old *local.Server) {
 	s.t.Helper()
 	for _, other := range s.Servers() {
 		if other == old {
@@ -237,12 +238,12 @@ func (s *replicatedShare) awaitActiveMoved(old *local.Server) {
 	}
 }
 
-// expectRejoin waits until the old node hosts an in-sync standby. It checks that the old node
-// acknowledged no write of the stale client after the failover.
-func (s *fencedNFS) expectRejoin(old *local.Server, stale *staleNFSClient) {
+// expectRejoinAsStandby waits until the formerly active node hosts an in-sync standby. It checks
+// that this node acknowledged no write of the stale client after the failover.
+func (s *nfsFailoverFixture) expectRejoinAsStandby(old *local.Server, stale *staleNFSClient) {
 	s.t.Helper()
 	s.mustSucceed(s.AwaitUp(s.t.Context(), old))
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 	stale.awaitAttempts(1)
 	if lastAcked := stale.stopAndWait(); lastAcked.After(stale.failedOverAt) {
 		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(stale.failedOverAt))
@@ -251,12 +252,12 @@ func (s *fencedNFS) expectRejoin(old *local.Server, stale *staleNFSClient) {
 		s.t.Errorf("the active replica is on %s again", old.Name)
 	}
 	for i := range s.records {
-		s.expectRecord(i)
+		s.expectRecordReadable(i)
 	}
 }
 
 // startOrphanedGanesha starts a Ganesha with the exports that a killed server left behind.
-func (s *fencedNFS) startOrphanedGanesha(old *local.Server) *tool.Process {
+func (s *nfsFailoverFixture) startOrphanedGanesha(old *local.Server) *tool.Process {
 	s.t.Helper()
 	dir := filepath.Join(old.DataDir(), "ganesha")
 	log, err := os.Create(filepath.Join(s.t.TempDir(), "orphan.log"))
@@ -275,7 +276,7 @@ func (s *fencedNFS) startOrphanedGanesha(old *local.Server) *tool.Process {
 	return orphan
 }
 
-func (s *fencedNFS) fileURL(address, file string) string {
+func (s *nfsFailoverFixture) fileURL(address, file string) string {
 	return fmt.Sprintf("nfs://%s/srv/cairn/%s/%s?version=4", address, s.id, file)
 }
 
@@ -284,7 +285,7 @@ func recordContent(record int) string { return fmt.Sprintf("this is record %d\n"
 // writeRecords writes n more records through the service address, and retries each until it is
 // acknowledged. Every attempt uses a new file name, because nfs-cp does not overwrite files and an
 // unacknowledged attempt may have created its file.
-func (s *fencedNFS) writeRecords(n int) {
+func (s *nfsFailoverFixture) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
 		file := filepath.Join(s.t.TempDir(), "record")
@@ -300,9 +301,9 @@ func (s *fencedNFS) writeRecords(n int) {
 	}
 }
 
-// expectRecord retries until it can read a record through the service address, and fails the test
-// if the content is wrong.
-func (s *fencedNFS) expectRecord(record int) {
+// expectRecordReadable retries until it can read a record through the service address, and fails
+// the test if the content is wrong.
+func (s *nfsFailoverFixture) expectRecordReadable(record int) {
 	s.t.Helper()
 	s.waitUntil(time.Minute, fmt.Sprint("a read of record ", record), func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, clientName, "nfs-cat", s.fileURL(serviceAddress, s.records[record]))
@@ -332,7 +333,7 @@ type staleNFSClient struct {
 
 // startStaleNFSClient starts a client that writes to the given server, and returns after three
 // acknowledged writes.
-func (s *fencedNFS) startStaleNFSClient(at *local.Server) *staleNFSClient {
+func (s *nfsFailoverFixture) startStaleNFSClient(at *local.Server) *staleNFSClient {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "split")
 	s.mustSucceed(os.WriteFile(file, []byte("x"), 0o600))
@@ -353,7 +354,7 @@ func (s *fencedNFS) startStaleNFSClient(at *local.Server) *staleNFSClient {
 			case c.tried <- struct{}{}:
 			case <-ctx.Done():
 			case <-time.After(20 * time.Millisecond):
-				// The test is not waiting for attempts. Pause to avoid a busy loop while
+				// The test is not receiving from c.tried. The timeout avoids a busy loop while
 				// connections are refused.
 			}
 		}

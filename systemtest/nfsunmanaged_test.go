@@ -15,21 +15,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// testUnmanagedServer replaces the active node's Ganesha with one that Cairn did not start, with
-// the same exports. The packet filter must block clients from that server even though the node
+// testForeignGaneshaIsBlocked replaces the active node's Ganesha with one that Cairn did not start,
+// with the same exports. The packet filter must block clients from that server even though the node
 // holds its lease. When the unmanaged server exits, the node's own Ganesha must return.
-func (s *fencedNFS) testUnmanagedServer() {
+func (s *nfsFailoverFixture) testForeignGaneshaIsBlocked() {
 	s.t.Helper()
 	s.writeRecords(1)
 	active := s.activeServer()
 	server := s.replaceGanesha(active)
 	s.waitUntil(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
-		open, err := isNFSFenceOpen(ctx, active)
+		open, err := isNFSAllowedByPacketFilter(ctx, active)
 		return !open, err
 	})
 	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
 	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
-	open, err := isNFSFenceOpen(s.t.Context(), active)
+	open, err := isNFSAllowedByPacketFilter(s.t.Context(), active)
 	s.mustSucceed(server.Kill())
 	s.awaitReadable(clientName, serviceAddress)
 	switch {
@@ -45,7 +45,7 @@ func (s *fencedNFS) testUnmanagedServer() {
 
 // awaitReadable waits until a client in the given namespace can read the first record at an
 // address. The timeout is long because NFS servers restart with backoff and have a grace period.
-func (s *fencedNFS) awaitReadable(namespace, address string) {
+func (s *nfsFailoverFixture) awaitReadable(namespace, address string) {
 	s.t.Helper()
 	s.waitUntil(3*time.Minute, "a read in "+namespace+" at "+address, func(ctx context.Context) (bool, error) {
 		out, err := runClientInNamespace(ctx, namespace, "nfs-cat", s.fileURL(address, s.records[0]))
@@ -55,7 +55,7 @@ func (s *fencedNFS) awaitReadable(namespace, address string) {
 
 // replaceGanesha kills a node's Ganesha and starts another one with the same exports before Cairn
 // restarts its own.
-func (s *fencedNFS) replaceGanesha(active *local.Server) *tool.Process {
+func (s *nfsFailoverFixture) replaceGanesha(active *local.Server) *tool.Process {
 	s.t.Helper()
 	own, dir := filepath.Join(active.DataDir(), "ganesha"), s.t.TempDir()
 	text, err := os.ReadFile(filepath.Join(own, "ganesha.conf"))
@@ -119,8 +119,8 @@ func killGanesha(file string) error {
 	return nil
 }
 
-// isNFSFenceOpen reports whether the node's packet filter admits NFS clients.
-func isNFSFenceOpen(ctx context.Context, active *local.Server) (bool, error) {
+// isNFSAllowedByPacketFilter reports whether the node's packet filter admits NFS clients.
+func isNFSAllowedByPacketFilter(ctx context.Context, active *local.Server) (bool, error) {
 	out, err := runProgram(ctx, "ip", "netns", "exec", active.Name, "nft", "list", "set", "inet", "cairn_nfs", "open")
 	return strings.Contains(out, "elements"), err
 }

@@ -46,13 +46,13 @@ func TestAdoptAndDeleteOrphans(t *testing.T) {
 	}
 	var adopted cairnv1.Share
 	c.mustRun(&adopted, append([]string{"share", "manage", "docs"}, strings.Fields(command)...)...)
-	if got := c.getFile(c.openShare(&adopted), "file"); string(got) != "two" {
+	if got := c.getFile(c.grantAccessAndConnect(&adopted), "file"); string(got) != "two" {
 		t.Errorf("file content = %q, want the last write", got)
 	}
 	found := strings.TrimPrefix(strings.TrimSpace(c.runCLI("snapshot", "list", "docs", "-o", "name").stdout), "snapshot/")
 	var before cairnv1.Share
 	c.mustRun(&before, "share", "create", "before", "--from-snapshot", found)
-	if got := c.getFile(c.openShare(&before), "file"); string(got) != "one" {
+	if got := c.getFile(c.grantAccessAndConnect(&before), "file"); string(got) != "one" {
 		t.Errorf("in snapshot %s the file reads %q, want its content at the time of the snapshot", found, got)
 	}
 

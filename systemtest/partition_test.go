@@ -20,7 +20,7 @@ func TestPartitionFencesOldActive(t *testing.T) {
 	t.Parallel()
 	withNetwork(t, 3, func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(n.Start(t.Context(), 3))
-		s := n.createReplicated("docs", 3)
+		s := n.createReplicatedShare("docs", 3)
 		for _, p := range []struct {
 			name           string
 			mute, deaf     bool // mute drops the server's outbound packets, deaf its inbound packets
@@ -31,9 +31,9 @@ func TestPartitionFencesOldActive(t *testing.T) {
 			{name: "cut off and restarted", mute: true, deaf: true, restartedAlone: true},
 		} {
 			startedAt := time.Now()
-			old := s.promoteToLeaderNode()
+			old := s.promoteReplicaOnLeader()
 			s.writeFile(p.name, "before")
-			s.awaitNoLag()
+			s.awaitNoReplicationLag()
 			client := s.startStaleClient(old)
 			heal := n.partitionServer(old, p.mute, p.deaf)
 			s.writeAfterFailover(old, p.name, "after")
@@ -48,8 +48,8 @@ func TestPartitionFencesOldActive(t *testing.T) {
 				t.Errorf("%s: %s acknowledged a write that began %s after another server had acknowledged one", p.name, old.Name, lastAcked.Sub(failedOverAt))
 			}
 			n.mustSucceed(heal(t.Context()))
-			s.awaitSync(3)
-			s.awaitNoLag()
+			s.awaitReplicasInSync(3)
+			s.awaitNoReplicationLag()
 			s.expectFile(p.name, "after")
 			t.Logf("%s: first write to another node after %s", p.name, failedOverAt.Sub(startedAt).Round(time.Millisecond))
 		}
@@ -69,8 +69,9 @@ func (n *networkCluster) partitionServer(s *local.Server, mute, deaf bool) (heal
 	return heal
 }
 
-// promoteToLeaderNode makes the replica on the Raft leader's node active, and returns that server.
-func (s *replicatedShare) promoteToLeaderNode() *local.Server {
+// promoteReplicaOnLeader makes the replica on the Raft leader's node active, and returns that
+// server.
+func (s *replicatedShare) promoteReplicaOnLeader() *local.Server {
 	s.t.Helper()
 	leader := s.leaderServer()
 	if s.activeServer() != leader {
@@ -79,7 +80,8 @@ func (s *replicatedShare) promoteToLeaderNode() *local.Server {
 	return leader
 }
 
-// writeAfterFailover retries writing a file until a server other than old accepts it.
+// writeAfterFailover retries writing a file until a server other than the formerly active one
+// accepts it.
 func (s *replicatedShare) writeAfterFailover(old *local.Server, name, content string) {
 	s.t.Helper()
 	var others []*local.Server
@@ -141,7 +143,7 @@ func (c *staleClient) writeLoop(ctx context.Context) {
 		case <-c.stop:
 			return
 		case <-time.After(20 * time.Millisecond):
-			// The test is not waiting for attempts. Pause to avoid a busy loop while connections
+			// The test is not in awaitAttempts. The timeout avoids a busy loop while connections
 			// are refused.
 		}
 	}

@@ -15,7 +15,7 @@ import (
 func TestPromotionKeepsETagsAndProperties(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
-	s := c.createReplicated("docs", 2)
+	s := c.createReplicatedShare("docs", 2)
 	ca, err := c.CA()
 	c.mustSucceed(err)
 	roots := x509.NewCertPool()
@@ -47,6 +47,6 @@ func TestPromotionKeepsETagsAndProperties(t *testing.T) {
 		if _, list := send("PROPFIND", ""); !strings.Contains(list, "colour") || !strings.Contains(list, ">"+colour+"<") {
 			t.Errorf("the property is not %s: %s", colour, list)
 		}
-		s.awaitSync(2)
+		s.awaitReplicasInSync(2)
 	}
 }

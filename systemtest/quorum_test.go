@@ -15,9 +15,9 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestNoQuorum kills two of three servers. Changes must fail quickly, stale reads must still work,
-// and the surviving server must keep serving its share.
-func TestNoQuorum(t *testing.T) {
+// TestQuorumLossBlocksChangesButNotShares kills two of three servers. Changes must fail quickly,
+// stale reads must still work, and the surviving server must keep serving its share.
+func TestQuorumLossBlocksChangesButNotShares(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	docs := c.createShare("docs", "1GiB")
@@ -114,8 +114,8 @@ func TestSuspendedLeaderServesNoStaleReads(t *testing.T) {
 	c.awaitSameState()
 }
 
-// expectFreshRead retries a read through a server until it succeeds. The result must include change
-// n.
+// expectFreshRead reads the test counter in the share's metadata through a server, retrying until
+// it succeeds. The counter must be at least n.
 func (c *cluster) expectFreshRead(s *local.Server, n int) {
 	c.t.Helper()
 	c.waitUntil(10*time.Second, "a read through "+s.Name, func(ctx context.Context) (bool, error) {

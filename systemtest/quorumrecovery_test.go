@@ -16,9 +16,9 @@ import (
 func TestRecoverFromLostMajority(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	docs := c.createReplicated("docs", 2)
+	docs := c.createReplicatedShare("docs", 2)
 	docs.writeFile("file", "before")
-	docs.awaitNoLag()
+	docs.awaitNoReplicationLag()
 	_, survivor := docs.activeAndStandby()
 	lost := slices.DeleteFunc(slices.Clone(c.Servers()), func(s *local.Server) bool { return s == survivor })
 	names := lost[0].Name + "," + lost[1].Name
@@ -37,7 +37,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 	}
 	c.mustSucceed(survivor.Start())
 	c.waitUntil(30*time.Second, "the share to be active on the surviving server", func(ctx context.Context) (bool, error) {
-		files, err := docs.dialActive(ctx)
+		files, err := docs.dialActiveReplica(ctx)
 		if err != nil {
 			return false, err
 		}

@@ -23,22 +23,23 @@ type replicatedShare struct {
 	password string
 }
 
-// createReplicated creates a share with the given number of replicas and waits until all are in
-// sync.
-func (c *cluster) createReplicated(name string, replicas int) *replicatedShare {
+// createReplicatedShare creates a share with the given number of replicas and waits until all are
+// in sync.
+func (c *cluster) createReplicatedShare(name string, replicas int) *replicatedShare {
 	c.t.Helper()
-	return c.createReplicatedWith("auto", "300ms", name, "1GiB", replicas)
+	return c.createShareWithFailoverPolicy("auto", "300ms", name, "1GiB", replicas)
 }
 
-// createReplicatedWith is like createReplicated, but takes the failover policy, replication
-// interval and size.
-func (c *cluster) createReplicatedWith(failover, interval, name, size string, replicas int) *replicatedShare {
+// createShareWithFailoverPolicy is like createReplicatedShare, but takes the failover policy,
+// replication interval and size.
+func (c *cluster) createShareWithFailoverPolicy(failover, interval, name, size string, replicas int) *replicatedShare {
 	c.t.Helper()
-	return c.createReplicatedOfType("dr", failover, interval, name, size, replicas)
+	return c.createShareWithReplicationType("dr", failover, interval, name, size, replicas)
 }
 
-// createReplicatedOfType is like createReplicatedWith, but also takes the replication type.
-func (c *cluster) createReplicatedOfType(replication, failover, interval, name, size string, replicas int) *replicatedShare {
+// createShareWithReplicationType is like createShareWithFailoverPolicy, but also takes the
+// replication type.
+func (c *cluster) createShareWithReplicationType(replication, failover, interval, name, size string, replicas int) *replicatedShare {
 	c.t.Helper()
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type="+replication, "--spec", "failover="+failover, "--spec", "snapshot_support=true",
 		"--spec", "create_share_from_snapshot_support=true", "--spec", "revert_to_snapshot_support=true", "--spec", "cairn:replication_interval="+interval)
@@ -46,12 +47,12 @@ func (c *cluster) createReplicatedOfType(replication, failover, interval, name, 
 	var access cairnv1.AllowAccessResponse
 	c.mustRun(&access, "access", "allow", name, "user", "tester", "rw")
 	s := &replicatedShare{c, name, access.GetPassword().GetPassword()}
-	s.awaitSync(replicas)
+	s.awaitReplicasInSync(replicas)
 	return s
 }
 
-// awaitSync waits until exactly the given number of replicas are active or in sync.
-func (s *replicatedShare) awaitSync(replicas int) {
+// awaitReplicasInSync waits until exactly the given number of replicas are active or in sync.
+func (s *replicatedShare) awaitReplicasInSync(replicas int) {
 	s.t.Helper()
 	s.waitUntil(30*time.Second, "all replicas in sync", func(ctx context.Context) (bool, error) {
 		good, states := 0, []string{}
@@ -91,8 +92,8 @@ func (s *replicatedShare) activeServer() *local.Server {
 	return s.Server(share.GetReplicas()[0].GetNode())
 }
 
-// dialActive returns a WebDAV client for the share's current location.
-func (s *replicatedShare) dialActive(ctx context.Context) (*dav.Client, error) {
+// dialActiveReplica returns a WebDAV client for the share's current location.
+func (s *replicatedShare) dialActiveReplica(ctx context.Context) (*dav.Client, error) {
 	share, err := s.getShare(ctx)
 	if err != nil {
 		return nil, err
@@ -117,7 +118,7 @@ func (s *replicatedShare) writeFile(name, content string) time.Duration {
 	s.t.Helper()
 	startedAt := time.Now()
 	s.waitUntil(30*time.Second, "a write of "+name, func(ctx context.Context) (bool, error) {
-		files, err := s.dialActive(ctx)
+		files, err := s.dialActiveReplica(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -131,7 +132,7 @@ func (s *replicatedShare) writeFile(name, content string) time.Duration {
 // expectFile checks the content of a file at the share's current location.
 func (s *replicatedShare) expectFile(name, content string) {
 	s.t.Helper()
-	files, err := s.dialActive(s.t.Context())
+	files, err := s.dialActiveReplica(s.t.Context())
 	s.mustSucceed(err)
 	defer files.Close()
 	if got, err := readDAVFile(s.t.Context(), files, name); err != nil || string(got) != content {
@@ -139,10 +140,10 @@ func (s *replicatedShare) expectFile(name, content string) {
 	}
 }
 
-// awaitNoLag waits until the in-sync standbys have all data that was written before the call. Their
-// reported byte lag may be outdated, so the time at which they were last fully synced must also be
-// after the start of the call.
-func (s *replicatedShare) awaitNoLag() {
+// awaitNoReplicationLag waits until the in-sync standbys have all data that was written before the
+// call. Their reported byte lag may be outdated, so the time at which they were last fully synced
+// must also be after the start of the call.
+func (s *replicatedShare) awaitNoReplicationLag() {
 	s.t.Helper()
 	startedAt := time.Now()
 	s.waitUntil(20*time.Second, "standbys without lag", func(ctx context.Context) (bool, error) {
@@ -170,7 +171,7 @@ type lockedDocument struct {
 
 func (s *replicatedShare) lockDocument() lockedDocument {
 	s.t.Helper()
-	files, err := s.dialActive(s.t.Context())
+	files, err := s.dialActiveReplica(s.t.Context())
 	s.mustSucceed(err)
 	defer files.Close()
 	token, err := files.Lock(s.t.Context(), "document", time.Hour)
@@ -183,7 +184,7 @@ func (s *replicatedShare) lockDocument() lockedDocument {
 func (d lockedDocument) saveWithLock(content string) {
 	d.t.Helper()
 	d.waitUntil(30*time.Second, "a response to a write of the locked document", func(ctx context.Context) (bool, error) {
-		files, err := d.dialActive(ctx)
+		files, err := d.dialActiveReplica(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -203,7 +204,7 @@ func (d lockedDocument) saveWithLock(content string) {
 func TestPromoteAndFailover(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicated("docs", 3)
+	s := c.createReplicatedShare("docs", 3)
 	s.writeFile("planned", "one")
 	open := s.lockDocument()
 	for range 3 { // Each promotion moves the active role to another node.
@@ -216,7 +217,7 @@ func TestPromoteAndFailover(t *testing.T) {
 		open.saveWithLock("on " + s.activeServer().Name)
 	}
 	s.writeFile("synced", "two")
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	old := s.activeServer()
 	s.mustSucceed(old.Kill())
 	took := s.writeFile("after", "three")
@@ -227,8 +228,8 @@ func TestPromoteAndFailover(t *testing.T) {
 	s.expectFile("synced", "two")
 	open.saveWithLock("after a failover")
 	s.mustSucceed(old.Start())
-	s.awaitSync(3)
-	s.awaitNoLag()
+	s.awaitReplicasInSync(3)
+	s.awaitNoReplicationLag()
 	s.mustRun(nil, "share", "promote", "docs", "--to", old.Name)
 	s.expectFile("after", "three")
 	s.mustSucceed(old.Kill())
@@ -236,15 +237,15 @@ func TestPromoteAndFailover(t *testing.T) {
 	open.saveWithLock("after a restart")
 }
 
-// TestSuspendedActiveIsFenced suspends the active replica's server for longer than its lease, so
-// that another node takes over. After the server resumes, it must reject writes to its URL or
-// forward them to the new active replica.
-func TestSuspendedActiveIsFenced(t *testing.T) {
+// TestSuspendedActiveReplicaIsFenced suspends the active replica's server for longer than its
+// lease, so that another node takes over. After the server resumes, it must reject writes to its
+// URL or forward them to the new active replica.
+func TestSuspendedActiveReplicaIsFenced(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicated("docs", 2)
+	s := c.createReplicatedShare("docs", 2)
 	s.writeFile("synced", "one")
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	old := s.activeServer()
 	share, err := s.getShare(t.Context())
 	s.mustSucceed(err)
@@ -265,14 +266,14 @@ func TestSuspendedActiveIsFenced(t *testing.T) {
 	for _, name := range accepted {
 		s.expectFile(name, "x") // A missing file means that the write went to the old replica.
 	}
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 }
 
 // TestDrainPromotesStandby checks that draining a node hands its active role to a standby.
 func TestDrainPromotesStandby(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicated("docs", 2)
+	s := c.createReplicatedShare("docs", 2)
 	s.writeFile("file", "one")
 	host := s.activeServer()
 	s.mustRun(nil, "node", "drain", host.Name)

@@ -10,9 +10,9 @@ const (
 	administrator // a user with the admin or operator role
 )
 
-// commandCase is one command line of TestCommandsByRole. In the line, $DIR is a scratch directory,
-// $PROJECT is the project, $STANDBY is the node of the standby of share "ha", and $KEY is a
-// transfer key from another project.
+// commandCase is one command line of TestCommandsEnforceRoles. In the line, $DIR is a scratch
+// directory, $PROJECT is the project, $STANDBY is the node of the standby of share "ha", and $KEY
+// is a transfer key from another project.
 type commandCase struct {
 	role minRole
 	line string

@@ -51,8 +51,9 @@ func (c commandCase) commandName(helps map[string]string) string {
 	return ""
 }
 
-// TestEveryCommandHasRoles fails when a command is missing from the table of TestCommandsByRole.
-func TestEveryCommandHasRoles(t *testing.T) {
+// TestRoleTableCoversEveryCommand fails when a command is missing from the table of
+// TestCommandsEnforceRoles.
+func TestRoleTableCoversEveryCommand(t *testing.T) {
 	helps, covered := collectCommandHelp(t), localCommands()
 	for _, c := range commandCases() {
 		if c.commandName(helps) == "" {
@@ -67,7 +68,7 @@ func TestEveryCommandHasRoles(t *testing.T) {
 	}
 }
 
-// roleUser is a test user of TestCommandsByRole, with the roles whose commands it may run.
+// roleUser is a test user of TestCommandsEnforceRoles, with the roles whose commands it may run.
 type roleUser struct {
 	name, config string
 	roles        []minRole
@@ -75,9 +76,10 @@ type roleUser struct {
 	isOutsider bool
 }
 
-// TestCommandsByRole runs every command as the reader and the member of one project, and with
-// --project in another. The default project stays empty, so a request that loses its project fails.
-func TestCommandsByRole(t *testing.T) {
+// TestCommandsEnforceRoles runs every command as a reader and a member of one project, and with
+// --project in another project. The default project stays empty, so a command that fails to pass on
+// its project finds nothing.
+func TestCommandsEnforceRoles(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	for _, program := range []string{"restic", "qemu-img"} {

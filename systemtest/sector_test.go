@@ -6,10 +6,11 @@ import (
 	"testing"
 )
 
-// TestSectorSize checks that a type's sector size reaches the hosts of a volume and of its copy.
-func TestSectorSize(t *testing.T) {
+// TestHostsSeeConfiguredSectorSize checks that a type's sector size reaches the hosts of a volume
+// and of its copy.
+func TestHostsSeeConfiguredSectorSize(t *testing.T) {
 	t.Parallel()
-	h := startNBD(t)
+	h := startNBDCluster(t)
 	h.mustRun(nil, "type", "create", "large", "--format", "block", "--spec", "sector_size=4096",
 		"--spec", "snapshot_support=true", "--spec", "create_share_from_snapshot_support=true")
 	h.mustRun(nil, "volume", "create", "origin", "--size", "8MiB", "--type", "large")

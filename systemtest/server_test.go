@@ -71,7 +71,7 @@ func TestServerStartupErrors(t *testing.T) {
 		c.mustSucceed(err)
 		file := writeModifiedConfig(t, first, `"n1"`, `"n9"`)
 		c.runLocalCommand(token, "node", "join", "-", "--config", file).expectFailure(t, exitConflict, first.DataDir())
-		before = c.awaitSameState() // Creating the token changed the state.
+		before = c.awaitSameState() // Reset the expected state, because creating the token changed it.
 	})
 	t.Run("server already running", func(t *testing.T) {
 		c.runLocalCommand("", "server", "--config", first.File).expectFailure(t, exitConflict, first.PoolDir(), "another process")
@@ -88,7 +88,9 @@ func TestServerStartupErrors(t *testing.T) {
 	})
 	t.Run("data directory in use", func(t *testing.T) {
 		c := c.forSubtest(t)
-		file := writeModifiedConfig(t, first, first.Host, second.Host) // Use other ports; the pool is removed below.
+		// Use the second server's address and drop the pool section, so that only the data
+		// directory conflicts.
+		file := writeModifiedConfig(t, first, first.Host, second.Host)
 		text, err := os.ReadFile(file)
 		c.mustSucceed(err)
 		text, _, _ = bytes.Cut(text, []byte("[[pool]]"))
@@ -103,7 +105,7 @@ func TestServerStartupErrors(t *testing.T) {
 		file := writeModifiedConfig(t, first, `"n1"`, `"n7"`)
 		c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitPrecondition, first.DataDir(), "n1", "n7")
 	})
-	t.Run("pool of another node", func(t *testing.T) { testPoolOfOtherCluster(t, c.forSubtest(t), first) })
+	t.Run("pool of another node", func(t *testing.T) { testForeignPoolPreventsStart(t, c.forSubtest(t), first) })
 	c.mustSucceed(first.Start())
 	c.mustSucceed(c.AwaitUp(t.Context(), first))
 }
@@ -120,9 +122,9 @@ func testPortInUse(t *testing.T, c *cluster, s *local.Server) {
 	}
 }
 
-// testPoolOfOtherCluster checks that a server does not start with a pool directory that belongs to
-// another cluster.
-func testPoolOfOtherCluster(t *testing.T, c *cluster, s *local.Server) {
+// testForeignPoolPreventsStart checks that a server does not start with a pool directory that
+// belongs to another cluster.
+func testForeignPoolPreventsStart(t *testing.T, c *cluster, s *local.Server) {
 	other := startCluster(t, 1).Servers()[0]
 	file := writeModifiedConfig(t, s, s.PoolDir(), other.PoolDir())
 	c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitConflict, other.PoolDir())
@@ -130,9 +132,9 @@ func testPoolOfOtherCluster(t *testing.T, c *cluster, s *local.Server) {
 	c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitPrecondition, other.PoolDir(), "belongs to pool")
 }
 
-// TestJoinTokens checks that a join token works only once and only until it expires. A rejected
-// machine does not become a member, and can still join with a valid token.
-func TestJoinTokens(t *testing.T) {
+// TestJoinTokenIsSingleUseAndExpires checks that a join token works only once and only until it
+// expires. A rejected machine does not become a member, and can still join with a valid token.
+func TestJoinTokenIsSingleUseAndExpires(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	second, err := c.Prepare()

@@ -115,9 +115,9 @@ func TestShareLifecycle(t *testing.T) {
 	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 }
 
-// TestMissingDataIsAFault removes a replica directly from the disk. Cairn must report a fault and
-// must never re-create the share empty.
-func TestMissingDataIsAFault(t *testing.T) {
+// TestMissingReplicaDataIsReportedAsFault removes a replica directly from the disk. Cairn must
+// report a fault and must never re-create the share empty.
+func TestMissingReplicaDataIsReportedAsFault(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	docs := c.createShare("docs", "1GiB")
@@ -150,9 +150,9 @@ func TestMissingDataIsAFault(t *testing.T) {
 	}
 }
 
-// TestDrainAndLeave checks that a draining node receives no new shares, and that a node can leave
-// only when it hosts no shares.
-func TestDrainAndLeave(t *testing.T) {
+// TestOnlyEmptyNodeCanLeaveCluster checks that a draining node receives no new shares, and that a
+// node can leave only when it hosts no shares.
+func TestOnlyEmptyNodeCanLeaveCluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	docs := c.createShare("docs", "1GiB")

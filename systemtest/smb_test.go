@@ -18,7 +18,7 @@ import (
 // smbCluster is a cluster that exports shares through Samba.
 type smbCluster struct{ *cluster }
 
-func startSMB(t *testing.T) *smbCluster {
+func startSMBCluster(t *testing.T) *smbCluster {
 	t.Helper()
 	if _, err := exec.LookPath("smbd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and smbd: apt-get install samba libnss-wrapper")
@@ -73,7 +73,7 @@ func (s *smbCluster) expectDenied(what string, err error) {
 // stored in the files, and that access rules are enforced, also after the server was killed.
 func TestShareOverSMB(t *testing.T) {
 	t.Parallel()
-	s, ctx := startSMB(t), t.Context()
+	s, ctx := startSMBCluster(t), t.Context()
 	docs, media, web := s.createSMBShare("docs", "default"), s.createSMBShare("media", "default"), s.createSMBShare("docs", "web")
 	login := s.allowUser("docs", "default", "alice", "rw")
 	if again := s.allowUser("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {

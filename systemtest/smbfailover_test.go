@@ -34,17 +34,17 @@ func TestSMBFailover(t *testing.T) {
 		}
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
-		s := startFencedSMB(t, n)
-		s.mustSucceed(s.client.Write(t.Context(), s.locationAt(serviceAddress), "diary", nil))
-		s.mustSucceed(s.client.RestrictToOwner(t.Context(), s.locationAt(serviceAddress), "diary"))
+		s := startSMBFailoverFixture(t, n)
+		s.mustSucceed(s.client.Write(t.Context(), s.exportLocationAt(serviceAddress), "diary", nil))
+		s.mustSucceed(s.client.RestrictToOwner(t.Context(), s.exportLocationAt(serviceAddress), "diary"))
 		s.testPreviousVersions()
 		s.testFailoverDrill()
 		s.testPromotion()
 		s.testFailover("kill -9", (*local.Server).Kill, (*local.Server).Start)
 		s.testFailover("SIGSTOP", newSignalSender(syscall.SIGSTOP), newSignalSender(syscall.SIGCONT))
-		_, err := s.client.Read(t.Context(), s.locationAt(serviceAddress), "diary")
+		_, err := s.client.Read(t.Context(), s.exportLocationAt(serviceAddress), "diary")
 		s.mustSucceed(err)
-		if _, err := s.other.Read(t.Context(), s.locationAt(serviceAddress), "diary"); !errors.Is(err, cairn.ErrDenied) {
+		if _, err := s.other.Read(t.Context(), s.exportLocationAt(serviceAddress), "diary"); !errors.Is(err, cairn.ErrDenied) {
 			t.Errorf("another user reads an owner-only file after the failovers: %v", err)
 		}
 	})
@@ -54,8 +54,8 @@ func newSignalSender(sig syscall.Signal) func(*local.Server) error {
 	return func(s *local.Server) error { return s.Signal(sig) }
 }
 
-// fencedSMB is an SMB share with automatic failover.
-type fencedSMB struct {
+// smbFailoverFixture is an SMB share with automatic failover.
+type smbFailoverFixture struct {
 	*replicatedShare
 	id      string
 	client  *smbtest.Client // client of user alice, which connects through the service address
@@ -63,49 +63,49 @@ type fencedSMB struct {
 	written int
 }
 
-func startFencedSMB(t *testing.T, n *networkCluster) *fencedSMB {
+func startSMBFailoverFixture(t *testing.T, n *networkCluster) *smbFailoverFixture {
 	t.Helper()
-	n.prepareOnBtrfs(3, "[smb]\n\n")
+	n.prepareServersOnBtrfs(3, "[smb]\n\n")
 	n.mustSucceed(n.Start(t.Context(), 3))
 	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms",
 		"--spec", "snapshot_support=true", "--spec", "mount_snapshot_support=true")
 	var created cairnv1.Share
 	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
 	shares := &smbCluster{n.cluster}
-	s := &fencedSMB{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
+	s := &smbFailoverFixture{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
 	s.client, s.other = shares.clientFor(shares.allowUser("docs", "default", "alice", "rw")), shares.clientFor(shares.allowUser("docs", "default", "bob", "rw"))
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 	return s
 }
 
-func (s *fencedSMB) locationAt(host string) cairn.ExportLocation {
+func (s *smbFailoverFixture) exportLocationAt(host string) cairn.ExportLocation {
 	return cairn.ExportLocation{URL: "smb://" + host + "/" + s.id}
 }
 
 // writeRecords writes n more records through the service address, and retries each until it is
 // acknowledged.
-func (s *fencedSMB) writeRecords(n int) {
+func (s *smbFailoverFixture) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
 		s.waitUntil(time.Minute, fmt.Sprint("a write of record ", s.written), func(ctx context.Context) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
-			err := s.client.Write(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", s.written), []byte(recordContent(s.written)))
+			err := s.client.Write(ctx, s.exportLocationAt(serviceAddress), fmt.Sprint("record-", s.written), []byte(recordContent(s.written)))
 			return err == nil, err
 		})
 		s.written++
 	}
 }
 
-// expectRecords reads the given number of records through the service address and checks their
-// content.
-func (s *fencedSMB) expectRecords(records int) {
+// expectRecordsReadable reads the given number of records through the service address and checks
+// their content.
+func (s *smbFailoverFixture) expectRecordsReadable(records int) {
 	s.t.Helper()
 	for i := range records {
 		s.waitUntil(time.Minute, fmt.Sprint("a read of record ", i), func(ctx context.Context) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
-			got, err := s.client.Read(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", i))
+			got, err := s.client.Read(ctx, s.exportLocationAt(serviceAddress), fmt.Sprint("record-", i))
 			if err == nil && string(got) != recordContent(i) {
 				err = local.Fatal(fmt.Errorf("unexpected content %q", got))
 			}
@@ -116,7 +116,7 @@ func (s *fencedSMB) expectRecords(records int) {
 
 // testPreviousVersions checks that a client sees a snapshot as a previous version of a file until
 // the snapshot is deleted.
-func (s *fencedSMB) testPreviousVersions() {
+func (s *smbFailoverFixture) testPreviousVersions() {
 	s.t.Helper()
 	s.writeRecords(1)
 	s.mustRun(nil, "snapshot", "create", "docs", "before")
@@ -132,10 +132,10 @@ func (s *fencedSMB) testPreviousVersions() {
 }
 
 // testFailoverDrill runs a failover drill and checks that the standby has all records.
-func (s *fencedSMB) testFailoverDrill() {
+func (s *smbFailoverFixture) testFailoverDrill() {
 	s.t.Helper()
 	s.writeRecords(2)
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	var d cairnv1.DrillShareResponse
 	s.mustRun(&d, "drill", "docs")
 	if !d.GetIdentical() || d.GetFiles() < int64(s.written) {
@@ -145,7 +145,7 @@ func (s *fencedSMB) testFailoverDrill() {
 
 // testPromotion promotes the standby while the share is in use, and checks that no acknowledged
 // write is lost.
-func (s *fencedSMB) testPromotion() {
+func (s *smbFailoverFixture) testPromotion() {
 	s.writeRecords(5)
 	old := s.activeServer()
 	s.mustRun(nil, "share", "promote", "docs")
@@ -153,38 +153,38 @@ func (s *fencedSMB) testPromotion() {
 		s.t.Errorf("the active replica is still on %s", old.Name)
 	}
 	s.writeRecords(1)
-	s.expectRecords(s.written)
-	s.awaitSync(2)
+	s.expectRecordsReadable(s.written)
+	s.awaitReplicasInSync(2)
 }
 
 // testFailover disables the active replica's server until another server takes over, and then
 // restores it. The old server must acknowledge no write after the failover.
-func (s *fencedSMB) testFailover(what string, disable, restore func(*local.Server) error) {
+func (s *smbFailoverFixture) testFailover(what string, disable, restore func(*local.Server) error) {
 	s.t.Helper()
 	s.writeRecords(5)
-	s.awaitNoLag()
+	s.awaitNoReplicationLag()
 	synced, old := s.written, s.activeServer()
 	stale := s.startStaleSMBClient(old)
 	startedAt := time.Now()
 	s.mustSucceed(disable(old))
-	s.awaitActiveMoved(old)
+	s.awaitActiveReplicaMoved(old)
 	s.writeRecords(1)
 	failedOverAt := time.Now()
 	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, failedOverAt.Sub(startedAt).Round(time.Millisecond))
-	s.expectRecords(synced)
+	s.expectRecordsReadable(synced)
 	s.mustSucceed(restore(old))
 	s.mustSucceed(s.AwaitUp(s.t.Context(), old))
-	s.awaitSync(2)
+	s.awaitReplicasInSync(2)
 	if lastAcked := stale(); lastAcked.After(failedOverAt) {
 		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(failedOverAt))
 	}
-	s.expectRecords(synced)
+	s.expectRecordsReadable(synced)
 }
 
 // startStaleSMBClient starts a client that keeps writing to one node and ignores errors. It returns
 // after the first acknowledged write. The returned function stops the client and returns the start
 // time of the last acknowledged write.
-func (s *fencedSMB) startStaleSMBClient(old *local.Server) (end func() time.Time) {
+func (s *smbFailoverFixture) startStaleSMBClient(old *local.Server) (end func() time.Time) {
 	s.t.Helper()
 	ctx, stop := context.WithCancel(s.t.Context())
 	client, acknowledged := &smbtest.Client{User: s.client.User, Password: s.client.Password}, make(chan struct{}, 1)
@@ -194,7 +194,7 @@ func (s *fencedSMB) startStaleSMBClient(old *local.Server) (end func() time.Time
 		for i := 0; ctx.Err() == nil; i++ {
 			startedAt := time.Now()
 			attemptCtx, cancel := context.WithTimeout(ctx, time.Second)
-			err := client.Write(attemptCtx, s.locationAt(old.Host), fmt.Sprintf("split-%s-%d", old.Name, i), []byte("x"))
+			err := client.Write(attemptCtx, s.exportLocationAt(old.Host), fmt.Sprintf("split-%s-%d", old.Name, i), []byte("x"))
 			cancel()
 			if err == nil {
 				lastAcked = startedAt

@@ -11,7 +11,7 @@ import (
 // old password.
 func TestSMBLoginsStayInTheirProject(t *testing.T) {
 	t.Parallel()
-	s, ctx := startSMB(t), t.Context()
+	s, ctx := startSMBCluster(t), t.Context()
 	kept, given, twin := s.createSMBShare("kept", "shop"), s.createSMBShare("given", "shop"), s.createSMBShare("mine", "Shop")
 	login := s.allowUser("kept", "shop", "ann", "rw")
 	s.allowUser("given", "shop", "ann", "rw")

@@ -73,8 +73,8 @@ func (k *copyFixture) expectCopyInPool(name, node, pool string) {
 	}
 }
 
-// deleteAll deletes the snapshot and all shares, and checks that the pools are empty.
-func (k *copyFixture) deleteAll(more string, shares ...string) {
+// deleteSnapshotAndShares deletes the snapshot and all shares, and checks that the pools are empty.
+func (k *copyFixture) deleteSnapshotAndShares(more string, shares ...string) {
 	k.t.Helper()
 	k.mustRun(nil, "snapshot", "delete", "docs", "s")
 	for _, name := range append(shares, "docs") {
@@ -116,7 +116,7 @@ func TestCopySnapshotToOtherPool(t *testing.T) {
 	k.mustRun(nil, "pool", "thaw", "n1/more")
 	k.mustRun(nil, "share", "create", "beside", "--from-snapshot", "docs/s", "--size", "7GiB")
 	k.expectCopyInPool("beside", "n1", "more")
-	k.deleteAll(more, "away", "beside")
+	k.deleteSnapshotAndShares(more, "away", "beside")
 }
 
 // TestCopyBetweenBtrfsPools creates a share in one btrfs pool from a snapshot in another.
@@ -138,5 +138,5 @@ func TestCopyBetweenBtrfsPools(t *testing.T) {
 	k.mustRun(nil, "pool", "freeze", "n1/data")
 	k.mustRun(nil, "share", "create", "beside", "--from-snapshot", "docs/s")
 	k.expectCopyInPool("beside", "n1", "more")
-	k.deleteAll(more, "beside")
+	k.deleteSnapshotAndShares(more, "beside")
 }

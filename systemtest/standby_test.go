@@ -25,7 +25,7 @@ import (
 func TestReadableStandby(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicatedOfType("readable", "auto", "300ms", "docs", "1GiB", 3)
+	s := c.createShareWithReplicationType("readable", "auto", "300ms", "docs", "1GiB", 3)
 	s.writeFile("first", "0")
 	s.writeFile("second", "0")
 	first := s.awaitReadableStandby("")
@@ -39,7 +39,7 @@ func TestReadableStandby(t *testing.T) {
 		newest = s.expectConsistentRead(first, newest)
 	}
 	s.awaitStandbyValue(first, last)
-	s.expectRejected(first, http.StatusForbidden)
+	s.expectStandbyRejectsWrite(first, http.StatusForbidden)
 
 	from := s.activeServer().Name
 	s.mustRun(nil, "share", "promote", "docs", "--to", first.node)
@@ -47,35 +47,35 @@ func TestReadableStandby(t *testing.T) {
 		t.Fatalf("the active replica is on %s, want %s", s.activeServer().Name, first.node)
 	}
 	// The standby's URL must reject writes even after its replica has become active.
-	s.expectRejected(first, http.StatusServiceUnavailable)
+	s.expectStandbyRejectsWrite(first, http.StatusServiceUnavailable)
 	s.expectFile("second", fmt.Sprint(last))
 	s.writeFile("first", "21")
 	s.writeFile("second", "21")
 	old := s.awaitReadableStandby(from)
 	s.awaitStandbyValue(old, 21)
-	s.expectRejected(old, http.StatusForbidden)
+	s.expectStandbyRejectsWrite(old, http.StatusForbidden)
 
-	s.awaitSync(3)
-	s.awaitNoLag()
+	s.awaitReplicasInSync(3)
+	s.awaitNoReplicationLag()
 	killed := s.activeServer()
 	s.mustSucceed(killed.Kill())
 	s.writeFile("first", "22")
 	s.writeFile("second", "22")
 	s.awaitStandbyValue(s.awaitReadableStandby(""), 22)
 	s.mustSucceed(killed.Start())
-	s.awaitSync(3)
+	s.awaitReplicasInSync(3)
 	back := s.awaitReadableStandby(killed.Name)
 	s.awaitStandbyValue(back, 22)
 	s.mustRun(nil, "replica", "remove", "docs", killed.Name, "--yes")
-	s.expectRejected(back, http.StatusServiceUnavailable)
+	s.expectStandbyRejectsWrite(back, http.StatusServiceUnavailable)
 }
 
-// TestStandbyThatCannotBeRead checks that a standby keeps replicating when its node cannot export
-// it, and that `cairn why` reports why clients cannot read it.
-func TestStandbyThatCannotBeRead(t *testing.T) {
+// TestUnreadableStandbyKeepsReplicating checks that a standby keeps replicating when its node
+// cannot export it, and that `cairn why` reports why clients cannot read it.
+func TestUnreadableStandbyKeepsReplicating(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	s := c.createReplicatedOfType("readable", "manual", "300ms", "docs", "1GiB", 2)
+	s := c.createShareWithReplicationType("readable", "manual", "300ms", "docs", "1GiB", 2)
 	s.writeFile("first", "0")
 	s.writeFile("second", "0")
 	at := s.awaitReadableStandby("")
@@ -160,8 +160,9 @@ func (s *replicatedShare) awaitReadableStandby(node string) *standbyClient {
 	return at
 }
 
-// readNumber returns the number that a file contains and the sync point from which it was served.
-func (at *standbyClient) readNumber(ctx context.Context, name string) (n int, point string, err error) {
+// readNumberFromFile returns the number that a file contains and the sync point from which it was
+// served.
+func (at *standbyClient) readNumberFromFile(ctx context.Context, name string) (n int, point string, err error) {
 	body, header, err := at.files.GetHeader(ctx, name)
 	if err != nil {
 		return 0, "", err
@@ -175,30 +176,31 @@ func (at *standbyClient) readNumber(ctx context.Context, name string) (n int, po
 	return n, header.Get(webdav.Point), err
 }
 
-// readPair reads the files "first" and "second", and retries until both come from the same sync
-// point.
-func (at *standbyClient) readPair(ctx context.Context) (first, second int, point string, err error) {
+// readBothFilesAtOneSyncPoint reads the files "first" and "second", and retries until both come
+// from the same sync point.
+func (at *standbyClient) readBothFilesAtOneSyncPoint(ctx context.Context) (first, second int, point string, err error) {
 	for {
-		first, before, err := at.readNumber(ctx, "first")
+		first, before, err := at.readNumberFromFile(ctx, "first")
 		if err != nil {
 			return 0, 0, "", err
 		}
-		second, point, err := at.readNumber(ctx, "second")
+		second, point, err := at.readNumberFromFile(ctx, "second")
 		if err != nil || point == before {
 			return first, second, point, err
 		}
 	}
 }
 
-// expectConsistentRead reads both files, checks that they are consistent, and returns their sync
-// point, which must not be older than newest. The test writes "first" before "second", so first
-// must equal second or second+1.
+// expectConsistentRead reads the files "first" and "second" from a standby. They are written in
+// that order, so their numbers must be equal or "first" must be one ahead. It returns their sync
+// point (replication snapshot), which must not precede the newest argument.
 func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string) string {
 	s.t.Helper()
 	var first, second int
 	var point string
 	s.waitUntil(30*time.Second, "both files at node "+at.node, func(ctx context.Context) (_ bool, err error) {
-		first, second, point, err = at.readPair(ctx) // A node rejects reads while its lease renewal is late.
+		// Retry on errors, because a node rejects reads while its lease renewal is late.
+		first, second, point, err = at.readBothFilesAtOneSyncPoint(ctx)
 		return err == nil, err
 	})
 	if point == "" || point < newest || first < second || first > second+1 {
@@ -207,11 +209,11 @@ func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string)
 	return point
 }
 
-// awaitStandbyValue waits until both files on the standby contain n.
+// awaitStandbyValue waits until the files "first" and "second" on the standby contain the number n.
 func (s *replicatedShare) awaitStandbyValue(at *standbyClient, n int) {
 	s.t.Helper()
 	s.waitUntil(30*time.Second, fmt.Sprintf("%d at node %s", n, at.node), func(ctx context.Context) (bool, error) {
-		first, second, point, err := at.readPair(ctx)
+		first, second, point, err := at.readBothFilesAtOneSyncPoint(ctx)
 		if err == nil && (first != n || second != n) {
 			err = fmt.Errorf("reads %d and %d at %q", first, second, point)
 		}
@@ -219,15 +221,15 @@ func (s *replicatedShare) awaitStandbyValue(at *standbyClient, n int) {
 	})
 }
 
-// expectRejected checks that a write to the standby's URL fails with the given status. For status
-// 503, reads must fail too.
-func (s *replicatedShare) expectRejected(at *standbyClient, status int) {
+// expectStandbyRejectsWrite checks that a write to the standby's URL fails with the given status.
+// For status 503, reads must fail too.
+func (s *replicatedShare) expectStandbyRejectsWrite(at *standbyClient, status int) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	if err := at.files.Put(ctx, "first", strings.NewReader("x"), 1); dav.StatusOf(err) != status {
 		s.t.Errorf("write to %s: %v, want status %d", at.url, err, status)
 	}
-	if _, _, err := at.readNumber(ctx, "first"); status == http.StatusServiceUnavailable && dav.StatusOf(err) != status {
+	if _, _, err := at.readNumberFromFile(ctx, "first"); status == http.StatusServiceUnavailable && dav.StatusOf(err) != status {
 		s.t.Errorf("read from %s: %v, want status %d", at.url, err, status)
 	}
 	share, err := s.getShare(ctx)

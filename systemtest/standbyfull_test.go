@@ -14,10 +14,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestStandbyDiskFull fills the disk of a standby. The active replica keeps accepting writes and
-// snapshots, the other standby stays in sync, and the full standby's fault gives the reason. Once
-// space is free, that standby catches up automatically.
-func TestStandbyDiskFull(t *testing.T) {
+// TestStandbyCatchesUpAfterFullDisk fills the disk of a standby. The active replica keeps accepting
+// writes and snapshots, the other standby stays in sync, and the full standby's fault gives the
+// reason. Once space is free, that standby catches up automatically.
+func TestStandbyCatchesUpAfterFullDisk(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -29,17 +29,17 @@ func TestStandbyDiskFull(t *testing.T) {
 		}
 		mountSmallFS(t, small.PoolDir(), 256<<20)
 		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
-		s := c.createReplicatedWith("auto", "300ms", "docs", "64MiB", 3)
+		s := c.createShareWithFailoverPolicy("auto", "300ms", "docs", "64MiB", 3)
 		if s.activeServer() == small {
 			s.mustRun(nil, "share", "promote", "docs")
 		}
 		active := s.activeServer()
 		s.writeFile("first", "one")
-		s.awaitNoLag()
+		s.awaitNoReplicationLag()
 		ballast := filepath.Join(small.PoolDir(), "ballast")
 		fillFileSystem(t, ballast, 1<<20)
 
-		files, err := s.dialActive(t.Context())
+		files, err := s.dialActiveReplica(t.Context())
 		c.mustSucceed(err)
 		defer files.Close()
 		slowest := time.Duration(0)
@@ -66,8 +66,8 @@ func TestStandbyDiskFull(t *testing.T) {
 		}
 
 		c.mustSucceed(os.Remove(ballast))
-		s.awaitSync(3)
-		s.awaitNoLag()
+		s.awaitReplicasInSync(3)
+		s.awaitNoReplicationLag()
 		s.mustRun(nil, "share", "promote", "docs", "--to", small.Name)
 		s.expectFile("large-4", string(content))
 	})

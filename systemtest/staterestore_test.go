@@ -15,10 +15,10 @@ import (
 func TestRestoreClusterFromOldBackup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	docs, solo := c.createReplicated("docs", 2), c.createShare("solo", "1GiB")
+	docs, solo := c.createReplicatedShare("docs", 2), c.createShare("solo", "1GiB")
 	docs.writeFile("file", "before")
 	c.putFile(solo, "file", []byte("solo"))
-	docs.awaitNoLag()
+	docs.awaitNoReplicationLag()
 
 	secret, out := filepath.Join(t.TempDir(), "passphrase"), t.TempDir()
 	c.mustSucceed(os.WriteFile(secret, []byte("correct horse battery\r\n"), 0o600))
@@ -37,7 +37,7 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 	c.mustRun(nil, "share", "promote", "docs", "--to", next.Name)
 	docs.writeFile("file", "after")
 	// Wait for replication, because unsynced data would be preserved only as a snapshot.
-	docs.awaitNoLag()
+	docs.awaitNoReplicationLag()
 	c.mustRun(nil, "share", "extend", "docs", "2GiB")
 	c.putFile(c.createShare("late", "1GiB"), "file", []byte("late"))
 
@@ -82,7 +82,7 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 	}
 
 	c.waitUntil(30*time.Second, "the newest data of the share that has moved", func(ctx context.Context) (bool, error) {
-		files, err := docs.dialActive(ctx)
+		files, err := docs.dialActiveReplica(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -90,7 +90,7 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 		got, err := readDAVFile(ctx, files, "file")
 		return string(got) == "after", err
 	})
-	docs.awaitSync(2)
+	docs.awaitReplicasInSync(2)
 	if active, _ := docs.activeAndStandby(); active != next || active == old {
 		t.Errorf("share docs is served by %s, want %s", active.Name, next.Name)
 	}

@@ -32,7 +32,7 @@ func TestSupportBundleHasNoSecrets(t *testing.T) {
 	overISCSI := s.addConfigSecrets(first)
 	c.mustSucceed(c.Start(t.Context(), 2))
 	s.createClusterSecrets(overISCSI)
-	s.misplaceSecrets(first)
+	s.plantSecretsInBadConfigAndLog(first)
 
 	asAdmin := func(args ...string) cliResult { return c.runCLIAt([]*local.Server{first}, args...) }
 	files := s.createAndScanBundle(asAdmin, "--server", first.File)
@@ -156,7 +156,7 @@ func (s *secretTracker) createClusterSecrets(overISCSI bool) {
 	for _, server := range s.Servers() {
 		s.trackKeysIn(filepath.Join(server.DataDir(), "identity"))
 	}
-	s.trackKeysIn(filepath.Dir(s.Servers()[0].Dir)) // This directory contains the administrator's key.
+	s.trackKeysIn(filepath.Dir(s.Servers()[0].Dir)) // The cluster's directory contains the administrator's key.
 }
 
 // trackKeysIn tracks every private key in a directory's files, and the keys in identity.json.
@@ -190,9 +190,9 @@ func (s *secretTracker) trackKeysIn(dir string) {
 	}
 }
 
-// misplaceSecrets makes a running server reload invalid configurations that have secrets in the
-// wrong fields. It also appends another program's secret to the server's log.
-func (s *secretTracker) misplaceSecrets(server *local.Server) {
+// plantSecretsInBadConfigAndLog makes a running server reload invalid configurations that have
+// secrets in the wrong fields. It also appends another program's secret to the server's log.
+func (s *secretTracker) plantSecretsInBadConfigAndLog(server *local.Server) {
 	s.t.Helper()
 	good, err := os.ReadFile(server.File)
 	s.mustSucceed(err)

@@ -13,10 +13,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestLeaderSystemDiskFull fills the leader's system disk after removing its space reserve.
-// Commands must keep working, even through that node. The node is marked down, keeps serving its
-// share, and recovers automatically once space is free.
-func TestLeaderSystemDiskFull(t *testing.T) {
+// TestCommandsWorkWhenLeaderDiskIsFull fills the leader's system disk after removing its space
+// reserve. Commands must keep working, even through that node. The node is marked down, keeps
+// serving its share, and recovers automatically once space is free.
+func TestCommandsWorkWhenLeaderDiskIsFull(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -29,7 +29,7 @@ func TestLeaderSystemDiskFull(t *testing.T) {
 		victim := c.leaderServer()
 		var created cairnv1.Share
 		c.mustRun(&created, "share", "create", "docs", "--size", "10MiB", "--zone", victim.Zone())
-		docs := c.openShare(&created)
+		docs := c.grantAccessAndConnect(&created)
 		c.putFile(docs, "file", []byte("text"))
 
 		ballast := filepath.Join(victim.Disk(), "ballast")
@@ -61,9 +61,9 @@ func TestLeaderSystemDiskFull(t *testing.T) {
 	})
 }
 
-// TestFullDiskUnderPoolAndLog restarts a single node whose pool and data directory share a full
-// disk. The node must serve its share, and deleting a snapshot must free space.
-func TestFullDiskUnderPoolAndLog(t *testing.T) {
+// TestNodeRestartsWithFullPoolAndLogDisk restarts a single node whose pool and data directory share
+// a full disk. The node must serve its share, and deleting a snapshot must free space.
+func TestNodeRestartsWithFullPoolAndLogDisk(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
 		c := newCluster(t)

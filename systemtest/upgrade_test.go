@@ -27,7 +27,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 3))
-	docs := c.createReplicated("docs", 3)
+	docs := c.createReplicatedShare("docs", 3)
 	c.mustRun(nil, "share", "create", "single", "--size", "1GiB")
 	cfg, err := c.ClientConfig(c.Servers()...)
 	c.mustSucceed(err)
@@ -51,8 +51,8 @@ func TestUpgrade(t *testing.T) {
 			s.Use(step.program)
 			c.mustSucceed(c.Revive(t.Context(), s))
 			c.mustRun(nil, "node", "drain", s.Name, "--undo")
-			docs.awaitSync(3)
-			c.checkCommandsWait(name)
+			docs.awaitReplicasInSync(3)
+			c.checkCommandsWaitForTasks(name)
 			writer.awaitWrites(20)
 		}
 	}
@@ -68,9 +68,9 @@ func TestUpgrade(t *testing.T) {
 	c.awaitSameState()
 }
 
-// checkCommandsWait checks that commands of the current CLI return only after their task has
-// finished, whichever versions the nodes run.
-func (c *cluster) checkCommandsWait(name string) {
+// checkCommandsWaitForTasks checks that commands of the current CLI return only after their task
+// has finished, whichever versions the nodes run.
+func (c *cluster) checkCommandsWaitForTasks(name string) {
 	c.t.Helper()
 	defer c.UseExecutable(c.UseExecutable(binary))
 	var share cairnv1.Share
@@ -95,7 +95,7 @@ func TestUpgradeWithTask(t *testing.T) {
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 1))
 	c.UseExecutable(binary)
-	c.checkCommandsWait("before")
+	c.checkCommandsWaitForTasks("before")
 	s := c.Servers()[0]
 	c.runCLI("share", "manage", "late", "--pool", s.Name+"/data", "--object", "late", "--size", "16MiB").expectFailure(t, exitNotFound, "keeps trying")
 	c.runCLI("task", "wait", "late").expectFailure(t, exitNotFound, "keeps trying")

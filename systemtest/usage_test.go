@@ -19,8 +19,8 @@ func TestUsageReporting(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	const written = 3 << 20
-	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 2)
-	files, err := s.dialActive(t.Context())
+	s := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "64MiB", 2)
+	files, err := s.dialActiveReplica(t.Context())
 	c.mustSucceed(err)
 	c.mustSucceed(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, written)), written))
 	c.mustRun(nil, "snapshot", "create", "docs", "monday")

@@ -16,9 +16,9 @@ import (
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// TestVolumeMovesUnderQEMU checks that QEMU, which knows only one address, keeps access to a volume
-// that moves to another node.
-func TestVolumeMovesUnderQEMU(t *testing.T) {
+// TestQEMUKeepsAccessWhileVolumeMoves checks that QEMU, which knows only one address, keeps access
+// to a volume that moves to another node.
+func TestQEMUKeepsAccessWhileVolumeMoves(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io: apt-get install qemu-utils")

@@ -27,8 +27,8 @@ type volumeHost struct {
 	dir string // working directory; contains ca-cert.pem
 }
 
-// startNBD starts one server and returns a host that trusts the cluster's CA.
-func startNBD(t *testing.T) *volumeHost {
+// startNBDCluster starts one server and returns a host that trusts the cluster's CA.
+func startNBDCluster(t *testing.T) *volumeHost {
 	t.Helper()
 	for _, program := range []string{"nbdcopy", "nbdinfo", "qemu-io", "qemu-img"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -143,7 +143,7 @@ func (h *volumeHost) testRawImageRoundTrip(name string, size int) {
 // detached.
 func TestVolumeDurabilityAndAccess(t *testing.T) {
 	t.Parallel()
-	h := startNBD(t)
+	h := startNBDCluster(t)
 	h.mustRun(nil, "volume", "create", "db", "--size", "8MiB")
 	first := h.attachVolume()
 
@@ -167,7 +167,7 @@ func TestVolumeDurabilityAndAccess(t *testing.T) {
 		t.Fatal("the volume lost flushed data after kill -9")
 	}
 
-	h.mustRun(nil, "volume", "create", "twin", "--from", "db") // The source volume is still attached.
+	h.mustRun(nil, "volume", "create", "twin", "--from", "db") // Clone the volume while it is still attached.
 	if twin := strings.TrimSpace(h.runCLI("volume", "attach", "twin", "--host", "web1").stdout); !bytes.Equal(h.readVolume(twin), damaged) {
 		t.Error("the copy differs from the source volume")
 	}
@@ -243,7 +243,7 @@ func (h *volumeHost) testISCSI(server *local.Server) {
 		h.t.Error("a host that is detached can log in")
 	}
 
-	// Import uses iSCSI where no node serves NBD.
+	// Disable NBD, to check that an image import falls back to iSCSI.
 	config, err := os.ReadFile(server.File)
 	h.mustSucceed(err)
 	h.mustSucceed(server.Kill())
@@ -256,9 +256,9 @@ func (h *volumeHost) testISCSI(server *local.Server) {
 	h.testRawImageRoundTrip("imported", 1<<20)
 }
 
-// TestVolumeDrill runs a failover drill on a volume. The standby's clone must be readable over NBD
-// and match the active replica.
-func TestVolumeDrill(t *testing.T) {
+// TestFailoverDrillVerifiesVolume runs a failover drill on a volume. The standby's clone must be
+// readable over NBD and match the active replica.
+func TestFailoverDrillVerifiesVolume(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	c.mustRun(nil, "volume", "create", "db", "--size", "64MiB")

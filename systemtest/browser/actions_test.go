@@ -11,13 +11,14 @@ import (
 // fieldInput is the text that a user types into one field of a dialog.
 type fieldInput struct{ field, text string }
 
-// tabTo presses Tab until the named element has the focus, as a keyboard-only user would.
-func (s *consoleFixture) tabTo(name string) {
+// pressTabUntilFocused presses Tab until the named element has the focus, as a keyboard-only user
+// would.
+func (s *consoleFixture) pressTabUntilFocused(name string) {
 	s.t.Helper()
 	const maxTabs = 200
 	for range maxTabs {
 		s.runActions(chromedp.KeyEvent(kb.Tab))
-		at := runForResult(s.page, chromedp.Evaluate[string]("(e => e.getAttribute('aria-label') || e.name || e.innerText)(document.activeElement)"))
+		at := runActionForResult(s.page, chromedp.Evaluate[string]("(e => e.getAttribute('aria-label') || e.name || e.innerText)(document.activeElement)"))
 		if at == name {
 			return
 		}
@@ -34,18 +35,18 @@ func (s *consoleFixture) submitAction(title, command, dryRunText string, fields 
 	s.runActions(chromedp.Focus(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))), chromedp.KeyEvent(kb.Enter))
 	s.awaitText("dialog h2", title)
 	for _, one := range fields {
-		s.tabTo(one.field)
+		s.pressTabUntilFocused(one.field)
 		s.runActions(chromedp.KeyEvent(one.text))
 	}
 	s.awaitText("dialog", command)
-	s.tabTo("Dry run")
+	s.pressTabUntilFocused("Dry run")
 	s.runActions(chromedp.KeyEvent(kb.Enter))
 	s.awaitText("dialog", "This would work. Nothing was changed.", dryRunText)
 	s.saveScreenshot("dialog")
 	s.runActions(chromedp.Click(chromedp.CSS("dialog button.main")))
 }
 
-// testConsoleActions performs every action that the console offers. The share docs ends up on its
+// testConsoleActions performs every action that the console offers. The share "docs" ends up on its
 // original node.
 func (s *consoleFixture) testConsoleActions() {
 	s.t.Helper()
@@ -93,12 +94,12 @@ func (s *consoleFixture) testConsoleActions() {
 	awaitDialogClosed()
 	s.submitAction("Stop draining node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
 	awaitDialogClosed()
-	s.testManualMove()
+	s.testMoveWithManualCutOver()
 }
 
-// testManualMove moves a share with a manual cut-over: the new replica waits until the user
-// confirms.
-func (s *consoleFixture) testManualMove() {
+// testMoveWithManualCutOver moves a share with a manual cut-over: the new replica waits until the
+// user confirms.
+func (s *consoleFixture) testMoveWithManualCutOver() {
 	s.t.Helper()
 	s.runCLI("share", "create", "films", "--size", "1GiB")
 	s.goToPage("share/" + s.getShare("default", "films").GetId())

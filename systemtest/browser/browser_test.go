@@ -143,8 +143,8 @@ func (p *page) recordConsoleError(event any) {
 	}
 }
 
-// allowErrors replaces the list of tolerated console errors.
-func (p *page) allowErrors(parts ...string) {
+// allowConsoleErrors replaces the list of tolerated console errors.
+func (p *page) allowConsoleErrors(parts ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expected = parts
@@ -159,8 +159,8 @@ func (p *page) runActions(steps ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// runForResult runs a browser action and returns its result.
-func runForResult[T any](p *page, step chromedp.Action[T]) T {
+// runActionForResult runs a browser action and returns its result.
+func runActionForResult[T any](p *page, step chromedp.Action[T]) T {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, stepTimeout)
 	defer cancel()
@@ -178,7 +178,7 @@ func (p *page) innerText(selector string) string {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return runForResult(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%s)?.innerText ?? ''", quoted)))
+	return runActionForResult(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%s)?.innerText ?? ''", quoted)))
 }
 
 // awaitText waits until the element that matches the selector contains all the words.
@@ -208,7 +208,7 @@ func (p *page) saveScreenshot(name string) {
 	if *screenshots == "" {
 		return
 	}
-	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), runForResult(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), runActionForResult(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		p.t.Fatal(err)
 	}
 }

@@ -23,8 +23,8 @@ type consoleFixture struct {
 	*page
 	cluster *local.Cluster
 	docs    string        // ID of a share with two replicas
-	serving *local.Server // server of the active replica of docs
-	node    *local.Server // server whose console the browser shows; differs from serving
+	serving *local.Server // server that hosts the active replica of the share "docs"
+	node    *local.Server // server whose console the browser shows; never the same as the serving field
 }
 
 func (s *consoleFixture) mustSucceed(err error) {
@@ -98,7 +98,7 @@ func (s *consoleFixture) openURL(url string) {
 // goToPage navigates to a console page by changing the URL fragment, as the console's links do.
 func (s *consoleFixture) goToPage(page string) {
 	s.t.Helper()
-	runForResult(s.page, chromedp.Evaluate[string]("location.hash = '#/"+page+"'"))
+	runActionForResult(s.page, chromedp.Evaluate[string]("location.hash = '#/"+page+"'"))
 }
 
 // TestConsoleInBrowser logs in, visits every page, kills nodes while pages are open, and logs out.
@@ -188,14 +188,14 @@ func (s *consoleFixture) testNodeFailures() {
 	s.setColorScheme("dark")
 	s.goToPage("cluster")
 	s.awaitText("main", "Healthy")
-	s.allowErrors("net::ERR_", "status of 503")
+	s.allowConsoleErrors("net::ERR_", "status of 503")
 	s.mustSucceed(s.node.Kill())
 	s.awaitText("#connection", "does not respond", s.serving.Name)
 	s.saveScreenshot("gone")
 	s.mustSucceed(s.cluster.Revive(s.t.Context(), s.node))
 	s.runActions(chromedp.WaitNotVisible(chromedp.CSS("#connection")))
 	s.awaitText("main", "Healthy")
-	s.allowErrors()
+	s.allowConsoleErrors()
 	s.mustSucceed(s.serving.Kill())
 	s.awaitText(".verdict", s.serving.Name+" is down")
 	s.saveScreenshot("failover")
@@ -210,10 +210,10 @@ func (s *consoleFixture) testUsedLoginLinkIsRejected(link string) {
 	s.t.Helper()
 	s.runActions(chromedp.Click(chromedp.CSS("#session button")))
 	s.awaitText("main", "Log in")
-	s.allowErrors("status of 401")
+	s.allowConsoleErrors("status of 401")
 	s.openURL(link)
 	s.awaitText("main", "was used before", "cairn user login")
-	s.allowErrors()
+	s.allowConsoleErrors()
 }
 
 // testMemberSeesOnlyProject checks that a project member sees the project but no cluster-wide pages
@@ -238,7 +238,7 @@ func (s *consoleFixture) testMemberSeesOnlyProject() {
 		s.t.Errorf("a project member sees the Move action: %s", page)
 	}
 	drain := `fetch('call', { method: 'POST', body: '{"call":"NodeService/DrainNode","request":{"node":"n1"}}' }).then(answer => answer.text())`
-	if response := runForResult(s.page, chromedp.Evaluate[string](drain, chromedp.EvalAwaitPromise)); !strings.Contains(response, "PermissionDenied") {
+	if response := runActionForResult(s.page, chromedp.Evaluate[string](drain, chromedp.EvalAwaitPromise)); !strings.Contains(response, "PermissionDenied") {
 		s.t.Errorf("DrainNode as a project member = %s, want PermissionDenied", response)
 	}
 	s.runCLI("user", "delete", "ann")

@@ -12,11 +12,11 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-var shares = flag.Int("shares", 0, "number of shares that TestManyShares creates; 0 skips the test")
+var shares = flag.Int("shares", 0, "number of shares that TestConsoleSpeedWithManyShares creates; 0 skips the test")
 
-// TestManyShares logs how long the browser takes to show and filter the tables of a cluster with
-// many shares.
-func TestManyShares(t *testing.T) {
+// TestConsoleSpeedWithManyShares logs how long the browser takes to show and filter the tables of a
+// cluster with many shares.
+func TestConsoleSpeedWithManyShares(t *testing.T) {
 	if *shares == 0 {
 		t.Skip("takes minutes: make console-test SHARES=10000")
 	}
