@@ -42,9 +42,9 @@ func loadBugs(t *testing.T) (all []*bug) {
 	return all
 }
 
-// TestEveryBugApplies checks that each patch applies to the current sources, has a row in the
+// TestEveryBugPatchApplies checks that each patch applies to the current sources, has a row in the
 // README, and names an existing test.
-func TestEveryBugApplies(t *testing.T) {
+func TestEveryBugPatchApplies(t *testing.T) {
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -161,7 +161,8 @@ func (b *bug) requireDetected(t *testing.T, budget time.Duration) {
 	began := time.Now()
 	first := testseed.Get(t)
 	for tries := uint64(1); ; tries++ {
-		// The detecting test also uses the seeds after its own, so leave a gap.
+		// Space the seeds 1000 apart, because each test run also uses the seeds that follow its
+		// own.
 		seed := first + (tries-1)*1000
 		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed)}, b.env...)
 		out, err := runCommand(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")

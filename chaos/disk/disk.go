@@ -96,7 +96,7 @@ func (d *Disk) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for ino, u := range d.dirty {
-		_ = u.file.Close() // Unsynced writes stay in the file.
+		_ = u.file.Close() // Discard the undo log without applying it, so unsynced writes stay in the file.
 		delete(d.dirty, ino)
 	}
 	return nil

@@ -26,7 +26,8 @@ func shiftClock(_ context.Context, w *World, target *local.Server, random *rand.
 		if err := ensureRunning(target); err != nil {
 			return err
 		}
-		// The killed process may still have held the pool when the new one started.
+		// Wait for the server, because its start fails if the killed process still had the pool
+		// locked.
 		return w.Cluster.AwaitUp(ctx, target)
 	}
 	return heal, restartWithClockOffset(target, ahead)

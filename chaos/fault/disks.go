@@ -46,7 +46,7 @@ func Mount(ctx context.Context, servers []*local.Server) (*Disks, error) {
 		if err := d.mountPool(ctx, s); err != nil {
 			return nil, err
 		}
-		if err := d.mountLog(s); err != nil {
+		if err := d.mountRaftLogDisk(s); err != nil {
 			return nil, fmt.Errorf("disk of the raft log of %s: %w", s.Name, err)
 		}
 	}
@@ -58,8 +58,8 @@ func (d *Disks) runCommand(ctx context.Context, command ...string) error {
 	return err
 }
 
-// mountLog mounts the Raft log's disk: a fault-injecting FUSE layer over a small tmpfs.
-func (d *Disks) mountLog(s *local.Server) error {
+// mountRaftLogDisk mounts the Raft log's disk: a fault-injecting FUSE layer over a small tmpfs.
+func (d *Disks) mountRaftLogDisk(s *local.Server) error {
 	if err := d.mountTmpfs(logBackingDir(s), logBytes); err != nil {
 		return err
 	}
@@ -141,11 +141,11 @@ func fillDisk(dir func(*local.Server) string) func(context.Context, *World, *loc
 			}
 			return ensureRunning(target)
 		}
-		return heal, allocateBallast(path)
+		return heal, fillDiskWithFile(path)
 	}
 }
 
-func allocateBallast(path string) (err error) {
+func fillDiskWithFile(path string) (err error) {
 	file, err := os.Create(path)
 	if err != nil {
 		return fmt.Errorf("ballast: %w", err)
@@ -181,7 +181,7 @@ func injectDiskFault(selectDisks func(*Disks) map[string]*disk.Disk, newFault fu
 	}
 }
 
-func logDisks(d *Disks) map[string]*disk.Disk { return d.logs }
+func raftLogDisks(d *Disks) map[string]*disk.Disk { return d.logs }
 
 func poolDisks(d *Disks) map[string]*disk.Disk { return d.pools }
 

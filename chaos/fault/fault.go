@@ -87,9 +87,9 @@ func Table() []Fault {
 		{"latency", "packets between a server and all others are delayed by 20 to 500 ms", NeedsDelay, 2 * time.Second, 8 * time.Second, injectLatency},
 		{"full-pool", "the disk of a pool is full", NeedsDisks, time.Second, 6 * time.Second, fillDisk((*local.Server).PoolFiles)},
 		{"full-log", "the disk of a raft log is full; the server is restarted if it exits", NeedsDisks, time.Second, 6 * time.Second, fillDisk(logBackingDir)},
-		{"hang", "the disk of a raft log hangs", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(logDisks, hangFault)},
-		{"io-error", "the disk of a raft log fails writes; the server is restarted if it exits", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(logDisks, ioErrorFault)},
-		{"slow-disk", "the disk of a raft log takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, injectDiskFault(logDisks, delayFault)},
+		{"hang", "the disk of a raft log hangs", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(raftLogDisks, hangFault)},
+		{"io-error", "the disk of a raft log fails writes; the server is restarted if it exits", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(raftLogDisks, ioErrorFault)},
+		{"slow-disk", "the disk of a raft log takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, injectDiskFault(raftLogDisks, delayFault)},
 		{"power", "kill -9 of a server, whose raft log loses unsynced data or half of the last write", NeedsFailing, 100 * time.Millisecond, 4 * time.Second, cutPower},
 		{"pool-slow", "the disk of a pool takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, injectDiskFault(poolDisks, delayFault)},
 		{"pool-hang", "the disk of a pool hangs", NeedsFailing, time.Second, 8 * time.Second, injectDiskFault(poolDisks, hangFault)},
@@ -114,7 +114,7 @@ func (f Fault) IsPersistent() bool {
 // Choose returns the named faults that this environment supports, and the reason for each one that
 // it does not. If names is empty, it considers all faults.
 func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
-	has := w.satisfiedNeeds()
+	has := w.metFaultRequirements()
 	for _, f := range Table() {
 		if len(names) > 0 && !slices.Contains(names, f.Name) {
 			continue
@@ -137,7 +137,7 @@ func Names() []string {
 	return names
 }
 
-func (w *World) satisfiedNeeds() Needs {
+func (w *World) metFaultRequirements() Needs {
 	has := NeedsAPI
 	if w.Cluster != nil {
 		has |= NeedsServers
@@ -213,5 +213,5 @@ func (w *World) recordJoin(j model.Join) {
 	w.joins = append(w.joins, j)
 }
 
-// healNothing is the Heal of a fault that ends as soon as it is injected.
-func healNothing(context.Context) error { return nil }
+// noopHeal is the Heal of a fault that ends as soon as it is injected.
+func noopHeal(context.Context) error { return nil }

@@ -18,7 +18,7 @@ import (
 // restarts Ganesha with increasing backoff.
 func killNFS(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	_, err := signalNFS(target, syscall.SIGKILL)
-	return healNothing, err
+	return noopHeal, err
 }
 
 // pauseNFS suspends a server's Ganesha with SIGSTOP until the fault is healed.

@@ -70,7 +70,7 @@ func (w *World) rejoinWithEmptyDisks(ctx context.Context, spare *local.Server) e
 	if err != nil {
 		return fmt.Errorf("token for %s: %w", spare.Name, err)
 	}
-	if err := w.raceToJoin(ctx, spare, resp); err != nil {
+	if err := w.raceImpostorToJoin(ctx, spare, resp); err != nil {
 		_, deleteErr := w.API.Nodes().DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: resp.GetId()})
 		return errors.Join(err, deleteErr)
 	}
@@ -119,10 +119,10 @@ func (w *World) deleteJoinTokens(ctx context.Context, name string) error {
 	return nil
 }
 
-// raceToJoin concurrently joins the spare node and an impostor with the same name, using one token.
-// If the impostor wins, this attempt fails. The impostor never starts and so never announces
-// itself, and the next attempt uses a new token.
-func (w *World) raceToJoin(ctx context.Context, spare *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
+// raceImpostorToJoin makes the spare node and an impostor with the same name join concurrently with
+// one token. It returns an error if the impostor wins. A retry with a new token can then succeed,
+// because the impostor never starts a server.
+func (w *World) raceImpostorToJoin(ctx context.Context, spare *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
 	impostor, remove, err := spare.Impostor()
 	if err != nil {
 		return err

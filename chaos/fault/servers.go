@@ -99,7 +99,7 @@ func transferLeadership(ctx context.Context, w *World, _ *local.Server, _ *rand.
 			w.Log("transfer of the leadership: %v", err)
 		}
 	}
-	return healNothing, nil
+	return noopHeal, nil
 }
 
 func drainNode(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {

@@ -83,7 +83,9 @@ func injectToolFault(writeFault func(path string, random *rand.Rand) error) func
 			if err := ensureRunning(target); err != nil || !restarts {
 				return err
 			}
-			return w.Cluster.AwaitUp(ctx, target) // The broken tool may still make the server exit.
+			// Wait for the restarted server, because the tool's fault may still make it exit during
+			// startup.
+			return w.Cluster.AwaitUp(ctx, target)
 		}
 		err := writeFault(path, random)
 		if err == nil && restarts {

@@ -60,7 +60,7 @@ func (c *Cluster) KillLeader(ctx context.Context, share string) (Failover, error
 	if err != nil {
 		return result, err
 	}
-	return result, c.checkWrite(ctx, first, share, before.GetTerm())
+	return result, c.checkWriteVisibleInNewTerm(ctx, first, share, before.GetTerm())
 }
 
 // writer updates share metadata through one server.
@@ -154,9 +154,9 @@ func Pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// checkWrite checks that a linearizable read on every surviving server returns the write, and that
-// the term is above oldTerm.
-func (c *Cluster) checkWrite(ctx context.Context, w committedWrite, share string, oldTerm uint64) error {
+// checkWriteVisibleInNewTerm checks that a linearizable read on every surviving server returns the
+// write, and that the term is above oldTerm.
+func (c *Cluster) checkWriteVisibleInNewTerm(ctx context.Context, w committedWrite, share string, oldTerm uint64) error {
 	for _, s := range c.runningServers() {
 		api, err := c.API(s)
 		if err != nil {

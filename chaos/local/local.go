@@ -29,12 +29,12 @@ type Config struct {
 	Dir        string // existing directory for all files of the cluster
 	Executable string // the cairn binary
 	PoolSize   string // size of each server's pool, such as "10GiB"; "" for the whole file system
-	// Base is the address just before the first server's, in a network that the caller has created.
-	// If it is unset, servers use free loopback addresses.
+	// Base determines the servers' addresses: the n-th server gets Base+n, in a network that the
+	// caller has created. If it is unset, servers use free loopback addresses.
 	Base netip.Addr
-	// Clients is the address just before the first server's in the NFS client network. If it is
-	// set, every server runs Ganesha on that network and uses a btrfs pool, because a plain
-	// directory cannot be snapshotted while clients write over NFS.
+	// Clients determines the addresses in the NFS client network: the n-th server gets Clients+n.
+	// If it is set, every server runs Ganesha on that network and uses a btrfs pool, because a
+	// plain directory cannot be snapshotted while clients write over NFS.
 	Clients netip.Addr
 	// FirstRelease restricts configuration files to the keys that the first release supports.
 	FirstRelease bool
@@ -49,7 +49,7 @@ type Config struct {
 // and Close.
 type Cluster struct {
 	config Config
-	base   uint32 // numeric IPv4 address just before the first server's
+	base   uint32 // IPv4 address as a number; the n-th server gets base+n
 	tools  tool.Runner
 	// repository is the backup section of the server configuration. AddRepository sets it.
 	repository string
@@ -236,8 +236,8 @@ func (c *Cluster) Enrol(ctx context.Context, s *Server, token string) error {
 	return c.Tool(ctx, []byte(token), "node", "join", "-", "--config", s.File)
 }
 
-// Tool runs the command line without a client configuration. It is for commands that take a
-// server's configuration instead.
+// RunWithoutClientConfig runs a CLI command without a client configuration. It is for commands that
+// take a server's configuration instead.
 func (c *Cluster) Tool(ctx context.Context, stdin []byte, args ...string) error {
 	name, args := withLauncher(c.config.Launcher, c.config.Executable, args)
 	_, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args, Stdin: stdin})

@@ -247,7 +247,9 @@ func (s *Server) Objects() ([]string, error) {
 func (s *Server) SnapshotDir(replica, snapshot string) string {
 	dir := filepath.Join(s.PoolFiles(), replica, "snapshots", snapshot)
 	if s.NFSHost != "" {
-		dir = filepath.Join(dir, "files") // On btrfs, a snapshot also contains unfinished uploads.
+		// Use only the files subdirectory, because a btrfs snapshot also contains unfinished
+		// uploads.
+		dir = filepath.Join(dir, "files")
 	}
 	return dir
 }

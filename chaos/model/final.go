@@ -28,14 +28,16 @@ type StateAt struct {
 type Transient struct {
 	Resource string
 	State    string
-	For      time.Duration // time from healing, or from the first observation, to the last one
+	// how long the state lasted: from healing or its first observation until its last observation
+	For time.Duration
 }
 
 // Contents is the final content of one share, as checksums by path.
 type Contents struct {
 	Share string
 	Files map[string]string
-	// Kept has the checksums of the files in the share's diverged snapshots on all nodes.
+	// Kept has the checksums of the files in the share's diverged snapshots, which preserve
+	// unreplicated writes after a failover.
 	Kept map[string]string
 	// DiskLost is set if a disk with a replica was wiped during the run, which may have destroyed
 	// diverged snapshots.

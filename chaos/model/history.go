@@ -30,7 +30,8 @@ const (
 // or a share's access rules. A removed entry may still be listed as Leaving for a while.
 const (
 	Put Kind = "set.put" // stores Value under Name; fails with Exists if the name has another value
-	// Try acts like Set or like Put, depending on the server version.
+	// Try stores Value under Name. Depending on the server version, it either overwrites a
+	// different value or fails with Exists.
 	Try Kind = "set.try"
 	// Add takes a Name and stores the assigned ID as its value. It fails with Exists if the name is
 	// in use.
@@ -133,7 +134,7 @@ type Hold struct {
 // Takeover is a change of a share's active replica.
 type Takeover struct {
 	Share   string
-	From    uint64 // newest earlier epoch in which a write was acknowledged
+	From    uint64 // newest epoch before the takeover in which a write was acknowledged
 	Planned bool
 	// LeftBehind is the window of writes that the cluster reported as possibly lost. It is 0 for a
 	// planned promotion.

@@ -49,7 +49,7 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	if known && out.Refusal != "" {
 		switch out.Refusal {
 		case NotFound:
-			// An entry whose ID no client has seen yet may differ from the requested entry.
+			// A request with an ID may get "not found" unless the entry is known to have that ID.
 			exists = exists && (in.ID == "" || in.ID == value)
 			return s, (kind == Get || kind == Remove) && !exists
 		case Exists:
@@ -75,7 +75,7 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	case List:
 		return s.applyList(out.Items)
 	case Remove:
-		if at < 0 || !matchesID(value, in.ID) {
+		if at < 0 || !canMatchEntryID(value, in.ID) {
 			return s, !known
 		}
 		return s.withEntry(in.Name, value, true), true
@@ -85,16 +85,17 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	return s, false
 }
 
-// matchesID reports whether a request for id can refer to an entry with the given value. An empty
-// id matches any entry, and an empty value is an ID that no client has observed yet.
-func matchesID(value, id string) bool { return id == "" || value == "" || value == id }
+// canMatchEntryID reports whether a request for id can refer to an entry that stores its own ID as
+// value. An empty id matches any entry. So does any id if the value is empty, which means that no
+// client has seen the entry's ID yet.
+func canMatchEntryID(value, id string) bool { return id == "" || value == "" || value == id }
 
 // applyList reports whether items is a legal listing and returns the resulting state. Entries that
 // are being removed are optional.
 func (s set) applyList(items []Item) (set, bool) {
 	for _, item := range items {
 		value, exists, _ := s.findEntry(item.Name)
-		if item.Leaving == exists || exists && !matchesID(value, item.Value) {
+		if item.Leaving == exists || exists && !canMatchEntryID(value, item.Value) {
 			return s, false
 		}
 		if exists && value == "" {

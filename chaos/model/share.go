@@ -61,7 +61,7 @@ func (s slot) indexOf(id, name string) int {
 	})
 }
 
-func (s slot) withUpdatedRow(i int, change func(*shareRow)) slot {
+func (s slot) withShareUpdated(i int, change func(*shareRow)) slot {
 	next := slot{slices.Clone(s.rows)}
 	row := &next.rows[i]
 	row.pendingSizes, row.snapshots = slices.Clone(row.pendingSizes), slices.Clone(row.snapshots)
@@ -69,16 +69,16 @@ func (s slot) withUpdatedRow(i int, change func(*shareRow)) slot {
 	return next
 }
 
-func (s slot) withoutRow(i int) slot {
+func (s slot) withShareRemoved(i int) slot {
 	if i < 0 {
 		return s
 	}
 	return slot{slices.Delete(slices.Clone(s.rows), i, i+1)}
 }
 
-// withNewRow returns the state with row added. Rows stay sorted by name, so that equal states have
-// equal slices.
-func (s slot) withNewRow(row shareRow) slot {
+// withShareAdded returns the state with row added. Rows stay sorted by name, so that equal states
+// have equal slices.
+func (s slot) withShareAdded(row shareRow) slot {
 	next := slot{append(slices.Clone(s.rows), row)}
 	return next.sortByName()
 }
@@ -88,13 +88,14 @@ func (s slot) sortByName() slot {
 	return s
 }
 
-// observeAbsent returns the state without row i. It reports whether the absence is legal, which
-// requires that i is negative or the share is being deleted.
-func (s slot) observeAbsent(i int) (slot, bool) {
+// observeShareAbsent handles a response that says that share i does not exist, and returns the
+// state without it. The response is legal only if the model has no such share (i < 0) or the share
+// is being deleted.
+func (s slot) observeShareAbsent(i int) (slot, bool) {
 	if i < 0 {
 		return s, true
 	}
-	return s.withoutRow(i), s.rows[i].deleting
+	return s.withShareRemoved(i), s.rows[i].deleting
 }
 
 // applyOperation applies an operation atomically, and returns the new state and whether the
@@ -124,22 +125,22 @@ func (s slot) applyOperation(kind Kind, in Input, out Output, known bool) (slot,
 	}
 	switch kind {
 	case UpdateShare:
-		return s.withUpdatedRow(i, func(r *shareRow) { r.value = in.Value }), true
+		return s.withShareUpdated(i, func(r *shareRow) { r.value = in.Value }), true
 	case RenameShare:
 		return s.applyRename(i, in.Name, known)
 	case ResizeShare:
-		return s.withUpdatedRow(i, func(r *shareRow) { r.pendingSizes = append(r.pendingSizes, in.Size) }), true
+		return s.withShareUpdated(i, func(r *shareRow) { r.pendingSizes = append(r.pendingSizes, in.Size) }), true
 	case DeleteShare:
 		if slices.ContainsFunc(s.rows[i].snapshots, func(r snapshotRow) bool { return !r.deleting }) {
 			return s, !known
 		}
-		return s.withUpdatedRow(i, func(r *shareRow) { r.deleting, r.snapshots = true, nil }), true
+		return s.withShareUpdated(i, func(r *shareRow) { r.deleting, r.snapshots = true, nil }), true
 	case CreateSnapshot:
 		return s.applyCreateSnapshot(i, in, out, known)
 	case ListSnapshots:
 		return s.applyListSnapshots(i, out.Items)
 	case DeleteSnapshot:
-		return s.withUpdatedRow(i, func(r *shareRow) {
+		return s.withShareUpdated(i, func(r *shareRow) {
 			at := slices.IndexFunc(r.snapshots, func(r snapshotRow) bool { return r.id == in.ID })
 			r.snapshots[at].deleting = true
 		}), true
@@ -165,12 +166,12 @@ func (s slot) applyCreate(in Input, out Output, known bool) (slot, bool) {
 		if row.value != in.Value || row.size != in.Size && !slices.Contains(row.pendingSizes, in.Size) || row.id != "" && row.id != out.ID {
 			return s, false
 		}
-		return s.withUpdatedRow(i, func(r *shareRow) { r.id = out.ID }), true
+		return s.withShareUpdated(i, func(r *shareRow) { r.id = out.ID }), true
 	}
 	if out.ID != "" && s.indexOf(out.ID, "") >= 0 {
 		return s, false
 	}
-	return s.withoutRow(i).withNewRow(shareRow{id: out.ID, name: in.Name, value: in.Value, size: in.Size}), true
+	return s.withShareRemoved(i).withShareAdded(shareRow{id: out.ID, name: in.Name, value: in.Value, size: in.Size}), true
 }
 
 func (s slot) applyRename(i int, name string, known bool) (slot, bool) {
@@ -180,14 +181,14 @@ func (s slot) applyRename(i int, name string, known bool) (slot, bool) {
 			return s, !known
 		}
 		id := s.rows[i].id
-		s = s.withoutRow(j)
+		s = s.withShareRemoved(j)
 		i = s.indexOf(id, "")
 	}
-	return s.withUpdatedRow(i, func(r *shareRow) { r.name = name }).sortByName(), true
+	return s.withShareUpdated(i, func(r *shareRow) { r.name = name }).sortByName(), true
 }
 
-// observeShare reports whether item is a legal view of a share, and returns the state updated with
-// it.
+// observeShare reports whether the model allows the API to return item for a share, and returns the
+// state updated with it.
 func (s slot) observeShare(item Item) (slot, bool) {
 	i := s.indexOf(item.ID, "")
 	if i < 0 {
@@ -200,7 +201,7 @@ func (s slot) observeShare(item Item) (slot, bool) {
 	if row.name != item.Name || row.value != item.Value || row.deleting != item.Leaving || item.Epoch < row.epoch || at < 0 && row.size != item.Size {
 		return s, false
 	}
-	return s.withUpdatedRow(i, func(r *shareRow) {
+	return s.withShareUpdated(i, func(r *shareRow) {
 		r.id, r.size, r.epoch = item.ID, item.Size, item.Epoch
 		if row.size != item.Size {
 			r.pendingSizes = r.pendingSizes[at+1:]
@@ -224,7 +225,7 @@ func (s slot) applyList(items []Item) (slot, bool) {
 		if !s.rows[i].deleting {
 			return s, false
 		}
-		s = s.withoutRow(i)
+		s = s.withShareRemoved(i)
 	}
 	return s, true
 }
@@ -235,7 +236,7 @@ func (s slot) applyCreateSnapshot(i int, in Input, out Output, known bool) (slot
 	if at >= 0 && !row.snapshots[at].deleting {
 		return s, !known
 	}
-	return s.withUpdatedRow(i, func(r *shareRow) {
+	return s.withShareUpdated(i, func(r *shareRow) {
 		if at >= 0 {
 			r.snapshots = slices.Delete(r.snapshots, at, at+1)
 		}
@@ -267,7 +268,7 @@ func (s slot) applyListSnapshots(i int, items []Item) (slot, bool) {
 		}
 	}
 	sortSnapshots(seen)
-	return s.withUpdatedRow(i, func(r *shareRow) { r.snapshots = seen }), true
+	return s.withShareUpdated(i, func(r *shareRow) { r.snapshots = seen }), true
 }
 
 // applyRejection reports whether the request may be rejected with the given error, and returns the
@@ -285,7 +286,7 @@ func (s slot) applyRejection(kind Kind, in Input, refusal string) (slot, bool) {
 		case DeleteSnapshot:
 			return s.observeSnapshotAbsent(i, in.ID)
 		}
-		return s.observeAbsent(i)
+		return s.observeShareAbsent(i)
 	case Exists:
 		return s, s.isNameTaken(kind, i, in.Name)
 	case InUse:
@@ -304,7 +305,7 @@ func (s slot) observeSnapshotAbsent(i int, id string) (slot, bool) {
 	if !s.rows[i].snapshots[at].deleting {
 		return s, false
 	}
-	return s.withUpdatedRow(i, func(r *shareRow) { r.snapshots = slices.Delete(r.snapshots, at, at+1) }), true
+	return s.withShareUpdated(i, func(r *shareRow) { r.snapshots = slices.Delete(r.snapshots, at, at+1) }), true
 }
 
 // isNameTaken reports whether another share or snapshot already has the requested name.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Addresses in the client network. ClientBase is the address just before the first server's, and
-// ClientGate belongs to this process.
+// Addresses in the client network. The n-th server has the address ClientBase+n, and ClientGate is
+// this process's address.
 const (
 	ClientBase = "10.78.0.0"
 	ClientGate = "10.78.0.254"
@@ -16,8 +16,8 @@ const (
 // ClientInterface is the name of each server's interface in the client network.
 const ClientInterface = "clients"
 
-// Clients connects the servers and this process to a separate client network. Addresses in it can
-// move between servers, and faults between servers do not affect it.
+// CreateClientNetwork connects the servers and this process to a separate client network. Addresses
+// in it can move between servers, and faults between servers do not affect it.
 func (n *Network) Clients(ctx context.Context, servers int) error {
 	const bridge = "clients"
 	commands := [][]string{

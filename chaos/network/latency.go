@@ -18,9 +18,11 @@ const (
 	device       = "late"
 	deviceTable  = "7" // routing table for delayed packets
 	returnedRule = "1000"
-	delayedRule  = "1001" // evaluated after returnedRule, so packets are delayed only once
-	maxPacket    = 64 << 10
-	headerBytes  = 20 // size of an IPv4 header without options
+	// priority of the routing rule that delays packets; it follows returnedRule, so each packet is
+	// delayed only once
+	delayedRule = "1001"
+	maxPacket   = 64 << 10
+	headerBytes = 20 // size of an IPv4 header without options
 )
 
 // openTUN creates the TUN device that delays packets.
@@ -49,7 +51,9 @@ func (n *Network) startDelayLoop(ctx context.Context, file *os.File) error {
 		{"ip", "route", "add", "default", "dev", device, "table", deviceTable},
 		{"ip", "rule", "add", "priority", returnedRule, "iif", device, "lookup", "main"},
 	})
-	for _, name := range []string{"all", device} { // No route leads back to the packets' source through this device.
+	// Disable reverse path filtering, because no route leads back to the packets' source through
+	// the TUN device.
+	for _, name := range []string{"all", device} {
 		if err == nil {
 			err = os.WriteFile("/proc/sys/net/ipv4/conf/"+name+"/rp_filter", []byte("0"), 0o600)
 		}

@@ -22,8 +22,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Addresses in the server network. Base is the address just before the first server's, and Gate
-// belongs to this process.
+// Addresses in the server network. The n-th server has the address Base+n, and Gate is this
+// process's address.
 const (
 	Base = "10.77.0.0"
 	Gate = "10.77.0.254"
@@ -109,7 +109,9 @@ func (n *Network) Sources(ctx context.Context, count int) ([]string, error) {
 // Wrap writes a wrapper script for executable to dir/name and returns its path. The script runs the
 // server command in that server's namespace, and other commands in the current one.
 func Wrap(executable, dir, name string) (string, error) {
-	ip, err := tool.Find("ip") // Use an absolute path, because the server's PATH may have a faulty ip.
+	// Use the absolute path of the ip tool, because the server's PATH may contain a fault-injecting
+	// wrapper for it.
+	ip, err := tool.Find("ip")
 	if err != nil {
 		return "", fmt.Errorf("network: %w", err)
 	}

@@ -75,7 +75,7 @@ const maxPrintedViolations = 10
 // failover describes the write outage during one change of the active replica.
 type failover struct {
 	Share string
-	After string // epoch or time after which the change happened
+	After string // epoch or time after which the active replica changed
 	How   string
 	Gap   time.Duration
 }

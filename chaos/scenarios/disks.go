@@ -35,7 +35,7 @@ func (r *run) inspectDisks(ctx context.Context, healed time.Duration, f *model.F
 		if err != nil {
 			return err
 		}
-		if f.Pools, err = r.collectPools(slices.Concat(shares.GetShares(), deleted.GetShares()), snapshots.GetSnapshots()); err != nil {
+		if f.Pools, err = r.collectPoolContents(slices.Concat(shares.GetShares(), deleted.GetShares()), snapshots.GetSnapshots()); err != nil {
 			return err
 		}
 		if hasOrphans(f.Pools) && r.traffic.Now()-healed < r.Limits.Settle && ctx.Err() == nil {
@@ -52,15 +52,15 @@ func (r *run) inspectDisks(ctx context.Context, healed time.Duration, f *model.F
 	}
 }
 
-// collectPools returns the actual and the expected objects in each server's pool.
-func (r *run) collectPools(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) (pools []model.Pool, err error) {
+// collectPoolContents returns the actual and the expected objects in each server's pool.
+func (r *run) collectPoolContents(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) (pools []model.Pool, err error) {
 	have := map[string][]string{}
 	for _, s := range r.world.Cluster.Servers() {
 		if have[s.Name], err = listPoolObjects(s); err != nil {
 			return nil, err
 		}
 	}
-	want := r.expectedObjects(shares, snapshots, have)
+	want := r.expectedPoolObjects(shares, snapshots, have)
 	for _, s := range r.world.Cluster.Servers() {
 		pools = append(pools, model.Pool{Node: s.Name, Have: have[s.Name], Want: want[s.Name]})
 	}
@@ -74,8 +74,8 @@ func hasOrphans(pools []model.Pool) bool {
 	})
 }
 
-// syncPointPrefix starts the names of replication sync points, which have no rows in the replicated
-// state.
+// syncPointPrefix starts the names of sync points: internal snapshots for replication, which the
+// replicated state does not list.
 const syncPointPrefix = "sync-"
 
 // listPoolObjects returns the contents of a server's pool, excluding sync points.
@@ -86,9 +86,10 @@ func listPoolObjects(s *local.Server) ([]string, error) {
 	}), err
 }
 
-// expectedObjects returns, by node, the objects that the replicated state expects. A diverged
-// snapshot is expected wherever it is found, because its row does not name a replica.
-func (r *run) expectedObjects(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, have map[string][]string) map[string][]string {
+// expectedPoolObjects returns, by node, the replicas and snapshots that the replicated state
+// expects on disk. The state does not say which replica has a diverged snapshot (unreplicated
+// writes saved after a failover), so one is accepted wherever it is found.
+func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, have map[string][]string) map[string][]string {
 	want := map[string][]string{}
 	for _, share := range shares {
 		for _, replica := range share.GetReplicas() {

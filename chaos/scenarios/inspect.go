@@ -50,7 +50,7 @@ func (r *run) convergeAndInspect(ctx context.Context, healed time.Duration) erro
 	r.result.History = r.traffic.History()
 	if err := r.traffic.StopBackgroundWork(ctx); err != nil {
 		f.Transient = append(f.Transient, model.Transient{Resource: "the cluster", State: "not converged: " + err.Error(), For: r.traffic.Now() - healed})
-		return nil // The "settled" check reports this as a violation.
+		return nil // validate.Settled reports the unconverged cluster as a violation.
 	}
 	f.Transient = r.awaitConvergence(ctx, healed)
 	for _, t := range f.Transient {
@@ -75,7 +75,7 @@ func (r *run) convergeAndInspect(ctx context.Context, healed time.Duration) erro
 		}
 		lost := model.Transient{Resource: "the cluster", State: "not answering: " + err.Error(), For: r.traffic.Now() - healed}
 		if f.Transient = append(f.Transient, lost); lost.For > r.Limits.Settle {
-			return nil // The "settled" check reports this as a violation.
+			return nil // validate.Settled reports the unresponsive cluster as a violation.
 		}
 	}
 }
@@ -236,7 +236,7 @@ func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Fin
 		err = r.retryUntilConvergenceTimeout(ctx, "the whole content of share "+share.Name, func(ctx context.Context) error {
 			if files, err = traffic.Read(ctx, endpoints[i%len(endpoints)]); err != nil {
 				broken = true
-				r.addNote("share %s: read failed: %v", share.Name, err)
+				r.recordAnomaly("share %s: read failed: %v", share.Name, err)
 			}
 			return err
 		})
@@ -244,16 +244,16 @@ func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Fin
 			f.Transient = append(f.Transient, model.Transient{Resource: "share/" + share.Name, State: "not readable", For: r.traffic.Now() - healed})
 		}
 		if err != nil {
-			continue // The "nothing lost" check reports the share as unread.
+			continue // Skip the unreadable share; validate.NothingLost reports it as a violation.
 		}
-		f.Lists = append(f.Lists, listRepeatedly(ctx, share.Name, endpoints)...)
+		f.Lists = append(f.Lists, listShareRepeatedly(ctx, share.Name, endpoints)...)
 		f.Shares = append(f.Shares, model.Contents{Share: share.Name, Files: files, Kept: map[string]string{}, DiskLost: r.world.Wiped() || r.world.Cluster == nil})
 	}
 	return nil
 }
 
-// listRepeatedly lists a share many times, rotating through its endpoints.
-func listRepeatedly(ctx context.Context, share string, endpoints []traffic.Endpoint) (all []model.Listing) {
+// listShareRepeatedly lists a share many times, rotating through its endpoints.
+func listShareRepeatedly(ctx context.Context, share string, endpoints []traffic.Endpoint) (all []model.Listing) {
 	const times = 30
 	for n := range times {
 		l := model.Listing{Share: share}

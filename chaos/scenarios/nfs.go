@@ -58,8 +58,9 @@ func (r *run) setUpClientNetwork(ctx context.Context, config *local.Config) erro
 	return r.world.Network.Clients(ctx, r.Nodes)
 }
 
-// listSubvolumes starts listing the pools' subvolumes in /etc/mtab, so that Ganesha can find them.
-func (r *run) listSubvolumes(ctx context.Context) error {
+// publishSubvolumesInMtab starts listing the pools' subvolumes in /etc/mtab, so that Ganesha can
+// find them.
+func (r *run) publishSubvolumesInMtab(ctx context.Context) error {
 	dir := filepath.Join(r.Dir, "etc")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return fmt.Errorf("list of subvolumes: %w", err)

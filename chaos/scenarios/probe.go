@@ -47,7 +47,7 @@ func (r *run) probeAccess(ctx context.Context, healed time.Duration, f *model.Fi
 				return err
 			})
 			if err != nil {
-				r.addNote("%v", err)
+				r.recordAnomaly("%v", err)
 				f.Transient = append(f.Transient, model.Transient{Resource: p.Share, State: "unreachable", For: r.traffic.Now() - healed})
 				return nil
 			}
@@ -78,17 +78,17 @@ func (r *run) tryReadAndWrite(ctx context.Context, url, source string) (read, wr
 	}
 	defer files.Close()
 	_, err = files.List(ctx)
-	if read, err = isAllowed(err); err != nil {
+	if read, err = wasAccessAllowed(err); err != nil {
 		return read, false, err
 	}
 	err = files.Put(ctx, "probe", strings.NewReader("x"), 1)
-	write, err = isAllowed(err)
+	write, err = wasAccessAllowed(err)
 	return read, write, err
 }
 
-// isAllowed interprets the result of a request. HTTP 401 and 403 mean that access is denied, and
-// any other failure is returned as an error.
-func isAllowed(err error) (bool, error) {
+// wasAccessAllowed interprets the result of a request. HTTP 401 and 403 mean that access is denied,
+// and any other failure is returned as an error.
+func wasAccessAllowed(err error) (bool, error) {
 	switch dav.StatusOf(err) {
 	case http.StatusForbidden, http.StatusUnauthorized:
 		return false, nil

@@ -132,7 +132,7 @@ func (r *run) logf(format string, args ...any) {
 	fmt.Fprintf(r.Out, "%8.3fs  %s\n", at.Seconds(), fmt.Sprintf(format, args...))
 }
 
-func (r *run) addNote(format string, args ...any) {
+func (r *run) recordAnomaly(format string, args ...any) {
 	r.logf(format, args...)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -141,7 +141,7 @@ func (r *run) addNote(format string, args ...any) {
 
 // setUpCluster creates and starts the cluster, or selects the external one.
 func (r *run) setUpCluster(ctx context.Context) error {
-	r.world = &fault.World{Log: r.addNote}
+	r.world = &fault.World{Log: r.recordAnomaly}
 	overNFS := r.shouldServeNFS(ctx)
 	if r.External != nil {
 		r.api = *r.External
@@ -188,7 +188,7 @@ func (r *run) setUpCluster(ctx context.Context) error {
 		}
 	}
 	if overNFS {
-		if err := r.listSubvolumes(ctx); err != nil {
+		if err := r.publishSubvolumesInMtab(ctx); err != nil {
 			return err
 		}
 		if r.world.Tools, err = fault.InstallToolWrappers(r.world.Cluster.Servers()); err != nil {
@@ -290,13 +290,13 @@ func sleepForStep(step Step) func(context.Context) {
 
 // injectAndHeal injects one fault, calls hold, and heals the fault.
 func (r *run) injectAndHeal(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
-	f := model.Fault{Kind: step.Fault.Name, Target: r.targetName(step.Fault, target), From: r.traffic.Now()}
+	f := model.Fault{Kind: step.Fault.Name, Target: r.faultTargetName(step.Fault, target), From: r.traffic.Now()}
 	r.logf("%s: %s", f.Target, f.Kind)
 	within, cancel := context.WithTimeout(ctx, healTimeout)
 	defer cancel()
 	heal, err := step.Fault.Inject(within, r.world, target, newRandom(step.Seed))
 	if err != nil {
-		r.addNote("%s of %s was not fully injected: %v", f.Kind, f.Target, err)
+		r.recordAnomaly("%s of %s was not fully injected: %v", f.Kind, f.Target, err)
 	} else {
 		hold(ctx)
 	}
@@ -317,8 +317,8 @@ func (r *run) injectAndHeal(ctx context.Context, step Step, target *local.Server
 	return nil
 }
 
-// targetName returns the name of a fault's target for logs and reports.
-func (r *run) targetName(f fault.Fault, victim *local.Server) string {
+// faultTargetName returns the name of a fault's target for logs and reports.
+func (r *run) faultTargetName(f fault.Fault, victim *local.Server) string {
 	switch {
 	case f.Needs == fault.NeedsGuest:
 		return r.world.Guest

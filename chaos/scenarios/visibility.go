@@ -28,7 +28,7 @@ func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) e
 	return r.injectAndHeal(ctx, step, target, func(ctx context.Context) {
 		r.visibility.Looked++
 		err := local.Await(ctx, "a health condition", func(ctx context.Context) (bool, error) {
-			c, err := r.findNewCondition(ctx, target.Name, began)
+			c, err := r.findNewHealthCondition(ctx, target.Name, began)
 			if c != nil {
 				r.logf("%s is %s: %s", c.GetResource(), c.GetHealth(), c.GetMessage())
 			}
@@ -42,17 +42,19 @@ func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) e
 	})
 }
 
-// findNewCondition returns a health condition that concerns the node and started after the given
-// time, or nil.
-func (r *run) findNewCondition(ctx context.Context, node string, after time.Time) (*pb.Condition, error) {
+// findNewHealthCondition returns a health condition that concerns the node and started after the
+// given time, or nil.
+func (r *run) findNewHealthCondition(ctx context.Context, node string, after time.Time) (*pb.Condition, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	resp, err := r.world.API.Cluster().GetHealth(ctx, &pb.GetHealthRequest{})
 	for _, c := range resp.GetConditions() {
 		since, _ := time.Parse(time.RFC3339, c.GetSince()) // An unknown start counts as the zero time.
-		// A node-down condition may date from an earlier fault if the node had not yet recovered.
+		// Accept a node-down condition of any age, because the node may not have recovered from an
+		// earlier fault.
 		isNew := since.After(after) || c.GetReason() == string(cairn.ReasonNodeDown)
-		// Replica and snapshot fault messages come from the driver and do not name the node.
+		// Accept any replica or snapshot fault, because their messages come from the driver and do
+		// not name the node.
 		isFault := c.GetReason() == string(cairn.ReasonReplicaFault) || c.GetReason() == string(cairn.ReasonSnapshotFault)
 		namesNode := strings.Contains(c.GetResource()+" "+c.GetMessage(), node) && c.GetReason() != string(cairn.ReasonStandbyOutOfSync)
 		if isNew && (isFault || namesNode) {

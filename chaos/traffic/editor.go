@@ -52,20 +52,20 @@ func (e *editor) runRandomOp(ctx context.Context) {
 		e.openDocument(ctx, endpoint.Client)
 	case e.withProbability(20):
 		if err := e.save(ctx, endpoint.Client, ""); err == nil {
-			e.recordViolation("another client could save it")
+			e.recordLockViolation("another client could save it")
 		}
 	case e.withProbability(5):
 		// If the unlock fails, the lock's state is unknown, so stop tracking it either way.
 		_ = endpoint.Unlock(ctx, e.lock.Path, e.token)
 		e.closeDocument()
 	default:
-		// A save also fails while an earlier attempt still uses the lock. Only a refresh shows
-		// whether the lock is lost.
+		// A failed save does not prove that the lock is lost, because an earlier save may still be
+		// using the lock. Refresh the lock to find out.
 		if err := e.save(ctx, endpoint.Client, e.token); dav.StatusOf(err) != http.StatusPreconditionFailed {
 			return
 		}
 		if err := endpoint.Refresh(ctx, e.lock.Path, e.token, lockTimeout); dav.StatusOf(err) == http.StatusPreconditionFailed {
-			e.recordViolation("its holder was told that it is not locked")
+			e.recordLockViolation("its holder was told that it is not locked")
 		}
 	}
 }
@@ -89,7 +89,7 @@ func (e *editor) save(ctx context.Context, endpoint *dav.Client, token string) e
 	return endpoint.PutLocked(ctx, e.lock.Path, token, bytes.NewReader(content), int64(len(content)))
 }
 
-func (e *editor) recordViolation(how string) {
+func (e *editor) recordLockViolation(how string) {
 	e.lock.Broken, e.lock.At = how, e.Now()
 	e.closeDocument()
 }

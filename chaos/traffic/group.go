@@ -18,8 +18,8 @@ import (
 // acknowledged write.
 const groupName = "team"
 
-// unreplicatedType returns the name of the group members' share type.
-func (t *Traffic) unreplicatedType() string { return t.config.Prefix + "-single" }
+// unreplicatedShareTypeName returns the name of the group members' share type.
+func (t *Traffic) unreplicatedShareTypeName() string { return t.config.Prefix + "-single" }
 
 // Group returns the ID of the group whose members receive records round-robin, or "" if there is
 // none.
@@ -29,7 +29,7 @@ func (t *Traffic) Group() string { return t.group }
 // use it.
 func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 	_, err := admin.Types().CreateType(ctx, &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
-		Name: t.unreplicatedType(), Format: string(cairn.FormatFiles), Specs: map[string]string{"snapshot_support": "true"},
+		Name: t.unreplicatedShareTypeName(), Format: string(cairn.FormatFiles), Specs: map[string]string{"snapshot_support": "true"},
 	}})
 	if err != nil {
 		return fmt.Errorf("share type: %w", err)
@@ -78,7 +78,7 @@ func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 // createGroupMember creates an unreplicated share and returns its endpoints. With NFS, all members
 // but the first use NFS, so that some NFS writes follow writes that another node acknowledged.
 func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Endpoint, err error) {
-	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedType(), Zone: zone, Replicas: 1}
+	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedShareTypeName(), Zone: zone, Replicas: 1}
 	if t.config.NFS != nil && number > 0 {
 		request.Protocol = string(cairn.ProtocolNFS)
 	}
@@ -88,7 +88,8 @@ func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, n
 	if err := t.allowWriter(ctx, admin, share); err != nil {
 		return nil, nil, err
 	}
-	if share.Protocol == cairn.ProtocolNFS { // An unreplicated share has no service address.
+	// Use the nodes' own addresses, because an unreplicated share has no floating service address.
+	if share.Protocol == cairn.ProtocolNFS {
 		return share, t.directNFSEndpoints(share, 3*nodeProbeTimeout), nil
 	}
 	endpoints, err = t.Endpoints(ctx, share)

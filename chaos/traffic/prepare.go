@@ -21,28 +21,28 @@ func (t *Traffic) dataProject() string { return t.config.Prefix + "-data" }
 // quotaProject returns the project whose limits the clients change. It never contains shares.
 func (t *Traffic) quotaProject() string { return t.config.Prefix + "-quota" }
 
-// replicatedType returns the name of the share type whose standbys are not readable.
-func (t *Traffic) replicatedType() string { return t.config.Prefix + "-copied" }
+// replicatedShareTypeName returns the name of the share type whose standbys are not readable.
+func (t *Traffic) replicatedShareTypeName() string { return t.config.Prefix + "-copied" }
 
-// readableType returns the name of the share type whose standbys are readable.
-func (t *Traffic) readableType() string { return t.config.Prefix + "-readable" }
+// readableStandbyTypeName returns the name of the share type whose standbys are readable.
+func (t *Traffic) readableStandbyTypeName() string { return t.config.Prefix + "-readable" }
 
-// volumeType returns the name of the volume's type.
-func (t *Traffic) volumeType() string { return t.config.Prefix + "-disks" }
+// volumeTypeName returns the name of the volume's type.
+func (t *Traffic) volumeTypeName() string { return t.config.Prefix + "-disks" }
 
 // Readable reports whether clients can read the standbys of a share.
 func (t *Traffic) Readable(share *cairnv1.Share) bool {
-	return share.GetType() == t.readableType() && t.config.Replicas > 1
+	return share.GetType() == t.readableStandbyTypeName() && t.config.Replicas > 1
 }
 
-func (t *Traffic) createTypes(ctx context.Context, admin *client.Client) error {
-	types := map[string]string{t.replicatedType(): "dr", t.readableType(): "readable"}
+func (t *Traffic) createShareTypes(ctx context.Context, admin *client.Client) error {
+	types := map[string]string{t.replicatedShareTypeName(): "dr", t.readableStandbyTypeName(): "readable"}
 	if t.config.Volume {
-		types[t.volumeType()] = "dr"
+		types[t.volumeTypeName()] = "dr"
 	}
 	for name, replication := range types {
 		format := cairn.FormatFiles
-		if name == t.volumeType() {
+		if name == t.volumeTypeName() {
 			format = cairn.FormatBlock
 		}
 		specs := map[string]string{"snapshot_support": "true"}
@@ -60,11 +60,13 @@ func (t *Traffic) createTypes(ctx context.Context, admin *client.Client) error {
 // createShares creates the WebDAV shares, about half of them with readable standbys, and the
 // optional volume and NFS share. The NFS share's standbys are not readable.
 func (t *Traffic) createShares(ctx context.Context, admin *client.Client) error {
-	if err := t.createTypes(ctx, admin); err != nil {
+	if err := t.createShareTypes(ctx, admin); err != nil {
 		return err
 	}
 	random := rand.New(rand.NewPCG(t.config.Seed, 0xc0))
-	randomType := func() string { return []string{t.replicatedType(), t.readableType()}[random.IntN(2)] }
+	randomType := func() string {
+		return []string{t.replicatedShareTypeName(), t.readableStandbyTypeName()}[random.IntN(2)]
+	}
 	for i := range t.config.Shares {
 		share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: fmt.Sprintf("share-%d", i), Type: randomType()})
 		if err != nil {
@@ -105,7 +107,7 @@ func (t *Traffic) createVolume(ctx context.Context, admin *client.Client) error 
 	if !t.config.Volume {
 		return nil
 	}
-	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "volume", Type: t.volumeType(), Protocol: string(cairn.ProtocolNBD)})
+	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "volume", Type: t.volumeTypeName(), Protocol: string(cairn.ProtocolNBD)})
 	if err == nil {
 		t.shares = append(t.shares, share)
 	}
@@ -119,7 +121,7 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 	if at == nil {
 		return nil
 	}
-	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "share-nfs", Type: t.replicatedType(), Protocol: string(cairn.ProtocolNFS), ServiceAddress: at.Service})
+	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "share-nfs", Type: t.replicatedShareTypeName(), Protocol: string(cairn.ProtocolNFS), ServiceAddress: at.Service})
 	if err != nil {
 		return err
 	}

@@ -18,36 +18,37 @@ func (a *worker) runLoop(ctx context.Context, step func(ctx context.Context)) {
 	}
 }
 
-// runSetOp runs and records one operation of the set model.
-func (a *worker) runSetOp(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
+// runNamedValueOp runs and records one operation on a resource that is modelled as a set of named
+// values, such as a project's limits.
+func (a *worker) runNamedValueOp(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
 	return a.runAndRecord(ctx, model.Operation{Client: a.number, Kind: kind, Resource: resource, Input: in}, call)
 }
 
 func emptyOutput(err error) (model.Output, error) { return model.Output{}, err }
 
-// typeWorkload returns a function that randomly creates, reads or deletes a share type.
-func (a *worker) typeWorkload(prefix string) func(context.Context) {
+// newShareTypeWorkload returns a function that randomly creates, reads or deletes a share type.
+func (a *worker) newShareTypeWorkload(prefix string) func(context.Context) {
 	service, n := a.api.Types(), 0
 	return func(ctx context.Context) {
 		in := model.Input{Name: fmt.Sprintf("%s-type-%d", prefix, a.random.IntN(2))}
 		resource := "type/" + in.Name
 		switch dice := a.random.IntN(10); {
 		case dice < 5:
-			a.runSetOp(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.GetType(ctx, &cairnv1.GetTypeRequest{Name: in.Name})
 				return model.Output{Items: []model.Item{{Name: in.Name, Value: resp.GetType().GetSpecs()["chaos:v"]}}}, err
 			})
 		case dice < 8:
 			n++
 			in.Value = fmt.Sprintf("%d-%d", a.number, n)
-			a.runSetOp(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.CreateType(ctx, &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 					Name: in.Name, Format: "files", Specs: map[string]string{"chaos:v": in.Value},
 				}})
 				return emptyOutput(err)
 			})
 		default:
-			a.runSetOp(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteType(ctx, &cairnv1.DeleteTypeRequest{Name: in.Name})
 				return emptyOutput(err)
 			})
@@ -55,13 +56,13 @@ func (a *worker) typeWorkload(prefix string) func(context.Context) {
 	}
 }
 
-// quotaWorkload returns a function that randomly changes one limit of a project or reads all of
+// newQuotaWorkload returns a function that randomly changes one limit of a project or reads all of
 // them.
-func (a *worker) quotaWorkload(project string) func(context.Context) {
+func (a *worker) newQuotaWorkload(project string) func(context.Context) {
 	service, n := a.api.Quotas(), int64(0)
 	return func(ctx context.Context) {
 		if a.withProbability(50) {
-			a.runSetOp(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.GetQuota(ctx, &cairnv1.GetQuotaRequest{Project: project})
 				return model.Output{Items: limitsToItems(resp.GetQuota().GetLimits())}, err
 			})
@@ -73,7 +74,7 @@ func (a *worker) quotaWorkload(project string) func(context.Context) {
 		if a.withProbability(50) {
 			in.Name, request.Bytes, request.Shares = "shares", nil, &limit
 		}
-		a.runSetOp(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
+		a.runNamedValueOp(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
 			_, err := service.SetQuota(ctx, request)
 			return emptyOutput(err)
 		})
@@ -93,15 +94,15 @@ func limitsToItems(amounts *cairnv1.Amounts) []model.Item {
 	return items
 }
 
-// tokenWorkload returns a function that randomly creates, lists or deletes join tokens for a
+// newJoinTokenWorkload returns a function that randomly creates, lists or deletes join tokens for a
 // machine that never joins.
-func (a *worker) tokenWorkload(machine string) func(context.Context) {
+func (a *worker) newJoinTokenWorkload(machine string) func(context.Context) {
 	service, id := a.api.Nodes(), ""
 	return func(ctx context.Context) {
 		in := model.Input{Name: machine}
 		switch dice := a.random.IntN(10); {
 		case dice < 4:
-			op := a.runSetOp(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			op := a.runNamedValueOp(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.ListNodeTokens(ctx, &cairnv1.ListNodeTokensRequest{})
 				var out model.Output
 				for _, token := range resp.GetTokens() {
@@ -115,13 +116,13 @@ func (a *worker) tokenWorkload(machine string) func(context.Context) {
 				id = op.Output.Items[0].Value
 			}
 		case dice < 7 || id == "":
-			a.runSetOp(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: machine, TtlSeconds: 24 * 60 * 60})
 				return model.Output{ID: resp.GetId()}, err
 			})
 		default:
 			in.ID = id
-			a.runSetOp(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: in.ID})
 				return emptyOutput(err)
 			})
@@ -129,35 +130,37 @@ func (a *worker) tokenWorkload(machine string) func(context.Context) {
 	}
 }
 
-// accessRuleWorkload returns a function that lists a share's access rules or, if changes is set,
-// modifies them for the given addresses. Only one client may modify a share's rules, because the
-// server resolves an address to a rule before it builds the command. Grants are recorded with the
-// kind allow. That is Set, or Try if a server may run the first release, which rejects a second
-// grant with a different access level.
-func (a *worker) accessRuleWorkload(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
+// newAccessRuleWorkload returns a function that lists a share's access rules. If the changes flag
+// is set, the function also grants and revokes access for the given addresses. Only one client may
+// modify a share's rules, because the server resolves an address to a rule before it builds the
+// command.
+//
+// The allow argument is the operation kind recorded for grants. It is model.Set, or model.Try if a
+// server may run the first release, which rejects a second grant with a different access level.
+func (a *worker) newAccessRuleWorkload(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
 	service, target := a.api.Access(), &cairnv1.AccessTarget{Share: share}
 	return func(ctx context.Context) {
 		in := model.Input{Name: sources[a.random.IntN(len(sources))], Value: []string{"rw", "ro"}[a.random.IntN(2)]}
 		dice := a.random.IntN(10)
 		switch {
 		case !changes || dice < 4:
-			a.runSetOp(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.ListAccess(ctx, &cairnv1.ListAccessRequest{Target: target})
 				return model.Output{Items: rulesToItems(resp.GetRules())}, err
 			})
 		case dice < 7:
-			a.runSetOp(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.AllowAccess(ctx, &cairnv1.AllowAccessRequest{Target: target, Kind: "ip", Who: in.Name, Level: in.Value})
 				return emptyOutput(err)
 			})
 		case dice < 9:
-			a.runSetOp(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DenyAccess(ctx, &cairnv1.DenyAccessRequest{Target: target, Kind: "ip", Who: in.Name})
 				return emptyOutput(err)
 			})
 		default:
 			whole := &cairnv1.SetAccessRequest{Target: target, Rules: []*cairnv1.AccessRule{{Kind: "ip", Who: in.Name, Level: in.Value}}}
-			a.runSetOp(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
+			a.runNamedValueOp(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.SetAccess(ctx, whole)
 				return emptyOutput(err)
 			})

@@ -106,12 +106,12 @@ func (s *slotClient) createShare(ctx context.Context, name string) {
 func (s *slotClient) getShare(ctx context.Context, name string) {
 	op := s.runAndRecord(ctx, s.newOperation(model.GetShare, model.Input{Name: name}), func(ctx context.Context) (model.Output, error) {
 		resp, err := s.api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Project: s.project, Share: name})
-		return model.Output{Items: []model.Item{shareToItem(resp.GetShare())}}, err
+		return model.Output{Items: []model.Item{shareToModelItem(resp.GetShare())}}, err
 	})
 	if op.Output.Refusal == model.NotFound {
 		delete(s.knownIDs, name)
 	}
-	s.rememberIDs(op.Output.Items)
+	s.rememberShareIDs(op.Output.Items)
 }
 
 func (s *slotClient) listShares(ctx context.Context) {
@@ -119,21 +119,21 @@ func (s *slotClient) listShares(ctx context.Context) {
 		resp, err := s.api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: s.project})
 		var out model.Output
 		for _, share := range resp.GetShares() {
-			out.Items = append(out.Items, shareToItem(share))
+			out.Items = append(out.Items, shareToModelItem(share))
 		}
 		return out, err
 	})
-	s.rememberIDs(op.Output.Items)
+	s.rememberShareIDs(op.Output.Items)
 }
 
-func (s *slotClient) rememberIDs(items []model.Item) {
+func (s *slotClient) rememberShareIDs(items []model.Item) {
 	for _, item := range items {
 		s.knownIDs[item.Name] = item.ID
 	}
 }
 
-// shareToItem converts an API share to a model item.
-func shareToItem(share *cairnv1.Share) model.Item {
+// shareToModelItem converts an API share to a model item.
+func shareToModelItem(share *cairnv1.Share) model.Item {
 	item := model.Item{
 		Name: share.GetName(), ID: share.GetId(), Value: share.GetMetadata()["v"], Size: share.GetSize(), Leaving: share.GetStatus() == "deleting",
 	}

@@ -93,7 +93,7 @@ func (t *Traffic) createResourcesAndClients(ctx context.Context) error {
 		}
 	}
 	for i := range 2 {
-		if err := t.addSetWorkloads(i == 0); err != nil {
+		if err := t.addNamedValueWorkloads(i == 0); err != nil {
 			return err
 		}
 		if err := t.addWatcher(ctx, admin); err != nil {
@@ -103,17 +103,17 @@ func (t *Traffic) createResourcesAndClients(ctx context.Context) error {
 	return t.addWriters(ctx)
 }
 
-func (t *Traffic) addSetWorkloads(first bool) error {
+func (t *Traffic) addNamedValueWorkloads(first bool) error {
 	allow := model.Set
 	if t.config.FirstRelease {
 		allow = model.Try
 	}
 	for _, newWorkload := range []func(a *worker) func(context.Context){
-		func(a *worker) func(context.Context) { return a.typeWorkload(t.config.Prefix) },
-		func(a *worker) func(context.Context) { return a.quotaWorkload(t.quotaProject()) },
-		func(a *worker) func(context.Context) { return a.tokenWorkload(t.config.Prefix + "-nobody") },
+		func(a *worker) func(context.Context) { return a.newShareTypeWorkload(t.config.Prefix) },
+		func(a *worker) func(context.Context) { return a.newQuotaWorkload(t.quotaProject()) },
+		func(a *worker) func(context.Context) { return a.newJoinTokenWorkload(t.config.Prefix + "-nobody") },
 		func(a *worker) func(context.Context) {
-			return a.accessRuleWorkload(t.rules, t.config.Sources, allow, first)
+			return a.newAccessRuleWorkload(t.rules, t.config.Sources, allow, first)
 		},
 	} {
 		a, err := t.newWorker()
@@ -220,10 +220,10 @@ func (t *Traffic) Streams(ctx context.Context) ([]model.Stream, error) {
 	return streams, nil
 }
 
-// Shares returns the shares that records were written to.
+// Shares returns the shares to which the clients wrote numbered records.
 func (t *Traffic) Shares() []*Share { return t.shares }
 
-// Rules returns the ID of the share whose access rules were changed.
+// AccessRuleShareID returns the ID of the share whose access rules the clients changed.
 func (t *Traffic) Rules() string { return t.rules }
 
 // Sources returns the addresses used in access rules.

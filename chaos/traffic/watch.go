@@ -57,7 +57,7 @@ func (w *watcher) recordEvent(next *cairnv1.FollowEventsResponse) {
 	if e := next.GetEvent(); e != nil {
 		at, err := time.Parse(time.RFC3339Nano, e.GetAt())
 		if err != nil {
-			at = time.Time{} // The report will show an obviously wrong time.
+			at = time.Time{} // Use the zero time for an unparsable timestamp, so that it stands out in the report.
 		}
 		w.stream.Events = append(w.stream.Events, model.Event{
 			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.SinceStart(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: e.GetMessage(),

@@ -52,7 +52,7 @@ func (w *writer) writeRecord(ctx context.Context) {
 	committer, err := w.endpoints[w.current].Put(ctx, ack.Path, content)
 	if err != nil {
 		w.current = w.random.IntN(len(w.endpoints))
-		return // An unacknowledged write carries no guarantee.
+		return // Do not record the failed write, because it may or may not have been stored.
 	}
 	ack.Return, ack.Node, ack.Epoch = w.Now(), committer.Node, committer.Epoch
 	w.addAck(ack)

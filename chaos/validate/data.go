@@ -81,7 +81,8 @@ func NothingLost(acks []model.Ack, takeovers []model.Takeover, shares []model.Co
 			switch sum, exists := share.Files[ack.Path]; {
 			case exists && sum == ack.Sum:
 			case exists && !(!ack.HasEpoch() && isInLossWindow(ack, takeovers)):
-				// A sync point may contain a file that was created but not yet written.
+				// Wrong content is tolerated only for a write without an epoch (NFS or NBD) that a
+				// failover may have lost: the standby may have received the file before its data.
 				found = append(found, newViolation(share.Share, "record %d (%s) reads %s, and %s was acknowledged %s",
 					ack.Record, ack.Path, sum, ack.Sum, describeAckSource(ack)))
 			case !isInLossWindow(ack, takeovers):

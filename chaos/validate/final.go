@@ -6,8 +6,8 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// DisksAndRows checks that the objects on each disk are exactly those that the replicated state
-// expects.
+// CheckDisksMatchState checks that the objects on each disk are exactly those that the replicated
+// state expects.
 func DisksAndRows(pools []model.Pool) []Violation {
 	var found []Violation
 	for _, pool := range pools {

@@ -61,7 +61,7 @@ func checkResourceHistory(resource string, history []porcupine.Operation, limit 
 	case porcupine.Unknown:
 		v = newViolation(resource, "not decided within %s: %d operations", limit, len(history))
 	default:
-		v = newViolation(resource, "no order of its %d operations explains their responses; %s", len(history), describeFirstUnexplained(history, info))
+		v = newViolation(resource, "no order of its %d operations explains their responses; %s", len(history), describeFirstUnlinearizedOp(history, info))
 	}
 	var page bytes.Buffer
 	if err := porcupine.Visualize(sequentialModel, info, &page); err != nil {
@@ -71,9 +71,9 @@ func checkResourceHistory(resource string, history []porcupine.Operation, limit 
 	return &v
 }
 
-// describeFirstUnexplained describes the first operation that the longest partial linearization
+// describeFirstUnlinearizedOp describes the first operation that the longest partial linearization
 // omits.
-func describeFirstUnexplained(history []porcupine.Operation, info porcupine.LinearizationInfo) string {
+func describeFirstUnlinearizedOp(history []porcupine.Operation, info porcupine.LinearizationInfo) string {
 	var longest []porcupine.Operation
 	for _, partial := range info.PartialLinearizationsOperations() {
 		for _, order := range partial {

@@ -30,7 +30,7 @@ type entry struct {
 	node string
 }
 
-func newAgreement() *agreement {
+func newRaftAgreementChecker() *agreement {
 	return &agreement{states: make(map[uint64]state), entries: make(map[[2]uint64]entry)}
 }
 
@@ -55,9 +55,9 @@ func (p *process) watchStateDigests() {
 	machine.Subscribe(compareDigest)
 }
 
-// checkStoredEntries compares the log entries that the process has stored with those of the other
-// nodes.
-func (p *process) checkStoredEntries(logs []*raft.Log) {
+// checkLogEntriesMatchPeers compares the log entries that the process has stored with those of the
+// other nodes.
+func (p *process) checkLogEntriesMatchPeers(logs []*raft.Log) {
 	a := p.world.agreement
 	for _, log := range logs {
 		at, e := [2]uint64{log.Index, log.Term}, entry{log.Type, log.Data, p.name}

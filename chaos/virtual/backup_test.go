@@ -197,7 +197,7 @@ func (u *users) restoreBackups() {
 			ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30, Pinned: true,
 		}, Replicas: []fsm.Placement{{ID: firstReplicaID(id), Pool: cairn.MakePoolID(host.self, "tank")}}}
 		if u.applyWithRetry(start) != nil || u.awaitOrCancelTask(id, start.Task).State != cairn.TaskSucceeded {
-			continue // checkBackups detects any leftovers.
+			continue // If the failed restore leaves a partial share, checkBackupsRunAndCleanUp reports it.
 		}
 		for u.sleepRandom(scale * time.Second) {
 			u.mu.Lock()
@@ -262,9 +262,9 @@ func (u *users) applyWithRetry(c fsm.Command) error {
 	return u.ctx.Err()
 }
 
-// checkBackups checks that scheduled backups run, and that crashes have left no temporary snapshots
-// or partly restored shares.
-func (t *nemesis) checkBackups() {
+// checkBackupsRunAndCleanUp checks that scheduled backups run, and that crashes have left no
+// temporary snapshots or partly restored shares.
+func (t *nemesis) checkBackupsRunAndCleanUp() {
 	for _, share := range slices.Concat(t.shares, t.roundRobinShares) {
 		t.waitFor("a backup of "+string(share), scale*2*time.Minute, func() bool {
 			return slices.ContainsFunc(t.repository.listBackups(share), func(backup savedBackup) bool {

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// exporter is a fake of the WebDAV exporter. Like the real one, it consults the guard when a
-// request arrives and again before the request takes effect.
+// exporter is a fake of the WebDAV exporter. Like the real one, it asks replica.Guard whether this
+// node may serve the replica, both when a request arrives and before the request takes effect.
 type exporter struct {
 	process *process
 

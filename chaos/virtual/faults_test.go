@@ -34,7 +34,7 @@ func (t *nemesis) runRandomAction() {
 		m.skew.Add(int64(skew))
 		m.skew.Store(min(max(m.skew.Load(), int64(-50*time.Second)), int64(50*time.Second)))
 	case 11:
-		t.network.reconfigure(func() {
+		t.network.changeConnectivity(func() {
 			t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0
 			if t.withProbability(50) {
 				t.network.maxDelay, t.network.loss = t.randomDuration(scale*time.Second)+time.Millisecond, t.randomInt(30)
@@ -68,7 +68,7 @@ func (t *nemesis) partition(m *machine) {
 		}
 	}
 	t.logEvent("partition", "%s is cut off: to %v %v, from them %v", m.name, others, to, from)
-	t.network.reconfigure(func() {
+	t.network.changeConnectivity(func() {
 		for _, other := range others {
 			t.network.blocked[[2]string{m.name, other}] = to
 			t.network.blocked[[2]string{other, m.name}] = from
@@ -77,18 +77,17 @@ func (t *nemesis) partition(m *machine) {
 }
 
 // degradeLink gradually increases the latency of a machine's incoming traffic, slowly enough for
-// Raft to tolerate it. It then drops the machine's outgoing traffic, while delayed messages still
-// arrive. The newest response that the machine receives is then for a request that may be as old as
-// a lease.
+// Raft to tolerate it. It then drops the machine's outgoing traffic. The machine thus keeps
+// receiving delayed responses to requests that may be a whole lease period old.
 func (t *nemesis) degradeLink(m *machine) {
 	const step, lease = scale * 100 * time.Millisecond, scale * 2 * time.Second
 	maxLatency := t.randomDuration(lease)
 	t.logEvent("decay", "the incoming latency of %s grows to %s, and then its outgoing traffic is dropped", m.name, maxLatency)
 	for latency := step; latency < maxLatency; latency += step {
-		t.network.reconfigure(func() { t.network.extraDelay[m.name] = latency })
+		t.network.changeConnectivity(func() { t.network.extraDelay[m.name] = latency })
 		time.Sleep(2 * step)
 	}
-	t.network.reconfigure(func() {
+	t.network.changeConnectivity(func() {
 		for _, other := range t.machines {
 			t.network.blocked[[2]string{m.name, other.name}] = other != m
 		}
@@ -102,7 +101,7 @@ func (t *nemesis) healNetworkAndDisks() {
 		m.resumeLogDisk()
 		m.logDiskFull.Store(false)
 	}
-	t.network.reconfigure(func() {
+	t.network.changeConnectivity(func() {
 		clear(t.network.blocked)
 		clear(t.network.paused)
 		clear(t.network.extraDelay)
@@ -159,10 +158,10 @@ func (t *nemesis) pauseMachine(m *machine) {
 	duration := t.randomDuration(scale*6*time.Second) + time.Second
 	t.logEvent("stop", "%s is stopped for %s", m.name, duration)
 	m.hangLogDisk()
-	t.network.reconfigure(func() { t.network.paused[m.name] = true })
+	t.network.changeConnectivity(func() { t.network.paused[m.name] = true })
 	time.Sleep(duration)
 	m.resumeLogDisk()
-	t.network.reconfigure(func() { delete(t.network.paused, m.name) })
+	t.network.changeConnectivity(func() { delete(t.network.paused, m.name) })
 	for range 200 { // Stale messages may arrive now, so check often for two writers.
 		time.Sleep(scale * 100 * time.Microsecond)
 		t.checkSingleWriter()

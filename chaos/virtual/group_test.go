@@ -38,8 +38,8 @@ func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotReques
 	return visit, nil
 }
 
-// createGroups creates the share groups. Half of the runs omit the unreplicated shares, so that
-// their machines can be restored from an older image.
+// createGroups creates the share groups. Half of the runs create no unreplicated shares, so that
+// those runs can restore machines from older images without losing a share.
 func (w *world) createGroups() {
 	w.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: allGroup, Project: cairn.DefaultProject, Name: "all"}, Members: w.shares})
 	w.mustApply(&fsm.SetSchedule{Group: allGroup, Schedule: hourlySchedule})
@@ -69,8 +69,8 @@ func (w *world) createGroups() {
 }
 
 // writeRoundRobin writes numbered lines to the group's members in rotation, each only after the
-// previous one was acknowledged. It writes a burst whenever a member is snapshotted. If writes are
-// not quiesced, the other members' snapshots then contain later lines.
+// previous one was acknowledged. It writes a burst whenever a member is snapshotted, so that a
+// group snapshot that fails to pause writes contains a gap in the numbers.
 func (u *users) writeRoundRobin() {
 	for {
 		select {
@@ -162,9 +162,10 @@ func (t *nemesis) moveRandomReplica() {
 	}
 }
 
-// checkGroups checks that the round-robin group has all acknowledged records, that a new snapshot
-// succeeds, and that every group snapshot contains a gapless prefix of the records.
-func (t *nemesis) checkGroups() {
+// checkGroupSnapshotConsistency checks that the round-robin group has all acknowledged records,
+// that a new snapshot succeeds, and that every group snapshot contains a gapless prefix of the
+// records.
+func (t *nemesis) checkGroupSnapshotConsistency() {
 	if len(t.roundRobinShares) == 0 {
 		return
 	}

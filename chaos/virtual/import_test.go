@@ -59,7 +59,8 @@ func (u *users) importVolumes() {
 		if got := strings.Count(lines, "\n"); readErr == nil && got != transferChunks {
 			u.history.addViolation("volume %s was imported, and has %d of its %d lines", id, got, transferChunks)
 		}
-		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id}) // checkImports detects any leftovers.
+		// If the deletion fails, checkImportsLeaveNoVolumes reports the remaining volume.
+		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id})
 	}
 }
 
@@ -88,7 +89,7 @@ func (u *users) sendImage(id cairn.ShareID, task cairn.TaskID, abandons bool) ca
 		case row.Step == cairn.StepTransferring && sent < transferChunks && u.writeImageChunk(id, &server):
 			sent++
 		}
-		// The error can be ignored, because the next read shows the result.
+		// Ignore the error, because the next iteration reads the task's state again.
 		_ = u.applyWithRetry(&fsm.RenewLease{Task: task, Duration: int64(importLease), Complete: sent == transferChunks})
 	}
 	return cairn.TaskRunning
@@ -106,8 +107,9 @@ func (u *users) writeImageChunk(id cairn.ShareID, server **process) bool {
 	})
 }
 
-// checkImports checks that every import ends, and that failed or abandoned imports leave no volume.
-func (t *nemesis) checkImports() {
+// checkImportsLeaveNoVolumes checks that every import ends, and that failed or abandoned imports
+// leave no volume.
+func (t *nemesis) checkImportsLeaveNoVolumes() {
 	var earlier []cairn.ShareID
 	for s := range t.machines[0].process.member.View().Shares("") {
 		if strings.HasPrefix(string(s.ID), importPrefix) {

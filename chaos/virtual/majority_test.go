@@ -14,7 +14,7 @@ import (
 // survivor, and joins new machines.
 func (t *nemesis) loseMajorityAndRecover() {
 	t.stopUsers()
-	for _, m := range t.machines { // Clock skew could prevent a new node from joining.
+	for _, m := range t.machines { // Reset the clocks, because skew could prevent a new node from joining.
 		m.skew.Store(0)
 	}
 	// Let the standbys catch up. They lag by one replication interval, which a failover may lose.
@@ -40,7 +40,9 @@ func (t *nemesis) loseMajorityAndRecover() {
 	for _, m := range append(lostMachines, survivor) {
 		t.killProcess(m, t.withProbability(50))
 	}
-	t.agreement = newAgreement() // Entries that only the lost machines had are gone.
+	// Forget the recorded Raft log entries, because those that only the destroyed machines stored
+	// are gone.
+	t.agreement = newRaftAgreementChecker()
 	t.recoverFromSurvivor(survivor, names)
 	survivor.process = survivor.startProcess()
 	if !t.waitFor("one machine serves everything", scale*5*time.Minute, func() bool { return t.servesAllShares(survivor.process) }) {
@@ -51,7 +53,7 @@ func (t *nemesis) loseMajorityAndRecover() {
 	}
 	if !t.t.Failed() && t.waitForVoters() && t.waitFor("the cluster is healthy on new machines", scale*time.Minute, t.isHealthy) {
 		t.reportViolations()
-		t.checkStates()
+		t.checkNodesHaveSameState()
 		t.checkNoLostWrites()
 	}
 }

@@ -41,8 +41,8 @@ type network struct {
 
 type traffic struct{ messages, bytes int }
 
-// takeTraffic returns the traffic counters and resets them.
-func (n *network) takeTraffic() map[string]traffic {
+// takeTrafficCounters returns the traffic counters and resets them.
+func (n *network) takeTrafficCounters() map[string]traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	defer clear(n.sent)
@@ -66,9 +66,9 @@ func (n *network) randomDelay() time.Duration {
 	return time.Duration(n.random.Int64N(int64(n.maxDelay))) + 100*time.Microsecond
 }
 
-// reconfigure calls f under the lock to change connectivity, and then retries the delivery of
-// blocked data.
-func (n *network) reconfigure(f func()) {
+// changeConnectivity calls f under the lock to change connectivity, and then retries the delivery
+// of blocked data.
+func (n *network) changeConnectivity(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
@@ -274,7 +274,7 @@ func (f *flow) send(data []byte, last bool) {
 	}
 	f.pending = append(f.pending, segment{at, data, last})
 	if open && !f.peerDead {
-		time.AfterFunc(time.Until(at), f.deliverDue)
+		time.AfterFunc(time.Until(at), f.deliverDueSegments)
 	} else {
 		f.startStallTimer()
 	}
@@ -291,8 +291,8 @@ func (f *flow) startStallTimer() {
 	}
 }
 
-// deliverDue delivers the pending segments whose arrival time has passed.
-func (f *flow) deliverDue() {
+// deliverDueSegments delivers the pending segments whose arrival time has passed.
+func (f *flow) deliverDueSegments() {
 	f.network.mu.Lock()
 	open := f.network.isLinkUp(f.from, f.to)
 	f.network.mu.Unlock()
@@ -321,7 +321,7 @@ func (f *flow) retryDelivery() {
 	waits := len(f.pending) > 0
 	f.mu.Unlock()
 	if waits {
-		time.AfterFunc(time.Millisecond, f.deliverDue)
+		time.AfterFunc(time.Millisecond, f.deliverDueSegments)
 	}
 }
 

@@ -45,8 +45,8 @@ func scaledClusterTiming() cluster.Timing {
 	} {
 		*d *= scale
 	}
-	// Commit is the only timing that is scaled up further, because it dominates the cost of an idle
-	// cluster.
+	// Lengthen Raft's commit timeout beyond the common scale factor, because it dominates the CPU
+	// cost of an idle cluster.
 	t.Raft.Commit = t.Raft.Heartbeat / 3
 	t.Raft.SnapshotEvery, t.Raft.SnapshotCheck, t.Raft.TrailingLogs = 150, 5*time.Minute, 20
 	return t
@@ -228,7 +228,7 @@ func (p *process) announceNode(ctx context.Context) {
 func (p *process) crash(silently bool) {
 	p.dead.Store(true)
 	p.world.network.killConnections(p.name, silently)
-	p.world.network.reconfigure(func() { p.world.network.paused[p.name] = true })
+	p.world.network.changeConnectivity(func() { p.world.network.paused[p.name] = true })
 	p.resumeLogDisk()
 	p.cancel()
 	p.replicationServer.Close()
@@ -240,7 +240,7 @@ func (p *process) crash(silently bool) {
 	if err != nil && p.world.verbose {
 		p.world.t.Logf("%s: %v", p.name, err)
 	}
-	p.world.network.reconfigure(func() { delete(p.world.network.paused, p.name) })
+	p.world.network.changeConnectivity(func() { delete(p.world.network.paused, p.name) })
 }
 
 // hangLogDisk blocks writes to the Raft log until resumeLogDisk is called.
@@ -278,7 +278,7 @@ func (d *faultyLogStore) StoreLogs(logs []*raft.Log) error {
 	if err := d.LogStore.StoreLogs(logs); err != nil {
 		return err
 	}
-	d.process.checkStoredEntries(logs)
+	d.process.checkLogEntriesMatchPeers(logs)
 	<-time.After(d.process.world.randomDuration(2 * time.Millisecond))
 	if d.process.dead.Load() {
 		return errDead

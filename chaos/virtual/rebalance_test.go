@@ -22,9 +22,9 @@ func (t *nemesis) startRebalance() {
 	}
 }
 
-// checkRebalance checks that a running rebalance finishes despite leader changes. Sometimes it then
-// runs another one without faults.
-func (t *nemesis) checkRebalance() {
+// checkRebalanceFinishes checks that a running rebalance finishes despite leader changes. Sometimes
+// it then runs another one without faults.
+func (t *nemesis) checkRebalanceFinishes() {
 	t.awaitRebalance()
 	if t.withProbability(30) {
 		t.startRebalance()

@@ -35,23 +35,23 @@ func (t *nemesis) backUpOrRestoreMachine() {
 	for row := range v.ReplicasOn(m.process.self) {
 		for i := range v.InstancesOn(row.ID) {
 			if v.Snapshot(i.Snapshot).Diverged {
-				return // No other machine has this diverged snapshot.
+				return // Skip this machine: it has the only copy of a diverged snapshot, which a restore would lose.
 			}
 		}
 	}
 	t.killProcess(m, false)
 	if m.image == nil {
-		m.image = m.takeImage()
+		m.image = m.takeBackupImage()
 		t.logEvent("image", "%s is backed up", m.name)
 	} else {
 		t.logEvent("restore", "%s is restored, as it was at %s", m.name, t.history.sinceStart(m.image.taken))
 		t.forgetLostWrites(m)
-		m.restoreImage()
+		m.restoreBackupImage()
 	}
 	t.startOneMachine()
 }
 
-func (m *machine) takeImage() *image {
+func (m *machine) takeBackupImage() *image {
 	i := &image{dir: m.dir + ".image", taken: time.Now()}
 	m.must(os.RemoveAll(i.dir))
 	m.must(os.CopyFS(i.dir, os.DirFS(m.dir)))
@@ -61,7 +61,7 @@ func (m *machine) takeImage() *image {
 	return i
 }
 
-func (m *machine) restoreImage() {
+func (m *machine) restoreBackupImage() {
 	m.must(os.RemoveAll(m.dir))
 	m.must(os.Rename(m.image.dir, m.dir))
 	m.store.mu.Lock()
@@ -85,9 +85,9 @@ func (m *machine) must(err error) {
 	}
 }
 
-// forgetLostWrites removes from the history the writes that are lost with these machines' disks:
-// those after the newest sync point on any other machine. A user snapshot may be newer, but no
-// replica is promoted from one.
+// forgetLostWrites removes from the history the writes that are lost with the given machines'
+// disks: those after the newest replication snapshot on any other machine. A user's snapshot may be
+// newer, but a promotion never starts from one.
 func (t *nemesis) forgetLostWrites(lost ...*machine) {
 	v, elsewhere := t.runningMachines()[0].process.member.View(), map[string]bool{}
 	for _, other := range t.machines {

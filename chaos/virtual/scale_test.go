@@ -19,7 +19,7 @@ import (
 func TestScale(t *testing.T) {
 	nodes, shares, dir := int(uintFromEnv(t, "CAIRN_VIRTUAL_NODES", 8)), int(uintFromEnv(t, "CAIRN_VIRTUAL_SHARES", 32)), newScratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1, dir)
+		w := newSimulatedCluster(t, 1, dir)
 		for len(w.machines) < nodes {
 			w.machines = append(w.machines, w.newMachine(len(w.machines)+1, dir))
 		}
@@ -28,10 +28,10 @@ func TestScale(t *testing.T) {
 			return
 		}
 		t.Logf("%d nodes, %d shares with two copies", nodes, shares)
-		zone, others := w.splitOffZone()
-		w.measurePhase("shares are created", func() { w.createSpreadShares(others, shares) }, w.isHealthy)
+		zone, others := w.selectZoneWithLeader()
+		w.measurePhase("shares are created", func() { w.createSharesOnAllMachines(others, shares) }, w.isHealthy)
 		w.measurePhase("idle", func() { <-time.After(scale * 5 * time.Second) }, w.isHealthy)
-		w.measurePhase("a zone fails over", func() { w.cutPower(zone) }, w.areAllSharesServed)
+		w.measurePhase("a zone fails over", func() { w.cutPower(zone) }, w.areAllSharesExported)
 		w.measurePhase("it is back in sync", func() {
 			for _, m := range zone {
 				m.process = m.startProcess()
@@ -54,19 +54,19 @@ func (w *world) measurePhase(name string, do func(), done func() bool) {
 		return
 	}
 	began, index := time.Now(), w.findLeader().member.View().Index()
-	w.network.takeTraffic()
+	w.network.takeTrafficCounters()
 	do()
 	if !w.waitFor(name, scale*time.Minute, done) {
 		return
 	}
 	leader, seconds := w.findLeader(), time.Since(began).Seconds()/scale
-	sent := w.network.takeTraffic()[leader.name]
+	sent := w.network.takeTrafficCounters()[leader.name]
 	w.t.Logf("%s: %.1f s, %d log entries; the leader sends %.0f messages/s, %.0f KiB/s", name, seconds, leader.member.View().Index()-index,
 		float64(sent.messages)/seconds, float64(sent.bytes)/1024/seconds)
 }
 
-// splitOffZone selects a quarter of the machines as a zone: the leader and some non-voters.
-func (w *world) splitOffZone() (zone, others []*machine) {
+// selectZoneWithLeader selects a quarter of the machines as a zone: the leader and some non-voters.
+func (w *world) selectZoneWithLeader() (zone, others []*machine) {
 	leader, votes := w.findLeader(), map[cairn.NodeID]bool{}
 	for _, member := range leader.member.Status().Members {
 		votes[member.Node.ID] = member.Votes
@@ -82,9 +82,9 @@ func (w *world) splitOffZone() (zone, others []*machine) {
 	return zone, others
 }
 
-// createSpreadShares creates shares with active replicas on all machines and standbys only outside
-// the zone.
-func (w *world) createSpreadShares(others []*machine, shares int) {
+// createSharesOnAllMachines spreads the active replicas of new shares over all machines. It places
+// standbys only on the given machines, which the test does not crash.
+func (w *world) createSharesOnAllMachines(others []*machine, shares int) {
 	w.createShareType()
 	var all []fsm.CreateFromSnapshot
 	for n := range shares {
@@ -110,7 +110,7 @@ func (w *world) cutPower(zone []*machine) {
 	dying.Wait()
 }
 
-func (w *world) areAllSharesServed() bool {
+func (w *world) areAllSharesExported() bool {
 	return w.findLeader() != nil && !slices.ContainsFunc(w.shares, func(id cairn.ShareID) bool {
 		_, served := w.findServingProcess(id)
 		return !served

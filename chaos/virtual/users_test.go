@@ -33,13 +33,13 @@ func (w *world) startUsers() *users {
 		}
 	}
 	for _, share := range w.shares {
-		u.running.Go(func() { u.writeLines(share) })
+		u.running.Go(func() { u.appendLinesToShare(share) })
 	}
 	if len(w.roundRobinShares) > 0 {
 		u.running.Go(u.writeRoundRobin)
 		u.running.Go(u.importVolumes)
-		// Restores create unreplicated shares, so they must not run where machines are restored
-		// from images.
+		// Restoring a backup creates an unreplicated share. Do it only in runs that never roll a
+		// machine back to an older image, which would lose that share.
 		u.running.Go(u.restoreBackups)
 	}
 	u.running.Go(u.requestBackups)
@@ -145,8 +145,8 @@ func (u *users) checkSingleWriter() {
 	}
 }
 
-// writeLines appends numbered lines to a share on any node that serves it.
-func (u *users) writeLines(share cairn.ShareID) {
+// appendLinesToShare appends numbered lines to a share on any node that serves it.
+func (u *users) appendLinesToShare(share cairn.ShareID) {
 	for n := 1; u.sleepRandom(scale * 3 * time.Second); n++ {
 		u.mu.Lock()
 		if serving := u.writableProcesses(share); len(serving) > 0 {
@@ -170,7 +170,8 @@ func (u *users) writeLines(share cairn.ShareID) {
 	}
 }
 
-// createSnapshot requests a snapshot of a share. checkSnapshots later verifies its content.
+// createSnapshot requests a snapshot of a share. checkSnapshotsMatchOnReplicas later verifies its
+// content.
 func (u *users) createSnapshot(share cairn.ShareID) {
 	id := cairn.SnapshotID(u.newToken())
 	p := u.findLeader()

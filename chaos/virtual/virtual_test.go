@@ -41,7 +41,7 @@ func TestClusters(t *testing.T) {
 				defer func() { failed.Store(failed.Load() || t.Failed()) }()
 				dir := newScratchDir(t)
 				synctest.Test(t, func(t *testing.T) {
-					w := newWorld(t, seed+i, dir)
+					w := newSimulatedCluster(t, seed+i, dir)
 					w.runFaultRounds(time.Duration(life) * time.Hour)
 					mu.Lock()
 					defer mu.Unlock()
@@ -113,12 +113,14 @@ func (w *world) runFaultRounds(duration time.Duration) {
 				return
 			}
 		}
-		t.healAndCheck()
+		t.healFaultsAndCheckInvariants()
 		if w.t.Failed() {
 			return
 		}
 	}
-	if len(t.roundRobinShares) == 0 { // Unreplicated shares would not survive the loss.
+	// Destroy a majority of the machines only if no share is unreplicated, because such a share
+	// would be lost.
+	if len(t.roundRobinShares) == 0 {
 		t.loseMajorityAndRecover()
 	}
 }
@@ -139,27 +141,27 @@ func (w *world) reportViolations() {
 	}
 }
 
-// healAndCheck heals all faults, waits for the cluster to become healthy, and checks all
-// invariants.
-func (t *nemesis) healAndCheck() {
+// healFaultsAndCheckInvariants heals all faults, waits for the cluster to become healthy, and
+// checks all invariants.
+func (t *nemesis) healFaultsAndCheckInvariants() {
 	t.healNetworkAndDisks()
 	for range t.machines {
 		t.startOneMachine()
 	}
-	t.network.reconfigure(func() { t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0 })
+	t.network.changeConnectivity(func() { t.network.maxDelay, t.network.loss = 2*time.Millisecond, 0 })
 	if !t.waitFor("everything is well again", scale*time.Minute, func() bool { t.restartFailedProcesses(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
 	}
-	t.checkRebalance()
+	t.checkRebalanceFinishes()
 	t.history.checkOneWriter()
 	t.history.checkLinearizable()
 	t.reportViolations()
-	t.checkStates()
+	t.checkNodesHaveSameState()
 	t.checkNoLostWrites()
-	t.checkSnapshots()
-	t.checkImports()
-	t.checkGroups()
-	t.checkBackups()
+	t.checkSnapshotsMatchOnReplicas()
+	t.checkImportsLeaveNoVolumes()
+	t.checkGroupSnapshotConsistency()
+	t.checkBackupsRunAndCleanUp()
 	if t.withProbability(50) && !t.t.Failed() {
 		t.backUpOrRestoreMachine()
 	}
@@ -196,8 +198,9 @@ func (t *nemesis) deleteBlockingDivergedSnapshots() {
 	}
 }
 
-// checkStates checks that all nodes have the same state and that the events have no gaps.
-func (t *nemesis) checkStates() {
+// checkNodesHaveSameState checks that all nodes have the same state and that the events have no
+// gaps.
+func (t *nemesis) checkNodesHaveSameState() {
 	t.waitFor("all states are equal", scale*10*time.Second, func() bool {
 		want := t.machines[0].process.member.View()
 		for _, m := range t.machines {
@@ -227,8 +230,8 @@ func (t *nemesis) checkStates() {
 	}
 }
 
-// checkNoLostWrites checks that every acknowledged line is in its share or, after a failover, in a
-// diverged snapshot.
+// checkNoLostWrites checks that every acknowledged write is in its share or in a diverged snapshot,
+// which preserves unreplicated writes after a failover.
 func (t *nemesis) checkNoLostWrites() {
 	v := t.machines[0].process.member.View() // Any node's view is sufficient; there may be no leader right now.
 	for _, share := range t.shares {
@@ -266,8 +269,9 @@ func (t *nemesis) checkNoLostWrites() {
 	}
 }
 
-// checkSnapshots checks that each snapshot is identical on all in-sync replicas and never changes.
-func (t *nemesis) checkSnapshots() {
+// checkSnapshotsMatchOnReplicas checks that each snapshot is identical on all in-sync replicas and
+// never changes.
+func (t *nemesis) checkSnapshotsMatchOnReplicas() {
 	v := t.machines[0].process.member.View()
 	if t.history.snapshotContents == nil {
 		t.history.snapshotContents = make(map[cairn.SnapshotID]string)

@@ -43,14 +43,14 @@ type world struct {
 	trace  []string
 }
 
-// newWorld returns an unstarted cluster of 3 or 5 machines, depending on the seed.
-func newWorld(t *testing.T, seed uint64, dir string) *world {
+// newSimulatedCluster returns an unstarted cluster of 3 or 5 machines, depending on the seed.
+func newSimulatedCluster(t *testing.T, seed uint64, dir string) *world {
 	w := &world{
 		t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), network: newNetwork(rand.New(rand.NewPCG(seed, 2))),
 		began: time.Now(), writeBurst: make(chan struct{}, 1), eventCounts: make(map[string]int), verbose: os.Getenv("CAIRN_VIRTUAL_VERBOSE") != "",
 	}
 	w.history = &history{world: w}
-	w.agreement = newAgreement()
+	w.agreement = newRaftAgreementChecker()
 	for i := range []int{3, 3, 3, 5}[w.randomInt(4)] {
 		w.machines = append(w.machines, w.newMachine(i+1, dir))
 	}
