@@ -30,7 +30,8 @@ const (
 	recordUp   = "CAIRN.up"
 	recordSize = "CAIRN.size"
 	recordData = "CAIRN.data"
-	// recordSocket marks a FIFO entry that stands for a socket. Only version Exact uses it.
+	// recordSocket is the PAX record that marks a FIFO entry as standing for a socket. Only the
+	// Exact stream format uses it.
 	recordSocket = "CAIRN.socket"
 	// recordHoles, since version 4, marks a file that is patched from the base's file. It lists the
 	// holes to punch.
@@ -41,9 +42,9 @@ const (
 	// Version is the newest stream format. Version 1 uses full paths and does not preserve holes.
 	// Version 4 sends only the changed ranges of a large file that also exists in the base.
 	Version = 4
-	// Exact is the format that also transfers sockets and all extended attributes, and fails on
-	// anything that it cannot transfer. It is for a receiver that needs an identical tree as the
-	// base for a stream of another kind.
+	// Exact is the stream format that also transfers sockets and all extended attributes, and fails
+	// on anything that it cannot transfer. Use it when the receiver's tree must be identical,
+	// because another kind of incremental stream, such as btrfs send, will be applied to it.
 	Exact = 3
 )
 

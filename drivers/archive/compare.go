@@ -20,9 +20,9 @@ type diffHandler interface {
 	onDirectory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, same bool) error
 	// onRemoved is called for an entry that exists in the base but not in the tree.
 	onRemoved(at *tree.Path) error
-	// onFile is called for every other entry that differs. first is the file's first hard link in
-	// walk order. before is the base's directory if it has a regular file of the same name, and
-	// otherwise nil.
+	// onFile is called for each changed entry that is neither a directory nor a socket. The first
+	// argument is the file's first hard link in walk order. The before argument is the base tree's
+	// directory if that has a regular file of the same name, and otherwise nil.
 	onFile(n *tree.Node, at, first *tree.Path, before *tree.Dir) error
 	// onSocket is called for every socket, changed or not. A socket is useless without the program
 	// that listens on it.
@@ -58,7 +58,7 @@ type comparison struct {
 	device    uint64 // device of the tree; other mounts and subvolumes inside it are skipped
 
 	base         *tree.Cursor // position in the base; nil if there is no base
-	missingDepth int          // number of levels that the walk is below the last directory that the base has
+	missingDepth int          // how many directories on the current path are missing from the base tree
 	current      *tree.Path
 	next         unix.Stat_t
 	// firsts and oldFirsts hold the first path of each hard-linked file in the tree and in the
@@ -99,16 +99,16 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 	case same:
 		return false, nil
 	}
-	before, err := c.findBaseDir(n)
+	before, err := c.baseDirContainingFile(n)
 	if err != nil {
 		return false, err
 	}
 	return false, c.handler.onFile(n, at, first, before)
 }
 
-// findBaseDir returns the base's current directory if it has a regular file with n's name, and
-// otherwise nil.
-func (c *comparison) findBaseDir(n *tree.Node) (*tree.Dir, error) {
+// baseDirContainingFile returns the base's current directory if it has a regular file with n's
+// name, and otherwise nil.
+func (c *comparison) baseDirContainingFile(n *tree.Node) (*tree.Dir, error) {
 	if c.base == nil || c.missingDepth > 0 || !tree.IsFile(&n.Stat) {
 		return nil, nil
 	}

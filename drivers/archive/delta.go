@@ -31,8 +31,9 @@ func (c *fileDelta) addDifference(d tree.Difference) {
 	}
 }
 
-// recordHolesAndGetData stores the holes in the PAX records and returns the data ranges to send.
-func (c *fileDelta) recordHolesAndGetData(records map[string]string) extents {
+// encodeHolesAndListDataRanges stores the holes in the PAX records and returns the data ranges to
+// send.
+func (c *fileDelta) encodeHolesAndListDataRanges(records map[string]string) extents {
 	records[recordHoles] = cmp.Or(c.holes.String(), noExtents)
 	return c.data.mergeToLimit(maxExtents)
 }

@@ -36,9 +36,11 @@ func (d Disk) Write(ctx context.Context, w io.Writer, label Label) error {
 			}
 		}
 		records := make(map[string]string)
-		parts := found.recordHolesAndGetData(records)
+		parts := found.encodeHolesAndListDataRanges(records)
 		if d.Before == 0 {
-			delete(records, recordHoles) // This record would tell the receiver to patch an existing file.
+			// A full stream must not have the holes record, which tells the receiver to patch an
+			// existing file.
+			delete(records, recordHoles)
 		}
 		records[recordData], records[recordSize] = parts.String(), strconv.FormatInt(d.Size, 10)
 		h := &tar.Header{Typeflag: tar.TypeReg, Mode: 0o600, Size: parts.totalSize()}
@@ -81,9 +83,9 @@ func (r *Reader) Disk(name string) (*DiskReader, error) {
 	return &DiskReader{Size: size, r: r, file: h}, err
 }
 
-// Apply reads the stream to its end and calls write for each range that differs from the base, or
-// from zeros if there is no base. A nil data stands for length zero bytes. data is valid only until
-// the next call.
+// Apply reads the stream to its end. It calls the write function for each range that differs from
+// the base volume, or from zeros if there is no base. A nil data slice means that the range must be
+// zeroed. The slice is valid only until the next call.
 func (d *DiskReader) Apply(ctx context.Context, write func(at, length int64, data []byte) error) error {
 	if d.file == nil {
 		return nil

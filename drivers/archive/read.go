@@ -95,7 +95,7 @@ func (m Missing) String() string {
 func (r *Reader) Apply(ctx context.Context, top *tree.Dir, do tree.Do) (Missing, error) {
 	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version}
 	defer u.at.Close()
-	if err := u.applyAll(r); err != nil {
+	if err := u.applyAllEntries(r); err != nil {
 		return Missing{}, err
 	}
 	return Missing{LeftOut: r.omitted, Unmade: u.skipped.String()}, nil
@@ -109,17 +109,17 @@ type extractor struct {
 	do  tree.Do
 	top *tree.Dir
 	at  *tree.Cursor
-	// names is the path of the current directory. dirs holds the entries of the directories on that
-	// path, top first, except those entered only to remove something. A directory gets its
-	// attributes when the extractor leaves it.
+	// names is the path of the current directory. dirs holds the tar headers of the directories on
+	// that path, outermost first, except for directories entered only to remove something. A
+	// directory gets its attributes when the extractor leaves it.
 	names   []string
 	dirs    []*tar.Header
 	version int
 	skipped omissions // entries that this process lacks the privilege to create
 }
 
-// applyAll applies all remaining entries of the stream.
-func (u *extractor) applyAll(r *Reader) error {
+// applyAllEntries applies all remaining entries of the stream.
+func (u *extractor) applyAllEntries(r *Reader) error {
 	for {
 		h, err := r.nextEntry()
 		if err != nil {
@@ -135,18 +135,20 @@ func (u *extractor) applyAll(r *Reader) error {
 	if err := u.ascendTo(0); err != nil {
 		return err
 	}
-	return u.finishDir()
+	return u.popDirAndSetAttributes()
 }
 
 func (u *extractor) applyEntry(h *tar.Header, in io.Reader) error {
 	removed := h.PAXRecords[recordGone] != ""
-	seek := u.seekRelative
+	seek := u.moveToParentByUpCount
 	if u.version == 1 {
-		seek = u.seekFullPath
+		seek = u.moveToParentByFullPath
 	}
 	name, err := seek(h, removed)
 	switch {
-	case removed && errors.Is(err, fs.ErrNotExist): // Older nodes also list the contents of a removed directory.
+	case removed && errors.Is(err, fs.ErrNotExist):
+		// Ignore a removal inside a directory that is already gone: older senders list the contents
+		// of removed directories too.
 		return nil
 	case err != nil:
 		return err
@@ -154,7 +156,7 @@ func (u *extractor) applyEntry(h *tar.Header, in io.Reader) error {
 		if h.Typeflag != tar.TypeDir || removed || len(u.dirs) > 0 {
 			return fmt.Errorf("is not a valid top directory entry: %w", cairn.ErrCorrupt)
 		}
-		return u.beginDir(h)
+		return u.pushDirAndClearXattrs(h)
 	case h.Typeflag == tar.TypeDir && !removed:
 		return u.ensureAndEnterDir(name, h)
 	}
@@ -168,9 +170,9 @@ func (u *extractor) applyEntry(h *tar.Header, in io.Reader) error {
 	return u.createEntry(name, h, in)
 }
 
-// seekRelative ascends as many directories as the entry specifies. It returns the entry's name in
-// that directory, or "" for the top.
-func (u *extractor) seekRelative(h *tar.Header, _ bool) (string, error) {
+// moveToParentByUpCount moves the cursor to a tar entry's parent directory, by ascending as many
+// levels as the entry specifies. It returns the entry's name there, or "" for the root directory.
+func (u *extractor) moveToParentByUpCount(h *tar.Header, _ bool) (string, error) {
 	names, err := splitEntryName(h.Name)
 	if err != nil || len(names) == 0 {
 		return "", errors.Join(err, u.ascendTo(0))
@@ -191,9 +193,9 @@ func (u *extractor) seekRelative(h *tar.Header, _ bool) (string, error) {
 	return names[0], nil
 }
 
-// seekFullPath moves to the parent directory of a version 1 entry, which has a full path. It
-// returns the entry's name in that directory, or "" for the top.
-func (u *extractor) seekFullPath(h *tar.Header, removed bool) (string, error) {
+// moveToParentByFullPath moves the cursor to the parent directory of a tar entry in stream format
+// 1, which uses full paths. It returns the entry's name there, or "" for the root directory.
+func (u *extractor) moveToParentByFullPath(h *tar.Header, removed bool) (string, error) {
 	names, err := splitEntryName(h.Name)
 	if err != nil || len(names) == 0 {
 		return "", errors.Join(err, u.ascendTo(0))
@@ -235,11 +237,12 @@ func (u *extractor) descendInto(name string) error {
 	return nil
 }
 
-// ascendTo moves up to the given depth and finishes each directory that it leaves.
+// ascendTo moves the cursor up to the given depth, and sets the attributes of each directory that
+// it leaves.
 func (u *extractor) ascendTo(depth int) error {
 	for len(u.names) > depth {
 		if len(u.dirs) > len(u.names) {
-			if err := u.finishDir(); err != nil {
+			if err := u.popDirAndSetAttributes(); err != nil {
 				return err
 			}
 		}
@@ -251,8 +254,8 @@ func (u *extractor) ascendTo(depth int) error {
 	return nil
 }
 
-// finishDir sets the attributes of the current directory.
-func (u *extractor) finishDir() error {
+// popDirAndSetAttributes sets the attributes of the current directory.
+func (u *extractor) popDirAndSetAttributes() error {
 	if len(u.dirs) == 0 {
 		return fmt.Errorf("stream: has no top directory: %w", cairn.ErrCorrupt)
 	}
@@ -294,12 +297,12 @@ func (u *extractor) ensureAndEnterDir(name string, h *tar.Header) error {
 	if err := u.descendInto(name); err != nil {
 		return err
 	}
-	return u.beginDir(h)
+	return u.pushDirAndClearXattrs(h)
 }
 
-// beginDir records the current directory's entry and removes its old extended attributes, some of
-// which new entries would inherit.
-func (u *extractor) beginDir(h *tar.Header) error {
+// pushDirAndClearXattrs saves the current directory's tar header for later. It removes the
+// directory's old extended attributes, because new files would inherit some of them.
+func (u *extractor) pushDirAndClearXattrs(h *tar.Header) error {
 	u.dirs = append(u.dirs, h)
 	old, err := readXattrs(u.at.Dir().FD(), u.version)
 	if err != nil || len(old) == 0 {

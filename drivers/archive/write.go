@@ -66,7 +66,8 @@ func (s *streamWriter) onRemoved(at *tree.Path) error {
 	return s.writeEntry(at, &tar.Header{}, map[string]string{recordGone: "1"})
 }
 
-// onSocket omits a socket, except in version Exact, and removes any base entry with its name.
+// onSocket sends a socket only in the Exact stream format. Other formats omit it, and tell the
+// receiver to remove any old entry of that name.
 func (s *streamWriter) onSocket(n *tree.Node, at, first *tree.Path, same bool) error {
 	if s.version != Exact {
 		s.omitted.add(at, "a socket")
@@ -100,7 +101,7 @@ func (s *streamWriter) onFile(n *tree.Node, at, first *tree.Path, before *tree.D
 			return s.writeEntry(at, h, nil)
 		case s.version == Exact:
 			return fmt.Errorf("%s: a hard link whose first path has %d bytes: %w", tree.Short(at.String()), len(name), cairn.ErrNotSupported)
-		} // Otherwise the link is sent as a separate file.
+		} // If the target's path is too long, other formats send the hard link as a separate file.
 	}
 	var records map[string]string
 	switch n.Stat.Mode & unix.S_IFMT {
@@ -143,7 +144,7 @@ func (s *streamWriter) sendFile(n *tree.Node, at *tree.Path, h *tar.Header, befo
 	if err != nil {
 		return err
 	}
-	parts, err := s.selectExtents(f, n, before, records)
+	parts, err := s.selectExtentsToSend(f, n, before, records)
 	if err != nil {
 		return err
 	}
@@ -167,9 +168,9 @@ func (s *streamWriter) writeData(parts extents, file io.ReaderAt) error {
 	return nil
 }
 
-// selectExtents returns the ranges of a file to send. It adds the PAX records that describe the
-// rest of the file.
-func (s *streamWriter) selectExtents(f *os.File, n *tree.Node, before *tree.Dir, records map[string]string) (parts extents, err error) {
+// selectExtentsToSend returns the ranges of a file to send. It adds the PAX records that describe
+// the rest of the file.
+func (s *streamWriter) selectExtentsToSend(f *os.File, n *tree.Node, before *tree.Dir, records map[string]string) (parts extents, err error) {
 	size := n.Stat.Size
 	switch {
 	case s.version == 1:
@@ -184,7 +185,7 @@ func (s *streamWriter) selectExtents(f *os.File, n *tree.Node, before *tree.Dir,
 		if err != nil {
 			return nil, err
 		}
-		parts = found.recordHolesAndGetData(records)
+		parts = found.encodeHolesAndListDataRanges(records)
 	default:
 		if parts, err = findDataExtents(f, size); err != nil || parts.totalSize() == size {
 			return parts, err

@@ -43,15 +43,15 @@ func (c *Claims) claimSnapshots(n int, names ...string) (release func(), err err
 			return nil, fmt.Errorf("snapshot %s: is being sent, is the base of a send, or is being cloned: %w", name, cairn.ErrInUse)
 		}
 	}
-	c.addToCounts(n, names)
+	c.addToClaimCounts(n, names)
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.addToCounts(-n, names)
+		c.addToClaimCounts(-n, names)
 	}, nil
 }
 
-func (c *Claims) addToCounts(n int, names []string) {
+func (c *Claims) addToClaimCounts(n int, names []string) {
 	if c.counts == nil {
 		c.counts = make(map[string]int)
 	}

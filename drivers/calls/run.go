@@ -96,7 +96,7 @@ func Classify(err error) error {
 // same ID removes any leftovers.
 func Undo(ctx context.Context, err error, remove func() error) error {
 	if ctx.Err() != nil {
-		return err // The caller has stopped waiting.
+		return err // Skip the cleanup, because the caller has stopped waiting.
 	}
 	if removeErr := remove(); removeErr != nil {
 		return fmt.Errorf("%w (and the cleanup failed: %v)", err, removeErr)

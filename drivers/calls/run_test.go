@@ -49,9 +49,9 @@ func TestErrorsNameOperationAndWrapSentinel(t *testing.T) {
 	}
 }
 
-// TestOnlyChangeWaitsForChange checks that a Change in progress blocks another Change, but not
-// Inspect or RunUnlocked.
-func TestOnlyChangeWaitsForChange(t *testing.T) {
+// TestMutationBlocksOnlyOtherMutations checks that a Change in progress blocks another Change, but
+// not Inspect or RunUnlocked.
+func TestMutationBlocksOnlyOtherMutations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Calls{Pool: "p1"}
 		resume := make(chan struct{})

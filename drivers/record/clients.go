@@ -127,6 +127,6 @@ func splitNetwork(network netip.Prefix) (low, high netip.Prefix) {
 	bits := network.Bits()
 	raw := network.Addr().AsSlice()
 	raw[bits/8] |= 0x80 >> (bits % 8)
-	addr, _ := netip.AddrFromSlice(raw) // The slice still has a valid address length.
+	addr, _ := netip.AddrFromSlice(raw) // AddrFromSlice cannot fail, because raw has the length of an IP address.
 	return netip.PrefixFrom(network.Addr(), bits+1), netip.PrefixFrom(addr, bits+1)
 }

@@ -33,7 +33,8 @@ type Entry struct {
 	Number uint16
 }
 
-// Record is the set of entries and fences of one exporter. It is not safe for concurrent use.
+// Record holds one NFS exporter's desired exports and each replica's minimum accepted epoch (its
+// fence). It is not safe for concurrent use.
 type Record struct {
 	entries map[drivers.ExportID]Entry
 	fences  map[cairn.ReplicaID]uint64
@@ -50,7 +51,7 @@ type fence struct {
 	Below   uint64
 }
 
-// New returns an empty record.
+// New returns a Record without exports.
 func New() *Record {
 	return &Record{entries: make(map[drivers.ExportID]Entry), fences: make(map[cairn.ReplicaID]uint64)}
 }

@@ -12,8 +12,8 @@ func childEnv() []string {
 	return append(filterEnv(os.Environ(), isExcludedVar), "LC_ALL=C", "TZ=UTC")
 }
 
-// toolEnv returns childEnv without the variables that select a cluster, because callers that run
-// cairn as a tool use their own cluster.
+// toolEnv returns childEnv without CAIRN_ADDR and CAIRN_CONFIG, so that a cairn command run as a
+// child uses the cluster that its caller specifies.
 func toolEnv() []string {
 	return filterEnv(childEnv(), func(name string) bool { return name == "CAIRN_ADDR" || name == "CAIRN_CONFIG" })
 }
@@ -28,7 +28,8 @@ func filterEnv(env []string, drop func(name string) bool) []string {
 // isExcludedVar reports whether child processes must not inherit a variable.
 func isExcludedVar(name string) bool {
 	switch name {
-	case "RESTIC_CACERT", "RESTIC_TLS_CLIENT_CERT": // Cairn's configuration has no equivalent keys, so pass these on.
+	case "RESTIC_CACERT", "RESTIC_TLS_CLIENT_CERT":
+		// Pass restic's TLS variables on, because Cairn's configuration has no equivalent keys.
 		return false
 	case "TZ", "POSIXLY_CORRECT", "GOTRACEBACK":
 		return true
@@ -38,7 +39,8 @@ func isExcludedVar(name string) bool {
 	}
 	return slices.ContainsFunc([]string{
 		"LC_", "LANG",
-		"WATCHDOG_", "LISTEN_", "SYSTEMD_EXEC_", "MEMORY_PRESSURE_", // also set by systemd
+		// prefixes of variables that systemd sets for one process
+		"WATCHDOG_", "LISTEN_", "SYSTEMD_EXEC_", "MEMORY_PRESSURE_",
 		"RESTIC_", "LVM_", "ZFS_", "ZPOOL_", // an operator's settings for interactive use
 	}, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }

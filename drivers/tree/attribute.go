@@ -20,7 +20,8 @@ func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error 
 	for name, value := range attributes {
 		err := unix.Fsetxattr(fd, name, value, 0)
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 && !strings.HasPrefix(name, "user.") {
-			// Without root, skip privileged attributes, just as the owner is not changed.
+			// Skip extended attributes that only root may set. An unprivileged copy does not
+			// preserve the owner either.
 			continue
 		}
 		if err != nil {

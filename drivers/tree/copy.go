@@ -33,7 +33,7 @@ func (c Copier) Copy(ctx context.Context, from, to *Dir) error {
 	run := &copyOp{Copier: c, ctx: ctx, from: from, to: to, at: NewCursor(to), files: make(chan fileCopy, 4*copyWorkers), firstLinks: make(map[ID]*Path)}
 	defer run.at.Close()
 	for range copyWorkers {
-		group.Go(run.runWorker)
+		group.Go(run.copyQueuedFiles)
 	}
 	group.Go(func() error {
 		defer close(run.files)
@@ -89,7 +89,7 @@ func (c *copyOp) walkSource() error {
 	if err := Walk(c.ctx, c.from, c); err != nil {
 		return err
 	}
-	return c.finishDir(c.current, c.to)
+	return c.releaseDirAndSetAttrsIfLast(c.current, c.to)
 }
 
 // Visit implements Visitor. It queues regular files for the workers and copies all other entries
@@ -141,7 +141,7 @@ func (c *copyOp) createAndEnterDir(name string) error {
 // Enter implements Visitor.
 func (c *copyOp) Enter(name string, dir *Dir, _ []string) error {
 	path := &Path{}
-	if c.current != nil { // The top directory already exists.
+	if c.current != nil { // Create only subdirectories, because the destination's root already exists.
 		path = c.current.path.Below(name)
 		if err := c.Do("copy directory", func() error { return c.createAndEnterDir(name) }); err != nil {
 			return err
@@ -158,15 +158,16 @@ func (c *copyOp) Enter(name string, dir *Dir, _ []string) error {
 
 // Leave implements Visitor.
 func (c *copyOp) Leave(*Node) error {
-	if err := c.finishDir(c.current, c.at.Dir()); err != nil {
+	if err := c.releaseDirAndSetAttrsIfLast(c.current, c.at.Dir()); err != nil {
 		return err
 	}
 	c.current = c.current.parent
 	return c.at.Up()
 }
 
-// finishDir drops one reference to a directory, and sets its attributes if that was the last.
-func (c *copyOp) finishDir(d *pendingDir, to *Dir) error {
+// releaseDirAndSetAttrsIfLast drops one reference to a directory, and sets its attributes if that
+// was the last.
+func (c *copyOp) releaseDirAndSetAttrsIfLast(d *pendingDir, to *Dir) error {
 	if d.refs.Add(-1) > 0 {
 		return nil
 	}
@@ -199,13 +200,13 @@ func createEmptyFile(in *Dir, name string) error {
 	return file.Close()
 }
 
-func (c *copyOp) runWorker() error {
+func (c *copyOp) copyQueuedFiles() error {
 	for f := range c.files {
 		err := c.Do("copy file", func() error { return c.copyFile(f) })
 		if err != nil {
 			err = fmt.Errorf("%s: %w", Short(f.in.path.Below(f.name).String()), err)
 		} else {
-			err = c.finishDir(f.in, f.to)
+			err = c.releaseDirAndSetAttrsIfLast(f.in, f.to)
 		}
 		f.release()
 		if err != nil {

@@ -37,9 +37,10 @@ func SameData(ctx context.Context, now, before *os.File, size int64) (bool, erro
 	return err == nil, err
 }
 
-// Differences calls found, in order, for each range in which now differs from before. Ranges
-// consist of whole blocks, except at the end of the file. Data beyond the end of before is compared
-// with zeros. For large files, ranges that share extents or are holes in both files are not read.
+// Differences compares the files "now" and "before", and calls the found function for each
+// differing range, in order. Ranges consist of whole blocks, except at the end of the file. Data
+// beyond the end of the old file is compared with zeros. For large files, ranges that share extents
+// or are holes in both files are not read.
 func Differences(ctx context.Context, now, before *os.File, size int64, found func(Difference) error) error {
 	var shared []Difference
 	if size >= minExtentQuerySize {
@@ -70,7 +71,7 @@ func Differences(ctx context.Context, now, before *os.File, size int64, found fu
 		}
 		at = end
 	}
-	return d.flushPending()
+	return d.flushPendingRange()
 }
 
 // knownEqualRanges returns the sorted ranges that are equal without reading them: shared extents
@@ -127,12 +128,12 @@ func (d *rangeMerger) addBlock(next Difference) error {
 		d.pending.End = next.End
 		return nil
 	}
-	err := d.flushPending()
+	err := d.flushPendingRange()
 	d.pending = next
 	return err
 }
 
-func (d *rangeMerger) flushPending() error {
+func (d *rangeMerger) flushPendingRange() error {
 	if d.pending.End == d.pending.Start {
 		return nil
 	}

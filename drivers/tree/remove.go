@@ -89,7 +89,8 @@ func (r *removal) ensureOwnerAccess(at int, name string, st *unix.Stat_t) error 
 			return err
 		}
 		defer unix.Close(fd)
-		// Unlike the name, the /proc path cannot be replaced by a symbolic link.
+		// Change the mode through /proc/self/fd, because the directory's name could be replaced by
+		// a symbolic link meanwhile.
 		return os.Chmod(fmt.Sprintf("/proc/self/fd/%d", fd), 0o700)
 	})
 }

@@ -47,7 +47,7 @@ func (n *Names) normalizeOutput(argv []string, s string) string {
 		}
 		s = b.String() + s[at:]
 	}
-	return n.normalizeFixed(s)
+	return n.insertFixedPlaceholders(s)
 }
 
 func (n *Names) placeholderFor(form, value string) string {
@@ -74,7 +74,7 @@ func (n *Names) normalizeArg(arg string) string {
 			return name
 		}
 	}
-	return n.normalizeFixed(arg)
+	return n.insertFixedPlaceholders(arg)
 }
 
 // expandArg is the inverse of normalizeArg.
@@ -86,21 +86,22 @@ func (n *Names) expandArg(arg string) string {
 			}
 		}
 	}
-	return n.expandFixed(arg)
+	return n.expandFixedPlaceholders(arg)
 }
 
-// expandFixed replaces the placeholders in Fixed with their values in this run.
-func (n *Names) expandFixed(s string) string {
-	return n.replaceFixed(s, func(placeholder, value string) (string, string) { return placeholder, value })
+// expandFixedPlaceholders replaces the placeholders in n.Fixed with their values in this run.
+func (n *Names) expandFixedPlaceholders(s string) string {
+	return n.applyFixedReplacements(s, func(placeholder, value string) (string, string) { return placeholder, value })
 }
 
-func (n *Names) normalizeFixed(s string) string {
-	return n.replaceFixed(s, func(placeholder, value string) (string, string) { return value, placeholder })
+func (n *Names) insertFixedPlaceholders(s string) string {
+	return n.applyFixedReplacements(s, func(placeholder, value string) (string, string) { return value, placeholder })
 }
 
-// replaceFixed applies the replacements in Fixed, in the direction that pair selects. Longer
-// strings go first, because one may contain another.
-func (n *Names) replaceFixed(s string, pair func(placeholder, value string) (old, new string)) string {
+// applyFixedReplacements replaces the placeholders in n.Fixed with their values, or values with
+// placeholders, as the pair function selects. Longer strings go first, because one may contain
+// another.
+func (n *Names) applyFixedReplacements(s string, pair func(placeholder, value string) (old, new string)) string {
 	var pairs [][2]string
 	for placeholder, value := range n.Fixed {
 		old, new := pair(placeholder, value)
@@ -118,7 +119,7 @@ func (n *Names) replaceFixed(s string, pair func(placeholder, value string) (old
 // normalizeCommand returns the transcript entry for a command, with placeholders and without
 // secrets.
 func (n *Names) normalizeCommand(c tool.Cmd) Exchange {
-	x := Exchange{Argv: []string{c.Name}, Stdin: redactSecrets(c, n.normalizeFixed(string(c.Stdin)))}
+	x := Exchange{Argv: []string{c.Name}, Stdin: redactSecrets(c, n.insertFixedPlaceholders(string(c.Stdin)))}
 	for _, arg := range c.Args {
 		x.Argv = append(x.Argv, redactSecrets(c, n.normalizeArg(arg)))
 	}
@@ -137,7 +138,7 @@ func redactSecrets(c tool.Cmd, s string) string {
 
 // expandCommand is the inverse of normalizeCommand for this run.
 func (n *Names) expandCommand(x Exchange) tool.Cmd {
-	c := tool.Cmd{Name: x.Argv[0], Stdin: []byte(n.expandFixed(x.Stdin))}
+	c := tool.Cmd{Name: x.Argv[0], Stdin: []byte(n.expandFixedPlaceholders(x.Stdin))}
 	for _, arg := range x.Argv[1:] {
 		c.Args = append(c.Args, n.expandArg(arg))
 	}

@@ -32,9 +32,11 @@ type parser struct {
 	t        *Transcript
 	line     int
 	comments []string // comments waiting for the next command
-	stage    int      // index in marks of the previous line's mark
-	text     *string  // field that the previous line was added to; nil if no backslash line may follow
-	streams  int
+	stage    int      // position of the previous line's prefix character in the marks constant
+	// field that received the previous line, whose final newline a "\" line removes; nil if no such
+	// line may follow
+	text    *string
+	streams int
 }
 
 // marks lists the line prefixes of an exchange in their required order.

@@ -102,7 +102,7 @@ func (p *Player) popExchange(c tool.Cmd, fits func(Exchange) bool) (Exchange, er
 
 // recordedResult returns the recorded result of an exchange, with placeholders expanded.
 func (p *Player) recordedResult(c tool.Cmd, x Exchange) (tool.Result, error) {
-	stdout, stderr := []byte(p.names.expandFixed(x.Stdout)), []byte(p.names.expandFixed(x.Stderr))
+	stdout, stderr := []byte(p.names.expandFixedPlaceholders(x.Stdout)), []byte(p.names.expandFixedPlaceholders(x.Stderr))
 	if x.Code != 0 {
 		return tool.Result{}, tool.NewExitError(c, x.Code, stdout, stderr)
 	}

@@ -64,7 +64,8 @@ func stripValues(settings string) string {
 	return strings.Join(list, ",")
 }
 
-// Shapes is the set of command shapes that occur in some transcripts.
+// Shapes is the set of command patterns, without their operands, that occur in some transcripts.
+// See Shape.
 type Shapes map[string]bool
 
 // ReadShapes returns the shapes in all transcript files that match a glob pattern.
@@ -93,8 +94,9 @@ func ReadShapes(t testing.TB, pattern string) Shapes {
 	return s
 }
 
-// Recorded implements Tools by forwarding commands. It fails the test for each command shape that
-// occurs in no transcript, because the real tool's response to such a command was never observed.
+// Recorded implements Tools by forwarding commands. It fails the test for each command whose
+// pattern (see Shape) occurs in no transcript, because the real tool's response to such a command
+// was never observed.
 type Recorded struct {
 	Tools
 	Shapes Shapes
@@ -106,17 +108,17 @@ type Recorded struct {
 
 // Run implements tool.Runner.
 func (r *Recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
-	r.reportUnknownShapes(c)
+	r.reportUnrecordedCommands(c)
 	return r.Tools.Run(ctx, c)
 }
 
 // Stream implements tool.Streamer.
 func (r *Recorded) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
-	r.reportUnknownShapes(c)
+	r.reportUnrecordedCommands(c)
 	return r.Tools.Stream(ctx, c, stdin, stdout)
 }
 
-func (r *Recorded) reportUnknownShapes(c tool.Cmd) {
+func (r *Recorded) reportUnrecordedCommands(c tool.Cmd) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, shape := range Shape(append([]string{c.Name}, c.Args...)) {

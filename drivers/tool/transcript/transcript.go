@@ -53,7 +53,7 @@ type Exchange struct {
 
 // Input identifies the stream that a command read from stdin.
 type Input struct {
-	Stream int // Output number of an earlier exchange; 0 for none
+	Stream int // number of a stream that an earlier command wrote (Exchange.Output); 0 for none
 	// Percent is the position at which the stream was truncated or, if Damaged, at which one byte
 	// was changed. It is 100 for the complete stream.
 	Percent int

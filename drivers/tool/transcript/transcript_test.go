@@ -169,7 +169,7 @@ func TestRecordHidesSecrets(t *testing.T) {
 func TestRecorderRejectsAbnormalResults(t *testing.T) {
 	for _, c := range []tool.Cmd{shellCmd("kill $$"), shellCmd(`printf '\377'`), {Name: "cairn-no-such-tool"}} {
 		r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{}}
-		_, _ = r.Run(t.Context(), c) // The test checks the error of Transcript instead.
+		_, _ = r.Run(t.Context(), c) // Ignore Run's error; the test checks the error of r.Transcript below.
 		if tr, err := r.Transcript(); err == nil || len(tr.Exchanges) > 0 {
 			t.Errorf("%s was recorded: %v\n%s", c, err, tr)
 		}
