@@ -30,12 +30,12 @@ func (p *publisher) exportWithRules(ctx context.Context, table *exportTable, s S
 	}
 	// Older command versions cannot report which rules were rejected.
 	if p.view.CommandVersion() >= fsm.RefusedRulesVersion {
-		if err := g.enableRules(ctx, slices.Clone(g.excluded)); err != nil {
+		if err := g.enableAcceptedRules(ctx, slices.Clone(g.excluded)); err != nil {
 			return nil, err
 		}
 		p.rejectedRules = append(p.rejectedRules, g.excluded...)
 	}
-	return g.exportWith(ctx, nil)
+	return g.exportWithExtraRules(ctx, nil)
 }
 
 // isRuleRejection reports whether err means that the exporter will never accept the rules.
@@ -50,11 +50,12 @@ type ruleBisector struct {
 	excluded []cairn.RuleID // Rules that are not in force.
 }
 
-// enableRules puts into force those of the given rules that the exporter accepts. It tries them all
-// together, and then each half recursively. Rules that are already in force stay in force.
-func (g *ruleBisector) enableRules(ctx context.Context, rules []cairn.RuleID) error {
-	if len(rules) < len(g.excluded) { // The complete set is already known to be rejected.
-		_, err := g.exportWith(ctx, rules)
+// enableAcceptedRules puts into force those of the given rules that the exporter accepts. It tries
+// them all together, and then each half recursively. Rules that are already in force stay in force.
+func (g *ruleBisector) enableAcceptedRules(ctx context.Context, rules []cairn.RuleID) error {
+	// Try only proper subsets, because the exporter has already rejected the complete set of rules.
+	if len(rules) < len(g.excluded) {
+		_, err := g.exportWithExtraRules(ctx, rules)
 		switch {
 		case err == nil:
 			g.excluded = slices.DeleteFunc(g.excluded, func(id cairn.RuleID) bool { return slices.Contains(rules, id) })
@@ -67,14 +68,14 @@ func (g *ruleBisector) enableRules(ctx context.Context, rules []cairn.RuleID) er
 		return nil
 	}
 	half := len(rules) / 2
-	if err := g.enableRules(ctx, rules[:half]); err != nil {
+	if err := g.enableAcceptedRules(ctx, rules[:half]); err != nil {
 		return err
 	}
-	return g.enableRules(ctx, rules[half:])
+	return g.enableAcceptedRules(ctx, rules[half:])
 }
 
-// exportWith exports with the rules that are in force plus the additional ones.
-func (g *ruleBisector) exportWith(ctx context.Context, additional []cairn.RuleID) ([]cairn.ExportLocation, error) {
+// exportWithExtraRules exports with the rules that are in force plus the additional ones.
+func (g *ruleBisector) exportWithExtraRules(ctx context.Context, additional []cairn.RuleID) ([]cairn.ExportLocation, error) {
 	spec := g.spec
 	spec.Rules = slices.DeleteFunc(slices.Clone(spec.Rules), func(r cairn.AccessRule) bool {
 		return slices.Contains(g.excluded, r.ID) && !slices.Contains(additional, r.ID)

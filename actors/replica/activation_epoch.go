@@ -9,17 +9,18 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// A replica's object records the newest epoch in which it was modified. A replica that becomes
-// active keeps the previous epoch on its object until its data matches the sync point that it takes
-// over from. It raises the epoch before it is exported.
+// A replica's storage object (its dataset or volume) records the newest epoch in which it was
+// modified. When a standby becomes active, it first reverts its data to the sync point that it
+// takes over from. It then raises the object's epoch, and only then is it exported.
 //
-// An active replica whose object has a lower epoch has therefore never served that data in its
-// current role. Its disk may have been restored from an image taken while the replica was a
-// standby. On most pools a standby's live data lags behind the sync points that it has received, so
-// exporting that data would hide acknowledged writes.
+// So if an active replica's object has an older epoch, clients have not used that data since the
+// replica became active. The disk may have been restored from an image taken while the replica was
+// a standby. On most pools a standby's live data lags behind the sync points that it has received,
+// so exporting that data would hide acknowledged writes.
 
-// hasActiveEpoch reports whether the replica is active and its object records the current epoch.
-func (s *subject) hasActiveEpoch() bool {
+// isActiveWithCurrentEpoch reports whether the replica is active and its object records the current
+// epoch.
+func (s *subject) isActiveWithCurrentEpoch() bool {
 	return s.want.Replica.Role == cairn.RoleActive && s.have.isReady() && s.have.Object.Epoch == s.want.Replica.Epoch
 }
 
@@ -27,32 +28,34 @@ func (s *subject) hasActiveEpoch() bool {
 // active replica has yet to revert, so that the object's epoch is not raised early.
 func (s *subject) driverEpoch() uint64 {
 	row := s.want.Replica
-	if row.Role == cairn.RoleActive && row.Want.Revert != "" && s.have.isReady() && !s.hasActiveEpoch() {
+	if row.Role == cairn.RoleActive && row.Want.Revert != "" && s.have.isReady() && !s.isActiveWithCurrentEpoch() {
 		return row.Epoch - 1
 	}
 	return row.Epoch
 }
 
-// stampEpochUnlessSealed writes the current epoch to an unsealed object. A sealed object gets the
-// epoch when it is unsealed, which also precedes its export.
-func (a activation) stampEpochUnlessSealed(ctx context.Context) error {
+// writeEpochUnlessReadOnly stores the current epoch on the replica's object, unless the object is
+// sealed (read-only). A sealed object gets the epoch when it is made writable, before it is
+// exported.
+func (a activation) writeEpochUnlessReadOnly(ctx context.Context) error {
 	if a.have.Object.Sealed {
 		return nil
 	}
-	return a.stampEpoch(ctx)
+	return a.writeEpochToObject(ctx)
 }
 
-// stampEpoch writes the active replica's epoch to its object. After a revert this is necessary even
-// if the object is sealed. Pools omit partial uploads, so the reverted data may differ slightly
-// from the snapshot. Without the epoch, the actor would preserve and revert that data again and
-// again.
-func (s *subject) stampEpoch(ctx context.Context) error {
+// writeEpochToObject stores the active replica's epoch on its storage object. After a revert this
+// is necessary even if the object is read-only. A revert drops partial uploads, so the reverted
+// data may differ slightly from the snapshot. If the object kept its old epoch, the actor would
+// take that difference for stale data, and save and revert it forever.
+func (s *subject) writeEpochToObject(ctx context.Context) error {
 	row := s.want.Replica
 	receiver, ok := s.pool().(drivers.Receiver)
-	if !ok || s.hasActiveEpoch() {
+	if !ok || s.isActiveWithCurrentEpoch() {
 		return nil
 	}
-	// There is no partial stream to discard. Abandon is called only because it records its epoch.
+	// Call Abandon only for its side effect of storing the epoch. There is no partial stream to
+	// discard.
 	if err := receiver.Abandon(ctx, s.id, row.Epoch); err != nil {
 		return fmt.Errorf("record epoch %d: %w", row.Epoch, err)
 	}
@@ -60,26 +63,26 @@ func (s *subject) stampEpoch(ctx context.Context) error {
 	return nil
 }
 
-// ensureLatestData ensures that an active replica is exported with the newest data in its pool. If
-// the live data may be older than the newest local sync point, it asks the state machine to have
-// the live data preserved and then reverted to that sync point.
+// ensureLatestData ensures that an active replica is exported with the newest data in its pool. The
+// live data may be older than the newest local sync point. In that case it asks the state machine
+// to order a snapshot of the live data, followed by a revert to the sync point.
 func (a activation) ensureLatestData(ctx context.Context) error {
 	row, h := a.want.Replica, a.have
-	if row.Role != cairn.RoleActive || row.Want.Presence != cairn.Present || row.Want.Revert != "" || row.Want.Keep != (cairn.Divergence{}) || !h.isReady() || a.hasActiveEpoch() {
+	if row.Role != cairn.RoleActive || row.Want.Presence != cairn.Present || row.Want.Revert != "" || row.Want.Keep != (cairn.Divergence{}) || !h.isReady() || a.isActiveWithCurrentEpoch() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.stepTimeout(OpRevert))
 	defer cancel()
 	newest := h.newestSyncPoint()
-	if newest == "" || !a.mayHaveStandbyData() {
-		return a.stampEpochUnlessSealed(ctx)
+	if newest == "" || !a.mayHaveStaleStandbyData() {
+		return a.writeEpochUnlessReadOnly(ctx)
 	}
 	if differs, err := a.differsFromSyncPoint(ctx, newest); err != nil || !differs {
-		return cmp.Or(err, a.stampEpochUnlessSealed(ctx))
+		return cmp.Or(err, a.writeEpochUnlessReadOnly(ctx))
 	}
 	a.cfg.Logger.Warn("the disk dates from when this replica was a standby; preserving its data and continuing from its newest sync point",
 		"replica", a.id, "share", row.Share, "sync_point", newest)
-	return a.syncPoints.requestPreservation(ctx, cairn.Divergence{Snapshot: a.syncPoints.unsyncedSnapshotID(newest), Base: newest})
+	return a.syncPoints.requestDivergedSnapshot(ctx, cairn.Divergence{Snapshot: a.syncPoints.unsyncedSnapshotID(newest), Base: newest})
 }
 
 // differsFromSyncPoint reports whether the live data may differ from the newest sync point. It
@@ -88,15 +91,17 @@ func (a activation) differsFromSyncPoint(ctx context.Context, newest cairn.Snaps
 	if a.have.SyncDue && a.have.SyncPoint == newest {
 		return a.have.UnsyncedBytes > 0, nil
 	}
-	return a.syncPoints.mayDifferFrom(ctx, newest)
+	return a.syncPoints.mayDifferFromSnapshot(ctx, newest)
 }
 
-// mayHaveStandbyData reports whether an active replica whose object has an old epoch may contain a
-// standby's lagging data. A sealed object was not exported in this role, so it may. If the pool
-// cannot seal, it may only if the state machine recorded that the object once had the current
-// epoch. Without that record, the replica may have been promoted by the first release, which did
-// not raise the object's epoch.
-func (a activation) mayHaveStandbyData() bool {
+// mayHaveStaleStandbyData reports whether an active replica whose object has an old epoch may still
+// contain lagging data from its time as a standby.
+//
+// If the pool can make objects read-only, the answer is true for a read-only object, which has not
+// been exported since the promotion. On other pools, it is true only if the state machine recorded
+// that the object once had the current epoch. An old epoch alone proves nothing, because Cairn's
+// first release did not raise the object's epoch on promotion.
+func (a activation) mayHaveStaleStandbyData() bool {
 	if a.have.CanSeal {
 		return a.have.Object.Sealed
 	}

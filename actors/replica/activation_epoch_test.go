@@ -26,7 +26,7 @@ func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
 			if *stuck && name == "revert" {
 				return errMemory
 			}
-			return m.runStep(ctx, name, change)
+			return m.applyChangeUnlessCrashed(ctx, name, change)
 		}}
 		if seals {
 			return pool
@@ -35,18 +35,19 @@ func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
 	})
 }
 
-// TestDiskRestoredFromStandbyImage restores the active replica's disk from an image taken before it
-// became active, while no other replica is reachable. The replica must serve the newest data in the
-// image and preserve the rest.
-func TestDiskRestoredFromStandbyImage(t *testing.T) {
+// TestRestoredStandbyImageServesNewestData restores the active replica's disk from an image taken
+// before it became active, while no other replica is reachable. The replica must serve the newest
+// data in the image and preserve the rest.
+func TestRestoredStandbyImageServesNewestData(t *testing.T) {
 	var stuck bool
 	standby := func(f *fleet) map[cairn.ReplicaID]memoryObject { return f.nodes["node-2"].disk.takeImage() }
 	for _, test := range []struct {
 		name  string
 		image func(f *fleet) map[cairn.ReplicaID]memoryObject // Takes the image before r2's final promotion.
 		alone bool                                            // The other replica is removed, rather than just down.
-		// served is the expected data and kept the expected diverged data. If keptSealed is not
-		// nil, the Sealed variants apply to pools that can seal.
+		// served is the data that clients should see, and kept is the data expected in diverged
+		// snapshots. If keptSealed is not nil, pools that can make objects read-only use
+		// servedSealed and keptSealed instead.
 		served, servedSealed string
 		kept, keptSealed     []string
 	}{
@@ -54,10 +55,11 @@ func TestDiskRestoredFromStandbyImage(t *testing.T) {
 		{"image of a standby, other replica removed", standby, true, "second", "", []string{"first"}, nil},
 		{"image of a promoted replica before its takeover", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			stuck = true
-			f.takeDown("node-1")
+			f.partitionAndMarkDown("node-1")
 			f.failOver("r2", "kept-1")
-			f.mustApply(f, &fsm.DeleteSnapshot{ID: "p1"}) // The deletion modifies the object.
-			f.settleAll()
+			// Delete a snapshot, so that the replica's object is modified before the takeover.
+			f.mustApply(f, &fsm.DeleteSnapshot{ID: "p1"})
+			f.reconcileAllUntilStable()
 			image := standby(f)
 			stuck = false
 			f.bringUp("node-1")
@@ -100,7 +102,7 @@ func TestDiskRestoredFromStandbyImage(t *testing.T) {
 					f.mustApply(t, &fsm.RemoveReplica{Replica: "r1"})
 					f.advanceInterval()
 				}
-				f.takeDown("node-1")
+				f.partitionAndMarkDown("node-1")
 				f.nodes["node-2"].disk.restoreImage(image)
 				f.restartNode(f.nodes["node-2"])
 				f.advanceInterval()
@@ -122,7 +124,7 @@ func TestFailoverDropsPartialUploads(t *testing.T) {
 		f := newLaggingDataFleet(t, seals, new(bool))
 		f.writeData("first" + partialUpload)
 		f.advanceInterval()
-		f.takeDown("node-1")
+		f.partitionAndMarkDown("node-1")
 		f.failOver("r2", "kept-1")
 		f.advanceInterval()
 		if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != "first" || len(f.divergedData()) > 0 {
@@ -131,9 +133,10 @@ func TestFailoverDropsPartialUploads(t *testing.T) {
 	}
 }
 
-// TestDirRestoredFromStandbyImage repeats TestDiskRestoredFromStandbyImage with real dir pools,
-// whose live data always lags after a receive.
-func TestDirRestoredFromStandbyImage(t *testing.T) {
+// TestRestoredStandbyImageServesNewestDataOnDirPool repeats
+// TestRestoredStandbyImageServesNewestData with real dir pools, whose live data always lags after a
+// receive.
+func TestRestoredStandbyImageServesNewestDataOnDirPool(t *testing.T) {
 	f := &fileFleet{newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), dirPoolOpener(t)), rand.New(rand.NewPCG(1, 1))}
 	f.advanceInterval()
 	f.writeRandomFile("file", 1000)
@@ -150,7 +153,7 @@ func TestDirRestoredFromStandbyImage(t *testing.T) {
 	f.promoteReplica("r2")
 	f.writeRandomFile("file", 1000)
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	closePool(r2)
 	mustSucceed(t, os.RemoveAll(disk))
 	copyDisk(disk+".image", disk)
@@ -164,10 +167,10 @@ func TestDirRestoredFromStandbyImage(t *testing.T) {
 	}
 }
 
-// TestPromotionByFirstReleaseKeepsWrites covers a replica promoted by the first release, which left
-// the old epoch on the object until the first sync point. Writes in that period must not be
+// TestReplicaPromotedByOldVersionKeepsWrites covers a replica promoted by the first release, which
+// left the old epoch on the object until the first sync point. Writes in that period must not be
 // mistaken for a standby's outdated data.
-func TestPromotionByFirstReleaseKeepsWrites(t *testing.T) {
+func TestReplicaPromotedByOldVersionKeepsWrites(t *testing.T) {
 	f := newLaggingDataFleet(t, false, new(bool))
 	for i, id := range []cairn.NodeID{"node-1", "node-2"} {
 		f.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: id, Name: []string{"n1", "n2"}[i], Address: "a", CommandVersion: 2}})

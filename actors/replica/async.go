@@ -22,7 +22,8 @@ type asyncStrategy struct {
 	follower   follower
 }
 
-// asyncPassState is the state that asyncStrategy carries from one attempt of a pass to the next.
+// asyncPassState is the state that asyncStrategy keeps across the retries within one call of
+// Reconcile.
 type asyncPassState struct{ isSyncDue, hasQueriedStandbys bool }
 
 func newAsyncStrategy(s *subject, r *stepResults, exports *publisher, state *asyncPassState) *asyncStrategy {
@@ -31,7 +32,7 @@ func newAsyncStrategy(s *subject, r *stepResults, exports *publisher, state *asy
 		subject: s, results: r, publisher: exports, syncPoints: p, activation: activation{s, p, &state.hasQueriedStandbys},
 		scheduler: syncScheduler{subject: s, mutator: mutator{s}, syncPoints: p}, follower: follower{subject: s, syncPoints: p},
 	}
-	state.isSyncDue = state.isSyncDue || a.scheduler.startIntervalIfDue()
+	state.isSyncDue = state.isSyncDue || a.scheduler.startSyncIntervalIfDue()
 	a.scheduler.isDue = state.isSyncDue
 	// The replica is not a standby, so discard any progress recorded while it was one.
 	if s.want.Replica.Role != cairn.RoleStandby {
@@ -43,20 +44,20 @@ func newAsyncStrategy(s *subject, r *stepResults, exports *publisher, state *asy
 	return a
 }
 
-func (a *asyncStrategy) observe(ctx context.Context, have *observation) error {
+func (a *asyncStrategy) observeReplication(ctx context.Context, have *observation) error {
 	switch sender, canSend := a.pool().(drivers.Sender); {
 	case a.want.Replica.Role == cairn.RoleStandby:
-		a.follower.observe(have)
+		a.follower.updateProgressFromPool(have)
 	case a.want.Replica.Role == cairn.RoleActive && canSend && have.isReady():
-		if err := a.scheduler.observe(ctx, sender, have, a.publisher.hasUnpublishedExport()); err != nil {
-			return poolError("changes", err)
+		if err := a.scheduler.observeSyncPoints(ctx, sender, have, a.publisher.hasUnpublishedExport()); err != nil {
+			return wrapPoolError("changes", err)
 		}
 	}
 	return nil
 }
 
-func (a *asyncStrategy) decide(ctx context.Context) (decision, error) {
-	if err := a.activation.handOverIfOutdated(ctx); err != nil {
+func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
+	if err := a.activation.failOverIfStandbyIsNewer(ctx); err != nil {
 		return decision{}, err
 	}
 	if err := a.activation.ensureLatestData(ctx); errors.Is(err, cairn.ErrNoSpace) {
@@ -71,32 +72,32 @@ func (a *asyncStrategy) decide(ctx context.Context) (decision, error) {
 	return decision{steps, err}, nil
 }
 
-func (a *asyncStrategy) perform(ctx context.Context, s Step) (handled bool, err error) {
+func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
 	switch s.Op {
 	case OpPull:
-		return true, a.follower.pull(ctx)
+		return true, a.follower.pullFromActive(ctx)
 	case OpSync:
 		return true, a.scheduler.createSyncPoint(ctx)
 	case OpPrune:
-		return true, a.scheduler.prune(ctx)
+		return true, a.scheduler.pruneUnusedSyncPoints(ctx)
 	case OpPrepare:
-		return true, a.syncPoints.revertToReceived(ctx, s.Snapshot)
+		return true, a.syncPoints.revertToReceivedSnapshot(ctx, s.Snapshot)
 	case OpSeal:
 		return false, a.syncPoints.preserveUnsyncedWrites(ctx)
 	}
 	return false, nil
 }
 
-func (a *asyncStrategy) report(have *cairn.ReplicaHave, failure error) {
-	if a.reportProgress(have, failure); a.isReportOnly() {
-		a.reportRecoveryState(have)
+func (a *asyncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
+	if a.addProgressToReport(have, failure); a.isFrozenForRecovery() {
+		a.addRecoveryStateToReport(have)
 	}
 }
 
-// reportProgress adds to have the progress that the state machine needs for a promotion. A standby
-// reports its newest sync point only during a promotion, so routine replication writes no log
-// entries.
-func (a *asyncStrategy) reportProgress(have *cairn.ReplicaHave, failure error) {
+// addProgressToReport adds to have the progress that the state machine needs for a promotion. A
+// standby reports its newest sync point only during a promotion, so routine replication writes no
+// log entries.
+func (a *asyncStrategy) addProgressToReport(have *cairn.ReplicaHave, failure error) {
 	row, h := a.want.Replica, a.have
 	have.Sealed, have.Synced, have.InSync = "", row.Have.Synced, false
 	if a.observeErr != nil || !h.isReady() {
@@ -133,10 +134,10 @@ func (a *asyncStrategy) reportProgress(have *cairn.ReplicaHave, failure error) {
 	}
 }
 
-// finish returns the delay until the next pass: the rest of the sync interval for an active
-// replica, and a full interval for a standby.
-func (a *asyncStrategy) finish(ctx context.Context) (time.Duration, error) {
-	switch err := a.updateTakeoverCost(ctx); {
+// finishAttempt returns the delay until the next reconciliation: the rest of the sync interval for
+// an active replica, and a full interval for a standby.
+func (a *asyncStrategy) finishAttempt(ctx context.Context) (time.Duration, error) {
+	switch err := a.measureSpaceForTakeover(ctx); {
 	case err != nil:
 		return 0, fmt.Errorf("measure the space for a takeover: %w", err)
 	case len(a.want.Standbys) > 0:

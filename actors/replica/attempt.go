@@ -24,15 +24,15 @@ func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error)
 	if err := a.converge(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
-	a.replication.reportHealth(ctx)
+	a.replication.reportReplicationHealth(ctx)
 	r := reporter{a.subject, a.results, a.publisher, a.replication}
-	if err := r.report(ctx); err != nil {
+	if err := r.proposeStatusReport(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
 	if err := r.firstError(); err != nil {
 		return actors.Outcome{}, err
 	}
-	again, err := a.replication.finish(ctx)
+	again, err := a.replication.finishAttempt(ctx)
 	// A replica that is being removed needs no periodic recheck.
 	if err != nil || a.want.Replica.Want.Presence != cairn.Present {
 		return actors.Outcome{}, err
@@ -45,14 +45,14 @@ func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error)
 // error, the attempt ends without a report.
 func (a *attempt) converge(ctx context.Context) error {
 	for range maxSteps {
-		if a.have, a.observeErr = a.observe(ctx); a.observeErr != nil {
+		if a.have, a.observeErr = a.observeReplica(ctx); a.observeErr != nil {
 			return shutdownError(ctx)
 		}
-		if a.isReportOnly() {
-			a.results.blocked = a.have.checkNotLost(a.want)
+		if a.isFrozenForRecovery() {
+			a.results.blocked = a.have.checkReplicaNotLost(a.want)
 			return nil
 		}
-		next, err := a.replication.decide(ctx)
+		next, err := a.replication.planNextSteps(ctx)
 		if err != nil {
 			return err
 		}
@@ -67,7 +67,7 @@ func (a *attempt) converge(ctx context.Context) error {
 		}
 		actors.SetStep(ctx, step.String())
 		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
-		err = a.perform(ctx, step)
+		err = a.performStep(ctx, step)
 		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
 		switch {
 		case errors.Is(err, cairn.ErrStale):
@@ -82,27 +82,28 @@ func (a *attempt) converge(ctx context.Context) error {
 	return fmt.Errorf("not done after %d steps", maxSteps)
 }
 
-func (a *attempt) observe(ctx context.Context) (*observation, error) {
+func (a *attempt) observeReplica(ctx context.Context) (*observation, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
 	have, err := a.observeStorage(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := a.replication.observe(ctx, have); err != nil {
+	if err := a.replication.observeReplication(ctx, have); err != nil {
 		return nil, err
 	}
 	return have, nil
 }
 
-// perform executes one step. Transfers get no deadline, because their stream fails when it stalls.
-func (a *attempt) perform(ctx context.Context, s Step) error {
+// performStep executes one step. Transfers get no deadline, because their stream fails when it
+// stalls.
+func (a *attempt) performStep(ctx context.Context, s Step) error {
 	if s.Op != OpPull && s.Op != OpCopy {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, a.stepTimeout(s.Op))
 		defer cancel()
 	}
-	if handled, err := a.replication.perform(ctx, s); handled || err != nil {
+	if handled, err := a.replication.performStep(ctx, s); handled || err != nil {
 		return err
 	}
 	switch s.Op {
@@ -113,9 +114,9 @@ func (a *attempt) perform(ctx context.Context, s Step) error {
 	case OpPart:
 		return copier{a.subject}.detachFromSource(ctx, a.pool())
 	case OpSnapshot, OpResize:
-		return a.mutator.applyStepQuiesced(ctx, s)
+		return a.mutator.applyPoolStepQuiesced(ctx, s)
 	}
-	return a.mutator.applyStep(ctx, s)
+	return a.mutator.applyPoolStep(ctx, s)
 }
 
 // shutdownError returns an error if the runtime has cancelled the pass. That error is not a fault

@@ -66,7 +66,7 @@ func runChaos(t testing.TB, seed uint64, actions int, edits ...func(*chaosRun)) 
 	cannotSeal := driverKind == 2
 	h.fleet = newFleetWithPools(t, 3, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
 		m.disk.keepsLiveData = driverKind > 0
-		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: cannotSeal, do: m.runStep}
+		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: cannotSeal, do: m.applyChangeUnlessCrashed}
 		if cannotSeal {
 			return unsealablePool{pool}
 		}
@@ -79,7 +79,7 @@ func runChaos(t testing.TB, seed uint64, actions int, edits ...func(*chaosRun)) 
 	for _, edit := range edits {
 		edit(h)
 	}
-	h.runActions(actions)
+	h.runRandomActions(actions)
 	history := strings.Join(h.trace, "\n")
 	if t.Failed() {
 		t.Fatalf("history:\n%s", history)
@@ -94,7 +94,8 @@ type chaosRun struct {
 	count      int
 	writeCount int    // Number of client writes.
 	lastWrite  string // Newest acknowledged write.
-	// minServedSeq is the oldest write that may be served after a disk restore has lost lastWrite.
+	// minServedSeq is the sequence number of the oldest write that clients may see after a disk
+	// restore has lost lastWrite.
 	minServedSeq     int
 	snapshotData     map[string]string           // Data of each acknowledged snapshot.
 	divergedWrites   []string                    // Acknowledged writes that must be in a diverged snapshot.
@@ -103,8 +104,8 @@ type chaosRun struct {
 	syncPointData    map[cairn.SnapshotID]string // Data of each sync point when the active replica created it.
 	staleView        *fsm.View                   // Stale view with which restarted processes begin.
 	images           map[cairn.NodeID]map[cairn.ReplicaID]memoryObject
-	// restoredSnapshots are the snapshots on restored disks. One that a user had deleted has no
-	// row, and so stays on the disk.
+	// restoredSnapshots are the snapshots on restored disks. If a user had deleted one, the cluster
+	// state no longer lists it, so it stays on the disk.
 	restoredSnapshots map[cairn.SnapshotID]bool
 	lastEvent         uint64 // Sequence number of the last event examined.
 	// awaitedWrites are writes that a restored active replica lost but a standby has. Each must
@@ -122,7 +123,7 @@ func (h *chaosRun) randomizeShareType(t *cairn.ShareType) {
 	}
 }
 
-func (h *chaosRun) runActions(actions int) {
+func (h *chaosRun) runRandomActions(actions int) {
 	h.snapshotData, h.discardedWrites, h.deletedSnapshots = make(map[string]string), make(map[string]bool), make(map[cairn.SnapshotID]bool)
 	h.images, h.restoredSnapshots, h.awaitedWrites = make(map[cairn.NodeID]map[cairn.ReplicaID]memoryObject), make(map[cairn.SnapshotID]bool), make(map[string]bool)
 	h.advanceInterval()
@@ -192,16 +193,16 @@ func (h *chaosRun) doRandomAction() {
 		h.tracef("time passes")
 		h.randomizeReaders()
 		h.elapsed.Add(int64(defaultInterval))
-		h.runSomePasses()
+		h.reconcileAFewTimes()
 	case 4:
 		to := cairn.ReplicaID(fmt.Sprint("r", 1+h.random.IntN(3)))
 		err := h.tryApply(&fsm.PromoteShare{Share: fleetShare, Replica: to, Task: cairn.TaskID(fmt.Sprint("t", h.count))})
 		h.tracef("promote %s: %v", to, err)
-		h.runSomePasses()
+		h.reconcileAFewTimes()
 	case 5:
 		h.tracef("%s will crash in mid-step", id)
 		h.nodes[id].stepsUntilCrash = 1 + h.random.IntN(4)
-		h.runSomePasses()
+		h.reconcileAFewTimes()
 		h.takeNodeDown(id)
 	case 6:
 		h.tracef("%s goes down", id)
@@ -216,14 +217,14 @@ func (h *chaosRun) doRandomAction() {
 		snap := cairn.SnapshotID(fmt.Sprint("p", h.count))
 		err := h.tryApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: snap, Share: fleetShare, Name: string(snap)}})
 		h.tracef("snapshot %s: %v", snap, err)
-		h.runSomePasses()
+		h.reconcileAFewTimes()
 	case 9:
 		h.loseStandbySnapshot(h.nodes[id])
 	case 10:
 		h.toggleViewLag(h.nodes[id])
 	case 11:
-		// Skip disk restores after moves and reverts: the image might predate the only replica, or
-		// have sync points newer than the served data.
+		// Skip disk restores after a move or revert. After a move, the image might predate the only
+		// replica. After a revert, its sync points might be newer than the data that clients see.
 		if !h.hasMoves && !h.hasReverted {
 			h.backUpOrRestoreDisk(h.nodes[id])
 		}
@@ -231,9 +232,9 @@ func (h *chaosRun) doRandomAction() {
 	h.failOverIfNeeded()
 }
 
-// runSomePasses runs a few passes on each node without waiting for convergence. It occasionally
-// restarts a process without the cluster noticing.
-func (h *chaosRun) runSomePasses() {
+// reconcileAFewTimes runs a few passes on each node without waiting for convergence. It
+// occasionally restarts a process without the cluster noticing.
+func (h *chaosRun) reconcileAFewTimes() {
 	for range 1 + h.random.IntN(4) {
 		for _, id := range slices.Sorted(maps.Keys(h.nodes)) {
 			if m := h.nodes[id]; !m.isPartitioned && !m.hasCrashed {
@@ -255,7 +256,7 @@ func (h *chaosRun) deleteOldestSnapshot() {
 			err := h.tryApply(&fsm.DeleteSnapshot{ID: snap.ID})
 			h.tracef("delete snapshot %s: %v", snap.ID, err)
 			h.deletedSnapshots[snap.ID] = err == nil
-			h.runSomePasses()
+			h.reconcileAFewTimes()
 			return
 		}
 	}
@@ -311,7 +312,7 @@ func (h *chaosRun) loseStandbySnapshot(m *fleetNode) {
 // writeAsClient writes a new value if a node serves the share.
 func (h *chaosRun) writeAsClient() {
 	if m := h.writableNode(); m != nil {
-		h.updateAwaitedWrites()
+		h.markLostWritesRecovered()
 		h.writeCount++
 		h.lastWrite, h.minServedSeq = fmt.Sprintf("text %d", h.writeCount), 0
 		h.tracef("write %q at %s", h.lastWrite, m.id)
@@ -340,7 +341,7 @@ func (h *chaosRun) bringNodeUp(id cairn.NodeID) {
 	m.isPartitioned = false
 	h.restartWithStaleView(m)
 	h.mustApply(h, &fsm.SetNodeState{Node: id, State: cairn.NodeUp})
-	h.runSomePasses()
+	h.reconcileAFewTimes()
 }
 
 // failOverIfNeeded acts as the leader: if the active node is down, it promotes the newest in-sync
@@ -391,7 +392,7 @@ func (h *chaosRun) failOverIfNeeded() {
 		}
 		h.lastWrite, h.minServedSeq = "", 0
 	}
-	h.runSomePasses()
+	h.reconcileAFewTimes()
 }
 
 // resolveFaultsAsOperator deletes the snapshots that need an operator's decision: lost ones, and
@@ -426,13 +427,13 @@ func (h *chaosRun) resolveFaultsAsOperator() {
 func (h *chaosRun) checkInvariants() {
 	h.writableNode() // Fails the test if two nodes accept writes.
 	h.checkStandbyExports()
-	h.updateAwaitedWrites()
+	h.markLostWritesRecovered()
 	v := h.View()
 	if m := h.writableNode(); m != nil {
 		switch data := h.replicaData(v.Share(fleetShare).Active); {
 		case h.lastWrite != "" && data != h.lastWrite:
 			h.Errorf("%s serves %q; the last acknowledged write is %q", m.id, data, h.lastWrite)
-		case writeSeq(data) < h.minServedSeq:
+		case parseWriteSequenceNumber(data) < h.minServedSeq:
 			h.Errorf("%s serves %q; when its disk was restored, it had a sync point of write %d", m.id, data, h.minServedSeq)
 		}
 	}
@@ -443,8 +444,8 @@ func (h *chaosRun) checkInvariants() {
 		for i := range v.InstancesOf(snap.ID) {
 			r := v.Replica(i.Replica)
 			data, there := h.nodes[r.Node].disk.objects[r.ID].snapshots[snap.ID]
-			// A restored disk's loss is reported only once the active replica is decided, and only
-			// by a node that is up and has a current view.
+			// After a disk restore, a lost snapshot may not be reported yet. The report waits until
+			// the active replica is chosen, and until the node is up and has a current view.
 			mayBeUnreported := r.Role == cairn.RoleActive && h.writableNode() == nil || h.nodes[r.Node].viewer.old != nil || v.Node(r.Node).State != cairn.NodeUp
 			if r.State == cairn.ReplicaOutOfSync || i.Fault.Code == cairn.FaultMissing || !there && mayBeUnreported {
 				continue

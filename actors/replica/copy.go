@@ -28,8 +28,8 @@ func NeedsCopy(v *fsm.View, row *cairn.Replica) bool {
 	if source == nil || source.Pool != row.Pool {
 		return true
 	}
-	// A share copy deletes its source snapshot when it finishes, so it cannot use a clone that
-	// depends on that snapshot.
+	// Copying a share ends by deleting the source snapshot. If the pool's clones depend on their
+	// snapshot, the data must be transferred instead of cloned.
 	share, pool := v.Share(row.Share), v.Pool(row.Pool)
 	return share != nil && share.CopyOf != "" && pool != nil && slices.Contains(pool.Capabilities, cairn.CapLinkedClone)
 }
@@ -57,9 +57,9 @@ func checkCopySource(v *fsm.View, share *cairn.Share, row *cairn.Replica) error 
 	return errSourcePending
 }
 
-// FindCopySource returns the replica that sends row its source snapshot, or nil if no replica has
-// the snapshot. It prefers the replica chosen at creation while that replica's node is up. If on is
-// not empty, only replicas on that node qualify.
+// FindCopySource returns a replica that can send the snapshot from which the given replica is
+// created, or nil if there is none. It prefers the source chosen at creation while that source's
+// node is up. A non-empty on argument restricts the search to that node.
 func FindCopySource(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Replica) {
 	for i := range v.InstancesOf(row.Want.Source) {
 		r := v.Replica(i.Replica)

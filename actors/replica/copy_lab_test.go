@@ -18,11 +18,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestLabCopyCrashSweep runs a sample of TestCrashCopy's crash points between two real zpools.
-func TestLabCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
+// TestLabZFSSnapshotCopySurvivesCrash runs a sample of TestSnapshotCopySurvivesCrash's crash points
+// between two real zpools.
+func TestLabZFSSnapshotCopySurvivesCrash(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
 
-// TestLabCopyOfShare runs a sample of TestCrashCopyOfShare's crash points within a real zpool,
-// where a clone would pin the snapshot.
+// TestLabCopyOfShare runs a sample of TestShareCopySurvivesCrash's crash points within a real
+// zpool, where a clone would pin the snapshot.
 func TestLabCopyOfShare(t *testing.T) {
 	open := realZFSDisks(t)
 	sweepShareCopyCrashPoints(t, func(t *testing.T) *testDisks {
@@ -39,7 +40,8 @@ func realZFSDisks(t *testing.T) func(*testing.T) *testDisks {
 	tools := tool.NewMachine()
 	run := func(t testing.TB, name string, args ...string) string {
 		t.Helper()
-		// Cleanup functions call run after the test's context is cancelled.
+		// Ignore cancellation, because cleanup functions run commands after the test's context is
+		// cancelled.
 		result, err := tools.Run(context.WithoutCancel(t.Context()), tool.Cmd{Name: name, Args: args})
 		mustSucceed(t, err)
 		return string(result.Stdout)

@@ -63,7 +63,7 @@ func newCopyFleet(t *testing.T, d *testDisks) *copyFleet {
 	c.writeRandomFile("one", 300<<10)
 	c.writeRandomFile("two", 1)
 	c.mustApply(t, newFleetSnapshotCommand("p1"))
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	c.writeRandomFile("one", 1000) // This write is not in the snapshot.
 	return c
 }
@@ -90,7 +90,7 @@ func newFleetSnapshotCommand(id cairn.SnapshotID) *fsm.CreateSnapshot {
 	return &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: fleetShare, Name: string(id)}}
 }
 
-func (c *copyFleet) createFromSnapshot() {
+func (c *copyFleet) createShareFromSnapshot() {
 	c.Helper()
 	create := fsm.CreateShare{
 		Share: cairn.Share{
@@ -126,28 +126,28 @@ func (c *copyFleet) verifyCopy(want string) error {
 		return fmt.Errorf("the copy is not exported: %+v", c.nodes["node-2"].exporter.specs)
 	}
 	c.mustApply(c, &fsm.DeleteSnapshot{ID: "p1"})
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	if err := os.WriteFile(filepath.Join(object.Root, "three"), []byte("3"), 0o600); err != nil {
 		return err
 	}
 	c.mustApply(c, &fsm.DeleteShare{ID: "s-c"})
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	if c.View().Share("s-c") != nil || c.View().Snapshot("p1") != nil {
 		return fmt.Errorf("cannot be deleted: share %+v, snapshot %+v", c.View().Share("s-c"), c.View().Snapshot("p1"))
 	}
 	return nil
 }
 
-// TestCrashCopy crashes either node at the steps of a copy. After a restart, the result must equal
-// that of an undisturbed run. Deleting the copy and its snapshot must leave nothing behind on
-// either disk.
-func TestCrashCopy(t *testing.T) {
+// TestSnapshotCopySurvivesCrash crashes either node at the steps of a copy. After a restart, the
+// result must equal that of an undisturbed run. Deleting the copy and its snapshot must leave
+// nothing behind on either disk.
+func TestSnapshotCopySurvivesCrash(t *testing.T) {
 	t.Run("dir", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newDirDisks, 3) })
 	t.Run("zfs, simulated", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newSimulatedZFSDisks, 4) })
 }
 
-// TestCrashCopyBtrfs runs TestCrashCopy on real btrfs file systems.
-func TestCrashCopyBtrfs(t *testing.T) {
+// TestBtrfsSnapshotCopySurvivesCrash runs TestSnapshotCopySurvivesCrash on real btrfs file systems.
+func TestBtrfsSnapshotCopySurvivesCrash(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepCopyCrashPoints(t, newBtrfsDisks, 4) })
 }
 
@@ -158,8 +158,8 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 	for _, m := range clean.nodes {
 		m.stepsUntilCrash = 1 << 20
 	}
-	clean.createFromSnapshot()
-	clean.settleAll()
+	clean.createShareFromSnapshot()
+	clean.reconcileAllUntilStable()
 	points := map[cairn.NodeID]int{}
 	for id, m := range clean.nodes {
 		points[id], m.stepsUntilCrash = 1<<20-m.stepsUntilCrash, 0
@@ -182,13 +182,13 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 			want := c.hashTree(c.statReplica("r1").Snapshots[0].Root)
 			m := c.nodes[id]
 			m.stepsUntilCrash = at
-			c.createFromSnapshot()
-			c.settleAll()
+			c.createShareFromSnapshot()
+			c.reconcileAllUntilStable()
 			if !m.hasCrashed {
 				t.Fatalf("point %d of %d of %s was not reached", at, n, id)
 			}
 			c.restartNode(m)
-			c.settleAll()
+			c.reconcileAllUntilStable()
 			if err := c.verifyCopy(want); err != nil {
 				t.Fatalf("crash of %s at %d of %d: %v", id, at, n, err)
 			}
@@ -209,7 +209,7 @@ func newDirDisks(t *testing.T) *testDisks {
 		open: func(m *fleetNode) drivers.Pool {
 			path := filepath.Join(base, string(m.id))
 			mustSucceed(t, os.MkdirAll(path, 0o700))
-			pool, err := dir.Open(t.Context(), dir.Config{Path: path, PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: m.diskStep})
+			pool, err := dir.Open(t.Context(), dir.Config{Path: path, PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: m.applyDiskChangeUnlessCrashed})
 			mustSucceed(t, err)
 			return pool
 		},
@@ -228,7 +228,7 @@ func newBtrfsDisks(t *testing.T) *testDisks {
 				mountBtrfs(t, path)
 				mounted[m.id] = true
 			}
-			pool, err := btrfs.Open(t.Context(), btrfs.Config{Path: path, PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: m.diskStep})
+			pool, err := btrfs.Open(t.Context(), btrfs.Config{Path: path, PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: m.applyDiskChangeUnlessCrashed})
 			mustSucceed(t, err)
 			return pool
 		},
@@ -270,7 +270,7 @@ type crashingRunner struct {
 }
 
 func (r crashingRunner) Run(ctx context.Context, c tool.Cmd) (result tool.Result, err error) {
-	step := r.m.diskStep("", func() error { result, err = r.Runner.Run(ctx, c); return nil })
+	step := r.m.applyDiskChangeUnlessCrashed("", func() error { result, err = r.Runner.Run(ctx, c); return nil })
 	if err == nil {
 		err = step
 	}
@@ -278,18 +278,19 @@ func (r crashingRunner) Run(ctx context.Context, c tool.Cmd) (result tool.Result
 }
 
 func (r crashingRunner) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (result tool.Result, err error) {
-	step := r.m.diskStep("", func() error { result, err = r.Runner.Stream(ctx, c, stdin, stdout); return nil })
+	step := r.m.applyDiskChangeUnlessCrashed("", func() error { result, err = r.Runner.Stream(ctx, c, stdin, stdout); return nil })
 	if err == nil {
 		err = step
 	}
 	return result, err
 }
 
-// diskStep is fleetNode.runStep for real drivers, which run some steps concurrently.
-func (m *fleetNode) diskStep(name string, do func() error) error {
+// applyDiskChangeUnlessCrashed is fleetNode.applyChangeUnlessCrashed for real drivers, which run
+// some steps concurrently.
+func (m *fleetNode) applyDiskChangeUnlessCrashed(name string, do func() error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.runStep(context.Background(), name, do)
+	return m.applyChangeUnlessCrashed(context.Background(), name, do)
 }
 
 // listTree lists all paths below a directory.
@@ -321,16 +322,18 @@ func TestCopyRetriesFromAnotherReplica(t *testing.T) {
 	}
 	f.nodes[node1].isPartitioned = true
 	f.mustApply(t, &fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: create}, From: "r1"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	expectFault(t, "source is partitioned", f.View().Share("s-c").Fault, cairn.FaultUnknown, "copy snapshot p1: node n1: ")
 	f.nodes[node1].disk.unreadable = "p1"
 	f.nodes[node1].isPartitioned = false
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	expectFault(t, "source cannot be read", f.View().Share("s-c").Fault, cairn.FaultUnknown, "node n1: "+errMemory.Error())
 	if err := f.tryApply(&fsm.DeleteSnapshot{ID: "p1"}); err == nil {
 		t.Error("the snapshot can be deleted while it is copied")
 	}
-	f.takeDown(node1) // The standby r2 also has the snapshot.
+	// Take the source down. The copy must continue from the standby r2, which also has the
+	// snapshot.
+	f.partitionAndMarkDown(node1)
 	f.reconcileNode(f.nodes["node-3"])
 	if share := f.View().Share("s-c"); share.Status != cairn.StatusAvailable || !share.Fault.Healthy() || f.replicaData("r-c") != "one" {
 		t.Errorf("share %+v with %q", share, f.replicaData("r-c"))

@@ -14,10 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestCrashCopyOfShare crashes the source's or the copy's node at the steps of a direct share copy.
-// After a restart the copy must be complete, and the temporary source snapshot deleted. Deleting
-// both shares must empty all disks.
-func TestCrashCopyOfShare(t *testing.T) {
+// TestShareCopySurvivesCrash crashes the source's or the copy's node at the steps of a direct share
+// copy. After a restart the copy must be complete, and the temporary source snapshot deleted.
+// Deleting both shares must empty all disks.
+func TestShareCopySurvivesCrash(t *testing.T) {
 	linked := func(t *testing.T) *testDisks {
 		d := newSimulatedZFSDisks(t)
 		d.caps = append(slices.Clone(d.caps), cairn.CapLinkedClone)
@@ -38,8 +38,8 @@ func TestCrashCopyOfShare(t *testing.T) {
 	}
 }
 
-// TestCrashCopyOfShareBtrfs runs TestCrashCopyOfShare on a real btrfs file system.
-func TestCrashCopyOfShareBtrfs(t *testing.T) {
+// TestBtrfsShareCopySurvivesCrash runs TestShareCopySurvivesCrash on a real btrfs file system.
+func TestBtrfsShareCopySurvivesCrash(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepShareCopyCrashPoints(t, newBtrfsDisks, "node-1/data", 6) })
 }
 
@@ -50,7 +50,7 @@ func sweepShareCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, 
 		m.stepsUntilCrash = 1 << 20
 	}
 	clean.copyShare(pool)
-	clean.settleAll()
+	clean.reconcileAllUntilStable()
 	for id, m := range clean.nodes {
 		points[id], m.stepsUntilCrash = 1<<20-m.stepsUntilCrash, 0
 	}
@@ -69,12 +69,12 @@ func sweepShareCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, 
 			m := c.nodes[id]
 			m.stepsUntilCrash = at
 			c.copyShare(pool)
-			c.settleAll()
+			c.reconcileAllUntilStable()
 			if !m.hasCrashed {
 				t.Fatalf("point %d of %d of %s was not reached", at, points[id], id)
 			}
 			c.restartNode(m)
-			c.settleAll()
+			c.reconcileAllUntilStable()
 			if err := c.verifyShareCopy(pool); err != nil {
 				t.Fatalf("crash of %s at %d of %d: %v", id, at, points[id], err)
 			}
@@ -112,9 +112,9 @@ func (c *copyFleet) verifyShareCopy(pool cairn.PoolID) error {
 	}
 	data := c.hashTree(copied.Root)
 	c.mustApply(c, &fsm.DeleteSnapshot{ID: "p1"})
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	c.mustApply(c, &fsm.DeleteShare{ID: fleetShare})
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	if old := c.View().Share(fleetShare); old != nil {
 		return fmt.Errorf("the source cannot be deleted: %+v", old)
 	}
@@ -122,7 +122,7 @@ func (c *copyFleet) verifyShareCopy(pool cairn.PoolID) error {
 		return fmt.Errorf("%s has changed with its source", copied.Root)
 	}
 	c.mustApply(c, &fsm.DeleteShare{ID: "s-c"})
-	c.settleAll()
+	c.reconcileAllUntilStable()
 	for id, m := range c.nodes {
 		if left, err := m.pool.List(context.Background()); err != nil || len(left) > 0 {
 			return fmt.Errorf("left on %s: %+v, %w", id, left, err)

@@ -23,7 +23,9 @@ func (d *drillRun) describeCorruption(result Drill, err error) string {
 		return fmt.Sprintf("a drill could not read sync point %s: %v", result.Snapshot, d.readErr)
 	case err != nil || result.Content.SHA256 == result.Source.SHA256:
 		return ""
-	case d.object.LeftOut != "": // The standby is known to differ, and a new copy would differ too.
+	case d.object.LeftOut != "":
+		// A standby that is known to omit some data is not corrupt: a new copy would omit the same
+		// data.
 		return ""
 	}
 	return fmt.Sprintf("a drill found that sync point %s differs from the one on the active replica", result.Snapshot)

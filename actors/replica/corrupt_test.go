@@ -51,7 +51,7 @@ func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 		t.Errorf("PromoteShare: %v, %v; want cairn.ErrPrecondition", err, result.Err)
 	}
 	f.mustApply(t, &fsm.RemoveReplica{Replica: "r2"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if row := f.View().Replica("r2"); row != nil {
 		t.Errorf("the standby cannot be removed: %+v", row)
 	}
@@ -65,7 +65,7 @@ func TestCorruptStandbyIsCopiedAgain(t *testing.T) {
 			f := newCorruptFleet(t)
 			f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
 			f.standby.stepsUntilCrash = steps
-			f.settleAll()
+			f.reconcileAllUntilStable()
 			f.restartNode(f.standby)
 			f.advanceInterval()
 			f.promoteReplica("r2")

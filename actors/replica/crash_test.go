@@ -74,11 +74,11 @@ func (f *fixture) addOrphans() {
 	f.faults.points = 0
 }
 
-// TestCrashSweep crashes the process at a sample of the crash points of every scenario, or at all
-// of them on request. There is a point before and after each call by the actor and each disk change
-// by the pool. After a restart, the result must equal that of an undisturbed run byte for byte,
-// with nothing left over.
-func TestCrashSweep(t *testing.T) {
+// TestScenariosRecoverFromCrashAtAnyStep crashes the process at a sample of the crash points of
+// every scenario, or at all of them on request. There is a point before and after each call by the
+// actor and each disk change by the pool. After a restart, the result must equal that of an
+// undisturbed run byte for byte, with nothing left over.
+func TestScenariosRecoverFromCrashAtAnyStep(t *testing.T) {
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			t.Parallel()
@@ -91,7 +91,7 @@ func TestCrashSweep(t *testing.T) {
 			}
 			clean := begin()
 			clean.applyAll(sc.commands)
-			if err := clean.settleAll(); err != nil {
+			if err := clean.convergeAllReplicas(); err != nil {
 				t.Fatal(err)
 			}
 			points, want := clean.faults.points, clean.dumpState()
@@ -100,12 +100,12 @@ func TestCrashSweep(t *testing.T) {
 				defer func() { _ = f.pool.Close() }()
 				f.faults.crashAt = at
 				f.applyAll(sc.commands)
-				_ = f.settleAll()
+				_ = f.convergeAllReplicas()
 				if !f.faults.dead {
 					return errNotReached
 				}
 				f.restartProcess()
-				if err := f.settleAll(); err != nil {
+				if err := f.convergeAllReplicas(); err != nil {
 					return err
 				}
 				if got := f.dumpState(); got != want {
@@ -147,11 +147,11 @@ func newCrashFixture(t *testing.T) *fixture {
 	f.writePoolFile("theirs/x", "theirs")
 	f.requestShare("a")
 	f.requestShare("b")
-	f.settleShare("a")
-	f.settleShare("b")
+	f.reconcileShareUntilStable("a")
+	f.reconcileShareUntilStable("b")
 	f.writePoolFile("r-a/data/x", "one")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.writePoolFile("r-a/data/x", "two")
 	f.faults.points = 0
 	return f
@@ -171,9 +171,9 @@ func (f *fixture) applyAll(commands []fsm.Command) {
 	}
 }
 
-// settleAll does what a starting node does: it sweeps the pool and runs every actor until it
-// converges.
-func (f *fixture) settleAll() error {
+// convergeAllReplicas does what a starting node does: it reconciles every replica and orphan on the
+// pool until nothing changes.
+func (f *fixture) convergeAllReplicas() error {
 	objects, err := f.pool.List(context.Background())
 	if err != nil {
 		return err
@@ -230,7 +230,8 @@ func (f *fixture) dumpState() string {
 			}
 			text = string(data)
 		}
-		// At most one such file exists, and the next tag update replaces it.
+		// Skip the temporary tag file. A crash leaves at most one, and the next tag update replaces
+		// it.
 		if d.Name() != ".cairn-replica.tmp" {
 			fmt.Fprintf(&b, "%s %s %q\n", d.Type(), name, text)
 		}

@@ -16,9 +16,9 @@ import (
 func TestDamagedReplicaCanBeDeleted(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	home := filepath.Join(f.path, "r-a")
 	if err := os.RemoveAll(filepath.Join(home, "data")); err != nil {
 		t.Fatal(err)
@@ -34,7 +34,7 @@ func TestDamagedReplicaCanBeDeleted(t *testing.T) {
 	}
 
 	f.mustApply(t, &fsm.DeleteShare{ID: "s-a", Snapshots: true})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if _, err := os.Stat(home); !errors.Is(err, fs.ErrNotExist) || f.shareRow("a") != nil {
 		t.Errorf("after the deletion: %v, row %+v", err, f.shareRow("a"))
 	}

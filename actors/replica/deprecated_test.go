@@ -9,7 +9,7 @@ import (
 )
 
 // Each case sets a single field, so that two swapped booleans cannot hide each other.
-func TestHaveConvertsEveryField(t *testing.T) {
+func TestDeprecatedHaveTypeConvertsEveryField(t *testing.T) {
 	object, exports := &drivers.Object{ID: "r"}, []drivers.ExportSpec{{Size: 1}}
 	info, inUse := drivers.Info{Thick: true}, map[cairn.SnapshotID]bool{"p": true}
 	tests := map[string]struct {

@@ -15,9 +15,9 @@ import (
 )
 
 // tempSnapshotPrefix starts the ID of a temporary snapshot, which exists only while it is being
-// read. Like a drill's clone, it has no row. The reading process pins it in memory, and the
-// replica's actor deletes it once it is unpinned. Neither a crash nor a failed deletion therefore
-// needs special handling.
+// read. The cluster state has no record of it. The reading process pins it in memory, and the
+// replica's actor deletes it once it is unpinned, so crashes and failed deletions need no special
+// handling.
 const tempSnapshotPrefix = "frozen-"
 
 func isTempSnapshot(id cairn.SnapshotID) bool {
@@ -45,7 +45,8 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 		return err
 	}
 	request.Snapshot = cairn.SnapshotID(tempSnapshotPrefix + strings.ToLower(rand.Text()))
-	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) // The actor deletes the snapshot.
+	// Afterwards, wake the replica's actor so that it deletes the temporary snapshot.
+	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})
 	defer a.pinSnapshot(id, request.Snapshot)()
 	at := a.cfg.Now()
 	if err := v.createTempSnapshot(ctx, pool, request); err != nil {
@@ -53,7 +54,7 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 	}
 	object, err := pool.Stat(ctx, id)
 	if err != nil {
-		return poolError("stat", err)
+		return wrapPoolError("stat", err)
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == request.Snapshot && s.Ready {
@@ -63,7 +64,8 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 	return fmt.Errorf("replica %s: was reverted meanwhile; try again: %w", id, cairn.ErrStale)
 }
 
-// ReadSnapshot is Read for callers that do not import this package.
+// ReadSnapshot is like Locker.Read, but passes the snapshot's fields separately, so that callers
+// need not import this package.
 func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
 	return v.Read(ctx, id, func(f TempSnapshot) error { return read(f.At, f.Root, f.Size) })
 }
@@ -73,7 +75,7 @@ func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func
 func (v *Locker) createTempSnapshot(ctx context.Context, pool drivers.Pool, request drivers.SnapshotRequest) error {
 	object, err := pool.Stat(ctx, request.Replica)
 	if err != nil {
-		return poolError("stat", err)
+		return wrapPoolError("stat", err)
 	}
 	timeout := min(v.Actor.cfg.StepTimeout+time.Duration(object.Size/minCopyRate)*time.Second, maxCopyDuration)
 	ctx, unlock := context.WithTimeout(ctx, timeout)
@@ -106,7 +108,7 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	object, err := pool.Stat(ctx, id)
 	switch {
 	case err != nil:
-		return poolError("stat", err)
+		return wrapPoolError("stat", err)
 	case view.Replica(id).Want.Presence != cairn.Present:
 		return fmt.Errorf("replica %s: is being deleted: %w", id, cairn.ErrStale)
 	case !object.Ready || object.Sealed:
@@ -124,7 +126,7 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	if view, err = a.cfg.Viewer.ReadView(ctx); err != nil {
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
-	return a.checkActive(view, initial)
+	return a.checkReplicaActiveHere(view, initial)
 }
 
 // activeRestore is a RestoreInto call in progress.
@@ -177,5 +179,5 @@ func (a *Actor) resolveActiveReplica(view *fsm.View, id cairn.ReplicaID) (driver
 	if pool == nil {
 		return nil, request, fmt.Errorf("replica %s: %w", id, errPool)
 	}
-	return pool, request, a.checkActive(view, request)
+	return pool, request, a.checkReplicaActiveHere(view, request)
 }

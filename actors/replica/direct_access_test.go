@@ -22,7 +22,7 @@ func TestReadUsesTemporarySnapshot(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.putFile("a", "file", "before")
 	var one sync.Mutex // Serializes passes, as the runtime does.
 	var passes sync.WaitGroup
@@ -58,7 +58,7 @@ func TestReadUsesTemporarySnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.restartProcess()
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if there := describeObjects(t, f.pool); strings.Contains(there, tempSnapshotPrefix) {
 		t.Errorf("objects after a crash = %s, want no temporary snapshot", there)
 	}
@@ -73,8 +73,8 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
-	locker := &Locker{Actor: f.actor, Wake: func(actors.Key) { f.settleShare("a") }}
+	f.reconcileShareUntilStable("a")
+	locker := &Locker{Actor: f.actor, Wake: func(actors.Key) { f.reconcileShareUntilStable("a") }}
 	err := locker.WriteDirectly(t.Context(), "r-a", func(object drivers.Object) error {
 		file := filepath.Join(object.Root, "large")
 		return errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, object.Size-1))
@@ -95,7 +95,7 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 func TestDeleteStopsRestore(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	locker, passed := &Locker{Actor: f.actor, Wake: func(actors.Key) {}}, make(chan error)
 	err := locker.RestoreInto(t.Context(), "r-a", func(ctx context.Context, object drivers.Object) error {
 		f.mustApply(t, &fsm.DeleteShare{ID: "s-a"})

@@ -10,17 +10,18 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// An active replica's pool goes back in time when its machine or disk is restored from an older
-// image. Sync points reveal this. The active replica retains each standby's newest sync point, so
-// if it lacks one, that standby has data that the active replica has lost, or never received from
-// its predecessor.
+// An active replica loses recent data when its machine or disk is restored from an older image.
+// Sync points reveal the loss, because an active replica never prunes a standby's newest sync
+// point. If the active replica lacks that sync point, the standby has data that the active replica
+// has lost or never received.
 
 // SyncStateClient queries a node for the replication progress of its standbys.
 type SyncStateClient interface {
 	SyncStates(ctx context.Context, node cairn.NodeID, standbys []cairn.ReplicaID) ([]SyncState, error)
 }
 
-// Both durations are multiplied by Config.Patience.
+// standbyQueryTimeout and startupGracePeriod are multiplied by the timeout scale factor,
+// Config.Patience.
 const (
 	// standbyQueryTimeout bounds one query to a standby's node.
 	standbyQueryTimeout = 500 * time.Millisecond
@@ -36,10 +37,10 @@ type activation struct {
 	hasQueriedStandbys *bool // The standbys were already queried for newer data in this pass.
 }
 
-// handOverIfOutdated hands the active role to a standby that has newer data. It runs before an
-// active replica is first exported by this process. Once the replica is exported, there is no
+// failOverIfStandbyIsNewer hands the active role to a standby that has newer data. It runs before
+// an active replica is first exported by this process. Once the replica is exported, there is no
 // handover: a standby that finds itself ahead preserves its data instead.
-func (a activation) handOverIfOutdated(ctx context.Context) error {
+func (a activation) failOverIfStandbyIsNewer(ctx context.Context) error {
 	row := a.want.Replica
 	_, isServed := a.have.findExport("")
 	isLost := !a.have.isReady() && row.Have.Presence == cairn.Present
@@ -49,7 +50,7 @@ func (a activation) handOverIfOutdated(ctx context.Context) error {
 	newest, err := a.findNewerStandby(ctx)
 	inGracePeriod := a.cfg.Now().Sub(a.startedAt) < startupGracePeriod*time.Duration(a.cfg.Patience)
 	if newest.Replica != "" && (err == nil || !inGracePeriod) {
-		err = a.handOverTo(ctx, newest)
+		err = a.proposeFailoverToStandby(ctx, newest)
 	}
 	if err != nil && (inGracePeriod || errors.Is(err, cairn.ErrStale)) {
 		return err
@@ -64,9 +65,9 @@ func (a activation) handOverIfOutdated(ctx context.Context) error {
 // furthest ahead of this active replica, or the zero value if none is. An error means that a
 // standby did not respond.
 //
-// An active replica whose newest sync point has a later timestamp has been serving clients since
-// its restore, and stays active. Clocks thus decide only which data is served, never which data is
-// preserved.
+// A standby does not count as ahead if the active replica's newest sync point has a later timestamp
+// than the standby's. Such an active replica has been serving clients since its disk was restored.
+// Clocks thus decide only which data is served, never which data is preserved.
 func (a activation) findNewerStandby(ctx context.Context) (best SyncState, err error) {
 	newest := cairn.SnapshotID("")
 	if a.have.isReady() {
@@ -103,13 +104,13 @@ func (a activation) queryStandby(ctx context.Context, standby *cairn.Replica) (S
 	return states[0], nil
 }
 
-// handOverTo asks the state machine to make the given standby active.
-func (a activation) handOverTo(ctx context.Context, to SyncState) error {
+// proposeFailoverToStandby asks the state machine to make the given standby active.
+func (a activation) proposeFailoverToStandby(ctx context.Context, to SyncState) error {
 	row := a.want.Replica
 	c := &fsm.GiveWay{Node: a.cfg.Node, To: fsm.Failover{Share: row.Share, Replica: to.Replica, Epoch: row.Epoch, Snapshot: to.Newest}}
 	if a.have.isReady() {
-		// Use a distinct ID: this replica may later receive that sync point and have to preserve it
-		// too.
+		// Add a suffix to the ID of the snapshot that saves the old data. This replica may later
+		// receive the sync point to.Newest, and need the plain ID to save that too.
 		c.To.Keep = divergedSnapshotID(a.id, to.Newest+"@older")
 	}
 	if err := a.propose(ctx, c); err != nil {
@@ -117,6 +118,6 @@ func (a activation) handOverTo(ctx context.Context, to SyncState) error {
 	}
 	a.cfg.Logger.Warn("this node went back to older data, as after a restore from a backup; a standby with newer data takes over",
 		"replica", a.id, "share", row.Share, "standby", to.Replica, "sync_point", to.Newest)
-	// ErrStale restarts the attempt, with this replica as a standby.
+	// Return ErrStale to restart reconciliation, now that this replica is a standby.
 	return fmt.Errorf("replica %s has newer data: %w", to.Replica, cairn.ErrStale)
 }

@@ -45,14 +45,14 @@ func (f *fleet) divergedData() map[string]cairn.ReplicaID {
 	return kept
 }
 
-// TestDiskRestoreWhileStandbyIsDown restores the active replica's disk from an older image while
-// the standby is unreachable, so the share continues from the image. When the standby returns, it
-// must preserve its newer data and the user snapshots that the image lacks.
-func TestDiskRestoreWhileStandbyIsDown(t *testing.T) {
+// TestOfflineStandbyKeepsNewerDataAfterDiskRestore restores the active replica's disk from an older
+// image while the standby is unreachable, so the share continues from the image. When the standby
+// returns, it must preserve its newer data and the user snapshots that the image lacks.
+func TestOfflineStandbyKeepsNewerDataAfterDiskRestore(t *testing.T) {
 	for _, test := range []struct {
 		name string
-		// further is the number of intervals with writes after the image. More than one leaves no
-		// common sync point.
+		// further is the number of sync intervals with writes after the disk image is taken. More
+		// than one leaves the replicas with no common sync point.
 		further int
 		written string // Data written after the restore, before the standby returns.
 		cut     bool   // A user snapshot is created after the image.
@@ -83,7 +83,7 @@ func TestDiskRestoreWhileStandbyIsDown(t *testing.T) {
 			f.advanceInterval()
 			f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 
-			f.takeDown("node-2")
+			f.partitionAndMarkDown("node-2")
 			active.disk.restoreImage(image)
 			f.restartNode(active)
 			f.advanceInterval()
@@ -145,7 +145,7 @@ func (h *chaosRun) backUpOrRestoreDisk(m *fleetNode) {
 	delete(h.images, m.id)
 	before, kept := h.valuesOnDisk(m), h.divergedData()
 	m.disk.restoreImage(image)
-	h.excuseRestoreLosses(m, before, kept)
+	h.forgetWritesLostInDiskRestore(m, before, kept)
 	h.elapsed.Add(int64(time.Millisecond)) // Give later sync points a distinct timestamp.
 	if m.isPartitioned {
 		h.restartNode(m)
@@ -167,9 +167,9 @@ func (h *chaosRun) valuesOnDisk(m *fleetNode) map[string]bool {
 	return texts
 }
 
-// excuseRestoreLosses updates the run's expectations after a disk restore. Data that existed only
-// on the replaced disk is no longer expected.
-func (h *chaosRun) excuseRestoreLosses(m *fleetNode, before map[string]bool, kept map[string]cairn.ReplicaID) {
+// forgetWritesLostInDiskRestore updates the run's expectations after a disk restore. Data that
+// existed only on the replaced disk is no longer expected.
+func (h *chaosRun) forgetWritesLostInDiskRestore(m *fleetNode, before map[string]bool, kept map[string]cairn.ReplicaID) {
 	after, still := h.valuesOnDisk(m), h.divergedData()
 	lost := func(text string) bool { return before[text] && !after[text] }
 	h.divergedWrites = slices.DeleteFunc(h.divergedWrites, func(text string) bool { return lost(text) || kept[text] != "" && still[text] == "" })
@@ -192,8 +192,8 @@ func (h *chaosRun) excuseRestoreLosses(m *fleetNode, before map[string]bool, kep
 	}
 	h.lastWrite = ""
 	newest, text := newestSyncPoint(slices.Collect(maps.Keys(m.disk.objects[active.ID].snapshots))), ""
-	h.minServedSeq = writeSeq(m.disk.objects[active.ID].snapshots[newest])
-	if data := m.disk.objects[active.ID].data; writeSeq(data) > h.minServedSeq {
+	h.minServedSeq = parseWriteSequenceNumber(m.disk.objects[active.ID].snapshots[newest])
+	if data := m.disk.objects[active.ID].data; parseWriteSequenceNumber(data) > h.minServedSeq {
 		h.tracef("%q is in no sync point of the image", data)
 		h.awaitedWrites[data] = true
 	}
@@ -210,15 +210,17 @@ func (h *chaosRun) excuseRestoreLosses(m *fleetNode, before map[string]bool, kep
 	}
 }
 
-// writeSeq returns the sequence number of a written value. Later writes have higher numbers.
-func writeSeq(text string) (n int) {
+// parseWriteSequenceNumber returns the sequence number of a written value. Later writes have higher
+// numbers.
+func parseWriteSequenceNumber(text string) (n int) {
 	_, _ = fmt.Sscanf(text, "text %d", &n)
 	return n
 }
 
-// updateAwaitedWrites removes from awaitedWrites the values that have reappeared. If a standby took
-// over because of a disk restore, the last write must from then on be in a diverged snapshot.
-func (h *chaosRun) updateAwaitedWrites() {
+// markLostWritesRecovered removes from h.awaitedWrites the lost writes that have reappeared. If a
+// standby took over because of a disk restore, it also expects the last write to be saved in a
+// diverged snapshot.
+func (h *chaosRun) markLostWritesRecovered() {
 	for event := range h.View().Events(h.lastEvent) {
 		h.lastEvent = event.Seq
 		if event.Kind != "share.restored" || !strings.Contains(event.Message(), "takes over") {
@@ -302,14 +304,16 @@ func TestNewerStandbyTakesOverAfterDiskRestore(t *testing.T) {
 	}
 }
 
-// TestBothDisksRestoredInTurn restores the active replica's disk from an older image, and then the
-// standby's disk from a time when it was active. The standby's image has writes that are in no sync
-// point, and they must be preserved.
-func TestBothDisksRestoredInTurn(t *testing.T) {
+// TestRestoringBothDisksKeepsUnsyncedWrites restores the active replica's disk from an older image,
+// and then the standby's disk from a time when it was active. The standby's image has writes that
+// are in no sync point, and they must be preserved.
+func TestRestoringBothDisksKeepsUnsyncedWrites(t *testing.T) {
 	for _, test := range []struct {
-		name    string
-		further bool   // The active replica's image lacks the newest sync point of the other image.
-		written string // Data written after that sync point.
+		name string
+		// The active replica's disk image lacks the newest sync point in the standby's image.
+		further bool
+		// Data in the standby's image that was written after its newest sync point.
+		written string
 		kept    []string
 	}{
 		{"the images have the same sync points", false, "written", []string{"written"}},
@@ -333,7 +337,7 @@ func TestBothDisksRestoredInTurn(t *testing.T) {
 			f.advanceInterval()
 			f.promoteReplica("r2")
 
-			f.takeDown("node-1")
+			f.partitionAndMarkDown("node-1")
 			f.nodes["node-2"].disk.restoreImage(image)
 			f.restartNode(f.nodes["node-2"])
 			f.advanceInterval()
@@ -351,17 +355,17 @@ func TestBothDisksRestoredInTurn(t *testing.T) {
 	}
 }
 
-// TestDiskRestoreAfterFailover fails over to a fully synced standby, and then restores that node's
-// disk from an earlier image. The first active replica then has the only copy of the newest data,
-// although it had no unsynced writes.
-func TestDiskRestoreAfterFailover(t *testing.T) {
+// TestDiskRestoreAfterFailoverKeepsNewestData fails over to a fully synced standby, and then
+// restores that node's disk from an earlier image. The first active replica then has the only copy
+// of the newest data, although it had no unsynced writes.
+func TestDiskRestoreAfterFailoverKeepsNewestData(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("in the image")
 	f.advanceInterval()
 	image := f.nodes["node-2"].disk.takeImage()
 	f.writeData("newest")
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.nodes["node-2"].disk.restoreImage(image)
 	f.restartNode(f.nodes["node-2"])
@@ -383,10 +387,10 @@ func TestInterruptedTakeoverPreservesReceivedData(t *testing.T) {
 	}
 	f.writeData("old")
 	f.advanceInterval()
-	f.takeDown("node-3")
+	f.partitionAndMarkDown("node-3")
 	f.writeData("newest")
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.commitFailover("r2", "kept-1")
 	f.nodes["node-2"].isPartitioned = true
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-2", State: cairn.NodeDown})
@@ -413,9 +417,9 @@ func TestForcedFailbackPreservesDataFirst(t *testing.T) {
 	f.writeData("in the sync point")
 	f.advanceInterval()
 	f.writeData("written after it")
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
-	f.takeDown("node-2")
+	f.partitionAndMarkDown("node-2")
 	r1 := f.nodes["node-1"]
 	r1.isPartitioned = false
 	f.restartNode(r1)
@@ -423,7 +427,7 @@ func TestForcedFailbackPreservesDataFirst(t *testing.T) {
 	f.mustApply(t, &fsm.FailoverShares{Failovers: []fsm.Failover{{
 		Share: fleetShare, Replica: "r1", Epoch: f.View().Replica("r1").Epoch, Snapshot: f.querySyncState("r1").Newest, Keep: "kept-2", Forced: true,
 	}}})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if m := f.writableNode(); m != r1 || f.replicaData("r1") != "in the sync point" || f.divergedData()["written after it"] != "r1" {
 		t.Errorf("%v serves %q; diverged snapshots hold %v", m, f.replicaData("r1"), f.divergedData())
 	}

@@ -57,7 +57,8 @@ func (c DrillClient) accessRules(password string) []cairn.AccessRule {
 	return rules
 }
 
-// Drill is the result of a failover drill.
+// Drill is the result of a failover drill, which tests a standby by cloning it and reading the
+// clone.
 type Drill struct {
 	Standby  cairn.ReplicaID
 	Snapshot cairn.SnapshotID // Sync point that was cloned.
@@ -125,16 +126,16 @@ func (a *Actor) isPinned(id cairn.ReplicaID, snap cairn.SnapshotID) bool {
 	return a.pins[pinKey{id, snap}] > 0
 }
 
-// isRunningDrill reports whether id is the clone of a drill that this process is running.
-func (a *Actor) isRunningDrill(id cairn.ReplicaID) bool {
+// isCloneOfRunningDrill reports whether id is the clone of a drill that this process is running.
+func (a *Actor) isCloneOfRunningDrill(id cairn.ReplicaID) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.drillClone == id && id != ""
 }
 
-// beginDrill claims the node's only drill slot. Drills run one at a time, because each reads a
-// whole replica.
-func (a *Actor) beginDrill(id cairn.ReplicaID) error {
+// acquireDrillSlot reserves the right to run a failover drill. A node runs one at a time, because
+// each drill reads a whole replica.
+func (a *Actor) acquireDrillSlot(id cairn.ReplicaID) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.drillClone != "" {
@@ -144,13 +145,13 @@ func (a *Actor) beginDrill(id cairn.ReplicaID) error {
 	return nil
 }
 
-func (a *Actor) endDrill() {
+func (a *Actor) releaseDrillSlot() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.drillClone = ""
 }
 
-// drillRun is the state of a running drill.
+// drillRun is the state of a running failover drill.
 type drillRun struct {
 	*Driller
 	id       cairn.ReplicaID // ID of the clone.
@@ -171,17 +172,17 @@ type drillRun struct {
 // runs on this node, and ErrNoSpace if the clone is a full copy that does not fit.
 func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) {
 	startedAt := time.Now()
-	run, err := d.prepareRun(ctx, id)
+	run, err := d.prepareFailoverDrill(ctx, id)
 	if err != nil {
 		return Drill{}, err
 	}
 	size := time.Duration(run.object.Size/minCopyRate) * time.Second
 	ctx, cancel := context.WithTimeout(ctx, min(d.Actor.cfg.StepTimeout+3*size, maxCopyDuration))
 	defer cancel()
-	if err := d.Actor.beginDrill(run.id); err != nil {
+	if err := d.Actor.acquireDrillSlot(run.id); err != nil {
 		return Drill{}, err
 	}
-	result, err := run.cloneAndCompare(ctx, startedAt)
+	result, err := run.cloneStandbyAndCompareData(ctx, startedAt)
 	if finding := run.describeCorruption(result, err); finding != "" {
 		err = cmp.Or(run.markCorrupt(ctx, finding), err)
 	}
@@ -191,8 +192,8 @@ func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) 
 	return result, err
 }
 
-// prepareRun checks the preconditions of a drill and collects its inputs.
-func (d *Driller) prepareRun(ctx context.Context, id cairn.ReplicaID) (*drillRun, error) {
+// prepareFailoverDrill checks the preconditions of a drill and collects its inputs.
+func (d *Driller) prepareFailoverDrill(ctx context.Context, id cairn.ReplicaID) (*drillRun, error) {
 	a := d.Actor
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
@@ -204,7 +205,7 @@ func (d *Driller) prepareRun(ctx context.Context, id cairn.ReplicaID) (*drillRun
 	if row == nil || row.Node != a.cfg.Node {
 		return nil, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
 	}
-	want := buildWant(view, row)
+	want := buildDesiredState(view, row)
 	run := &drillRun{Driller: d, id: newDrillCloneID(id), standby: row, active: view.Replica(want.Share.Active), protocol: want.Share.Protocol, specs: want.Specs}
 	pool := a.pools()[row.Pool]
 	cloner, clones := pool.(drivers.Cloner)
@@ -220,22 +221,23 @@ func (d *Driller) prepareRun(ctx context.Context, id cairn.ReplicaID) (*drillRun
 		return nil, fmt.Errorf("node %s: does not serve %s: %w", a.cfg.Node, run.protocol, cairn.ErrNotSupported)
 	}
 	if run.object, err = pool.Stat(ctx, id); err != nil {
-		return nil, poolError("stat", err)
+		return nil, wrapPoolError("stat", err)
 	}
-	return run, d.checkFreeSpace(ctx, pool, run.object)
+	return run, d.checkSpaceForClone(ctx, pool, run.object)
 }
 
-// checkFreeSpace rejects a clone that is a full copy and would leave less than a tenth of the pool
-// free.
-func (d *Driller) checkFreeSpace(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
+// checkSpaceForClone rejects a clone that is a full copy and would leave less than a tenth of the
+// pool free.
+func (d *Driller) checkSpaceForClone(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
 	info, err := pool.Info(ctx)
-	if err != nil || info.AtomicSnapshots { // Atomic snapshots share their blocks with clones.
+	// Skip the check if snapshots are atomic: clones then share their blocks and need no space.
+	if err != nil || info.AtomicSnapshots {
 		return err
 	}
 	needs := object.Size
 	if reporter, ok := pool.(drivers.UsageReporter); ok {
 		if needs, err = reporter.Usage(ctx, object.ID); err != nil {
-			return poolError("usage", err)
+			return wrapPoolError("usage", err)
 		}
 	}
 	if info.Free-needs < info.Total/10 {
@@ -244,7 +246,7 @@ func (d *Driller) checkFreeSpace(ctx context.Context, pool drivers.Pool, object 
 	return nil
 }
 
-func (d *drillRun) cloneAndCompare(ctx context.Context, startedAt time.Time) (result Drill, err error) {
+func (d *drillRun) cloneStandbyAndCompareData(ctx context.Context, startedAt time.Time) (result Drill, err error) {
 	result = Drill{Standby: d.standby.ID, Snapshot: newestSyncPoint(readySnapshotIDs(d.object.Snapshots))}
 	if result.Snapshot == "" {
 		return result, fmt.Errorf("replica %s: has no sync point: %w", d.standby.ID, cairn.ErrPrecondition)
@@ -258,7 +260,7 @@ func (d *drillRun) cloneAndCompare(ctx context.Context, startedAt time.Time) (re
 		return wrapError("read the active replica", err)
 	})
 	reading.Go(func() error {
-		root, err := d.cloneAndProbe(ctx, startedAt, &result)
+		root, err := d.cloneStandbyAndProbeExport(ctx, startedAt, &result)
 		if err == nil {
 			result.Content, err = digestContent(ctx, root)
 			d.readErr = err
@@ -280,9 +282,9 @@ func wrapError(prefix string, err error) error {
 // client.
 const notMeasured = -time.Millisecond
 
-// cloneAndProbe creates the clone, exports and accesses it if the protocol has a drill client, and
-// returns its root path.
-func (d *drillRun) cloneAndProbe(ctx context.Context, startedAt time.Time, result *Drill) (root string, err error) {
+// cloneStandbyAndProbeExport creates the clone, exports and accesses it if the protocol has a drill
+// client, and returns its root path.
+func (d *drillRun) cloneStandbyAndProbeExport(ctx context.Context, startedAt time.Time, result *Drill) (root string, err error) {
 	spec := drivers.CreateSpec{ID: d.id, Epoch: d.standby.Epoch, Size: d.object.Size, Format: d.protocol.Traits().Format, Specs: d.specs}
 	clone, err := d.pool.Clone(ctx, spec, d.standby.ID, result.Snapshot)
 	if err != nil {
@@ -333,7 +335,7 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillCleanupTimeout)
 	defer cancel()
 	defer d.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(d.id)})
-	defer d.Actor.endDrill()
+	defer d.Actor.releaseDrillSlot()
 	err := d.Actor.exportTables[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
 	if err == nil {
 		err = d.Actor.pools()[d.standby.Pool].Delete(ctx, d.id, d.standby.Epoch)
@@ -358,7 +360,7 @@ func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.Snap
 	}
 	object, err := pool.Stat(ctx, id)
 	if err != nil {
-		return Content{}, poolError("stat", err)
+		return Content{}, wrapPoolError("stat", err)
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == snap && s.Ready {
@@ -382,7 +384,7 @@ func digestSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, 
 func withOpenSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject, read func() error) (err error) {
 	if opener, opens := pool.(drivers.SnapshotOpener); opens {
 		if err := opener.OpenSnapshot(ctx, id, s.ID); err != nil {
-			return poolError("open snapshot", err)
+			return wrapPoolError("open snapshot", err)
 		}
 		defer func() { err = errors.Join(err, opener.CloseSnapshot(context.WithoutCancel(ctx), id, s.ID)) }()
 	}

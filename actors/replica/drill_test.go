@@ -39,7 +39,7 @@ func newDrillFleet(t *testing.T) *drillFleet {
 		step := func(name string, do func() error) error {
 			mu.Lock()
 			defer mu.Unlock()
-			return m.runStep(t.Context(), name, do)
+			return m.applyChangeUnlessCrashed(t.Context(), name, do)
 		}
 		if m.pool != nil { // Close the pool of the previous process.
 			_ = m.pool.(*dir.Pool).Close()
@@ -95,9 +95,9 @@ func (f *drillFleet) accessClone(_ context.Context, url, user, password string) 
 	return fmt.Errorf("nothing is served at %s", url)
 }
 
-// expectNoLeftovers fails the test if the standby's node has any object other than r2, or any
+// expectDrillCleanedUp fails the test if the standby's node has any object other than r2, or any
 // export or pin.
-func (f *drillFleet) expectNoLeftovers() {
+func (f *drillFleet) expectDrillCleanedUp() {
 	f.Helper()
 	objects, err := f.standby.pool.List(f.Context())
 	mustSucceed(f, err)
@@ -119,7 +119,7 @@ func TestDrillLeavesStandbyUnchanged(t *testing.T) {
 	if got.Cloned <= 0 || got.Exported < got.Cloned || got.Answered < got.Exported || got.Lag < 0 || got.Behind != 0 {
 		t.Errorf("cloned after %s, exported after %s, answered after %s, lag %s, behind %d", got.Cloned, got.Exported, got.Answered, got.Lag, got.Behind)
 	}
-	f.expectNoLeftovers()
+	f.expectDrillCleanedUp()
 	after, err := f.standby.pool.Stat(t.Context(), "r2")
 	mustSucceed(t, err)
 	if fmt.Sprint(before) != fmt.Sprint(after) || f.View().Digest() != digest {
@@ -151,11 +151,11 @@ func TestDrillGrantsAccessByAddress(t *testing.T) {
 	if want := []string{"ip 10.0.0.2 ro active true", "ip fd00::2 ro active true"}; !slices.Equal(who, want) {
 		t.Errorf("rules are %q, want %q", who, want)
 	}
-	f.expectNoLeftovers()
+	f.expectDrillCleanedUp()
 }
 
 // A drill detects a standby whose data differs from the active replica's.
-func TestDrillFindsADifference(t *testing.T) {
+func TestDrillDetectsDifferingStandbyData(t *testing.T) {
 	for name, damage := range map[string]func(root string) error{
 		"content":    func(root string) error { return os.WriteFile(filepath.Join(root, "file"), []byte("0ne"), 0o600) },
 		"name":       func(root string) error { return os.Rename(filepath.Join(root, "file"), filepath.Join(root, "File")) },
@@ -177,7 +177,7 @@ func TestDrillFindsADifference(t *testing.T) {
 			if got.Content == got.Source {
 				t.Error("not noticed")
 			}
-			f.expectNoLeftovers()
+			f.expectDrillCleanedUp()
 			if row := f.View().Replica("r2"); row.State != cairn.ReplicaOutOfSync || row.Have.Fault.Code != cairn.FaultCorrupt {
 				t.Errorf("the standby is %s with fault %+v", row.State, row.Have.Fault)
 			}
@@ -185,7 +185,7 @@ func TestDrillFindsADifference(t *testing.T) {
 	}
 }
 
-func TestDrillErrors(t *testing.T) {
+func TestFailoverDrillReportsCauseOfFailure(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		arrange func(f *drillFleet, d *Driller)
@@ -216,14 +216,14 @@ func TestDrillErrors(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 			f.standby.actor.drillClone = ""
-			f.expectNoLeftovers()
+			f.expectDrillCleanedUp()
 		})
 	}
 }
 
-// TestDrillWithoutClient checks that a drill still compares the contents if the protocol has no
-// drill client.
-func TestDrillWithoutClient(t *testing.T) {
+// TestDrillComparesContentWithoutClient checks that a drill still compares the contents if the
+// protocol has no drill client.
+func TestDrillComparesContentWithoutClient(t *testing.T) {
 	f := newDrillFleet(t)
 	d := f.newDriller()
 	clear(d.Clients)
@@ -231,7 +231,7 @@ func TestDrillWithoutClient(t *testing.T) {
 	if err != nil || got.Answered >= 0 || got.Content != got.Source || got.Content.Files == 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	f.expectNoLeftovers()
+	f.expectDrillCleanedUp()
 }
 
 // markOutOfSync reports the standby as out of sync.
@@ -248,7 +248,8 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 	d := f.newDriller()
 	read := d.Source
 	d.Source = func(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
-		release := f.nodes[node].actor.pinSnapshot(id, snap) // Content pins the snapshot in the same way.
+		// Pin the snapshot against pruning, as the real Actor.Content does.
+		release := f.nodes[node].actor.pinSnapshot(id, snap)
 		defer release()
 		for i := range 3 {
 			f.writeFile("file", fmt.Sprint("later ", i))
@@ -264,7 +265,7 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 	f.writeFile("file", "last")
 	f.advanceInterval()
 	f.advanceInterval()
-	f.expectNoLeftovers()
+	f.expectDrillCleanedUp()
 	for _, m := range f.nodes {
 		for r := range f.View().ReplicasOn(m.id) {
 			object, err := m.pool.Stat(t.Context(), r.ID)
@@ -276,9 +277,9 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 	}
 }
 
-// TestDrillCrash crashes the standby's process at every step of a drill. After a restart, the node
-// must delete the clone and nothing else.
-func TestDrillCrash(t *testing.T) {
+// TestDrillCloneIsDeletedAfterCrash crashes the standby's process at every step of a drill. After a
+// restart, the node must delete the clone and nothing else.
+func TestDrillCloneIsDeletedAfterCrash(t *testing.T) {
 	f := newDrillFleet(t)
 	left := 0
 	for at := 1; ; at++ {
@@ -296,7 +297,7 @@ func TestDrillCrash(t *testing.T) {
 			left++
 		}
 		f.runSweeper()
-		f.expectNoLeftovers()
+		f.expectDrillCleanedUp()
 		if t.Failed() {
 			t.Fatalf("step %d", at)
 		}
@@ -309,7 +310,7 @@ func TestDrillCrash(t *testing.T) {
 	if mustSucceed(t, err); got.Content != got.Source {
 		t.Errorf("%+v", got)
 	}
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectStandbyInSync()
 }
 
@@ -352,11 +353,11 @@ func TestDrillCloneIsDeletedOnlyAfterDrill(t *testing.T) {
 	if _, err := d.Drill(t.Context(), "r2"); !errors.Is(err, errMemory) {
 		t.Fatal(err)
 	}
-	f.standby.exporter.do = f.standby.runStep
+	f.standby.exporter.do = f.standby.applyChangeUnlessCrashed
 	if len(f.woken) != 1 || len(f.standby.exporter.specs) != 1 {
 		t.Fatalf("woken %v, served %v", f.woken, f.standby.exporter.specs)
 	}
 	_, err := f.standby.actor.Reconcile(t.Context(), f.woken[0])
 	mustSucceed(t, err)
-	f.expectNoLeftovers()
+	f.expectDrillCleanedUp()
 }

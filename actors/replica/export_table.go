@@ -19,8 +19,8 @@ type exportTable struct {
 	maxAge   time.Duration
 
 	mu          sync.Mutex
-	loadedAt    time.Time // When the list was last read.
-	isLoaded    bool      // The list has been read at least once.
+	loadedAt    time.Time // When the exporter's list of exports was last read.
+	isLoaded    bool      // The exporter's list has been read at least once.
 	isStale     bool      // The table may be wrong, for example after a failed call.
 	isReloading bool
 	changed     map[cairn.ReplicaID]bool // Replicas updated during a reload, whose entries are newer than the list.
@@ -70,8 +70,8 @@ func (s *exportTable) reload(ctx context.Context, id cairn.ReplicaID) ([]drivers
 	return s.replaceAll(all, id), nil
 }
 
-// replaceAll replaces the table with all and returns the exports of id. Replicas that changed
-// during the reload keep their entries.
+// replaceAll replaces the cached exports with the given list, and returns the exports of the given
+// replica. Replicas that changed while the list was being read keep their cached entries.
 func (s *exportTable) replaceAll(all []drivers.ExportSpec, id cairn.ReplicaID) []drivers.ExportSpec {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *exportTable) replaceAll(all []drivers.ExportSpec, id cairn.ReplicaID) [
 // includes exports that predate the first pass.
 func (s *exportTable) writableExports(ctx context.Context) []drivers.ExportSpec {
 	if _, err := s.replicaExports(ctx, ""); err != nil {
-		return nil // The next check retries.
+		return nil // Ignore the error: the Fencer calls again soon.
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

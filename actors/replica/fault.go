@@ -31,14 +31,15 @@ var faultCodes = []struct {
 	{cairn.ErrExists, cairn.FaultForeign},
 	{cairn.ErrNotSupported, cairn.FaultUnsupport},
 	{cairn.ErrNotFound, cairn.FaultMissing},
-	// ErrCorrupt precedes errPool: a pool that reports corruption is responding correctly.
+	// List ErrCorrupt before errPool, so that corrupt data is not reported as a missing pool.
 	{cairn.ErrCorrupt, cairn.FaultUnknown},
 	{errPool, cairn.FaultPool},
 }
 
-// poolError wraps the error of a pool query in errPool. It does not wrap cairn.ErrNotFound, because
-// only that error from Stat proves that the replica is absent.
-func poolError(what string, err error) error {
+// wrapPoolError wraps the error of a pool query in errPool. It hides cairn.ErrNotFound from
+// errors.Is, so that callers do not conclude that the replica is absent. Only ErrNotFound from Stat
+// proves that.
+func wrapPoolError(what string, err error) error {
 	if errors.Is(err, cairn.ErrNotFound) {
 		// Include only the text, so that errors.Is does not match ErrNotFound.
 		return fmt.Errorf("%s: %w: %s", what, errPool, err.Error())

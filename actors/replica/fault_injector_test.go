@@ -30,7 +30,7 @@ type faultInjector struct {
 
 var errDead = errors.New("the process is dead")
 
-func (r *faultInjector) passCrashPoint() error {
+func (r *faultInjector) countCrashPointOrCrash() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.dead {
@@ -45,17 +45,17 @@ func (r *faultInjector) passCrashPoint() error {
 }
 
 func (r *faultInjector) runDiskStep(name string, do func() error) error {
-	if err := r.passCrashPoint(); err != nil {
+	if err := r.countCrashPointOrCrash(); err != nil {
 		return err
 	}
 	if err := r.disk.Step(name, do); err != nil {
 		return err
 	}
-	return r.passCrashPoint()
+	return r.countCrashPointOrCrash()
 }
 
 func callWithFaults[T any](ctx context.Context, r *faultInjector, call string, do func() (T, error)) (result T, err error) {
-	if err := r.passCrashPoint(); err != nil {
+	if err := r.countCrashPointOrCrash(); err != nil {
 		return result, err
 	}
 	if r.before != nil {
@@ -71,7 +71,7 @@ func callWithFaults[T any](ctx context.Context, r *faultInjector, call string, d
 			return result, err
 		}
 	}
-	return result, r.passCrashPoint()
+	return result, r.countCrashPointOrCrash()
 }
 
 func runWithFaults(ctx context.Context, r *faultInjector, call string, do func() error) error {

@@ -69,7 +69,7 @@ func TestDriverErrorsBecomeFaultsAndClear(t *testing.T) {
 				t.Errorf("%d reports, share %s; want the fault reported once and the share still being created", f.reports, f.shareRow("a").Status)
 			}
 			f.faults.before = nil
-			f.settleShare("a")
+			f.reconcileShareUntilStable("a")
 			if s := f.shareRow("a"); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() {
 				t.Errorf("share afterwards: %+v", s)
 			}
@@ -81,7 +81,7 @@ func TestMissingDatasetIsNeverRecreated(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.putFile("a", "x", "precious")
 	home, away := filepath.Join(f.path, "r-a"), filepath.Join(filepath.Dir(f.path), "away")
 	if err := os.Rename(home, away); err != nil {
@@ -108,7 +108,7 @@ func TestMissingDatasetIsNeverRecreated(t *testing.T) {
 	if err := os.Rename(away, home); err != nil { // An operator mounts the disk again.
 		t.Fatal(err)
 	}
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	list, _ := f.exporter.Exports(t.Context())
 	if !f.shareRow("a").Fault.Healthy() || len(list) != 1 || len(f.replicaRow("a").Have.Locations) != 1 {
 		t.Fatalf("after its return: fault %+v, exports %+v", f.shareRow("a").Fault, list)
@@ -121,9 +121,9 @@ func TestMissingDatasetIsNeverRecreated(t *testing.T) {
 func TestMissingSnapshotIsNeverRecreated(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if err := os.RemoveAll(filepath.Join(f.path, "r-a", "snapshots", "snap1")); err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestMissingSnapshotIsNeverRecreated(t *testing.T) {
 		t.Fatalf("objects %q, share fault %+v; want no new snapshot and a healthy share", got, f.shareRow("a").Fault)
 	}
 	f.mustApply(t, &fsm.DeleteSnapshot{ID: "snap1"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if f.View().Snapshot("snap1") != nil {
 		t.Error("a missing snapshot cannot be deleted")
 	}
@@ -164,7 +164,7 @@ func TestUnmanagedObjectIsNotTouched(t *testing.T) {
 func TestFailingSnapshotDoesNotBlockAccessChanges(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.faults.before = failCall("snapshot", cairn.ErrNoSpace)
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
@@ -179,7 +179,7 @@ func TestFailingSnapshotDoesNotBlockAccessChanges(t *testing.T) {
 	f.faults.before = nil
 	f.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: node1, Name: "n1", Address: "127.0.0.1:1", HTTPAddress: "127.0.0.1:2", CommandVersion: fsm.CutVersion}})
 	written := time.Now().UnixNano()
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if s := f.View().Snapshot("snap1"); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() || s.CreatedAt < written {
 		t.Fatalf("snapshot = %+v, want it available and created no earlier than the last write (%d)", s, written)
 	}
@@ -207,9 +207,9 @@ func TestRejectedRuleKeepsOtherRulesActive(t *testing.T) {
 	f.cfg.Exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: exporter}
 	f.actor = New(f.cfg)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: "bad", Share: "s-a", Kind: cairn.AccessIP, Who: "10.9.9.9", Level: cairn.AccessRO}})
 	for range 3 {
 		if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNotSupported) {
@@ -224,7 +224,7 @@ func TestRejectedRuleKeepsOtherRulesActive(t *testing.T) {
 	}
 	f.putFile("a", "x", "one")
 	exporter.rejectedClient = ""
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if bad := f.View().Rule("bad"); bad.State != cairn.RuleActive {
 		t.Fatalf("rule is %s after the exporter started to support it, want active", bad.State)
 	}
@@ -238,7 +238,7 @@ func TestRejectedRuleDoesNotBlockOtherChanges(t *testing.T) {
 	f.actor = New(f.cfg)
 	f.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: node1, Name: "n1", Address: "127.0.0.1:1", HTTPAddress: "127.0.0.1:2", CommandVersion: fsm.CurrentVersion}})
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	rule := func(id, who string) {
 		f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: cairn.RuleID(id), Share: "s-a", Kind: cairn.AccessIP, Who: who, Level: cairn.AccessRO}})
 	}
@@ -269,7 +269,7 @@ func TestRejectedRuleDoesNotBlockOtherChanges(t *testing.T) {
 	}
 	states("after further grants and revocations", map[cairn.RuleID]cairn.RuleState{"r2": cairn.RuleError, "r4": cairn.RuleActive, "later": cairn.RuleActive})
 	f.mustApply(t, &fsm.DenyAccess{Rule: "r2"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if f.View().Rule("r2") != nil {
 		t.Error("the rejected rule still exists after it was revoked")
 	}
@@ -295,7 +295,7 @@ func TestHangingDriverCallTimesOutAndIsRetried(t *testing.T) {
 		}
 		expectFault(t, "share", f.shareRow("a").Fault, cairn.FaultTimeout, "create")
 		f.faults.before = nil
-		f.settleShare("a")
+		f.reconcileShareUntilStable("a")
 		if s := f.shareRow("a"); s.Status != cairn.StatusAvailable {
 			t.Errorf("share %+v", s)
 		}
@@ -316,13 +316,13 @@ func TestTimedOutCallThatSucceededIsNotRepeated(t *testing.T) {
 	if err := f.reconcileOnce("a"); err == nil {
 		t.Fatal("Reconcile did not return the timeout")
 	}
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if creates != 1 || f.shareRow("a").Status != cairn.StatusAvailable {
 		t.Errorf("%d creates, share %s; want the retry to observe the object instead of creating it again", creates, f.shareRow("a").Status)
 	}
 }
 
-func TestPanicInADriverFailsThatPassOnly(t *testing.T) {
+func TestDriverPanicFailsOnlyOneReconciliation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newOfflineFixture(t)
 		runtime := f.startRuntime()
@@ -399,9 +399,9 @@ func TestSnapshotPausesWritesAndLogsDuration(t *testing.T) {
 	var log bytes.Buffer
 	f := newFixture(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.putFile("a", "x", "one")
 	url, put := f.fileURL("a", "x"), make(chan int, 1)
 	f.faults.before = func(_ context.Context, call string) error {
@@ -426,7 +426,7 @@ func TestSnapshotPausesWritesAndLogsDuration(t *testing.T) {
 		return nil
 	}
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if status := <-put; status/100 != 2 {
 		t.Fatalf("the paused write ended with status %d", status)
 	}
@@ -448,13 +448,13 @@ func TestNonAtomicSnapshotFailsWithoutQuiesce(t *testing.T) {
 	f.cfg.Exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: nonQuiescingExporter{f.exporter}}
 	f.actor = New(f.cfg)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("a pass that would tear the snapshot: %v; want cairn.ErrNotSupported", err)
 	}
 	expectFault(t, "snapshot", f.View().Instance("snap1", "r-a").Fault, cairn.FaultUnsupport, "cannot be made to wait")
-	if f.settleShare("a"); f.View().Snapshot("snap1") != nil {
+	if f.reconcileShareUntilStable("a"); f.View().Snapshot("snap1") != nil {
 		t.Error("the snapshot is still being retried")
 	}
 	if object, err := f.pool.Stat(t.Context(), "r-a"); err != nil || len(object.Snapshots) > 0 {
@@ -470,7 +470,7 @@ func (noopResizePool) Resize(context.Context, cairn.ReplicaID, uint64, int64) er
 func TestStepWithoutEffectIsAFault(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.cfg.Pools = map[cairn.PoolID]drivers.Pool{poolOne: noopResizePool{faultyPool{f.pool, f.faults}}}
 	f.actor = New(f.cfg)
 	f.mustApply(t, &fsm.ResizeShare{ID: "s-a", Size: 128 * mib, Task: "task-1"})

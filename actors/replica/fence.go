@@ -24,8 +24,9 @@ type Fencer struct {
 	// Protocols lists the protocols whose exporters the Fencer watches.
 	Protocols []cairn.Protocol
 	Wake      func(actors.Key)
-	// Every is the interval between checks of the guard. The default is 100 ms. The lease's safety
-	// margin must exceed this interval plus the time to fence an export.
+	// Every is the interval at which the Fencer checks whether this node may still serve its
+	// exports. The default is 100 ms. The lease's safety margin must exceed this interval plus the
+	// time to fence an export.
 	Every time.Duration
 
 	fenced map[cairn.ReplicaID]uint64 // Epoch of each fenced replica.
@@ -43,7 +44,7 @@ func (f *Fencer) Run(ctx context.Context) {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()
 	for {
-		f.checkExports(ctx)
+		f.fenceForbiddenExports(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -52,9 +53,9 @@ func (f *Fencer) Run(ctx context.Context) {
 	}
 }
 
-// checkExports fences each writable export that the guard rejects, and wakes the actors of fenced
-// replicas that the guard accepts again.
-func (f *Fencer) checkExports(ctx context.Context) {
+// fenceForbiddenExports fences each writable export that this node may no longer serve, according
+// to f.Guard. When a fenced replica may be served again, it wakes the replica's actor.
+func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 	if f.fenced == nil {
 		f.fenced = make(map[cairn.ReplicaID]uint64)
 	}
@@ -74,7 +75,8 @@ func (f *Fencer) checkExports(ctx context.Context) {
 	}
 }
 
-// fenceExport seals and unexports one replica. If the unexport fails, the next check retries.
+// fenceExport makes one replica read-only and unexports it. If the unexport fails, the next
+// periodic check retries.
 func (f *Fencer) fenceExport(ctx context.Context, table *exportTable, spec drivers.ExportSpec, reason error) {
 	ctx, cancel := context.WithTimeout(ctx, f.Actor.cfg.StepTimeout)
 	defer cancel()

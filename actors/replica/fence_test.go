@@ -19,23 +19,23 @@ func TestFencerUnexportsWithoutLease(t *testing.T) {
 		Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(key actors.Key) { woken = append(woken, key) },
 		Guard: &Guard{Node: m.id, Viewer: f.testState, LeaseValid: func() bool { return !m.isPartitioned }},
 	}
-	fencer.checkExports(t.Context())
+	fencer.fenceForbiddenExports(t.Context())
 	if f.writableNode() != m {
 		t.Fatal("the replica was fenced although the node holds a lease")
 	}
 	m.isPartitioned = true
 	for range 2 {
-		fencer.checkExports(t.Context())
+		fencer.fenceForbiddenExports(t.Context())
 	}
 	if len(m.exporter.specs) != 0 || !m.disk.objects["r1"].Sealed || len(woken) != 0 {
 		t.Errorf("without a lease: %d exports, sealed %t, woken %v", len(m.exporter.specs), m.disk.objects["r1"].Sealed, woken)
 	}
 	m.isPartitioned = false
-	fencer.checkExports(t.Context())
+	fencer.fenceForbiddenExports(t.Context())
 	if len(woken) != 1 || woken[0].ID != "r1" {
 		t.Errorf("woken %v", woken)
 	}
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if f.writableNode() != m {
 		t.Error("the share was not exported again")
 	}
@@ -48,7 +48,7 @@ func TestFencerUnexportsDespiteBrokenPool(t *testing.T) {
 	m := f.nodes["node-1"]
 	m.disk.broken = true
 	fencer := &Fencer{Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(actors.Key) {}, Guard: rejectingGuard{}}
-	fencer.checkExports(t.Context())
+	fencer.fenceForbiddenExports(t.Context())
 	if len(m.exporter.specs) != 0 {
 		t.Error("still served")
 	}

@@ -210,8 +210,8 @@ func (f *fixture) reconcileOnce(name string) error {
 	return err
 }
 
-// settleShare runs the share's actor until a pass succeeds and reports nothing.
-func (f *fixture) settleShare(name string) {
+// reconcileShareUntilStable runs the share's actor until a pass succeeds and reports nothing.
+func (f *fixture) reconcileShareUntilStable(name string) {
 	f.Helper()
 	if err := reconcileUntilStable(f.Context(), f.actor, f.testState, cairn.ReplicaID("r-"+name)); err != nil {
 		f.Fatalf("share %s: %v", name, err)

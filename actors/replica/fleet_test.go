@@ -49,12 +49,12 @@ type fleetNode struct {
 	hasCrashed      bool
 	isStarting      bool       // The process is catching up with the log and has no lease.
 	beforeStep      func()     // If set, called before each storage or export change.
-	mu              sync.Mutex // Serializes diskStep.
+	mu              sync.Mutex // Serializes applyDiskChangeUnlessCrashed.
 }
 
-// runStep performs a storage or export change unless the process has crashed, and counts down to
-// the crash.
-func (m *fleetNode) runStep(_ context.Context, _ string, change func() error) error {
+// applyChangeUnlessCrashed performs a storage or export change unless the process has crashed, and
+// counts down to the crash.
+func (m *fleetNode) applyChangeUnlessCrashed(_ context.Context, _ string, change func() error) error {
 	if m.hasCrashed {
 		return errDead
 	}
@@ -79,7 +79,7 @@ const fleetShare cairn.ShareID = "s"
 // each. r1 is active.
 func newFleet(t testing.TB, nodes int, policy cairn.FailoverPolicy, edits ...func(*cairn.ShareType)) *fleet {
 	return newFleetWithPools(t, nodes, policy, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
-		return &memoryPool{memoryDisk: m.disk, do: m.runStep}
+		return &memoryPool{memoryDisk: m.disk, do: m.applyChangeUnlessCrashed}
 	}, edits...)
 }
 
@@ -103,14 +103,14 @@ func newFleetWithPools(t testing.TB, nodes int, policy cairn.FailoverPolicy, cap
 	}
 	f.mustApply(t, &fsm.CreateType{Type: kind})
 	f.mustApply(t, create)
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	return f
 }
 
 func (f *fleet) addNode(id cairn.NodeID, caps []cairn.Capability) {
 	m := &fleetNode{id: id, disk: newMemoryDisk(string(id)), viewer: &staleViewer{testState: f.testState}}
 	f.nodes[id] = m
-	m.exporter = &memoryExporter{do: m.runStep, specs: map[drivers.ExportID]drivers.ExportSpec{}, reading: map[drivers.ExportID]bool{}}
+	m.exporter = &memoryExporter{do: m.applyChangeUnlessCrashed, specs: map[drivers.ExportID]drivers.ExportSpec{}, reading: map[drivers.ExportID]bool{}}
 	f.restartNode(m)
 	if id == node1 {
 		return
@@ -176,8 +176,9 @@ func (p directPuller) SyncStates(ctx context.Context, node cairn.NodeID, standby
 	return p.nodes[node].actor.SyncStates(ctx, standbys), nil
 }
 
-// settleAll runs the actors of all reachable nodes until the cluster state stops changing.
-func (f *fleet) settleAll() {
+// reconcileAllUntilStable runs the actors of all reachable nodes until the cluster state stops
+// changing.
+func (f *fleet) reconcileAllUntilStable() {
 	f.Helper()
 	for round := range 50 {
 		before := f.View().Digest()
@@ -213,7 +214,7 @@ func (f *fleet) now() time.Time {
 func (f *fleet) advanceInterval() {
 	f.Helper()
 	f.elapsed.Add(int64(defaultInterval))
-	f.settleAll()
+	f.reconcileAllUntilStable()
 }
 
 // writableNode returns the node that accepts writes to the share, or nil. It fails the test if
@@ -263,17 +264,17 @@ func (f *fleet) replicaData(id cairn.ReplicaID) string {
 func (f *fleet) promoteReplica(id cairn.ReplicaID) {
 	f.Helper()
 	f.mustApply(f, &fsm.PromoteShare{Share: fleetShare, Replica: id, Task: cairn.TaskID(fmt.Sprint("t", f.index))})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if active := f.View().Share(fleetShare).Active; active != id || f.View().Task(fleetShare).Running() {
 		f.Fatalf("promotion of %s: active is %s, task %+v", id, active, f.View().Task(fleetShare))
 	}
 }
 
-// takeDown partitions a node and marks it down. Its process keeps running.
-func (f *fleet) takeDown(id cairn.NodeID) {
+// partitionAndMarkDown partitions a node and marks it down. Its process keeps running.
+func (f *fleet) partitionAndMarkDown(id cairn.NodeID) {
 	f.nodes[id].isPartitioned = true
 	f.mustApply(f, &fsm.SetNodeState{Node: id, State: cairn.NodeDown})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 }
 
 // bringUp restarts a node's process, reconnects it and marks it up.
@@ -282,14 +283,14 @@ func (f *fleet) bringUp(id cairn.NodeID) {
 	m.isPartitioned = false
 	f.restartNode(m)
 	f.mustApply(f, &fsm.SetNodeState{Node: id, State: cairn.NodeUp})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 }
 
 // failOver commits a failover to the standby and runs the actors until they converge.
 func (f *fleet) failOver(to cairn.ReplicaID, keep cairn.SnapshotID) {
 	f.Helper()
 	f.commitFailover(to, keep)
-	f.settleAll()
+	f.reconcileAllUntilStable()
 }
 
 // commitFailover does what the leader does: it queries the standby's progress and proposes a

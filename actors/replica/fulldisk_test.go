@@ -17,10 +17,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestFullDiskSweep fills the pool's disk at each step of every scenario. Shares that the scenario
-// does not unexport must stay exported, and unfinished work must report a fault. Once space is
-// free, the same process must reach the result of an undisturbed run.
-func TestFullDiskSweep(t *testing.T) {
+// TestFullDiskSweepRecoversAtEveryStep fills the pool's disk at each step of every scenario. Shares
+// that the scenario does not unexport must stay exported, and unfinished work must report a fault.
+// Once space is free, the same process must reach the result of an undisturbed run.
+func TestFullDiskSweepRecoversAtEveryStep(t *testing.T) {
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			t.Parallel()
@@ -34,13 +34,13 @@ func TestFullDiskSweep(t *testing.T) {
 				return f
 			}
 			clean := start(0)
-			mustSucceed(t, clean.settleAll())
+			mustSucceed(t, clean.convergeAllReplicas())
 			steps, _ := clean.faults.disk.Steps()
 			want := clean.dumpState()
 			sweepCrashPoints(t, steps, 3, func(at int) error {
 				f := start(at)
 				defer func() { _ = f.pool.Close() }()
-				stuck := f.settleAll()
+				stuck := f.convergeAllReplicas()
 				_, step := f.faults.disk.Steps()
 				if step == "" {
 					return errNotReached
@@ -52,7 +52,7 @@ func TestFullDiskSweep(t *testing.T) {
 					return fmt.Errorf("%s: %w", step, err)
 				}
 				f.faults.disk.FillAt(0)
-				if err := f.settleAll(); err != nil {
+				if err := f.convergeAllReplicas(); err != nil {
 					return fmt.Errorf("%s: %w", step, err)
 				}
 				if got := f.dumpState(); got != want {
@@ -115,8 +115,8 @@ func newDirFleet(t *testing.T) *dirFleet {
 	return f
 }
 
-// TestFullDiskSweepOfReplication fills either node's disk at each step of replicating a write.
-func TestFullDiskSweepOfReplication(t *testing.T) {
+// TestFullDiskSweepResumesReplication fills either node's disk at each step of replicating a write.
+func TestFullDiskSweepResumesReplication(t *testing.T) {
 	for _, node := range []cairn.NodeID{"node-1", "node-2"} {
 		t.Run(string(node), func(t *testing.T) {
 			t.Parallel()
@@ -180,13 +180,13 @@ func TestFullPoolPrunesSyncPoints(t *testing.T) {
 	}
 }
 
-func TestRevertThatDoesNotFit(t *testing.T) {
+func TestRevertWithoutSpaceAbortsOnlyIfSafe(t *testing.T) {
 	revert := &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"}
 	t.Run("fails, and the share is served again", func(t *testing.T) {
 		f := newCrashFixture(t)
 		f.faults.before = failCall("revert", drivers.ErrOverBudget)
 		f.mustApply(t, revert)
-		f.settleShare("a")
+		f.reconcileShareUntilStable("a")
 		task := f.View().Task("s-a")
 		expectFault(t, "task", task.Fault, cairn.FaultNoSpace, "the data is unchanged")
 		data, err := os.ReadFile(filepath.Join(f.path, "r-a/data/x"))
@@ -199,7 +199,7 @@ func TestRevertThatDoesNotFit(t *testing.T) {
 		f := newCrashFixture(t)
 		f.faults.after = failCall("revert", drivers.ErrOverBudget)
 		f.mustApply(t, revert)
-		f.settleShare("a")
+		f.reconcileShareUntilStable("a")
 		if task := f.View().Task("s-a"); task.State != cairn.TaskSucceeded {
 			t.Errorf("task: %+v", task)
 		}
@@ -214,7 +214,7 @@ func TestRevertThatDoesNotFit(t *testing.T) {
 		f.nodes["node-1"].isPartitioned = true
 		standby := f.nodes["node-2"]
 		standby.actor.SetPool("node-2/data", faultyPool{standby.pool.(*dir.Pool), &faultInjector{before: failCall("revert", drivers.ErrOverBudget)}})
-		f.takeDown("node-1")
+		f.partitionAndMarkDown("node-1")
 		f.failOver("r2", "kept")
 		if task := f.View().Task(fleetShare); !task.Running() || len(standby.exporter.specs) > 0 {
 			t.Errorf("the standby's old data may be served: task %+v, exports %v", task, standby.exporter.specs)

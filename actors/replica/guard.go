@@ -7,8 +7,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Guard decides whether this node may serve a replica. Exporters consult it on every request. It
-// implements drivers.Guard.
+// Guard decides whether this node may let clients access a replica. Exporters consult it on every
+// request. It implements drivers.Guard.
 type Guard struct {
 	Node   cairn.NodeID
 	Viewer interface{ View() *fsm.View }
@@ -28,7 +28,8 @@ type Guard struct {
 // protect nothing.
 func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	v := g.Viewer.View()
-	// A drill's clone may be served while its standby is on this node in that epoch.
+	// A clone made for a failover drill may be exported whenever its standby may, so check the
+	// standby instead.
 	if standby, ok := parseDrillCloneID(id); ok {
 		id = standby
 	}
@@ -41,7 +42,8 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	case row.Epoch != epoch:
 		return fmt.Errorf("replica %s: the current epoch is %d, not %d: %w", id, row.Epoch, epoch, cairn.ErrStale)
 	}
-	// The cluster has not yet learned that the pool is back.
+	// Refuse while the cluster considers the pool missing, even if the disk is back: the share may
+	// fail over at any moment.
 	if pool := v.Pool(row.Pool); pool != nil && pool.Fault.Code == cairn.FaultPool {
 		return fmt.Errorf("replica %s: its pool counts as missing: %w", id, cairn.ErrUnavailable)
 	}

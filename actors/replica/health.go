@@ -15,10 +15,10 @@ const (
 	minStall       = time.Minute
 )
 
-// reportHealth passes the outcome of replication to Config.ObserveReplication. The error of the
-// pass is not enough for that. A failed sync point is retried only in the next interval, so the
-// passes in between succeed, and a failure of the sender does not fail the standby's pass.
-func (a *asyncStrategy) reportHealth(ctx context.Context) {
+// reportReplicationHealth passes the outcome of replication to Config.ObserveReplication.
+// Reconcile's error would miss two kinds of failure. After a failed sync point, Reconcile succeeds
+// until the retry in the next interval. On a standby, Reconcile succeeds even if the sender fails.
+func (a *asyncStrategy) reportReplicationHealth(ctx context.Context) {
 	if a.cfg.ObserveReplication == nil {
 		return
 	}
@@ -51,7 +51,7 @@ func (a *asyncStrategy) checkStandbyHealth(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
 	states := []SyncState{state}
-	if a.addObstacles(ctx, states); states[0].Obstacle != "" {
+	if a.flagStandbysShortOfSpace(ctx, states); states[0].Obstacle != "" {
 		return errors.New("the standby could not take over: it " + states[0].Obstacle)
 	}
 	return nil

@@ -60,18 +60,19 @@ func TestVolumeIsReexportedAfterFailedQuiesce(t *testing.T) {
 			f.requestShare("a", func(c *fsm.CreateShare) {
 				c.Share.Format, c.Share.Protocol, c.Share.Type = cairn.FormatBlock, cairn.ProtocolISCSI, "disks"
 			})
-			f.settleShare("a")
+			f.reconcileShareUntilStable("a")
 			f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{
 				ID: "rule-a", Share: "s-a", Kind: cairn.AccessHost, Who: "web1", Initiator: "iqn.2020-01.org.example:web1", Level: cairn.AccessRW,
 				Secret: cairn.HashSecret([]byte{1}, "secret"),
 			}})
-			f.settleShare("a")
+			f.reconcileShareUntilStable("a")
 			if len(server.targets) != 1 {
 				t.Fatalf("served: %v", server.targets)
 			}
 			f.mustApply(t, newSnapshotCommand("a", "snap1"))
 			fails(server)
-			_ = f.reconcileOnce("a") // The snapshot may fail.
+			// Ignore the error: the snapshot may fail, but the volume must stay exported.
+			_ = f.reconcileOnce("a")
 			if len(server.targets) != 1 {
 				t.Errorf("targets after the snapshot = %v, want one", server.targets)
 			}

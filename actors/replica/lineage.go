@@ -25,13 +25,13 @@ func (l lineage) divergentSyncPoint() cairn.SnapshotID {
 	return newest
 }
 
-// mustPreserveData reports whether the standby must preserve its data in a diverged snapshot before
-// it follows the active replica. That is the case if it has a sync point after the offer's base
-// that the active replica lacks; data up to the base exists on both.
+// mustPreserveData reports whether the standby must save its data in a snapshot before it resumes
+// replication. It must if it has a sync point that is newer than the offer's base and that the
+// active replica lacks.
 //
-// The row records what the standby has preserved until it is in sync again, so nothing is preserved
-// twice. A former active replica has preserved its own writes, which covers all older sync points
-// but not those that it has received since.
+// Data is never saved twice: the replica's record names the saved snapshot until the standby is in
+// sync again. If a former active replica has saved its own writes, that snapshot also covers all
+// older sync points. It does not cover sync points received afterwards.
 func (l lineage) mustPreserveData() bool {
 	row, newest := l.want.Replica, l.divergentSyncPoint()
 	if !slices.Contains(snapshotsAfter(l.object, l.offer.Base), newest) || row.Have.Kept == divergedSnapshotID(row.ID, newest) {
@@ -50,16 +50,16 @@ func (l lineage) isAheadOfActive() bool {
 }
 
 // isOfferOutOfOrder reports whether the offered snapshot is older than a sync point that both
-// replicas have. Not every driver rejects such a stream, and the next offer would have to delete
-// the misplaced snapshot again.
+// replicas have. Some drivers would accept such a stream and store the snapshot out of order, and
+// the next transfer would have to delete it again.
 func (l lineage) isOfferOutOfOrder() bool {
 	return slices.ContainsFunc(snapshotsAfter(l.object, l.offer.Base), func(id cairn.SnapshotID) bool { return slices.Contains(l.offer.Keep, id) })
 }
 
-// needsRewind reports whether the standby must delete user snapshots before it can accept the
-// offer. Either the replicas have nothing in common, or the standby lacks a snapshot that is older
-// than others that it has.
-func (l lineage) needsRewind() bool {
+// needsSnapshotRefetch reports whether the standby must delete user snapshots and fetch them again
+// before it can accept the offer. That happens if the replicas share no snapshot, or if the
+// standby's sequence of snapshots has a gap.
+func (l lineage) needsSnapshotRefetch() bool {
 	if l.offer.Base == "" {
 		return true
 	}

@@ -16,16 +16,17 @@ import (
 )
 
 // Locker gives a caller exclusive access to local replicas, for example to snapshot several of them
-// at one point in time. A replica's only lock is its actor's pass, so the Locker blocks one pass of
-// each replica for the duration of the session.
+// at one point in time. Only one Reconcile call runs per replica at a time, so the Locker locks a
+// replica by blocking such a call until the session ends.
 type Locker struct {
 	Actor *Actor
 	Wake  func(actors.Key)
 }
 
-// lockRequest asks a replica's next pass to wait until the requesting session ends.
+// lockRequest asks the replica's next Reconcile call to block until the requesting session ends,
+// which locks the replica.
 type lockRequest struct {
-	granted chan struct{}   // Closed once the pass is blocked for this request.
+	granted chan struct{}   // Closed once Reconcile has blocked, which grants the lock.
 	session context.Context // The lock is released when this context ends.
 	// driverCall is a semaphore of size one. It is held during a driver call, which may outlast the
 	// session.
@@ -68,8 +69,8 @@ func (a *Actor) yieldToLockRequest(ctx context.Context, id cairn.ReplicaID) {
 	}
 	select {
 	case g.driverCall <- struct{}{}:
-		// The semaphore is never released, so that an expired session cannot create a snapshot
-		// later.
+		// Hold the driverCall semaphore forever, so that an expired session cannot create a
+		// snapshot later.
 	case <-ctx.Done():
 	}
 }
@@ -96,13 +97,13 @@ func (v *Locker) Lock(ctx context.Context, cuts []drivers.SnapshotRequest) (*Exc
 			return nil, fmt.Errorf("replica %s: its node is busy with it: %w: %w", c.Replica, cairn.ErrBusy, context.Cause(ctx))
 		}
 	}
-	// Read the view only now, because the passes that just finished may have changed the desired
-	// state.
-	view, err := session.readActiveView(ctx)
+	// Read the view after acquiring the locks, because reconciliations that ran in the meantime may
+	// have changed the desired state.
+	view, err := session.readViewIfReplicasActive(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return session, session.forEachReplica(func(c *lockedReplica) error { return session.inspectReplica(ctx, view, c) })
+	return session, session.forEachReplica(func(c *lockedReplica) error { return session.prepareReplicaForSnapshot(ctx, view, c) })
 }
 
 // registerLockRequest queues a request for the replica's next pass. It returns false if another
@@ -126,10 +127,10 @@ func (v *ExclusiveSession) forEachReplica(do func(*lockedReplica) error) error {
 	return group.Wait()
 }
 
-// inspectReplica checks that the snapshot can be created and records the replica's pool, protocol
-// and device in c. An existing snapshot is an error: it captures another point in time, and the
-// driver would leave it unchanged.
-func (v *ExclusiveSession) inspectReplica(ctx context.Context, view *fsm.View, c *lockedReplica) (err error) {
+// prepareReplicaForSnapshot checks that the snapshot can be created and records the replica's pool,
+// protocol and device in c. An existing snapshot is an error: it captures another point in time,
+// and the driver would leave it unchanged.
+func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *fsm.View, c *lockedReplica) (err error) {
 	if wanted := view.Instance(c.Snapshot, c.Replica); !isTempSnapshot(c.Snapshot) && (wanted == nil || wanted.Want != cairn.Present) {
 		return fmt.Errorf("snapshot %s: is no longer wanted: %w", c.Snapshot, cairn.ErrStale)
 	}
@@ -142,11 +143,11 @@ func (v *ExclusiveSession) inspectReplica(ctx context.Context, view *fsm.View, c
 		return fmt.Errorf("its pool does not support snapshots: %w", cairn.ErrNotSupported)
 	}
 	if c.info, err = v.poolInfo(ctx, row.Pool, c.pool); err != nil {
-		return poolError("info", err)
+		return wrapPoolError("info", err)
 	}
 	object, err := c.pool.Stat(ctx, c.Replica)
 	if err != nil {
-		return poolError("stat", err)
+		return wrapPoolError("stat", err)
 	}
 	have := observation{Object: &object}
 	if !object.Ready || have.findSnapshot(c.Snapshot) != nil {
@@ -187,10 +188,11 @@ func (v *ExclusiveSession) atomicGroupPool() drivers.GroupSnapshotter {
 // Hold quiesces the replicas. After it returns, this node acknowledges no write to them until
 // Release is called or ctx ends.
 //
-// For an external server, Hold may only withhold the responses. The server keeps writing, so that
-// method is used only with pools that have atomic snapshots. alone means that no other node takes
-// part in the snapshot. If it is true and the pool snapshots all replicas atomically, no client is
-// paused.
+// If the exporter is an external server and the pool has atomic snapshots, Hold may just delay the
+// server's responses while the server keeps writing.
+//
+// The alone argument means that no other node takes part in the snapshot. If it is true and the
+// pool snapshots all replicas atomically, no client is paused.
 func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	if alone && v.atomicGroupPool() != nil {
 		return nil
@@ -203,7 +205,8 @@ func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 		quiescer, quiesces := exporter.(drivers.Quiescer)
 		switch {
 		case exporter == nil || withheld[c.protocol] && c.info.AtomicSnapshots:
-			// The replica has no exporter, or the exporter's responses are already withheld.
+			// Nothing to pause: the replica has no exporter, or the exporter's responses are
+			// already being delayed.
 		case withholds && c.info.AtomicSnapshots:
 			withheld[c.protocol] = true
 			holds = append(holds, func() (func(context.Context) error, error) {
@@ -237,22 +240,22 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 		for _, c := range v.replicas {
 			cuts = append(cuts, c.SnapshotRequest)
 		}
-		return v.callDriver(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
+		return v.createSnapshotsIfLocked(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
 	}
 	return v.forEachReplica(func(c *lockedReplica) error {
 		if err := c.flush(); err != nil {
 			return err
 		}
-		return v.callDriver([]lockedReplica{*c}, func() error {
+		return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error {
 			_, err := c.pool.(drivers.Snapshotter).CreateSnapshot(ctx, c.Replica, c.Epoch, c.Snapshot)
 			return err
 		})
 	})
 }
 
-// callDriver calls create unless the session has ended. The replicas' actors wait for the call to
-// return.
-func (v *ExclusiveSession) callDriver(cuts []lockedReplica, create func() error) error {
+// createSnapshotsIfLocked calls the create function unless the session has ended. The replicas'
+// actors stay blocked until the function returns.
+func (v *ExclusiveSession) createSnapshotsIfLocked(cuts []lockedReplica, create func() error) error {
 	for _, c := range cuts {
 		select {
 		case c.driverCall <- struct{}{}:
@@ -283,26 +286,26 @@ func (v *ExclusiveSession) Release(ctx context.Context) error {
 // Confirm returns nil if the replicas are still active on this node in their epochs. That proves
 // that no other replica can have accepted writes in the meantime.
 func (v *ExclusiveSession) Confirm(ctx context.Context) error {
-	_, err := v.readActiveView(ctx)
+	_, err := v.readViewIfReplicasActive(ctx)
 	return err
 }
 
-// readActiveView returns a linearizable view, or an error unless all replicas are active on this
-// node in it.
-func (v *ExclusiveSession) readActiveView(ctx context.Context) (*fsm.View, error) {
+// readViewIfReplicasActive returns a linearizable view, or an error unless all replicas are active
+// on this node in it.
+func (v *ExclusiveSession) readViewIfReplicasActive(ctx context.Context) (*fsm.View, error) {
 	view, err := v.cfg.Viewer.ReadView(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("confirm that the replicas are active: %w", err)
 	}
 	for _, c := range v.replicas {
-		if err := v.checkActive(view, c.SnapshotRequest); err != nil {
+		if err := v.checkReplicaActiveHere(view, c.SnapshotRequest); err != nil {
 			return nil, err
 		}
 	}
 	return view, nil
 }
 
-func (a *Actor) checkActive(view *fsm.View, cut drivers.SnapshotRequest) error {
+func (a *Actor) checkReplicaActiveHere(view *fsm.View, cut drivers.SnapshotRequest) error {
 	row := view.Replica(cut.Replica)
 	switch {
 	case row == nil || row.Node != a.cfg.Node:

@@ -56,7 +56,7 @@ func checkLocksSurviveFailover(t *testing.T, open func(*fleetNode) drivers.Pool,
 	s.promoteReplica("r2") // The lock is the only change since the last sync point.
 	saves("after a promotion")
 	s.advanceInterval()
-	s.takeDown("node-2")
+	s.partitionAndMarkDown("node-2")
 	s.failOver("r1", "kept-1")
 	saves("after a failover")
 	if status, _ := s.sendWebDAV("UNLOCK", "letter", "", "Lock-Token", token); status != http.StatusNoContent {
@@ -102,7 +102,7 @@ func TestLocksAreDroppedByRevertCloneAndUnmanage(t *testing.T) {
 	f := newFixture(t)
 	f.requestShare("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.putFile("a", "letter", "one")
 	lock := func() {
 		t.Helper()
@@ -112,21 +112,21 @@ func TestLocksAreDroppedByRevertCloneAndUnmanage(t *testing.T) {
 	}
 	lock()
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.putFile("a", "letter", "two")
 
 	f.requestShare("b", func(c *fsm.CreateShare) { c.Share.Source = "snap1" })
 	f.mustApply(t, newAllowCommand("b", "", cairn.AccessRW))
-	f.settleShare("b")
+	f.reconcileShareUntilStable("b")
 	f.putFile("b", "letter", "three")
 
 	f.mustApply(t, &fsm.DeleteSnapshot{ID: "snap1"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	lock()
 	f.mustApply(t, &fsm.UnmanageShare{ID: "s-a", Task: "task-2", Release: "theirs"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	left, err := os.ReadDir(filepath.Join(f.path, "theirs"))
 	if err != nil || len(left) != 1 {
 		t.Errorf("files after the release = %v (%v), want only the document", left, err)

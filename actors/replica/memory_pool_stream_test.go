@@ -38,8 +38,8 @@ func (p *memoryPool) Send(_ context.Context, id cairn.ReplicaID, spec drivers.Se
 	if _, based := object.snapshots[spec.Base]; !ok || spec.Base != "" && !based {
 		return fmt.Errorf("snapshot %s or base %s: %w", spec.Snapshot, spec.Base, cairn.ErrNotFound)
 	}
-	p.addSenders(spec.Snapshot, 1)
-	defer p.addSenders(spec.Snapshot, -1)
+	p.adjustRunningSendCount(spec.Snapshot, 1)
+	defer p.adjustRunningSendCount(spec.Snapshot, -1)
 	if spec.Snapshot == p.unreadable {
 		return errMemory
 	}
@@ -47,8 +47,9 @@ func (p *memoryPool) Send(_ context.Context, id cairn.ReplicaID, spec drivers.Se
 	return err
 }
 
-// addSenders adjusts the number of running sends of a snapshot and returns the previous number.
-func (m *memoryDisk) addSenders(snap cairn.SnapshotID, change int) (before int) {
+// adjustRunningSendCount adjusts the number of running sends of a snapshot and returns the previous
+// number.
+func (m *memoryDisk) adjustRunningSendCount(snap cairn.SnapshotID, change int) (before int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before = m.sending[snap]

@@ -37,7 +37,7 @@ type memoryObject struct {
 	snapshots map[cairn.SnapshotID]string
 	orders    map[cairn.SnapshotID]uint64 // Creation order of each snapshot.
 	newest    uint64
-	head      uint64 // Order of the snapshot on which the live data is based.
+	head      uint64 // Creation order of the snapshot on which the live data is based.
 	isDeleted bool   // Tells storeObject to delete the object.
 }
 
@@ -51,7 +51,8 @@ const partialUpload = ", and half a file"
 var errMemory = errors.New("input/output error")
 
 // memoryPool implements the pool driver interfaces on a memoryDisk, for tests that must run
-// deterministically on one thread. Each change runs through do. It passes drivertest.Conformance.
+// deterministically on one thread. Each change is wrapped by the hook in the do field. The pool
+// passes drivertest.Conformance.
 type memoryPool struct {
 	*memoryDisk
 	cannotSeal bool // Received objects are not sealed.
@@ -247,7 +248,7 @@ func (p *memoryPool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epo
 		return err
 	}
 	err := p.updateObject(ctx, "delete snapshot", id, epoch, func(o *memoryObject) error {
-		if p.addSenders(snap, 0) > 0 {
+		if p.adjustRunningSendCount(snap, 0) > 0 {
 			return fmt.Errorf("snapshot %s is being sent: %w", snap, cairn.ErrInUse)
 		}
 		delete(o.snapshots, snap)
@@ -271,7 +272,7 @@ func (p *memoryPool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint6
 	})
 }
 
-// memoryExporter stores its exports in a map. Each change runs through do.
+// memoryExporter stores its exports in a map. Each change is wrapped by the hook in the do field.
 type memoryExporter struct {
 	do    func(ctx context.Context, name string, change func() error) error
 	specs map[drivers.ExportID]drivers.ExportSpec
@@ -360,7 +361,7 @@ func (m *memoryDisk) Break() (func() error, error) {
 	return func() error { set(false); return nil }, nil
 }
 
-// memoryDisks maps a root path to its memoryDisk by name.
+// memoryDisks maps disk names to memoryDisks, so that a root path can be resolved to its disk.
 type memoryDisks struct{ sync.Map }
 
 func (all *memoryDisks) resolveRoot(root string) (m *memoryDisk, name, snap string) {
@@ -419,4 +420,6 @@ func TestMemoryPoolConforms(t *testing.T) {
 	drivertest.Conformance(t, newMemoryHarness(true))
 }
 
-func TestMemoryPoolCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newMemoryHarness(false)) }
+func TestMemoryPoolSurvivesCrashAtAnyStep(t *testing.T) {
+	drivertest.CrashSweep(t, newMemoryHarness(false))
+}

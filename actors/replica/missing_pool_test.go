@@ -36,7 +36,7 @@ func TestMissingPoolIsNotTouched(t *testing.T) {
 	if err != nil || result.Err != nil || result.Each[0] != nil {
 		t.Fatal(err, result.Err, result.Each)
 	}
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectReplica("r2", cairn.ReplicaActive, "synced")
 	f.writeData("new")
 	f.setPoolFault(node1, cairn.Fault{})
@@ -54,7 +54,7 @@ func TestLostDiskHasNothingToPreserve(t *testing.T) {
 	f.writeData("synced")
 	f.advanceInterval()
 	f.writeData("lost")
-	f.takeDown(node1)
+	f.partitionAndMarkDown(node1)
 	f.failOver("r2", "kept")
 	f.writeData("new")
 	delete(f.nodes[node1].disk.objects, "r1")

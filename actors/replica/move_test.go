@@ -75,16 +75,18 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 			copies = 1
 			h.mustApply(h, &fsm.RemoveReplica{Replica: "r2"})
 			h.mustApply(h, &fsm.RemoveReplica{Replica: "r3"})
-			h.settleAll()
+			h.reconcileAllUntilStable()
 		}
 		h.finalCheck = func() {
-			h.awaitCooldown()
-			h.deleteDivergedOfMoveSource()
+			h.advancePastMoveCooldown()
+			h.deleteSnapshotsBlockingMove()
 			if move := h.View().Move(fleetShare); move.Running() {
 				if !move.Held {
 					h.Errorf("healed, but the move is %s: %v; task %+v", h.View().StepOf(move), h.View().CheckMoveCanAdvance(move), h.View().Task(fleetShare))
 				}
-				ended++ // A held move has one extra replica.
+				// A move that is paused before its cutover has both its source and its target, so
+				// expect one extra replica.
+				ended++
 			}
 			if n := len(slices.Collect(h.View().ReplicasOf(fleetShare))); n != copies+ended {
 				h.Errorf("healed, but there are %d copies, want %d", n, copies+ended)
@@ -94,8 +96,9 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 	return history
 }
 
-// awaitCooldown advances the clock past the cooldown of a move whose promotion was rolled back.
-func (h *chaosRun) awaitCooldown() {
+// advancePastMoveCooldown advances the clock past the cooldown of a move whose promotion was rolled
+// back.
+func (h *chaosRun) advancePastMoveCooldown() {
 	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveCooldownEnd(move) > h.now().UnixNano() {
 		h.elapsed.Add(h.View().MoveCooldownEnd(move) - h.now().UnixNano())
 		for range 4 {
@@ -104,9 +107,9 @@ func (h *chaosRun) awaitCooldown() {
 	}
 }
 
-// deleteDivergedOfMoveSource acts as an operator who reviews and deletes the diverged snapshots of
+// deleteSnapshotsBlockingMove acts as an operator who reviews and deletes the diverged snapshots of
 // a move's source, which block the move.
-func (h *chaosRun) deleteDivergedOfMoveSource() {
+func (h *chaosRun) deleteSnapshotsBlockingMove() {
 	v := h.View()
 	move := v.Move(fleetShare)
 	if !move.Running() || !errors.Is(v.CheckMoveCanAdvance(move), cairn.ErrInUse) {
@@ -133,7 +136,7 @@ func (h *chaosRun) doRandomMoveAction() {
 		case 1:
 			h.tracef("cut over %s: %v", move.ID, h.tryApply(&fsm.CutOver{Share: fleetShare, Move: move.ID}))
 		}
-		h.runSomePasses()
+		h.reconcileAFewTimes()
 		return
 	}
 	var rows []*cairn.Replica
@@ -149,5 +152,5 @@ func (h *chaosRun) doRandomMoveAction() {
 	to := fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint("r", 10+h.count)), Pool: cairn.MakePoolID(free[h.random.IntN(len(free))], "data")}
 	err := h.tryApply(&fsm.MoveShare{Share: fleetShare, Task: cairn.TaskID(fmt.Sprint("m", h.count)), From: from.ID, To: to, Held: h.random.IntN(4) == 0})
 	h.tracef("move %s to %s as %s: %v", from.ID, to.Pool, to.ID, err)
-	h.runSomePasses()
+	h.reconcileAFewTimes()
 }

@@ -14,8 +14,8 @@ import (
 // mutator performs the steps that modify the replica's object on its pool.
 type mutator struct{ *subject }
 
-// applyStep makes the pool driver call for the step.
-func (m mutator) applyStep(ctx context.Context, s Step) error {
+// applyPoolStep makes the pool driver call for the step.
+func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 	row, epoch := m.want.Replica, m.driverEpoch()
 	pool := m.pool()
 	switch s.Op {
@@ -61,7 +61,7 @@ func (m mutator) applyStep(ctx context.Context, s Step) error {
 			return d.Unseal(ctx, row.ID, epoch)
 		}
 	case OpCheckRevert:
-		return m.checkRevert(ctx, pool, s.Snapshot)
+		return m.checkRevertIsPossible(ctx, pool, s.Snapshot)
 	case OpRevert:
 		if d, ok := pool.(drivers.Reverter); ok {
 			return m.revertData(ctx, pool, d, s.Snapshot)
@@ -98,7 +98,7 @@ func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter dri
 			return m.classifyRevertError(ctx, pool, to, err)
 		}
 	}
-	if err := m.stampEpoch(ctx); err != nil {
+	if err := m.writeEpochToObject(ctx); err != nil {
 		return err
 	}
 	if task := m.view.Task(m.want.Share.ID); !task.Running() || task.Kind != cairn.TaskRevert {
@@ -122,11 +122,11 @@ func (m mutator) releaseClientLocks(ctx context.Context, pool drivers.Pool) erro
 	return keeper.EndLocks(ctx, object.Root)
 }
 
-// applyStepQuiesced is applyStep with client writes paused where necessary: while a pool without
-// atomic snapshots creates one, and while a size that the exporter enforces shrinks. A concurrent
-// write could otherwise be torn in the snapshot or exceed the new size. A replica without an
-// exporter has no writers to pause.
-func (m mutator) applyStepQuiesced(ctx context.Context, s Step) error {
+// applyPoolStepQuiesced is applyPoolStep with client writes paused where necessary: while a pool
+// without atomic snapshots creates one, and while a size that the exporter enforces shrinks. A
+// concurrent write could otherwise be torn in the snapshot or exceed the new size. A replica
+// without an exporter has no writers to pause.
+func (m mutator) applyPoolStepQuiesced(ctx context.Context, s Step) error {
 	exporter, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.Quiescer)
 	shrinks := s.Op == OpResize && m.have.Object.Size > m.want.Replica.Want.Size && m.have.Info.Enforcement == drivers.EnforcedByExporter
 	mayTear := s.Op == OpSnapshot && !m.have.Info.AtomicSnapshots
@@ -134,11 +134,11 @@ func (m mutator) applyStepQuiesced(ctx context.Context, s Step) error {
 		return fmt.Errorf("clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", m.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	if !ok || !shrinks && !mayTear {
-		return m.applyStep(ctx, s)
+		return m.applyPoolStep(ctx, s)
 	}
 	startedAt := time.Now()
-	// This protocol disconnects clients instead of pausing them, and may fail to restore the export
-	// afterwards.
+	// A protocol that cannot pause clients disconnects them, and may fail to restore the export
+	// afterwards. Invalidate the cached exports to detect that.
 	if !m.want.Share.Protocol.Traits().Holds {
 		defer m.exportTables[m.want.Share.Protocol].invalidate()
 	}
@@ -147,7 +147,7 @@ func (m mutator) applyStepQuiesced(ctx context.Context, s Step) error {
 		return fmt.Errorf("pause writes: %w", err)
 	}
 	defer resume()
-	if err := m.applyStep(ctx, s); err != nil {
+	if err := m.applyPoolStep(ctx, s); err != nil {
 		return err
 	}
 	resume()
@@ -155,8 +155,9 @@ func (m mutator) applyStepQuiesced(ctx context.Context, s Step) error {
 	return nil
 }
 
-// checkRevert returns an error if a revert to the snapshot is certain to fail. It modifies nothing.
-func (m mutator) checkRevert(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID) error {
+// checkRevertIsPossible returns an error if a revert to the snapshot is certain to fail. It
+// modifies nothing.
+func (m mutator) checkRevertIsPossible(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID) error {
 	if snap := m.have.findSnapshot(to); snap == nil || !snap.Ready {
 		return fmt.Errorf("snapshot is gone from the pool: %w", cairn.ErrNotFound)
 	}
@@ -178,20 +179,24 @@ func (m mutator) checkRevert(ctx context.Context, pool drivers.Pool, to cairn.Sn
 // again.
 var errNotReverted = errors.New("the data is unchanged")
 
-// classifyRevertError wraps failure in errNotReverted if the revert can safely be aborted: the pool
-// rejected the copy, and the data is still what clients last used. Two kinds of revert must wait
-// for free space instead. A replica that is taking over has outdated data, and the other members of
-// a group may already have reverted.
+// classifyRevertError wraps failure in errNotReverted if the revert can safely be aborted. That
+// requires that the pool had no space for the copy, and that the data is still what clients last
+// used.
+//
+// Two kinds of revert wait for free space instead. A takeover cannot be aborted, because the
+// replica's live data is outdated. A group revert cannot, because other members may already have
+// reverted.
 func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID, failure error) error {
 	want, task, snap := m.want.Replica.Want, m.view.Task(m.want.Share.ID), m.view.Snapshot(to)
 	sender, canCompare := pool.(drivers.Sender)
 	switch {
 	case !errors.Is(failure, drivers.ErrOverBudget), !canCompare, m.view.CommandVersion() < fsm.RejectRevertVersion,
 		!task.Running(), task.Kind != cairn.TaskRevert, task.Snapshot != to, snap == nil, snap.GroupSnapshot != "",
-		!m.hasActiveEpoch(), want.Keep != (cairn.Divergence{}), want.Back != (cairn.Divergence{}):
+		!m.isActiveWithCurrentEpoch(), want.Keep != (cairn.Divergence{}), want.Back != (cairn.Divergence{}):
 		return failure
 	}
-	// An attempt before a crash may already have reverted the data. The next pass detects that.
+	// Do not abort if the data already equals the snapshot: a revert before a crash may have
+	// succeeded. The next reconciliation detects that success.
 	if changed, err := sender.Changed(ctx, m.id, to); err != nil || changed == 0 {
 		return errors.Join(failure, err)
 	}

@@ -67,20 +67,20 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 	have := &observation{}
 	var err error
 	if have.Info, err = s.poolInfo(ctx, id, pool); err != nil {
-		return nil, poolError("info", err)
+		return nil, wrapPoolError("info", err)
 	}
 	switch object, err := pool.Stat(ctx, s.id); {
 	case err == nil:
 		have.Object = &object
 		have.HasSourceSnapshot = s.want.Copied && object.Ready && have.findSnapshot(s.want.Replica.Want.Source) != nil
 	case errors.Is(err, cairn.ErrCorrupt) && s.want.Replica.Want.Presence == cairn.Absent:
-		// An empty object is not ready, so the planner unexports the replica and deletes whatever
-		// remains of it.
+		// The replica is corrupt and being deleted. Substitute an empty, incomplete object, so that
+		// the planner unexports the replica and deletes what remains of it.
 		have.Object = &drivers.Object{}
 	case errors.Is(err, cairn.ErrCorrupt):
 		return nil, fmt.Errorf("stat: %w", err)
 	case !errors.Is(err, cairn.ErrNotFound):
-		return nil, poolError("stat", err)
+		return nil, wrapPoolError("stat", err)
 	}
 	if have.Exports, err = s.listExports(ctx); err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 			have.HasWritesAfterBase = n > 0
 		}
 		if err != nil {
-			return nil, poolError("changes", err)
+			return nil, wrapPoolError("changes", err)
 		}
 	}
 	return have, nil

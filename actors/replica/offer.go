@@ -13,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// unknownStandbyRetention is the number of oldest and of newest sync points to retain for a standby
-// that has not pulled yet. The standby's base is expected to be among the oldest.
+// unknownStandbyRetention protects a standby whose progress is unknown because it has not pulled
+// yet. The active replica retains this many of its oldest sync points, and as many of its newest.
+// The standby's base snapshot is probably among the oldest.
 const unknownStandbyRetention = 8
 
 // SendFunc writes the offered stream.
@@ -45,7 +46,7 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 	}
 	source := readySnapshotIDs(object.Snapshots)
-	offer, found, err := a.chooseConfirmedOffer(ctx, view, source, request)
+	offer, found, err := a.chooseOfferWithFreshView(ctx, view, source, request)
 	if err != nil {
 		return Offer{}, nil, err
 	}
@@ -88,12 +89,12 @@ func (a *Actor) findActiveReplica(v *fsm.View, request PullRequest) (*cairn.Repl
 	return row, nil
 }
 
-// chooseConfirmedOffer calls chooseOffer, and repeats the choice with a linearizable view if the
-// result is a user snapshot. The standby may lack that snapshot because it has already applied a
-// deletion that this node has not seen. A stale view would treat the snapshot as lost, roll the
-// standby back to before it, and resurrect it.
-func (a *Actor) chooseConfirmedOffer(ctx context.Context, view *fsm.View, source []cairn.SnapshotID, request PullRequest) (Offer, bool, error) {
-	offer, found := chooseOffer(source, request, wantedSnapshots(view, request.Standby))
+// chooseOfferWithFreshView calls chooseSnapshotToOffer. If the result is a user snapshot, it
+// chooses again with a linearizable view, because the user may have deleted the snapshot. The
+// standby may have applied that deletion before this node. With a stale view, this node would roll
+// the standby back and send the deleted snapshot again.
+func (a *Actor) chooseOfferWithFreshView(ctx context.Context, view *fsm.View, source []cairn.SnapshotID, request PullRequest) (Offer, bool, error) {
+	offer, found := chooseSnapshotToOffer(source, request, wantedSnapshots(view, request.Standby))
 	if _, point := ParseSyncPoint(offer.Snapshot); !found || point {
 		return offer, found, nil
 	}
@@ -101,7 +102,7 @@ func (a *Actor) chooseConfirmedOffer(ctx context.Context, view *fsm.View, source
 	if err != nil {
 		return Offer{}, false, fmt.Errorf("snapshot %s: confirm that it is still wanted: %w", offer.Snapshot, err)
 	}
-	offer, found = chooseOffer(source, request, wantedSnapshots(view, request.Standby))
+	offer, found = chooseSnapshotToOffer(source, request, wantedSnapshots(view, request.Standby))
 	return offer, found, nil
 }
 
@@ -160,21 +161,21 @@ func filterSyncPoints(ids []cairn.SnapshotID) []cairn.SnapshotID {
 	return points
 }
 
-// chooseOffer selects the next snapshot to send: the first wanted user snapshot after the newest
-// common snapshot, or else the newest sync point. offer.Base is the newest common snapshot, even if
-// there is nothing to send. chooseOffer has no side effects.
+// chooseSnapshotToOffer selects the next snapshot to send: the first wanted user snapshot after the
+// newest common snapshot, or else the newest sync point. offer.Base is the newest common snapshot,
+// even if there is nothing to send. chooseSnapshotToOffer has no side effects.
 //
 // A standby with nothing in common starts at the oldest sync point. A lagging replica may have no
 // newer one, and can then still find a common base with this standby.
 //
 // If the standby lacks a wanted snapshot that is older than a common one, it has lost that
 // snapshot. It must roll back to before it and receive all later snapshots again.
-func chooseOffer(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.SnapshotID]bool) (offer Offer, found bool) {
+func chooseSnapshotToOffer(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.SnapshotID]bool) (offer Offer, found bool) {
 	offer.Newest = newestSyncPoint(source)
 	base, lost := -1, -1
 	for i, id := range source {
 		switch {
-		case lost < 0 && !wanted[id] && isOutOfOrder(request.Have, id, offer.Base):
+		case lost < 0 && !wanted[id] && wasReceivedOutOfOrder(request.Have, id, offer.Base):
 		case slices.Contains(request.Have, id) && lost < 0:
 			base, offer.Base = i, id
 		case slices.Contains(request.Have, id):
@@ -200,11 +201,11 @@ func chooseOffer(source []cairn.SnapshotID, request PullRequest, wanted map[cair
 	return offer, found
 }
 
-// isOutOfOrder reports whether the standby received base after id, although id is newer. This
-// happens to a snapshot that has no row after a restore of the cluster state, because the standby
-// never deletes it. Using id as the next base would make the standby delete and fetch the older
-// snapshot forever.
-func isOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
+// wasReceivedOutOfOrder reports whether the standby received the snapshot base after the newer
+// snapshot id. This can happen if a restore of the cluster state dropped the record of id, because
+// the standby never deletes unrecorded snapshots. With id as the next incremental base, the standby
+// would delete and fetch the older snapshot forever.
+func wasReceivedOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
 	_, point := ParseSyncPoint(id)
 	at := slices.Index(have, id)
 	return !point && at >= 0 && at < slices.Index(have, base)
@@ -237,9 +238,9 @@ func (a *Actor) lastSyncPointDuration(active *cairn.Replica) time.Duration {
 // offer only with its next request, and may be idle until then.
 type standbyBase struct {
 	common  cairn.SnapshotID // Newest common sync point at the standby's last request.
-	offered cairn.SnapshotID // Snapshot offered in response to that request.
-	// newest is the standby's newest sync point at that request. While the active replica retains
-	// it, the standby can tell that the active replica has lost none of the standby's data.
+	offered cairn.SnapshotID // Snapshot offered in response to the standby's last request.
+	// newest is the standby's newest sync point as of its last request. The active replica retains
+	// this sync point, which shows the standby that the active replica has lost no data.
 	newest cairn.SnapshotID
 }
 
@@ -306,7 +307,7 @@ func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncSta
 			states = append(states, state)
 		}
 	}
-	a.addObstacles(ctx, states)
+	a.flagStandbysShortOfSpace(ctx, states)
 	slices.SortFunc(states, func(x, y SyncState) int {
 		return compareSnapshotIDs(cairn.SnapshotID(x.Replica), cairn.SnapshotID(y.Replica))
 	})

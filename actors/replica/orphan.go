@@ -16,10 +16,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Orphan is a complete object with Cairn's ownership tag that belongs to no replica. A row is
-// deleted only after its node has reported the object absent or released. An orphan therefore comes
-// from a forcibly removed node or from a restore of the cluster state. In both cases it may be the
-// only copy of a user's files, so Cairn retains and lists it, and an operator decides what to do.
+// Orphan is a complete storage object that has Cairn's ownership tag but belongs to no replica.
+// Normally a replica's record outlives its object. Orphans therefore arise only when a node is
+// forcibly removed or the cluster state is restored. An orphan may be the only copy of a user's
+// files, so Cairn retains and lists it, and an operator decides what to do.
 type Orphan struct {
 	Replica   cairn.ReplicaID
 	Pool      cairn.PoolID
@@ -27,9 +27,9 @@ type Orphan struct {
 	Snapshots int
 }
 
-// Orphans returns the IDs of the objects that have no replica row in the view. The view must be
-// linearizable and read after the objects were listed. A row is created before its object, so a
-// listed object without a row in a later view has lost its row.
+// Orphans returns the IDs of the storage objects that have no replica record in the view. The
+// caller must list the objects first, and then read a linearizable view. Records are created before
+// their objects, so a missing record then means that it was deleted.
 func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	var ids []cairn.ReplicaID
 	for _, object := range objects {
@@ -120,20 +120,21 @@ func (a *Actor) Orphans() []Orphan {
 	return list
 }
 
-// leftover handles the local remains of a replica that has no row, or whose row names another node.
-type leftover struct {
+// strayReplica cleans up the local storage and exports of a replica that the cluster state does not
+// list, or assigns to another node.
+type strayReplica struct {
 	*Actor
 	id cairn.ReplicaID
 }
 
-// cleanUp unexports a replica that has no row. It deletes the object if it is incomplete or the
-// clone of a finished drill, and retains any other object as an orphan. Like all access to the
-// replica, it runs under the actor's lock.
-func (l leftover) cleanUp(ctx context.Context, isLinearizable bool) error {
-	if l.isRunningDrill(l.id) {
+// cleanUp unexports a replica that the cluster state does not list. It deletes the storage object
+// if it is incomplete or was cloned for a finished failover drill, and retains any other object as
+// an orphan. It runs under the actor's lock.
+func (l strayReplica) cleanUp(ctx context.Context, isLinearizable bool) error {
+	if l.isCloneOfRunningDrill(l.id) {
 		return nil
 	}
-	if err := l.unexportEverywhere(ctx); err != nil {
+	if err := l.unexportFromAllExporters(ctx); err != nil {
 		return err
 	}
 	if !isLinearizable {
@@ -141,14 +142,14 @@ func (l leftover) cleanUp(ctx context.Context, isLinearizable bool) error {
 	}
 	var problems []error
 	for _, id := range slices.Sorted(maps.Keys(l.pools())) {
-		if err := l.cleanUpPool(ctx, id); err != nil {
+		if err := l.deleteOrRetainObject(ctx, id); err != nil {
 			problems = append(problems, err)
 		}
 	}
 	return errors.Join(problems...)
 }
 
-func (l leftover) cleanUpPool(ctx context.Context, id cairn.PoolID) error {
+func (l strayReplica) deleteOrRetainObject(ctx context.Context, id cairn.PoolID) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
 	pool := l.pools()[id]
@@ -159,7 +160,7 @@ func (l leftover) cleanUpPool(ctx context.Context, id cairn.PoolID) error {
 		l.forgetOrphan(id)
 		return nil
 	case err != nil:
-		return poolError("stat", err)
+		return wrapPoolError("stat", err)
 	case object.Ready && !isDrillClone:
 		l.recordOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
 		return nil
@@ -183,7 +184,7 @@ func (a *Actor) recordOrphan(o Orphan) {
 	}
 }
 
-func (l leftover) forgetOrphan(pool cairn.PoolID) {
+func (l strayReplica) forgetOrphan(pool cairn.PoolID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.orphans[l.id].Pool == pool {
@@ -191,8 +192,9 @@ func (l leftover) forgetOrphan(pool cairn.PoolID) {
 	}
 }
 
-// unexportEverywhere removes the exports of the replica and its snapshots from every exporter.
-func (l leftover) unexportEverywhere(ctx context.Context) error {
+// unexportFromAllExporters removes the exports of the replica and its snapshots from every
+// exporter.
+func (l strayReplica) unexportFromAllExporters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
 	for _, protocol := range slices.Sorted(maps.Keys(l.exportTables)) {

@@ -39,7 +39,7 @@ func TestSweepRetainsOnlyCompleteOrphans(t *testing.T) {
 	var log bytes.Buffer
 	f := newOfflineFixture(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if _, err := f.pool.Create(t.Context(), drivers.CreateSpec{ID: "r-restored", Epoch: 7, Size: mib}); err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestOrphanBecomesAShare(t *testing.T) {
 	} {
 		f.mustApply(t, newManageOrphanCommand(test.name))
 		f.mustApply(t, newAllowCommand(test.name, "", cairn.AccessRW))
-		f.settleShare(test.name)
+		f.reconcileShareUntilStable(test.name)
 		f.expectFile(f.fileURL(test.name, "x"), test.data)
 		if s := f.shareRow(test.name); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() {
 			t.Errorf("share %+v", s)
@@ -123,7 +123,7 @@ func TestOrphanBecomesAShare(t *testing.T) {
 func TestOrphanIsNotServed(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.cfg.Viewer = newTestState(t, nil) // Simulate a restore of a cluster state that lacks the share.
 	f.startActor()
 	f.runSweeper()
@@ -138,7 +138,7 @@ func TestOrphanIsNotServed(t *testing.T) {
 func TestReplicaOfAnotherNodeIsLeftAlone(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.cfg.Node = "node-2"
 	f.startActor()
 	reports := f.reports

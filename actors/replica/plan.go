@@ -47,8 +47,11 @@ const (
 func (op Op) changesData() bool { return op != OpExport && op != OpUnexport }
 
 // mayRecurAfterSuccess reports whether the operation can be planned again even though it succeeded.
-// A revert leaves no observable trace. An export may be repeated only to obtain its locations.
-// Clients keep writing after a sync point, and a sync point that is being sent cannot be pruned.
+// For example:
+//   - A revert leaves no observable trace.
+//   - An export may be repeated just to obtain its locations.
+//   - New client writes call for another sync point.
+//   - Pruning skips a sync point that is being sent.
 func (op Op) mayRecurAfterSuccess() bool {
 	return op == OpRevert || op == OpCheckRevert || op == OpPrepare || op == OpExport || op == OpSync || op == OpPull || op == OpPrune
 }
@@ -100,9 +103,9 @@ func (s Step) key() stepKey { return stepKey{s.Op, s.Snapshot} }
 func planSteps(w *Want, h *observation) ([]Step, error) {
 	switch w.Replica.Want.Presence {
 	case cairn.Absent:
-		return planRemoval(h, OpDelete), nil
+		return planReplicaRemoval(h, OpDelete), nil
 	case cairn.Released:
-		return planRemoval(h, OpRelease), nil
+		return planReplicaRemoval(h, OpRelease), nil
 	}
 	wasPresent := w.Replica.Have.Presence == cairn.Present
 	switch {
@@ -111,8 +114,8 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 		// preserve.
 		return planUnexportAll(h), nil
 	case !h.isReady() && w.Replica.Role == cairn.RoleStandby:
-		// Pull even if the standby was complete before: the active replica has all data and sends
-		// it again.
+		// A standby that is missing or incomplete pulls from the active replica, even if it was
+		// complete before. The active replica has all data and sends it again.
 		return append(planUnexportAll(h), Step{Op: OpPull}), nil
 	// Never recreate a lost dataset: clients would see an empty share that looks healthy. The fault
 	// clears if the dataset comes back.
@@ -127,10 +130,10 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	case !h.isReady() && !h.HasSourceSnapshot && w.Uncut != nil:
 		return nil, w.Uncut
 	case !h.isReady():
-		return []Step{planCreation(w, h)}, nil
+		return []Step{planReplicaCreation(w, h)}, nil
 	}
 	steps := planExports(w, h)
-	steps = append(steps, planSeal(w, h)...)
+	steps = append(steps, planReadOnlyChange(w, h)...)
 	if w.Replica.Want.Keep != (cairn.Divergence{}) {
 		return append(steps, planDivergedSnapshot(w, h)...), nil
 	}
@@ -139,12 +142,12 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	}
 	steps = append(steps, planRevertOrResize(w, h)...)
 	steps = append(steps, planSnapshots(w, h)...)
-	return append(steps, planSync(w, h)...), nil
+	return append(steps, planReplication(w, h)...), nil
 }
 
-// planSeal seals an object that must not be written, so that the pool itself rejects writes. It
-// unseals the object before it is exported.
-func planSeal(w *Want, h *observation) []Step {
+// planReadOnlyChange plans to make the object read-only (seal it) if it must not be written, so
+// that the pool itself rejects writes. It plans to make the object writable again before an export.
+func planReadOnlyChange(w *Want, h *observation) []Step {
 	_, isServed := h.findExport("")
 	switch {
 	case w.shouldExport() && h.Object.Sealed:
@@ -172,17 +175,18 @@ func planDivergedSnapshot(w *Want, h *observation) []Step {
 	return []Step{{Op: OpSnapshot, Snapshot: keep.Snapshot}}
 }
 
-// planSync plans replication: an active replica creates or prunes sync points, and a standby pulls
-// them.
-func planSync(w *Want, h *observation) []Step {
+// planReplication plans replication: an active replica creates or prunes sync points, and a standby
+// pulls them.
+func planReplication(w *Want, h *observation) []Step {
 	_, isServed := h.findExport("")
 	row := w.Replica
 	if row.Role == cairn.RoleActive {
 		// Create the final sync point of a promotion only after writes have stopped. A later write
 		// would be missing from the new active replica.
 		canSnapshot := !row.Want.Sealed || !isServed && (h.Object.Sealed || !h.CanSeal)
-		// Always create the first sync point of an epoch, even without writes. Otherwise a sync
-		// point from an abandoned history could be newer than all of this replica's.
+		// Always create the first sync point of an epoch, even without writes. Otherwise another
+		// replica could hold a sync point from before the failover that is newer than every sync
+		// point here.
 		point, _ := ParseSyncPoint(h.SyncPoint)
 		if len(w.Standbys) > 0 && row.Want.Revert == "" && canSnapshot && h.SyncDue && (point.Epoch != row.Epoch || h.UnsyncedBytes > 0 || h.StandbyBlocked) {
 			return []Step{{Op: OpSync}}
@@ -204,7 +208,7 @@ func planSync(w *Want, h *observation) []Step {
 	return []Step{{Op: OpPull}}
 }
 
-func planCreation(w *Want, h *observation) Step {
+func planReplicaCreation(w *Want, h *observation) Step {
 	switch want := w.Replica.Want; {
 	case want.Adopt != "":
 		return Step{Op: OpAdopt}
@@ -218,10 +222,10 @@ func planCreation(w *Want, h *observation) Step {
 	return Step{Op: OpCreate}
 }
 
-// planRemoval plans the next stage of a removal: first the exports, then the snapshots, then the
-// object itself with the operation last. An absent object needs no release: it was either released
-// already or missing before.
-func planRemoval(h *observation, last Op) []Step {
+// planReplicaRemoval plans the next stage of removing a replica: first its exports, then its
+// snapshots, then its storage object. The last argument is the final operation, which deletes the
+// object or releases it from Cairn's management. An absent object needs no step.
+func planReplicaRemoval(h *observation, last Op) []Step {
 	if steps := planUnexportAll(h); len(steps) > 0 {
 		return steps
 	}
@@ -230,8 +234,8 @@ func planRemoval(h *observation, last Op) []Step {
 	}
 	var steps []Step
 	for _, s := range h.Object.Snapshots {
-		// A release keeps user snapshots but must delete Cairn's own, which nothing else would
-		// clean up.
+		// When Cairn stops managing an object, user snapshots stay. Sync points and temporary
+		// snapshots are deleted, because nothing else would clean them up.
 		_, isInternal := ParseSyncPoint(s.ID)
 		isInternal = isInternal || isTempSnapshot(s.ID)
 		// Deleting an incomplete or partly deleted object also deletes its snapshots.
@@ -324,8 +328,8 @@ func planSnapshots(w *Want, h *observation) []Step {
 		case s.Want == cairn.Released && object != nil && !isServed:
 			steps = append(steps, Step{Op: OpReleaseSnapshot, Snapshot: s.Snapshot, Object: s.Object})
 		case w.Replica.Role == cairn.RoleStandby || s.Together:
-			// A standby receives its snapshots from the active replica, and the barrier creates the
-			// members of a group snapshot.
+			// Do not create the snapshot here. A standby receives it from the active replica, and
+			// package barrier creates the members of a group snapshot.
 		case s.Want == cairn.Present && s.Have != cairn.Present && (object == nil || !object.Ready):
 			op := OpSnapshot
 			if s.Object != "" {

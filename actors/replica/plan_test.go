@@ -77,7 +77,8 @@ func TestPlanSteps(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		spoil func(*planInput)
-		want  string // Expected steps, then "!" and the error's sentinel.
+		// Expected steps. If an error is expected, "!" and the text of its sentinel error follow.
+		want string
 	}{
 		{"nothing to do", func(*planInput) {}, ""},
 

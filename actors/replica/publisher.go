@@ -13,8 +13,8 @@ type publisher struct {
 	*subject
 	locations map[cairn.SnapshotID][]cairn.ExportLocation // Locations of the exports created in this attempt.
 	ruleErr   error                                       // Why the exporter rejected the newest rules.
-	// rejectedRules lists the rules that the exporter rejected. If it is empty although ruleErr is
-	// set, all unproven rules count as rejected.
+	// rejectedRules lists the access rules that the exporter rejected. If it is empty although
+	// ruleErr is set, every rule that no exporter has accepted yet counts as rejected.
 	rejectedRules []cairn.RuleID
 }
 
@@ -57,15 +57,16 @@ func (p *publisher) applyExportStepWithTimeout(ctx context.Context, s Step) erro
 }
 
 // hasUnpublishedExport reports whether this attempt created an export whose locations are not yet
-// reported. That report precedes the next sync point, which is slow and pauses writes. Otherwise,
-// when many shares fail over together, the last share would wait for the sync points of all the
-// others.
+// in the cluster state. The next sync point is postponed until they are, because it is slow and
+// pauses writes. Otherwise, when many shares fail over together, the last share would wait for the
+// sync points of all the others.
 func (p *publisher) hasUnpublishedExport() bool {
 	return len(p.locations[""]) > 0 && !p.want.hasPublishedLocations()
 }
 
-// exportLocations returns the locations of an export: the new ones if this attempt created it,
-// before if it already existed, and nil if it does not exist.
+// exportLocations returns the locations of an export, or nil if the export does not exist. If this
+// attempt did not create the export, it returns the previous locations, passed in the before
+// argument.
 func (p *publisher) exportLocations(snapshot cairn.SnapshotID, before []cairn.ExportLocation) []cairn.ExportLocation {
 	if _, ok := p.have.findExport(snapshot); !ok {
 		return nil
@@ -102,8 +103,8 @@ func (p *publisher) hasRuleUpdates(failure error) bool {
 	case p.ruleErr != nil && len(p.rejectedRules) == 0:
 		return w.InFlight
 	case p.ruleErr != nil:
-		// If there are more unproven rules than rejected ones, the exporter has accepted some rules
-		// that it rejected before.
+		// w.Unproven holds the rules never accepted so far. If it is longer than p.rejectedRules,
+		// the exporter has now accepted a rule that it rejected before.
 		return w.InFlight || w.Denying || len(w.Unproven) > len(p.rejectedRules)
 	default:
 		return w.InFlight || w.Refused || w.Denying

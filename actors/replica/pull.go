@@ -21,10 +21,11 @@ type follower struct {
 	sourceErr  error // Why the active replica's node sent nothing.
 }
 
-// pull brings a standby up to date. If the row of a readable standby changed during the transfer,
-// pull returns cairn.ErrStale, so that the pass does not export with outdated access rules.
-func (f *follower) pull(ctx context.Context) error {
-	err := f.pullAll(ctx)
+// pullFromActive brings a standby up to date. If the row of a readable standby changed during the
+// transfer, pull returns cairn.ErrStale, so that the pass does not export with outdated access
+// rules.
+func (f *follower) pullFromActive(ctx context.Context) error {
+	err := f.pullUntilCaughtUp(ctx)
 	if row := f.cfg.Viewer.View().Replica(f.id); f.want.isReadableStandby() && (row == nil || row.Generation != f.want.Replica.Generation) {
 		return errors.Join(errReplicaChanged, cairn.ErrStale)
 	}
@@ -35,16 +36,16 @@ func (f *follower) pull(ctx context.Context) error {
 	return err
 }
 
-// pullAll fetches and exports snapshots one at a time, until the standby has everything that
-// existed at its last request. Waiting until nothing is new would never end while clients write
-// faster than snapshots transfer. Completed snapshots survive any failure. An unreachable active
-// replica is not a fault of the standby.
-func (f *follower) pullAll(ctx context.Context) error {
+// pullUntilCaughtUp fetches and exports snapshots one at a time, until the standby has everything
+// that existed at its last request. Waiting until nothing is new would never end while clients
+// write faster than snapshots transfer. Completed snapshots survive any failure. An unreachable
+// active replica is not a fault of the standby.
+func (f *follower) pullUntilCaughtUp(ctx context.Context) error {
 	ctx, t, end := startTransfer(ctx, f.subject)
 	defer end()
 	var last *rolledBackError
 	for {
-		again, err := f.pullOne(ctx, rewinder{t, f.syncPoints})
+		again, err := f.pullNextSnapshot(ctx, rewinder{t, f.syncPoints})
 		rollback, _ := errors.AsType[*rolledBackError](err)
 		switch {
 		case errors.Is(context.Cause(ctx), errReplicaChanged):
@@ -63,9 +64,9 @@ func (f *follower) pullAll(ctx context.Context) error {
 	}
 }
 
-// pullOne sends one pull request and receives the offered snapshot. again is true if another
-// request is needed.
-func (f *follower) pullOne(ctx context.Context, rewind rewinder) (again bool, err error) {
+// pullNextSnapshot sends one pull request and receives the offered snapshot. again is true if
+// another request is needed.
+func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again bool, err error) {
 	row := f.want.Replica
 	pool := f.pool()
 	receiver, ok := pool.(drivers.Receiver)
@@ -86,7 +87,7 @@ func (f *follower) pullOne(ctx context.Context, rewind rewinder) (again bool, er
 	case err == nil && object.Ready:
 		request.Have = readySnapshotIDs(object.Snapshots)
 	case err != nil && !errors.Is(err, cairn.ErrNotFound):
-		return false, poolError("stat", err)
+		return false, wrapPoolError("stat", err)
 	}
 	if row.Want.Discard {
 		return false, rewind.discardCorruptData(ctx, receiver, object)
@@ -102,7 +103,7 @@ func (f *follower) pullOne(ctx context.Context, rewind rewinder) (again bool, er
 	case errors.Is(localErr, errStandbyDiverged), err == nil && l.mustPreserveData():
 		return true, rewind.preserveDivergedData(ctx, l)
 	case errors.Is(localErr, errNeedsRollback), err == nil && l.isAheadOfActive():
-		return true, rewind.returnToBase(ctx, l)
+		return true, rewind.returnToOfferBase(ctx, l)
 	case localErr != nil:
 		return false, localErr
 	case err != nil:
@@ -111,7 +112,7 @@ func (f *follower) pullOne(ctx context.Context, rewind rewinder) (again bool, er
 		return true, nil
 	}
 	f.recordCaughtUp(offer, newestSyncPoint(append(request.Have, offer.Snapshot)), requestedAt)
-	return false, f.syncPoints.prune(ctx, object, append(slices.Clone(offer.Keep), newestSyncPoint(readySnapshotIDs(object.Snapshots))))
+	return false, f.syncPoints.pruneSyncPoints(ctx, object, append(slices.Clone(offer.Keep), newestSyncPoint(readySnapshotIDs(object.Snapshots))))
 }
 
 // errSource means that the active replica's node was unreachable or sent an incomplete stream. The
@@ -126,7 +127,7 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 	switch {
 	case l.mustPreserveData():
 		return errStandbyDiverged
-	case object.Ready && l.needsRewind(), l.isAheadOfActive(), l.isOfferOutOfOrder():
+	case object.Ready && l.needsSnapshotRefetch(), l.isAheadOfActive(), l.isOfferOutOfOrder():
 		return errNeedsRollback
 	}
 	if offer.Resume == "" {
@@ -140,9 +141,9 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 	err := receiver.Receive(ctx, spec, io.TeeReader(r, progressWriter{f.subject}))
 	// failpoint: received
 	if errors.Is(err, cairn.ErrPrecondition) && offer.Base != "" {
-		return rewind.rollBackTo(ctx, object, offer.Base, err)
+		return rewind.rollBackToSnapshot(ctx, object, offer.Base, err)
 	}
-	return f.syncPoints.pruneIfFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
+	return f.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
 }
 
 // rolledBackError aborts a stream because the standby was not at the stream's base and has been
@@ -162,10 +163,10 @@ func (r *rolledBackError) Unwrap() error { return r.cause }
 // commands and switching the exports.
 const promotionOverhead = time.Second
 
-// estimatePromotionPause estimates how long a planned promotion would pause clients. It counts one
-// transfer like the last and twice the time to create a sync point, because a pool that copies all
-// data for a snapshot does so again to take over. It returns 0 after a full transfer, which is not
-// representative.
+// estimatePromotionPause estimates how long a planned promotion would pause clients. It adds the
+// duration of the last transfer and twice the time to create a sync point. The factor of two is for
+// pools that copy all data, once for the snapshot and once for the takeover. It returns 0 after a
+// full transfer, which is not representative.
 func (f *follower) estimatePromotionPause(offer Offer, requestedAt time.Time) time.Duration {
 	if offer.Snapshot != "" && offer.Base == "" {
 		return 0
@@ -188,10 +189,10 @@ func (f *follower) recordCaughtUp(offer Offer, newest cairn.SnapshotID, requeste
 	})
 }
 
-// observe updates the standby's published progress from the pool. A standby may not have pulled
-// yet, because it was just demoted, restarted or rolled back. Its progress is then its newest sync
-// point, which must be published because the standby may have to take over before it can pull.
-func (f *follower) observe(have *observation) {
+// updateProgressFromPool initializes the sync state that the standby reports to other nodes. A
+// standby that was just demoted, restarted or rolled back has not pulled yet, but may have to take
+// over. Its progress is therefore taken from the newest sync point on its pool.
+func (f *follower) updateProgressFromPool(have *observation) {
 	if have.Object == nil {
 		return
 	}

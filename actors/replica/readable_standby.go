@@ -49,16 +49,21 @@ func (w *Want) standbyExportSpec(snap drivers.SnapshotObject) drivers.ExportSpec
 	}
 }
 
-// wantedStandbyExports returns the sync points that a standby should export: the newest, the
-// previous one until the newest is exported, and for a limited time those that clients are still
-// reading. Only sync points of the standby's own epoch qualify. The current active replica created
-// those, so none belongs to an abandoned history.
+// wantedStandbyExports returns the sync points that a standby should export:
+//   - the newest one;
+//   - the previous one, until the newest is exported;
+//   - for a limited time, any that clients are still reading.
+//
+// Only sync points of the current epoch qualify, because older ones may hold data that a failover
+// abandoned.
 func wantedStandbyExports(w *Want, h *observation) (list wantedExportList) {
 	if !w.isReadableStandby() || !h.CanExportStandby {
 		return nil
 	}
 	limit := maxStandbyCopyExports
-	if h.Info.AtomicSnapshots { // Atomic snapshots share their blocks.
+	// Allow more exports if snapshots are atomic, because those share their blocks and need little
+	// space.
+	if h.Info.AtomicSnapshots {
 		limit = maxStandbyExports
 	}
 	newest, served := SyncPoint{}, false

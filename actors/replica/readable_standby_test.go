@@ -87,7 +87,8 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.expectStandbyServes("r3", "one")
 	f.expectStandbyNotExported("r1")
 	f.writeData("two")
-	f.settleAll() // No sync interval elapses.
+	// Reconcile without advancing the clock, so that the write is not replicated yet.
+	f.reconcileAllUntilStable()
 	f.expectStandbyServes("r2", "one")
 	log := f.index
 	f.advanceInterval()
@@ -108,11 +109,11 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.expectStandbyServes("r3", "three")
 
 	f.restartNode(f.nodes["node-3"]) // The restart drops all exports.
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectStandbyServes("r3", "three")
 
 	f.writeData("lost")
-	f.takeDown("node-2")
+	f.partitionAndMarkDown("node-2")
 	f.expectStandbyServes("r3", "three")
 	f.failOver("r1", "kept-1")
 	f.writeData("four")
@@ -122,7 +123,7 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.advanceInterval()
 	f.expectStandbyServes("r2", "four")
 	f.mustApply(t, &fsm.RemoveReplica{Replica: "r3"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if points := f.nodes["node-3"].exportedSyncPoints(); len(points) != 0 || f.View().Replica("r3") != nil {
 		t.Errorf("a replica that was removed serves %v", points)
 	}
@@ -138,7 +139,7 @@ func TestAbandonedSyncPointIsNeverExported(t *testing.T) {
 	f.writeData("lost")
 	f.advanceInterval() // r1 creates a sync point that r2 never receives.
 	f.nodes["node-2"].isPartitioned = false
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.nodes["node-1"].isPartitioned = false
 	f.restartNode(f.nodes["node-1"])
@@ -167,7 +168,7 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 		if broken && name == "export" {
 			return syscall.EMFILE
 		}
-		return m.runStep(ctx, name, change)
+		return m.applyChangeUnlessCrashed(ctx, name, change)
 	}
 	for _, text := range []string{"one", "two"} {
 		f.writeData(text)
@@ -180,7 +181,7 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 		t.Errorf("Reconcile() = %v, want the export error", err)
 	}
 	broken = false
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectStandbyServes("r2", "two")
 	if _, err := m.actor.Reconcile(t.Context(), "r2"); err != nil {
 		t.Errorf("Reconcile() after recovery = %v, want nil", err)
@@ -215,7 +216,7 @@ func TestSyncPointStaysExportedWhileRead(t *testing.T) {
 		}
 	}
 	delete(m.exporter.reading, drivers.ExportID{Replica: "r2", Snapshot: first})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if _, there := m.disk.objects["r2"].snapshots[first]; there || len(m.exportedSyncPoints()) != 1 {
 		t.Errorf("exports after the last read = %v, want only the newest sync point", m.exportedSyncPoints())
 	}
@@ -286,7 +287,7 @@ func (h *chaosRun) checkStandbysServeLatest() {
 
 // A rule that is revoked during a transfer stops applying during the transfer, and is not
 // reinstated afterwards.
-func TestRulesChangeDuringTransfer(t *testing.T) {
+func TestAccessRevocationAppliesDuringTransfer(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual, withReadableStandbys)
 	f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: "rule-1", Share: fleetShare, Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 	f.advanceInterval()
@@ -297,7 +298,7 @@ func TestRulesChangeDuringTransfer(t *testing.T) {
 	}
 	denied, again := make(chan bool, 100), false
 	m.exporter.do = func(ctx context.Context, name string, change func() error) error {
-		err := m.runStep(ctx, name, change)
+		err := m.applyChangeUnlessCrashed(ctx, name, change)
 		for _, spec := range m.exporter.specs {
 			again = again || name == "export" && len(spec.Rules) > 0
 		}
@@ -321,7 +322,7 @@ func TestRulesChangeDuringTransfer(t *testing.T) {
 	f.elapsed.Add(int64(defaultInterval))
 	f.reconcileNode(f.nodes["node-1"])
 	f.reconcileNode(m)
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if f.expectStandbyServes("r2", "more"); transfers == 0 || again || f.View().Rule("rule-1") != nil {
 		t.Errorf("%d transfers; the rule was enforced again: %t; its row: %+v", transfers, again, f.View().Rule("rule-1"))
 	}
@@ -341,7 +342,7 @@ func newStandbyPlanInput() planInput {
 	return s
 }
 
-func TestPlanOfReadableStandby(t *testing.T) {
+func TestReadableStandbyPlansSyncPointExports(t *testing.T) {
 	const old, before, newest = "sync-00000001-00000007-000000000001", "sync-00000002-00000008-000000000001", "sync-00000002-00000009-000000000001"
 	serve := func(s *planInput, ids ...cairn.SnapshotID) {
 		s.Exports = nil
@@ -401,8 +402,8 @@ func TestPlanOfReadableStandby(t *testing.T) {
 	}
 }
 
-// addSyncPointsBeingRead adds sync points until they exceed maxStandbyCopyExports, and marks all of
-// the current epoch as exported and being read.
+// addSyncPointsBeingRead adds sync points until there are more than maxStandbyCopyExports. It marks
+// every sync point of the current epoch as exported and being read.
 func addSyncPointsBeingRead(s *planInput) {
 	for n := range uint64(maxStandbyCopyExports - 1) {
 		id := SyncPoint{Epoch: 2, Seq: 10 + n, At: time.UnixMilli(1)}.ID()

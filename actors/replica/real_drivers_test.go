@@ -22,14 +22,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestPromoteInAnyOrderDir and TestPromoteInAnyOrderBtrfs promote three replicas in random order,
-// using the streams of real drivers. The 2 MiB share is sent in full only to seed the two standbys.
-// After that, only changes are sent.
-func TestPromoteInAnyOrderDir(t *testing.T) {
+// TestDirPromotionsNeedNoFullCopy and TestBtrfsPromotionsNeedNoFullCopy promote three replicas in
+// random order, using the streams of real drivers. The 2 MiB share is sent in full only to seed the
+// two standbys. After that, only changes are sent.
+func TestDirPromotionsNeedNoFullCopy(t *testing.T) {
 	checkPromotionsInAnyOrder(t, dirPoolOpener(t), drivers.CapabilitiesOf(&dir.Pool{}))
 }
 
-func TestPromoteInAnyOrderBtrfs(t *testing.T) {
+func TestBtrfsPromotionsNeedNoFullCopy(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) {
 		checkPromotionsInAnyOrder(t, btrfsPoolOpener(t), drivers.CapabilitiesOf(&btrfs.Pool{}))
 	})

@@ -104,9 +104,10 @@ type Actor struct {
 	orphans map[cairn.ReplicaID]Orphan
 	// In-memory replication state: the progress of local standbys, and what remote standbys have
 	// received from local active replicas.
-	transfers      map[cairn.ReplicaID]*transfer
-	syncStates     map[cairn.ReplicaID]SyncState
-	syncStateCache map[cairn.ReplicaID]cachedSyncState // For standbys not yet in syncStates.
+	transfers  map[cairn.ReplicaID]*transfer
+	syncStates map[cairn.ReplicaID]SyncState
+	// Sync states read from the pool, for standbys that are not yet in syncStates.
+	syncStateCache map[cairn.ReplicaID]cachedSyncState
 	sources        map[cairn.ReplicaID]*sourceState
 	intervalStarts map[cairn.ReplicaID]time.Time    // Start of each active replica's current sync interval.
 	snapshotTimes  map[cairn.SnapshotID]int64       // Creation times of user snapshots, until they are reported.
@@ -203,7 +204,8 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 // stale to decide that.
 var errNeedsLinearizableView = errors.New("decision not confirmed")
 
-// pass is one call of Reconcile. It chooses the view that each attempt acts on.
+// pass holds the state of one Reconcile call. It chooses the view of the cluster state for each
+// attempt within that call.
 type pass struct {
 	*Actor
 	id             cairn.ReplicaID
@@ -212,11 +214,12 @@ type pass struct {
 	async          asyncPassState
 }
 
-// loadInitialView selects the local view, except that the first view of a process is linearizable.
-// A process starts from its last Raft snapshot. In that state it may still be the active node of a
-// share that the previous process sealed and handed over to another node. If it exported the share,
-// clients' writes would reach no sync point and be lost. Later views are never older than the
-// first.
+// loadInitialView loads the node's local view of the cluster state. The first load after a process
+// starts uses a linearizable read instead, and later views are never older.
+//
+// A process starts from its last Raft snapshot, which may still show this node as active for a
+// share that has since moved. If the node exported that share, clients' writes would never be
+// replicated and would be lost.
 func (p *pass) loadInitialView(ctx context.Context) error {
 	if p.hasCaughtUp.Load() {
 		p.view = p.cfg.Viewer.View()
@@ -246,15 +249,15 @@ func (p *pass) loadLinearizableView(ctx context.Context) error {
 
 func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
 	row := p.view.Replica(p.id)
-	rest := leftover{p.Actor, p.id}
+	rest := strayReplica{p.Actor, p.id}
 	if row == nil {
 		return actors.Outcome{}, rest.cleanUp(ctx, p.isLinearizable)
 	}
 	rest.forgetOrphan(row.Pool)
 	if row.Node != p.cfg.Node {
-		return actors.Outcome{}, rest.unexportEverywhere(ctx)
+		return actors.Outcome{}, rest.unexportFromAllExporters(ctx)
 	}
-	if p.isPoolAwaitingRejoin(row.Pool) {
+	if p.isPoolBackButListedMissing(row.Pool) {
 		return actors.Outcome{Again: time.Second}, nil
 	}
 	s := p.newSubject(p.view, row)
@@ -263,10 +266,10 @@ func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
 	return a.convergeAndReport(ctx)
 }
 
-// isPoolAwaitingRejoin reports whether a pool is available locally while the cluster still
+// isPoolBackButListedMissing reports whether a pool is available locally while the cluster still
 // considers it missing. Until the cluster learns otherwise, it may fail over the pool's shares
 // without consulting this node.
-func (p *pass) isPoolAwaitingRejoin(id cairn.PoolID) bool {
+func (p *pass) isPoolBackButListedMissing(id cairn.PoolID) bool {
 	row, pool := p.view.Pool(id), p.pools()[id]
 	if _, missing := pool.(Missing); row == nil || pool == nil || missing {
 		return false

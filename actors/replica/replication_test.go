@@ -72,7 +72,7 @@ func TestOneSyncPointPerInterval(t *testing.T) {
 
 // A standby estimates the pause of a planned promotion from the last transfer's duration plus twice
 // the time to create a sync point.
-func TestPromotionPauseEstimate(t *testing.T) {
+func TestStandbyEstimatesPromotionPause(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	const cut, exchange = 3 * time.Second, 5 * time.Second
 	f.nodes["node-1"].beforeStep = func() { f.elapsed.Add(int64(cut)) }
@@ -117,7 +117,7 @@ func TestStandbyGetsInSyncUnderContinuousWrites(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("first")
 	f.advanceInterval()
-	f.takeDown("node-2")
+	f.partitionAndMarkDown("node-2")
 	f.nodes["node-2"].isPartitioned = false
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-2", State: cairn.NodeUp})
 	requests := 0
@@ -174,8 +174,8 @@ func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 	}
 }
 
-// An empty standby wakes the active replica, whose row does not change and whose next recheck may
-// be a minute away. Once in sync, the standby wakes only itself.
+// A change to an empty standby also wakes the active replica's actor, which might otherwise sleep
+// for a minute. Once the standby is in sync, its changes wake only its own actor.
 func TestFirstStandbyWakesItsSource(t *testing.T) {
 	f := newFleet(t, 1, cairn.FailoverManual)
 	f.addNode("node-2", drivers.CapabilitiesOf(&memoryPool{}))
@@ -201,7 +201,7 @@ func TestUserSnapshotsAreReplicated(t *testing.T) {
 	f.advanceInterval()
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 	f.nodes["node-2"].isPartitioned = true
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if status := f.View().Snapshot("p1").Status; status != cairn.StatusCreating {
 		t.Errorf("the snapshot is %s though a replica in sync does not have it", status)
 	}
@@ -214,14 +214,14 @@ func TestUserSnapshotsAreReplicated(t *testing.T) {
 	}
 	f.expectReplica("r2", cairn.ReplicaInSync, "after")
 	f.mustApply(t, &fsm.DeleteSnapshot{ID: "p1"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if _, there := f.nodes["node-2"].disk.objects["r2"].snapshots["p1"]; there || f.View().Snapshot("p1") != nil {
 		t.Error("the snapshot is still there")
 	}
 }
 
 // Replicas can be promoted repeatedly and in any order without another full stream.
-func TestPromoteInAnyOrder(t *testing.T) {
+func TestPromotionsInAnyOrderNeedNoFullCopy(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverManual)
 	f.advanceInterval()
 	f.fullStreams = 0
@@ -251,12 +251,12 @@ func TestFailoverKeepsDataOfUserSnapshot(t *testing.T) {
 	f.advanceInterval()
 	f.writeData("in the snapshot")
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	if status := f.View().Snapshot("p1").Status; status != cairn.StatusAvailable {
 		t.Fatalf("the snapshot is %s", status)
 	}
 	f.writeData("lost")
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.expectReplica("r2", cairn.ReplicaActive, "in the snapshot")
 }
@@ -267,7 +267,7 @@ func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 	f.advanceInterval()
 	f.writeData("lost")
 	f.fullStreams = 0
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	if m := f.writableNode(); m != nil {
 		t.Errorf("%s serves the share while its node is down", m.id)
 	}
@@ -307,7 +307,7 @@ func TestFailoverPublishesLocationsBeforeSyncPoint(t *testing.T) {
 func checkLocationsPrecedeSyncPoint(t *testing.T, f *fleet) {
 	f.writeData("synced")
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.commitFailover("r2", "kept-1")
 	hasNewSyncPoint := func() bool {
 		object, err := f.nodes["node-2"].pool.Stat(t.Context(), "r2")
@@ -330,7 +330,7 @@ func checkLocationsPrecedeSyncPoint(t *testing.T, f *fleet) {
 	if f.writableNode() == nil || hasNewSyncPoint() {
 		t.Errorf("when the locations were published: exported = %t, new sync point = %t; want true, false", f.writableNode() != nil, hasNewSyncPoint())
 	}
-	if f.settleAll(); !hasNewSyncPoint() {
+	if f.reconcileAllUntilStable(); !hasNewSyncPoint() {
 		t.Error("no sync point was created after the locations were published")
 	}
 }
@@ -347,9 +347,9 @@ func TestFailoverUsesSyncPointNewerThanReported(t *testing.T) {
 	if _, there := f.nodes["node-2"].disk.objects["r2"].snapshots[told.Newest]; there {
 		t.Fatalf("%s is still there", told.Newest)
 	}
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.proposeFailover("r2", "kept-1", told)
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectReplica("r2", cairn.ReplicaActive, "fetched")
 	f.writeData("new")
 	f.bringUp("node-1")
@@ -376,9 +376,9 @@ func TestFailoverUsesSyncPointOfNewerEpoch(t *testing.T) {
 	if _, there := f.nodes["node-3"].disk.objects["r3"].snapshots[told.Newest]; there {
 		t.Fatalf("%s is still there", told.Newest)
 	}
-	f.takeDown("node-2")
+	f.partitionAndMarkDown("node-2")
 	f.proposeFailover("r3", "kept-1", told)
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectReplica("r3", cairn.ReplicaActive, "fetched")
 	f.writeData("new")
 	f.bringUp("node-2")
@@ -391,11 +391,11 @@ func TestFailoverUsesSyncPointOfNewerEpoch(t *testing.T) {
 }
 
 // If nothing was written after the last sync point, a failover creates no diverged snapshot.
-func TestFailoverWithoutLoss(t *testing.T) {
+func TestLosslessFailoverMakesNoDivergedSnapshot(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.bringUp("node-1")
 	f.advanceInterval()
@@ -426,8 +426,10 @@ func TestOldActiveTakesOverAgain(t *testing.T) {
 		}
 		f.reconcileNode(f.nodes[cairn.NodeID(fmt.Sprint("node-", 1+turn%2))])
 	}
-	f.reconcileNode(f.nodes["node-2"]) // Once r2 may have exported, the promotion cannot be rolled back.
-	f.takeDown("node-2")
+	// Run r2's actor once more. It may export the share, after which the promotion cannot be rolled
+	// back.
+	f.reconcileNode(f.nodes["node-2"])
+	f.partitionAndMarkDown("node-2")
 	f.failOver("r1", "kept-1")
 	f.expectReplica("r1", cairn.ReplicaActive, "more 2")
 	if m := f.writableNode(); m == nil || m.id != node1 {
@@ -440,7 +442,7 @@ func TestOldEpochIsRejected(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
 	f.advanceInterval()
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.bringUp("node-1")
 	pool := &memoryPool{memoryDisk: f.nodes["node-1"].disk, do: func(_ context.Context, _ string, change func() error) error { return change() }}
@@ -449,16 +451,16 @@ func TestOldEpochIsRejected(t *testing.T) {
 	}
 }
 
-// TestBlockedStandbyGetsNewSyncPoint covers a standby that has a snapshot newer than the active
-// replica's newest sync point, and so cannot receive that sync point. The active replica must
-// create another one even without writes.
-func TestBlockedStandbyGetsNewSyncPoint(t *testing.T) {
+// TestStandbyWithNewerSnapshotGetsNewSyncPoint covers a standby that has a snapshot newer than the
+// active replica's newest sync point, and so cannot receive that sync point. The active replica
+// must create another one even without writes.
+func TestStandbyWithNewerSnapshotGetsNewSyncPoint(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("one")
 	f.advanceInterval()
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 	f.advanceInterval()
-	f.takeDown("node-2")
+	f.partitionAndMarkDown("node-2")
 	f.nodes["node-2"].disk.loseSnapshots("r2", func(id cairn.SnapshotID) bool { return id != "p1" })
 	f.bringUp("node-2")
 	f.advanceInterval()

@@ -18,9 +18,9 @@ type reporter struct {
 	replication strategy
 }
 
-// report proposes the observed state to the state machine, unless the rows already match it. A
-// persistent fault is therefore reported only once.
-func (r reporter) report(ctx context.Context) error {
+// proposeStatusReport proposes the observed state to the state machine, unless the rows already
+// match it. A persistent fault is therefore reported only once.
+func (r reporter) proposeStatusReport(ctx context.Context) error {
 	row := r.want.Replica
 	failure := cmp.Or(r.observeErr, r.results.replicaFailure(r.want))
 	c := &fsm.ReportReplica{
@@ -31,7 +31,7 @@ func (r reporter) report(ctx context.Context) error {
 	if r.observeErr == nil && (r.have.isReady() || row.Want.Presence != cairn.Present) {
 		c.Snapshots = r.changedSnapshots()
 	}
-	r.replication.report(&c.Have, failure)
+	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.State == cairn.ReplicaInSync)
 	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasRuleUpdates(failure) {
 		return nil
@@ -91,17 +91,17 @@ func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 		have.Presence, have.Size = cairn.Absent, 0
 	}
 	have.Locations = r.publisher.replicaLocations(row.Have.Locations)
-	if r.hasActiveEpoch() && row.Epoch > 1 && r.view.CommandVersion() >= fsm.LeadVersion {
+	if r.isActiveWithCurrentEpoch() && row.Epoch > 1 && r.view.CommandVersion() >= fsm.LeadVersion {
 		have.Epoch = row.Epoch
 	}
 	return have
 }
 
-// corruptionFault returns the corruption recorded on the row, which is the replica's fault if all
-// its steps succeeded. After a restore of the cluster state the record may be outdated, so it must
-// not influence which replica counts as newest.
+// corruptionFault returns the corruption recorded for the replica in the cluster state. The actor
+// reports it if no step has failed. It returns no fault during recovery from a restore of the
+// cluster state, because an outdated record must not influence the choice of the newest replica.
 func (r reporter) corruptionFault() cairn.Fault {
-	if row := r.want.Replica; row.Want.Presence == cairn.Present && !r.isReportOnly() {
+	if row := r.want.Replica; row.Want.Presence == cairn.Present && !r.isFrozenForRecovery() {
 		return row.Corrupt
 	}
 	return cairn.Fault{}
@@ -109,7 +109,8 @@ func (r reporter) corruptionFault() cairn.Fault {
 
 // recordSnapshotTime records the current time as the creation time of a user snapshot.
 func (a *Actor) recordSnapshotTime(snapshot cairn.SnapshotID) {
-	// A sync point's ID contains its time, and nothing would remove its entry from the map.
+	// Skip sync points: their IDs already contain the time, and their entries in snapshotTimes
+	// would never be removed.
 	if _, point := ParseSyncPoint(snapshot); point {
 		return
 	}

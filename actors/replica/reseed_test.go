@@ -13,7 +13,7 @@ func TestReseedKeepsCommonBaseWithOfflineReplica(t *testing.T) {
 	f.writeData("one")
 	f.advanceInterval()
 	f.advanceInterval()
-	f.takeDown("node-3")
+	f.partitionAndMarkDown("node-3")
 	for _, text := range []string{"two", "three", "four"} {
 		f.writeData(text)
 		f.advanceInterval()
@@ -23,7 +23,7 @@ func TestReseedKeepsCommonBaseWithOfflineReplica(t *testing.T) {
 	f.advanceInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "four")
 	full := f.fullStreams
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept")
 	f.bringUp("node-3")
 	f.advanceInterval()

@@ -65,7 +65,9 @@ func (r *stepResults) replicaFailure(w *Want) error {
 			return err
 		}
 	}
-	if err := r.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed { // A promotion waits for this sync point.
+	// A failed sync point is a fault only while the replica is read-only for a promotion, which
+	// waits for that sync point.
+	if err := r.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed {
 		return err
 	}
 	if err := r.failed[stepKey{OpExport, ""}]; err != nil {

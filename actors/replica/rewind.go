@@ -22,39 +22,40 @@ import (
 // errNeedsRollback aborts a stream whose base is older than snapshots that the standby has.
 var errNeedsRollback = errors.New("has to be rolled back first")
 
-// rewinder rolls a standby back to its common base with the active replica during a transfer.
+// rewinder rolls a standby back to a snapshot that the active replica also has, so that the standby
+// can receive the next incremental stream.
 type rewinder struct {
 	*transfer
 	syncPoints syncPointManager
 }
 
-// returnToBase takes the standby back to the base of the offer, by a rewind if user snapshots are
-// affected and by a rollback otherwise.
-func (r rewinder) returnToBase(ctx context.Context, l lineage) error {
-	if l.needsRewind() {
-		return r.rewindForRefetch(ctx, l)
+// returnToOfferBase rolls the standby back to the base snapshot of the offered stream. If that
+// deletes user snapshots, it first verifies that they can be fetched again.
+func (r rewinder) returnToOfferBase(ctx context.Context, l lineage) error {
+	if l.needsSnapshotRefetch() {
+		return r.rollBackToRefetchSnapshots(ctx, l)
 	}
-	return r.rollBackTo(ctx, l.object, l.offer.Base, errNeedsRollback)
+	return r.rollBackToSnapshot(ctx, l.object, l.offer.Base, errNeedsRollback)
 }
 
-// preserveDivergedData asks the state machine to have the standby's data preserved, which the next
-// plan does. If the data equals the offer's base, the extra sync points contain nothing new, and
-// the standby simply rolls back.
+// preserveDivergedData asks the state machine for a snapshot of the data that only the standby has.
+// The next plan creates that snapshot. If the standby's data equals the base of the offered stream,
+// there is nothing to save, and the standby just rolls back.
 func (r rewinder) preserveDivergedData(ctx context.Context, l lineage) error {
 	newest := l.divergentSyncPoint()
-	if err := r.syncPoints.revertToReceived(ctx, newest); err != nil {
+	if err := r.syncPoints.revertToReceivedSnapshot(ctx, newest); err != nil {
 		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
 	}
-	if differs, err := r.syncPoints.mayDifferFrom(ctx, l.offer.Base); err != nil || !differs {
-		return cmp.Or(err, r.returnToBase(ctx, l))
+	if differs, err := r.syncPoints.mayDifferFromSnapshot(ctx, l.offer.Base); err != nil || !differs {
+		return cmp.Or(err, r.returnToOfferBase(ctx, l))
 	}
 	r.cfg.Logger.Warn("standby has data that the active replica lacks; preserving it before resuming replication",
 		"replica", r.id, "share", r.want.Share.ID, "node", r.want.ActiveNode, "sync_point", newest)
-	return r.syncPoints.requestPreservation(ctx, cairn.Divergence{Snapshot: divergedSnapshotID(r.id, newest), Base: l.offer.Base})
+	return r.syncPoints.requestDivergedSnapshot(ctx, cairn.Divergence{Snapshot: divergedSnapshotID(r.id, newest), Base: l.offer.Base})
 }
 
-// discardCorruptData deletes the data of a corrupt standby, after the active replica has proved
-// that it can send a full copy. The copy starts when the state machine has cleared Want.Discard.
+// discardCorruptData deletes the data of a corrupt standby, after verifying that the active replica
+// can send a full copy. The copy starts once the state machine has cleared Want.Discard.
 func (r rewinder) discardCorruptData(ctx context.Context, receiver drivers.Receiver, object drivers.Object) error {
 	if err := r.discardPartialStream(ctx, receiver); err != nil {
 		return err
@@ -62,49 +63,50 @@ func (r rewinder) discardCorruptData(ctx context.Context, receiver drivers.Recei
 	if object.ID == "" {
 		return nil
 	}
-	return r.rewindForRefetch(ctx, lineage{want: r.want, object: object})
+	return r.rollBackToRefetchSnapshots(ctx, lineage{want: r.want, object: object})
 }
 
-// rewindForRefetch rolls the standby back to the base of the offer, or deletes it if there is no
-// base. It first verifies that the active replica can send every user snapshot that this deletes.
-func (r rewinder) rewindForRefetch(ctx context.Context, l lineage) error {
+// rollBackToRefetchSnapshots rolls the standby back to the base of the offer, or deletes it if
+// there is no base. It first verifies that the active replica can send every user snapshot that
+// this deletes.
+func (r rewinder) rollBackToRefetchSnapshots(ctx context.Context, l lineage) error {
 	object, offer := l.object, l.offer
-	if err := r.checkNotInSync(); err != nil {
+	if err := r.checkStandbyNotInSync(); err != nil {
 		return err
 	}
 	later := snapshotsAfter(object, offer.Base)
 	kept := readySnapshotIDs(object.Snapshots)
-	sendable, err := r.verifyRefetch(ctx, kept[:len(kept)-len(later)])
+	sendable, err := r.verifyCanRefetchSnapshots(ctx, kept[:len(kept)-len(later)])
 	if err != nil {
 		return err
 	}
 	for _, id := range later {
 		if r.want.replicatedSnapshot(id) != nil && !slices.Contains(sendable, id) {
 			if l.divergentSyncPoint() != "" {
-				return r.syncPoints.requestPreservation(ctx, cairn.Divergence{})
+				return r.syncPoints.requestDivergedSnapshot(ctx, cairn.Divergence{})
 			}
 			return fmt.Errorf("must be fetched again from %q on, but has snapshot %s, which the active replica does not have: %w", offer.Base, id, cairn.ErrInUse)
 		}
 	}
 	if offer.Base == "" {
-		return r.deleteForReseed(ctx, object)
+		return r.deleteStandbyForReseed(ctx, object)
 	}
-	return r.rollBackTo(ctx, object, offer.Base, errNeedsRollback)
+	return r.rollBackToSnapshot(ctx, object, offer.Base, errNeedsRollback)
 }
 
-// checkNotInSync returns an error while the cluster counts the standby as in sync, because it may
-// then be promoted at any moment. The error makes this pass report the standby as out of sync, so
-// that the next pass can proceed.
-func (r rewinder) checkNotInSync() error {
+// checkStandbyNotInSync returns an error while the cluster counts the standby as in sync, because
+// the standby could be promoted at any moment. The error causes the actor to report the standby as
+// out of sync, so the check passes on the next reconciliation.
+func (r rewinder) checkStandbyNotInSync() error {
 	if r.want.Replica.State != cairn.ReplicaInSync {
 		return nil
 	}
 	return fmt.Errorf("must be fetched again in part, but still counts as in sync: %w", cairn.ErrBusy)
 }
 
-// verifyRefetch pulls and discards every snapshot after those in have, to prove that the active
-// replica can send them. It returns the snapshots that were sent.
-func (r rewinder) verifyRefetch(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
+// verifyCanRefetchSnapshots pulls and discards every snapshot after those in have, to prove that
+// the active replica can send them. It returns the snapshots that were sent.
+func (r rewinder) verifyCanRefetchSnapshots(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
 	row := r.want.Replica
 	actors.SetStep(ctx, "verify the active replica's data before deleting local snapshots")
 	request := PullRequest{Share: row.Share, Standby: r.id, Epoch: row.Epoch, Have: slices.Clone(have)}
@@ -134,11 +136,13 @@ func (r rewinder) verifyRefetch(ctx context.Context, have []cairn.SnapshotID) (s
 	}
 }
 
-// rollBackTo deletes the standby's snapshots after base and reverts its live data to base. This
-// loses no data. Writes from the replica's time as active replica were preserved before
-// (Want.Keep), and all other data came from an active replica. Sync points after base belong to an
-// abandoned history, and verifyRefetch has proved that the user snapshots can be fetched again.
-func (r rewinder) rollBackTo(ctx context.Context, object drivers.Object, base cairn.SnapshotID, cause error) error {
+// rollBackToSnapshot deletes the standby's snapshots after base and reverts its live data to base.
+// This loses no data:
+//   - Writes that the replica accepted while it was active were already saved (Want.Keep).
+//   - All other data came from an active replica.
+//   - Sync points after base belong to an abandoned history.
+//   - verifyCanRefetchSnapshots has proved that the user snapshots can be fetched again.
+func (r rewinder) rollBackToSnapshot(ctx context.Context, object drivers.Object, base cairn.SnapshotID, cause error) error {
 	epoch := r.want.Replica.Epoch
 	pool := r.pool()
 	snapshotter, canSnapshot := pool.(drivers.Snapshotter)
@@ -146,14 +150,14 @@ func (r rewinder) rollBackTo(ctx context.Context, object drivers.Object, base ca
 	if !canSnapshot || !canRevert {
 		return errors.Join(cause, cairn.ErrNotSupported)
 	}
-	for _, id := range sortForDeletion(snapshotsAfter(object, base)) {
+	for _, id := range sortSnapshotsForDeletion(snapshotsAfter(object, base)) {
 		if _, ok := ParseSyncPoint(id); !ok && r.want.replicatedSnapshot(id) == nil {
 			continue
 		}
-		if err := r.checkNotInSync(); err != nil {
+		if err := r.checkStandbyNotInSync(); err != nil {
 			return err
 		}
-		r.resetProgress(base) // A concurrent query must not return snapshots that are being deleted.
+		r.resetSyncState(base) // A concurrent query must not return snapshots that are being deleted.
 		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
@@ -161,17 +165,17 @@ func (r rewinder) rollBackTo(ctx context.Context, object drivers.Object, base ca
 	if err := reverter.Revert(ctx, r.id, epoch, base); err != nil {
 		return fmt.Errorf("roll back to %s: %w", base, err)
 	}
-	r.resetProgress(base)
+	r.resetSyncState(base)
 	r.cfg.Logger.Info("standby rolled back to the newest snapshot that it has in common with the active replica",
 		"replica", r.id, "share", r.want.Share.ID, "snapshot", base)
 	return &rolledBackError{base, cause}
 }
 
-// sortForDeletion orders snapshots so that an interrupted deletion leaves a safe state. User
-// snapshots go newest first, so that none is missing before one that remains. The newest sync point
-// goes after the other sync points. Otherwise an older one would become the standby's newest, and
-// an active replica that has pruned it would appear to have lost data.
-func sortForDeletion(ids []cairn.SnapshotID) []cairn.SnapshotID {
+// sortSnapshotsForDeletion orders snapshots so that an interrupted deletion leaves a safe state.
+// User snapshots are deleted newest first, which leaves no gaps. The newest sync point is deleted
+// after all other sync points. Otherwise the standby would report an older sync point as its
+// newest. If the active replica had pruned that older one, it would appear to have lost data.
+func sortSnapshotsForDeletion(ids []cairn.SnapshotID) []cairn.SnapshotID {
 	newest := newestSyncPoint(ids)
 	last := slices.DeleteFunc(slices.Clone(ids), func(id cairn.SnapshotID) bool {
 		_, point := ParseSyncPoint(id)
@@ -181,8 +185,9 @@ func sortForDeletion(ids []cairn.SnapshotID) []cairn.SnapshotID {
 	return append(slices.DeleteFunc(filterSyncPoints(ids), func(id cairn.SnapshotID) bool { return id == newest }), last...)
 }
 
-// resetProgress clears the standby's published progress, unless its newest sync point is base.
-func (r rewinder) resetProgress(base cairn.SnapshotID) {
+// resetSyncState clears the newest sync point that the standby reports to other nodes, unless that
+// sync point is base.
+func (r rewinder) resetSyncState(base cairn.SnapshotID) {
 	r.updateSyncState(r.id, func(s *SyncState) {
 		if s.Newest != base {
 			s.Newest, s.AsOf = "", time.Time{}
@@ -190,10 +195,10 @@ func (r rewinder) resetProgress(base cairn.SnapshotID) {
 	})
 }
 
-// deleteForReseed deletes a standby that is corrupt or has nothing in common with the active
-// replica, so that it can be copied again. Data that only the standby has is in a diverged snapshot
-// by then, and such a snapshot blocks the deletion.
-func (r rewinder) deleteForReseed(ctx context.Context, object drivers.Object) error {
+// deleteStandbyForReseed deletes a standby that is corrupt or shares no snapshot with the active
+// replica, so that it can be copied from scratch. It fails if the standby has a diverged snapshot,
+// which holds data that no other replica has.
+func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Object) error {
 	for _, s := range r.want.Snapshots {
 		if s.Diverged {
 			return fmt.Errorf("has no snapshot in common with the active replica, but has diverged snapshot %s; delete that one, and Cairn copies the replica again: %w",
@@ -205,14 +210,14 @@ func (r rewinder) deleteForReseed(ctx context.Context, object drivers.Object) er
 	if !ok {
 		return fmt.Errorf("pool %s: cannot delete snapshots: %w", r.want.Replica.Pool, cairn.ErrNotSupported)
 	}
-	r.resetProgress("")
+	r.resetSyncState("")
 	all := readySnapshotIDs(object.Snapshots)
 	for _, snap := range object.Snapshots {
 		if !snap.Ready {
 			all = append(all, snap.ID)
 		}
 	}
-	for _, id := range sortForDeletion(all) {
+	for _, id := range sortSnapshotsForDeletion(all) {
 		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}

@@ -80,7 +80,7 @@ func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 	for _, test := range []struct {
 		lost              cairn.SnapshotID
 		aside             bool // Sets memoryDisk.keepsLiveData.
-		full, incremental int  // Expected streams, including aborted ones and those of verifyRefetch.
+		full, incremental int  // Expected streams, including aborted ones and those of verifyCanRefetchSnapshots.
 	}{
 		{"p1", false, 4, 6},
 		{"p2", false, 0, 8},
@@ -135,7 +135,7 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 		want   cairn.FaultCode          // Fault of the standby until the repair.
 	}{
 		{"active replica is unreadable", func(f *fleet, active, standby *memoryDisk) {
-			// This also deletes p1 from the standby.
+			// The standby loses every snapshot except p2 and p3, including p1.
 			standby.loseSnapshots("r2", func(id cairn.SnapshotID) bool { return id != "p2" && id != "p3" })
 			active.unreadable = "p1"
 		}, func(active *memoryDisk) { active.unreadable = "" }, ""},
@@ -253,7 +253,7 @@ func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 	f.writeData("alone")
 	f.advanceInterval()
 	f.nodes["node-2"].isPartitioned = false
-	f.takeDown("node-1")
+	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	m := f.nodes["node-1"]
 	f.writeData("new")
@@ -265,7 +265,7 @@ func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 			reverts++
 			return errMemory
 		}
-		return m.runStep(ctx, name, change)
+		return m.applyChangeUnlessCrashed(ctx, name, change)
 	}
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeUp})
 	for range 10 {

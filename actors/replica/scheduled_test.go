@@ -39,12 +39,12 @@ func newScheduleFixture(t *testing.T, plans ...fsm.Command) *scheduleFixture {
 	h.fixture = newOfflineFixture(t, func(c *Config) { c.Now = func() time.Time { return h.clock } })
 	for _, name := range []string{"a", "b"} {
 		h.requestShare(name)
-		h.settleShare(name)
+		h.reconcileShareUntilStable(name)
 		h.writePoolFile("r-"+name+"/data/x", "manual")
 		manual := newSnapshotCommand(name, "manual-"+name)
 		manual.Snapshot.Name = "manual"
 		h.mustApply(t, manual)
-		h.settleShare(name)
+		h.reconcileShareUntilStable(name)
 	}
 	h.mustApply(t, &fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s-a", "s-b"}})
 	h.applyAll(plans)
@@ -99,7 +99,7 @@ func (h *scheduleFixture) runActors() error {
 		if _, err := groups.Reconcile(h.Context(), "g"); err != nil {
 			return err
 		}
-		if err := h.settleAll(); err != nil {
+		if err := h.convergeAllReplicas(); err != nil {
 			return err
 		}
 		if h.View().Digest() == before {
@@ -109,8 +109,9 @@ func (h *scheduleFixture) runActors() error {
 	return errors.New("the actors never became idle")
 }
 
-// newLocker returns a Locker whose requests are granted immediately. It runs no pass afterwards, so
-// that crash points keep the same numbers in every run.
+// newLocker returns a Locker whose requests are granted immediately. Unlike the real runtime, it
+// does not reconcile the replica afterwards, so that crash points have the same numbers in every
+// run.
 func (f *fixture) newLocker() *Locker {
 	actor := f.actor
 	return &Locker{Actor: actor, Wake: func(key actors.Key) { go actor.yieldToLockRequest(context.Background(), cairn.ReplicaID(key.ID)) }}
@@ -174,10 +175,10 @@ func (h *scheduleFixture) checkSnapshots(shares string, hours []int) error {
 	return nil
 }
 
-// TestCrashSchedule crashes the process during an hour in which one scheduled snapshot is created
-// and another expires. Each retained hour must end up with one snapshot with that hour's data, and
-// the user's snapshot must remain. The same must hold an hour later.
-func TestCrashSchedule(t *testing.T) {
+// TestSnapshotScheduleSurvivesCrash crashes the process during an hour in which one scheduled
+// snapshot is created and another expires. Each retained hour must end up with one snapshot with
+// that hour's data, and the user's snapshot must remain. The same must hold an hour later.
+func TestSnapshotScheduleSurvivesCrash(t *testing.T) {
 	plan := cairn.Schedule{When: "1h", Keep: "2"}
 	for name, c := range map[string]struct {
 		shares string

@@ -91,7 +91,8 @@ func (s *simulation) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (f
 		return fsm.Result{}, cairn.ErrUnknownOutcome
 	}
 	result, err := s.testState.Apply(ctx, meta, c)
-	for row := range s.View().Replicas() { // A report may have committed a revert.
+	// The command may have committed a revert, which changes the replica's expected content.
+	for row := range s.View().Replicas() {
 		if row.Want.Revert != "" && !row.Want.CheckOnly {
 			s.content[row.ID] = s.disk.objects[row.ID].snapshots[row.Want.Revert]
 		}
@@ -182,8 +183,9 @@ func (s *simulation) randomCommand() fsm.Command {
 	return &fsm.AllowAccess{Rule: rule}
 }
 
-// isSettled reports whether the users have finished and all their requests are complete.
-func (s *simulation) isSettled() bool {
+// areAllRequestsComplete reports whether the users have finished and all their requests are
+// complete.
+func (s *simulation) areAllRequestsComplete() bool {
 	if !s.usersDone || s.runtime.Stats().Running > 0 || s.runtime.Stats().Queued > 0 {
 		return false
 	}
@@ -251,7 +253,7 @@ func (s *simulation) checkConsistency() error {
 func runSimulation(t testing.TB, seed uint64, actions int) uint64 {
 	t.Helper()
 	s := newSimulation(t, seed, actions)
-	if !s.RunUntil(s.isSettled, 200_000) {
+	if !s.RunUntil(s.areAllRequestsComplete, 200_000) {
 		var waiting []string
 		for row := range s.View().Replicas() {
 			waiting = append(waiting, fmt.Sprintf("%+v", *row))
@@ -264,10 +266,10 @@ func runSimulation(t testing.TB, seed uint64, actions int) uint64 {
 	return s.Hash()
 }
 
-// TestSimulation runs users against the real runtime, actor and state machine, while storage and
-// log fail at random. The system must converge, leave no object behind, and lose no acknowledged
-// write.
-func TestSimulation(t *testing.T) {
+// TestSimulationConvergesUnderRandomFaults runs users against the real runtime, actor and state
+// machine, while storage and log fail at random. The system must converge, leave no object behind,
+// and lose no acknowledged write.
+func TestSimulationConvergesUnderRandomFaults(t *testing.T) {
 	if *simSeed != 0 {
 		t.Logf("trace %x", runSimulation(t, *simSeed, 100))
 		return

@@ -55,19 +55,19 @@ func TestSnapshotIsOpenWhileItIsServed(t *testing.T) {
 	f.cfg.Exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: openCheckingExporter{faultyExporter{f.exporter, f.faults}, t, open}}
 	f.actor = New(f.cfg)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if open["snap1"] {
 		t.Error("a snapshot without access rules is open")
 	}
 	f.mustApply(t, newAllowCommand("a", "snap1", cairn.AccessRO))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if !open["snap1"] {
 		t.Error("a snapshot that is served is closed")
 	}
 	f.mustApply(t, &fsm.DenyAccess{Rule: "rule-asnap1"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if open["snap1"] {
 		t.Error("a snapshot that is not served any more is open")
 	}

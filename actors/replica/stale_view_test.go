@@ -51,13 +51,13 @@ func newStaleViewFixture(t *testing.T) (*fixture, *staleViewer) {
 func TestStaleViewCannotRepeatRevert(t *testing.T) {
 	f, b := newStaleViewFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
 	mustSucceed(t, f.reconcileOnce("a")) // Run the revert's check phase.
 	old := f.View()
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	written := filepath.Join(f.path, "r-a", "data", "x")
 	if err := os.WriteFile(written, []byte("acknowledged"), 0o644); err != nil {
 		t.Fatal(err)
@@ -82,9 +82,9 @@ func TestStaleViewCannotRecreateDeletedShare(t *testing.T) {
 	f, b := newStaleViewFixture(t)
 	f.requestShare("a")
 	old := f.View()
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.DeleteShare{ID: "s-a"})
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.restartProcess()
 	b.old = old
 	if err := f.reconcileOnce("a"); err != nil {
@@ -100,7 +100,7 @@ func TestStaleViewCannotRecreateDeletedShare(t *testing.T) {
 func TestExportsContinueWithoutQuorum(t *testing.T) {
 	f, b := newStaleViewFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.requestShare("b")
 	b.noQuorum = true
 	if err := f.exporter.Unexport(t.Context(), drivers.ExportID{Replica: "r-a"}); err != nil {
@@ -145,7 +145,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 		t.Run(string(policy), func(t *testing.T) {
 			f := newFleet(t, 2, policy)
 			active := f.nodes[node1]
-			active.pool = unsealablePool{&memoryPool{memoryDisk: active.disk, cannotSeal: true, do: active.runStep}}
+			active.pool = unsealablePool{&memoryPool{memoryDisk: active.disk, cannotSeal: true, do: active.applyChangeUnlessCrashed}}
 			active.actor.cfg.Pools[cairn.MakePoolID(node1, "data")] = active.pool
 			f.advanceInterval()
 			old := f.View()
@@ -160,7 +160,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 			if m := f.writableNode(); m != nil {
 				t.Fatalf("%s accepts writes while the other replica takes over", m.id)
 			}
-			f.settleAll()
+			f.reconcileAllUntilStable()
 			if m := f.writableNode(); m == nil || m.id != "node-2" {
 				t.Errorf("%+v serves after the promotion, want node-2", m)
 			}
@@ -171,7 +171,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 func TestStaleReportIsRetriedInSamePass(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.faults.before = func(_ context.Context, call string) error {
 		if call == "snapshot" {
@@ -192,7 +192,7 @@ func TestStaleReportIsRetriedInSamePass(t *testing.T) {
 func TestPassEndsIfDesiredStateKeepsChanging(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
 	level := cairn.AccessRW
 	f.faults.before = func(_ context.Context, call string) error {
@@ -206,15 +206,15 @@ func TestPassEndsIfDesiredStateKeepsChanging(t *testing.T) {
 		t.Fatalf("pass: %v, want stale", err)
 	}
 	f.faults.before = nil
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 }
 
 func TestShareStaysUnexportedUntilTheRevertIsReported(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.writePoolFile("r-a/data/x", "later")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
 	mustSucceed(t, f.reconcileOnce("a")) // Run the revert's check phase.
@@ -239,7 +239,7 @@ func TestShareStaysUnexportedUntilTheRevertIsReported(t *testing.T) {
 		t.Fatalf("%d reverts, exports %+v; want one, since nothing has changed after it, and nothing exported", reverts, list)
 	}
 	f.faults.before = nil
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	if list, _ := f.exporter.Exports(t.Context()); len(list) != 1 {
 		t.Errorf("exports %+v after the report", list)
 	}
@@ -248,9 +248,9 @@ func TestShareStaysUnexportedUntilTheRevertIsReported(t *testing.T) {
 func TestRevertIsNotReportedWhenTheExporterKeepsServing(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
-	f.settleShare("a")
+	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
 	f.faults.before = failCall("unexport", errors.New("device or resource busy"))
 	if err := f.reconcileOnce("a"); err == nil {

@@ -10,25 +10,28 @@ import (
 // share has the newest data nor the share's current size. No replica is modified or exported until
 // all of them have reported their state.
 
-// isReportOnly reports whether the replica may only be observed and reported, because its share is
-// recovering from a restore of the cluster state.
-func (s *subject) isReportOnly() bool {
+// isFrozenForRecovery reports whether the replica may only be observed and reported, because its
+// share is recovering from a restore of the cluster state.
+func (s *subject) isFrozenForRecovery() bool {
 	return s.want.Share.Restored != 0 && s.want.Replica.Want.Presence == cairn.Present
 }
 
-// checkNotLost returns an error if the replica was reported present and is missing or incomplete.
-// planSteps makes the same check.
-func (h *observation) checkNotLost(w *Want) error {
+// checkReplicaNotLost returns an error if the replica was reported present and is missing or
+// incomplete. planSteps makes the same check.
+func (h *observation) checkReplicaNotLost(w *Want) error {
 	if h.isReady() || w.Replica.Have.Presence != cairn.Present {
 		return nil
 	}
 	return fmt.Errorf("dataset is gone from the pool: %w", cairn.ErrNotFound)
 }
 
-// reportRecoveryState fills have with the facts by which the state machine picks the newest replica
-// after a restore: the object's epoch, its newest sync point, whether clients may have written
-// since, and whether the replica appears to have become active in that epoch.
-func (a *asyncStrategy) reportRecoveryState(have *cairn.ReplicaHave) {
+// addRecoveryStateToReport reports the facts that the state machine uses to pick the newest replica
+// after a restore of the cluster state:
+//   - the epoch of the replica's storage object;
+//   - its newest sync point;
+//   - whether clients may have written since that sync point;
+//   - whether the replica appears to have become active in that epoch.
+func (a *asyncStrategy) addRecoveryStateToReport(have *cairn.ReplicaHave) {
 	have.Epoch, have.Synced, have.Sealed, have.InSync = 0, "", "", false
 	if a.observeErr != nil || !a.have.isReady() {
 		return
@@ -36,7 +39,8 @@ func (a *asyncStrategy) reportRecoveryState(have *cairn.ReplicaHave) {
 	object := a.have.Object
 	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(readySnapshotIDs(object.Snapshots))
 	point, isSyncPoint := ParseSyncPoint(object.Reverted)
-	// This condition also holds for a standby that was rolled back to that sync point.
+	// Infer that the replica became active if it reverted to a sync point of the previous epoch. A
+	// standby that was rolled back to such a sync point looks the same.
 	have.Led = isSyncPoint && point.Epoch+1 == object.Epoch
 	if object.Sealed {
 		have.Sealed = have.Synced

@@ -44,7 +44,7 @@ func (f *fleet) rejoinNode(t testing.TB, id cairn.NodeID) {
 	}
 	f.mustApply(t, &fsm.RegisterNode{Node: *f.View().Node(id)})
 	f.nodes[id].isPartitioned = false
-	f.settleAll()
+	f.reconcileAllUntilStable()
 }
 
 // TestClusterStateRestoreKeepsNewestData restores a cluster state that is older than the pools. The
@@ -58,7 +58,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 		{"writes", nil, nil},
 		{"another replica was promoted", nil, func(f *fleet) { f.promoteReplica("r2") }},
 		{"another replica has taken over", nil, func(f *fleet) {
-			f.takeDown("node-1")
+			f.partitionAndMarkDown("node-1")
 			f.failOver("r2", "kept")
 		}},
 		{"the share was promoted back to the first replica", func(f *fleet) { f.promoteReplica("r2") }, func(f *fleet) { f.promoteReplica("r1") }},
@@ -72,9 +72,11 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 		}, nil},
 	} {
 		for pools, open := range map[string]func(*fleetNode) drivers.Pool{
-			"pools that seal": func(m *fleetNode) drivers.Pool { return &memoryPool{memoryDisk: m.disk, do: m.runStep} },
+			"pools that seal": func(m *fleetNode) drivers.Pool {
+				return &memoryPool{memoryDisk: m.disk, do: m.applyChangeUnlessCrashed}
+			},
 			"directories": func(m *fleetNode) drivers.Pool {
-				return unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: m.runStep}}
+				return unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: m.applyChangeUnlessCrashed}}
 			},
 		} {
 			t.Run(test.name+" on "+pools, func(t *testing.T) {
@@ -85,7 +87,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 					test.before(f)
 				}
 				saved := f.machine.Snapshot()
-				f.settleAll()
+				f.reconcileAllUntilStable()
 				f.writeData("newer")
 				f.advanceInterval()
 				if test.since != nil {
@@ -125,17 +127,18 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 	}
 }
 
-// TestClusterStateRestoreAfterRandomFaults restores a state saved at a random point of a random
-// history. The data that was served last must be served again, and no acknowledged write may vanish
-// from all disks.
-func TestClusterStateRestoreAfterRandomFaults(t *testing.T) {
+// TestStateRestoreAfterRandomFaultsLosesNoWrites restores a state saved at a random point of a
+// random history. The data that was served last must be served again, and no acknowledged write may
+// vanish from all disks.
+func TestStateRestoreAfterRandomFaultsLosesNoWrites(t *testing.T) {
 	seeds := []uint64{*simSeed}
 	if *simSeed == 0 {
 		first := testseed.Get(t)
 		t.Logf("seeds %d and the 39 after it", first)
 		// In these seeds, a standby that was rolled back looks as if it had become active.
 		seeds = []uint64{5923216653865988052, 10906595708445840262}
-		// In this seed, a standby lacks a snapshot that is older than one without a row.
+		// With this seed, a standby has a snapshot that the restored cluster state does not list,
+		// and lacks an older snapshot.
 		seeds = append(seeds, 17597926054206627696)
 		for i := range uint64(40) {
 			seeds = append(seeds, first+i)

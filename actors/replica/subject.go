@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// subject is the replica that an attempt works on, with its desired and last observed state. All
-// components of the attempt share it. Only the attempt's loop replaces have.
+// subject is the replica being reconciled, with its desired and last observed state. All components
+// of one attempt share it, but only the attempt's main loop may replace the have field.
 type subject struct {
 	*Actor
 	id         cairn.ReplicaID
@@ -23,7 +23,7 @@ type subject struct {
 }
 
 func (a *Actor) newSubject(view *fsm.View, row *cairn.Replica) *subject {
-	return &subject{Actor: a, id: row.ID, view: view, want: buildWant(view, row)}
+	return &subject{Actor: a, id: row.ID, view: view, want: buildDesiredState(view, row)}
 }
 
 func (s *subject) pool() drivers.Pool { return s.pools()[s.want.Replica.Pool] }

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// Sweeper is the actor of a pool. It lists the pool and wakes the replica actor of every object
-// without a row, which then handles the object under its own lock. It also wakes the actors of
-// known orphans, so that they forget orphans that an operator has removed.
+// Sweeper is the actor of a pool. It looks for storage objects that the cluster state does not
+// list, and wakes a replica actor to clean up each one. It also wakes the actors of known orphans,
+// so that they forget orphans that an operator has removed.
 type Sweeper struct {
 	Actor *Actor
 	Wake  func(actors.Key)
@@ -20,7 +20,7 @@ type Sweeper struct {
 	Every time.Duration
 }
 
-// Reconcile sweeps the pool of the given ID.
+// Reconcile scans the given pool for storage objects that the cluster state does not list.
 func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	cfg := s.Actor.cfg
 	pool := s.Actor.pools()[cairn.PoolID(id)]

@@ -19,8 +19,8 @@ var errStandbyDiverged = errors.New("has data that the active replica lacks")
 // syncPointManager maintains a replica's sync points and preserves data that none of them contains.
 type syncPointManager struct{ *subject }
 
-// prune deletes the sync points that are not in keep, not exported and not pinned.
-func (p syncPointManager) prune(ctx context.Context, object drivers.Object, keep []cairn.SnapshotID) error {
+// pruneSyncPoints deletes the sync points that are not in keep, not exported and not pinned.
+func (p syncPointManager) pruneSyncPoints(ctx context.Context, object drivers.Object, keep []cairn.SnapshotID) error {
 	snapshotter, ok := p.pool().(drivers.Snapshotter)
 	if !ok {
 		return nil
@@ -41,23 +41,23 @@ func (p syncPointManager) prune(ctx context.Context, object drivers.Object, keep
 	return nil
 }
 
-// pruneIfFull deletes obsolete sync points if failure is a lack of space, and returns failure.
-// Pruning normally follows a successful copy, but the obsolete sync points may be the reason why no
-// copy fits.
-func (p syncPointManager) pruneIfFull(ctx context.Context, failure error, object drivers.Object, keep []cairn.SnapshotID) error {
+// pruneSyncPointsIfPoolFull deletes obsolete sync points if failure is a lack of space, and returns
+// failure. Pruning normally follows a successful copy, but the obsolete sync points may be the
+// reason why no copy fits.
+func (p syncPointManager) pruneSyncPointsIfPoolFull(ctx context.Context, failure error, object drivers.Object, keep []cairn.SnapshotID) error {
 	if !errors.Is(failure, cairn.ErrNoSpace) || !object.Ready {
 		return failure
 	}
 	keep = append(slices.Clone(keep), newestSyncPoint(readySnapshotIDs(object.Snapshots)))
-	if err := p.prune(ctx, object, keep); err != nil {
+	if err := p.pruneSyncPoints(ctx, object, keep); err != nil {
 		return fmt.Errorf("%w; %v", failure, err)
 	}
 	return failure
 }
 
-// mayDifferFrom reports whether the replica's live data may differ from the snapshot. It returns
-// true if snap is "".
-func (p syncPointManager) mayDifferFrom(ctx context.Context, snap cairn.SnapshotID) (bool, error) {
+// mayDifferFromSnapshot reports whether the replica's live data may differ from the snapshot. It
+// returns true if snap is "".
+func (p syncPointManager) mayDifferFromSnapshot(ctx context.Context, snap cairn.SnapshotID) (bool, error) {
 	sender, canSend := p.pool().(drivers.Sender)
 	if !canSend || snap == "" {
 		return true, nil
@@ -66,8 +66,9 @@ func (p syncPointManager) mayDifferFrom(ctx context.Context, snap cairn.Snapshot
 	return changed > 0, err
 }
 
-// revertToReceived reverts the standby's live data to newest, the last snapshot that it received.
-func (p syncPointManager) revertToReceived(ctx context.Context, newest cairn.SnapshotID) error {
+// revertToReceivedSnapshot reverts the standby's live data to newest, the last snapshot that it
+// received.
+func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, newest cairn.SnapshotID) error {
 	row := p.want.Replica
 	pool := p.pool()
 	receiver, receives := pool.(drivers.Receiver)
@@ -78,15 +79,15 @@ func (p syncPointManager) revertToReceived(ctx context.Context, newest cairn.Sna
 	if err := p.discardPartialStream(ctx, receiver); err != nil {
 		return err
 	}
-	if differs, err := p.mayDifferFrom(ctx, newest); err != nil || !differs {
+	if differs, err := p.mayDifferFromSnapshot(ctx, newest); err != nil || !differs {
 		return err
 	}
 	return reverter.Revert(ctx, p.id, row.Epoch, newest)
 }
 
-// requestPreservation asks the state machine to set Want.Keep, so that the next plan preserves the
-// data. On success it returns cairn.ErrStale, which restarts the attempt with a new view.
-func (p syncPointManager) requestPreservation(ctx context.Context, divergence cairn.Divergence) error {
+// requestDivergedSnapshot asks the state machine to set Want.Keep, so that the next plan preserves
+// the data. On success it returns cairn.ErrStale, which restarts the attempt with a new view.
+func (p syncPointManager) requestDivergedSnapshot(ctx context.Context, divergence cairn.Divergence) error {
 	err := p.propose(ctx, &fsm.PutAside{Node: p.cfg.Node, Replica: p.id, Epoch: p.want.Replica.Epoch, Keep: divergence})
 	if err != nil {
 		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
@@ -94,25 +95,25 @@ func (p syncPointManager) requestPreservation(ctx context.Context, divergence ca
 	return fmt.Errorf("%w: %w", errStandbyDiverged, cairn.ErrStale)
 }
 
-// preserveUnsyncedWrites requests a diverged snapshot if an unsealed standby has data that is in
-// none of its sync points. An unsealed standby's disk dates from when the replica was active,
-// before it was sealed or its writes were preserved. If the disk was restored from an image, the
-// disk that it replaced may have had the only sync point with those writes.
+// preserveUnsyncedWrites requests a snapshot of any data on a still-writable standby that is in
+// none of its sync points. A standby is still writable if its disk dates from when the replica was
+// active, before its writes were saved. If that disk was restored from an image, no other copy of
+// those writes may exist.
 func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
 	row := p.want.Replica
 	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) {
 		return nil
 	}
 	newest := p.have.newestSyncPoint()
-	if differs, err := p.mayDifferFrom(ctx, newest); err != nil || !differs {
+	if differs, err := p.mayDifferFromSnapshot(ctx, newest); err != nil || !differs {
 		return err
 	}
-	return p.requestPreservation(ctx, cairn.Divergence{Snapshot: p.unsyncedSnapshotID(newest)})
+	return p.requestDivergedSnapshot(ctx, cairn.Divergence{Snapshot: p.unsyncedSnapshotID(newest)})
 }
 
-// unsyncedSnapshotID returns the ID of the diverged snapshot for writes after the sync point
-// newest. Another disk image may have different data after the same sync point, so the ID includes
-// the row's generation, which rises with each request.
+// unsyncedSnapshotID returns the ID of the snapshot that saves the writes made after the given sync
+// point. Two disk images may have different writes after the same sync point. The ID therefore
+// includes the replica's generation, which increases with each request.
 func (p syncPointManager) unsyncedSnapshotID(newest cairn.SnapshotID) cairn.SnapshotID {
 	return divergedSnapshotID(p.id, cairn.SnapshotID(fmt.Sprintf("%s+%d", newest, p.want.Replica.Generation)))
 }

@@ -77,7 +77,7 @@ type Offer struct {
 	Newest cairn.SnapshotID
 	Age    time.Duration
 	Behind int64
-	Cut    time.Duration // Time taken to create Newest; 0 if unknown.
+	Cut    time.Duration // Time taken to create the sync point Newest; 0 if unknown.
 	// Keep lists the sync points that the standby must retain, so that it has a common base with
 	// every other replica.
 	Keep []cairn.SnapshotID
@@ -105,9 +105,11 @@ type SyncState struct {
 	Total    int64 // Estimated size of the running transfer; 0 if none is running.
 	// Pause estimates how long a planned promotion of this standby would pause clients. It is 0 if
 	// not yet known.
-	Pause   time.Duration
-	Error   string
-	LeftOut string // What the standby's copy omits, as in drivers.Object.
+	Pause time.Duration
+	Error string
+	// LeftOut describes data of the active replica that the standby's copy omits; see
+	// drivers.Object.
+	LeftOut string
 	// Obstacle explains why the standby could not take over now, such as a full pool. It is "" if
 	// no reason is known.
 	Obstacle string

@@ -17,11 +17,11 @@ type syncScheduler struct {
 	isDue      bool // The sync interval has elapsed.
 }
 
-// observe records in have whether a sync point is due and whether any are obsolete. While deferred
-// is true, no sync point is due.
-func (c *syncScheduler) observe(ctx context.Context, sender drivers.Sender, have *observation, deferred bool) (err error) {
+// observeSyncPoints records in the observation whether a sync point is due and whether any are
+// obsolete. If the deferred argument is true, no sync point is due.
+func (c *syncScheduler) observeSyncPoints(ctx context.Context, sender drivers.Sender, have *observation, deferred bool) (err error) {
 	row := c.want.Replica
-	// Without standbys, the remaining sync points would only pin the space of deleted data.
+	// Without standbys, prune all sync points: they would only pin the space of deleted data.
 	if len(c.want.Standbys) == 0 {
 		have.HasUnusedSyncPoints = have.newestSyncPoint() != ""
 		have.SyncDue = have.HasUnusedSyncPoints
@@ -31,8 +31,8 @@ func (c *syncScheduler) observe(ctx context.Context, sender drivers.Sender, have
 	have.SyncPoint = newestSyncPoint(source)
 	have.HasUnusedSyncPoints = len(filterSyncPoints(source)) > len(c.syncPointsToRetain(c.view, row, source))
 	point, _ := ParseSyncPoint(have.SyncPoint)
-	// A failover reverts to a sync point and drops newer snapshots. A sync point directly after a
-	// user's snapshot protects that snapshot.
+	// Create a sync point right after each user snapshot. A failover reverts to the newest sync
+	// point, and would drop any later snapshot.
 	hasNewerSnapshot := len(source) > 0 && source[len(source)-1] != have.SyncPoint
 	if have.SyncDue = !deferred && (c.isDue || hasNewerSnapshot || row.Want.Sealed || point.Epoch != row.Epoch); have.SyncDue {
 		have.UnsyncedBytes, err = have.bytesChangedSince(ctx, sender, c.id, have.SyncPoint)
@@ -49,8 +49,8 @@ func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
 	if newest, ok := ParseSyncPoint(c.have.SyncPoint); ok && newest.Epoch == row.Epoch {
 		next.Seq = newest.Seq + 1
 	}
-	if err := c.mutator.applyStepQuiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
-		return c.syncPoints.pruneIfFull(ctx, err, *c.have.Object, c.syncPointsToRetain(c.view, row, readySnapshotIDs(c.have.Object.Snapshots)))
+	if err := c.mutator.applyPoolStepQuiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
+		return c.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, *c.have.Object, c.syncPointsToRetain(c.view, row, readySnapshotIDs(c.have.Object.Snapshots)))
 	}
 	c.mu.Lock()
 	c.sourceStateLocked(row).createDuration = c.cfg.Now().Sub(next.At)
@@ -61,20 +61,20 @@ func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
 	return nil
 }
 
-// prune deletes the sync points that no standby needs.
-func (c *syncScheduler) prune(ctx context.Context) error {
+// pruneUnusedSyncPoints deletes the sync points that no standby needs.
+func (c *syncScheduler) pruneUnusedSyncPoints(ctx context.Context) error {
 	var keep []cairn.SnapshotID
 	if len(c.want.Standbys) > 0 {
 		keep = c.syncPointsToRetain(c.view, c.want.Replica, readySnapshotIDs(c.have.Object.Snapshots))
 	}
-	return c.syncPoints.prune(ctx, *c.have.Object, keep)
+	return c.syncPoints.pruneSyncPoints(ctx, *c.have.Object, keep)
 }
 
-// startIntervalIfDue reports whether the sync interval of an active replica has elapsed, and if so
-// starts a new one. Nine tenths of an interval count as elapsed, because the runtime may run the
+// startSyncIntervalIfDue reports whether the sync interval of an active replica has elapsed, and if
+// so starts a new one. Nine tenths of an interval count as elapsed, because the runtime may run the
 // pass that early (see actors.Outcome). Otherwise the sync point would be delayed by a whole
 // interval.
-func (c *syncScheduler) startIntervalIfDue() bool {
+func (c *syncScheduler) startSyncIntervalIfDue() bool {
 	if len(c.want.Standbys) == 0 {
 		return false
 	}

@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// On some pools a standby's live data lags behind its sync points, and reverting to one is a full
-// copy. This file determines in advance whether such a copy fits.
+// On some pools a standby's live data lags behind its sync points. To take over, the standby must
+// then copy a whole sync point. The functions below check in advance whether the pool has space for
+// that copy.
 
 // takeoverCost is the free space that a standby needs to take over from a sync point.
 type takeoverCost struct {
@@ -22,10 +23,10 @@ type takeoverCost struct {
 	isCompared bool
 }
 
-// updateTakeoverCost measures the space that a standby needs to take over, once for each sync
-// point. Comparing the sync point with the live data may read everything, so it does that only if a
-// full copy would not fit.
-func (a *asyncStrategy) updateTakeoverCost(ctx context.Context) error {
+// measureSpaceForTakeover measures the space that a standby needs to become active, once for each
+// sync point. No space is needed if the live data already equals the sync point. Checking that may
+// read all data, so the check runs only if a full copy would not fit.
+func (a *asyncStrategy) measureSpaceForTakeover(ctx context.Context) error {
 	row := a.want.Replica
 	pool := a.pool()
 	sizer, copies := pool.(drivers.RevertSizer)
@@ -49,7 +50,7 @@ func (a *asyncStrategy) updateTakeoverCost(ctx context.Context) error {
 		cost = takeoverCost{pool: row.Pool, point: newest, bytes: bytes}
 	}
 	if !cost.isCompared && describeSpaceShortage(ctx, sizer, cost.bytes) != "" {
-		differs, err := a.syncPoints.mayDifferFrom(ctx, newest)
+		differs, err := a.syncPoints.mayDifferFromSnapshot(ctx, newest)
 		if err != nil {
 			return err
 		}
@@ -61,8 +62,9 @@ func (a *asyncStrategy) updateTakeoverCost(ctx context.Context) error {
 	return nil
 }
 
-// addObstacles sets Obstacle in each state whose takeover needs more space than is free.
-func (a *Actor) addObstacles(ctx context.Context, states []SyncState) {
+// flagStandbysShortOfSpace sets Obstacle in each state whose takeover needs more space than is
+// free.
+func (a *Actor) flagStandbysShortOfSpace(ctx context.Context, states []SyncState) {
 	for i, state := range states {
 		if sizer, ok := a.pools()[state.cost.pool].(drivers.RevertSizer); ok && state.cost.point == state.Newest {
 			states[i].Obstacle = describeSpaceShortage(ctx, sizer, state.cost.bytes)

@@ -52,7 +52,7 @@ func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
 			case m.id == "node-2" && f.broken[name] != nil:
 				return f.broken[name]
 			}
-			return m.runStep(ctx, name, change)
+			return m.applyChangeUnlessCrashed(ctx, name, change)
 		}
 	}
 	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
@@ -87,7 +87,7 @@ func TestPromotionWithoutSpaceIsCancelled(t *testing.T) {
 		t.Errorf("obstacle %q", obstacle)
 	}
 	f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectTaskFailed("no space left; nothing was changed", "data")
 	if epoch := f.View().Replica("r1").Epoch; epoch != 1 {
 		t.Errorf("the roles have changed: epoch %d", epoch)
@@ -108,7 +108,7 @@ func TestPromotionIsRolledBack(t *testing.T) {
 		data string
 	}{
 		"the target cannot record its epoch": {"abandon", stop, "data"},
-		"the target dies":                    {"abandon", func(f *lowSpaceFleet) { f.takeDown("node-2") }, "data"},
+		"the target dies":                    {"abandon", func(f *lowSpaceFleet) { f.partitionAndMarkDown("node-2") }, "data"},
 		"the target cannot export":           {"export", stop, "data"},
 		"the target had writes before its export failed": {"export", func(f *lowSpaceFleet) {
 			f.nodes["node-2"].setReplicaData("r2", "newer")
@@ -125,12 +125,12 @@ func TestPromotionIsRolledBack(t *testing.T) {
 				}
 			}
 			f.broken[c.step] = errMemory
-			f.settleAll()
+			f.reconcileAllUntilStable()
 			if f.writableNode() != nil || f.View().Share(fleetShare).Active != "r2" {
 				t.Fatal("the promotion is not stuck after the change of roles")
 			}
 			c.then(f)
-			f.settleAll()
+			f.reconcileAllUntilStable()
 			f.expectTaskFailed("node n1 serves it again", c.data)
 			clear(f.broken)
 			f.bringUp("node-2")
@@ -142,7 +142,7 @@ func TestPromotionIsRolledBack(t *testing.T) {
 }
 
 // This test uses a real dir pool on a file system that has room for the data once, but not twice.
-func TestStandbyOnASmallDiskReportsAnObstacle(t *testing.T) {
+func TestStandbyReportsLackOfSpaceForTakeover(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) {
 		base := scratchDir(t)
 		small := filepath.Join(base, "node-2")
@@ -163,7 +163,7 @@ func TestStandbyOnASmallDiskReportsAnObstacle(t *testing.T) {
 			t.Errorf("obstacle %q", obstacle)
 		}
 		f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
-		f.settleAll()
+		f.reconcileAllUntilStable()
 		if task := f.View().Task(fleetShare); task.Fault.Code != cairn.FaultNoSpace || task.Running() || f.writableNode() != f.nodes["node-1"] {
 			t.Errorf("task %+v; served: %t", task, f.writableNode() != nil)
 		}
@@ -173,10 +173,10 @@ func TestStandbyOnASmallDiskReportsAnObstacle(t *testing.T) {
 func TestRevertWithoutSpaceIsAborted(t *testing.T) {
 	f := newLowSpaceFleet(t)
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.writeData("newer")
 	*f.free["node-1"] = 0
 	f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "t"})
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	f.expectTaskFailed("needs 1MiB of free space", "newer")
 }

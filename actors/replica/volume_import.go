@@ -31,7 +31,8 @@ func flushAfterWrite(path string, write func() error) (sector []byte, err error)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = device.Close() }() // The descriptor is read-only.
+	// Ignore the error from Close, because the descriptor is read-only.
+	defer func() { _ = device.Close() }()
 	if err := write(); err != nil {
 		return nil, err
 	}

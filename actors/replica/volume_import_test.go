@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestImportToFullDisk uses a thin device that accepts every write into its cache and then fails
-// one flush. The import must fail even though the exporter's flush has consumed that error.
-func TestImportToFullDisk(t *testing.T) {
+// TestImportToFullDiskFails uses a thin device that accepts every write into its cache and then
+// fails one flush. The import must fail even though the exporter's flush has consumed that error.
+func TestImportToFullDiskFails(t *testing.T) {
 	const size = 4 << 20
 	check := func(err error) {
 		t.Helper()
@@ -41,7 +41,8 @@ func TestImportToFullDisk(t *testing.T) {
 			exporter, err := os.OpenFile(device, os.O_WRONLY, 0)
 			check(err)
 			_, err = exporter.Write(bytes.Repeat([]byte{1}, length))
-			_ = exporter.Sync() // qemu-img ignores the result of its last flush.
+			// Ignore the flush error, as qemu-img does for its last flush.
+			_ = exporter.Sync()
 			return errors.Join(err, exporter.Close())
 		})
 	}
@@ -53,7 +54,7 @@ func TestImportToFullDisk(t *testing.T) {
 	}
 }
 
-func TestImportIntoReplacedVolume(t *testing.T) {
+func TestImportFailsIfVolumeIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	create := func() error { return errors.Join(os.RemoveAll(path), os.WriteFile(path, make([]byte, 512), 0o600)) }
 	if err := create(); err != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// CatchUp blocks until the node has applied everything committed before the call, retrying at the
-// given interval. The caller should then wake all actors: they could not act before, and their
-// backoff has grown in the meantime.
+// WaitForLogCatchUp blocks until the node has applied everything committed before the call,
+// retrying at the given interval. The caller should then wake all actors: they could not act
+// before, and their backoff has grown in the meantime.
 func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 	pause := time.NewTicker(every)
 	defer pause.Stop()
@@ -28,7 +28,8 @@ func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 	}
 }
 
-// Keys yields the actors that a node must wake at startup: one for each of its replicas and pools.
+// StartupKeys yields the actors that a node must wake at startup: one for each of its replicas and
+// pools.
 func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for r := range v.ReplicasOn(node) {
@@ -44,16 +45,17 @@ func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 	}
 }
 
-// Woken yields the node's actors that the changes affect. If changes is nil, anything may have
-// changed, and it yields all of them.
+// KeysToWake yields the keys of the node's actors that the changes affect. If changes is nil,
+// anything may have changed, and it yields all of them.
 //
-// Only the replica table matters, because a replica's row changes with every part of its desired
-// state. The exception is a first standby: its need for sync points does not show in the active
-// replica's row, so its own row wakes the active replica too.
+// It looks only at the replica table, because any change to a replica's desired state updates its
+// row. Adding a share's first standby does not update the active replica's row, although that
+// replica must start creating sync points. The standby's row therefore wakes the active replica
+// too.
 //
-// A deleted row wakes no actor. Normally the actor removed the object before the row was deleted.
-// After a forced removal the next sweep finds the object, and the guard rejects its exports as soon
-// as the row is gone.
+// A deleted row wakes no actor, because the actor has normally removed the storage object already.
+// After a forced removal, Guard rejects the exports immediately, and the next Sweeper run finds the
+// object.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	if changes == nil {
 		return Keys(v, node)

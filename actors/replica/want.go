@@ -61,8 +61,8 @@ type WantSnapshot struct {
 	Together bool
 }
 
-// buildWant reads the desired state of the replica from the view. It has no side effects.
-func buildWant(v *fsm.View, row *cairn.Replica) *Want {
+// buildDesiredState reads the desired state of the replica from the view. It has no side effects.
+func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	w := &Want{Replica: row, Share: v.Share(row.Share), Unproven: make(map[cairn.RuleID]bool)}
 	if w.Share == nil { // Defensive: a share normally outlives its replicas.
 		w.Share = &cairn.Share{ID: row.Share}

@@ -77,7 +77,7 @@ func TestZFSReplicationKeepsPropertiesAndKeys(t *testing.T) {
 	for _, property := range []string{"compression", "recordsize", "acltype", "cairn:tuning"} {
 		run("node-2", "", "inherit", property, "tank/cairn/r2")
 	}
-	f.settleAll()
+	f.reconcileAllUntilStable()
 	check("one")
 	for _, next := range []cairn.ReplicaID{"r2", "r3", "r1"} {
 		f.promoteReplica(next)
