@@ -165,7 +165,9 @@ func (r *Runtime) Stats() Stats {
 	s.Queued = len(r.queue)
 	s.Running = r.slots + r.slow
 	s.Slow = r.slow
-	s.Delayed = max(0, len(r.timers.heap)-r.slots) // The heap also holds a SlotTimeout entry per occupied slot.
+	// Subtract the running actors that hold a slot, because each has a SlotTimeout entry in the
+	// timer heap.
+	s.Delayed = max(0, len(r.timers.heap)-r.slots)
 	return s
 }
 
@@ -323,8 +325,8 @@ func (r *Runtime) recordResult(m *mailbox, outcome Outcome, err error) time.Dura
 		}
 		wait := r.backoffDelay(m.attempts)
 		if errors.Is(err, cairn.ErrNoSpace) {
-			// Freeing space does not wake the actor, so retry soon. Slow passes are retried less
-			// often, because they may block client writes.
+			// Retry soon after a full disk, because freeing space does not wake the actor. Wait
+			// longer after a slow Reconcile call, because such calls may block client writes.
 			wait = min(wait, max(noSpaceRetry, 20*(r.sinceStart()-m.pass.since)))
 		}
 		return wait

@@ -58,16 +58,16 @@ const (
 // Reconcile cancels the group's promotion or revert if it is overdue. It then advances the pending
 // group snapshots that this node coordinates, and runs the group's snapshot schedule.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	deadline, err := a.expireTasks(ctx, cairn.GroupID(id))
+	deadline, err := a.cancelOverdueTasks(ctx, cairn.GroupID(id))
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
 	for _, gs := range pendingSnapshots(a.Viewer.View(), a.Node, cairn.GroupID(id)) {
-		if err := a.advanceSnapshot(ctx, gs); err != nil {
+		if err := a.takeGroupSnapshot(ctx, gs); err != nil {
 			return actors.Outcome{}, fmt.Errorf("group: %w", err)
 		}
 	}
-	outcome, err := a.runSchedule(ctx, cairn.GroupID(id))
+	outcome, err := a.runSnapshotSchedule(ctx, cairn.GroupID(id))
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
@@ -75,13 +75,14 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	return outcome, nil
 }
 
-// advanceSnapshot takes the member snapshots of a pending group snapshot and commits the result.
+// takeGroupSnapshot takes the member snapshots of a pending group snapshot and commits the result.
 //
-// If the group snapshot is already in the cutting state, advanceSnapshot fails it. Passes of an
-// actor never overlap, so that attempt belongs to an earlier process or another node, and there is
-// no record of which snapshots it took or when. A stale view is harmless, because the state machine
-// rejects out-of-order steps.
-func (a *Actor) advanceSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) error {
+// If an attempt has already started (GroupSnapshotCutting), it marks the group snapshot as failed.
+// Reconcile calls never overlap, so that attempt belongs to an earlier process or another node.
+// There is no record of which snapshots it took, or when.
+//
+// A stale view is harmless, because the state machine rejects out-of-order steps.
+func (a *Actor) takeGroupSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) error {
 	if gs.State == cairn.GroupSnapshotCutting {
 		return a.failSnapshot(ctx, gs, fmt.Errorf("interrupted, for example because a server restarted: %w", cairn.ErrUnavailable))
 	}
@@ -94,7 +95,7 @@ func (a *Actor) advanceSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) er
 		return a.failSnapshot(ctx, gs, err)
 	}
 	at := a.Now().UnixNano()
-	held, err := a.runBarrier(ctx, members)
+	held, err := a.snapshotMembersAtOnce(ctx, members)
 	if err != nil {
 		return a.failSnapshot(ctx, gs, err)
 	}
@@ -126,7 +127,7 @@ func (a *Actor) activeMembers(ctx context.Context, id cairn.GroupSnapshotID) (cu
 	return cuts, members, nil
 }
 
-func (a *Actor) runBarrier(ctx context.Context, members []Member) (time.Duration, error) {
+func (a *Actor) snapshotMembersAtOnce(ctx context.Context, members []Member) (time.Duration, error) {
 	ctx, cancel := a.withScaledTimeout(ctx, barrierTimeout)
 	defer cancel()
 	actors.SetStep(ctx, "snapshot all members at a single point in time")

@@ -216,7 +216,8 @@ func TestBarrierErrorFailsSnapshot(t *testing.T) {
 		t.Errorf("%+v", fault)
 	}
 	f.barrierErr = nil
-	id = f.requestSnapshot("c-b") // Replaces the failed group snapshot.
+	// Request a new group snapshot, which replaces the failed one.
+	id = f.requestSnapshot("c-b")
 	f.reconcileUntilIdle()
 	if got := f.describeSnapshot(id); got != "available a-docs=available a-media=available" {
 		t.Error(got)
@@ -254,10 +255,10 @@ func TestChangeDuringBarrierFailsSnapshot(t *testing.T) {
 	}
 }
 
-// TestCrashAtEachCall crashes and restarts the process at each of its calls. The group snapshot
-// must either become available after exactly one successful barrier, or fail without leaving member
-// snapshots.
-func TestCrashAtEachCall(t *testing.T) {
+// TestGroupSnapshotIsAllOrNothingAfterCrash crashes and restarts the process at each of its calls.
+// The group snapshot must either become available after exactly one successful barrier, or fail
+// without leaving member snapshots.
+func TestGroupSnapshotIsAllOrNothingAfterCrash(t *testing.T) {
 	outcomes := make(map[string]int)
 	for _, afterEffect := range []bool{false, true} {
 		for crashAt := 1; ; crashAt++ {

@@ -73,8 +73,8 @@ func isComplete(v *fsm.View, gs *cairn.GroupSnapshot) bool {
 
 func (a *Actor) isSnapshotDue(p schedulePlan) bool { return !p.due.IsZero() && !p.due.After(a.Now()) }
 
-// runSchedule requests a group snapshot if one is due, and deletes expired group snapshots.
-func (a *Actor) runSchedule(ctx context.Context, id cairn.GroupID) (actors.Outcome, error) {
+// runSnapshotSchedule requests a group snapshot if one is due, and deletes expired group snapshots.
+func (a *Actor) runSnapshotSchedule(ctx context.Context, id cairn.GroupID) (actors.Outcome, error) {
 	if p := a.planSchedule(a.Viewer.View(), id); !a.isSnapshotDue(p) && len(p.expired) == 0 {
 		return a.scheduleOutcome(p), nil
 	}

@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// supervisesTasks reports whether the node supervises a running promotion or revert of the group.
-func supervisesTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
+// isSupervisingGroupTask reports whether the node supervises a running promotion or revert of the
+// group.
+func isSupervisingGroupTask(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
 	for member := range v.Members(id) {
 		if task := v.Task(member.ID); share.HasDeadline(task) && task.Group == id {
 			return v.GroupCoordinator(id) == node
@@ -19,12 +20,12 @@ func supervisesTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
 	return false
 }
 
-// expireTasks cancels the group's promotion or revert if a member is overdue, and returns the delay
-// until the next check. The state machine cancels all members together, and rejects proposals that
-// are based on a stale view.
-func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.Duration, err error) {
+// cancelOverdueTasks cancels the group's promotion or revert if a member is overdue, and returns
+// the delay until the next check. The state machine cancels all members together, and rejects
+// proposals that are based on a stale view.
+func (a *Actor) cancelOverdueTasks(ctx context.Context, id cairn.GroupID) (again time.Duration, err error) {
 	view := a.Viewer.View()
-	if !supervisesTasks(view, a.Node, id) {
+	if !isSupervisingGroupTask(view, a.Node, id) {
 		a.taskAges.Delete(id)
 		return 0, nil
 	}
@@ -36,7 +37,9 @@ func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.D
 		})
 		for _, step := range plan.Steps {
 			if rejected, err := a.propose(ctx, step.Command); err != nil || rejected == nil {
-				return time.Second, err // The view is now stale for the other members.
+				// Stop after this proposal, which makes the view stale for the other members, and
+				// check again soon.
+				return time.Second, err
 			}
 		}
 		again = share.MinDelay(again, plan.Again)

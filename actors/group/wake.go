@@ -14,7 +14,7 @@ import (
 func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range affectedGroups(v, changes) {
-			if (len(pendingSnapshots(v, node, id)) > 0 || hasSchedule(v, v.Group(id), node) || supervisesTasks(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
+			if (len(pendingSnapshots(v, node, id)) > 0 || hasSchedule(v, v.Group(id), node) || isSupervisingGroupTask(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
 				return
 			}
 		}

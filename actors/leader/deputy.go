@@ -18,10 +18,11 @@ type deputy struct {
 	toPurge []cairn.ShareID // Expired shares from the last recycle bin scan that are not purged yet.
 }
 
-// runRound cancels overdue tasks and then purges expired shares from the recycle bin. It purges for
-// at most one interval, so that a full recycle bin cannot delay the next cancellation. A stale view
-// is harmless, because each command identifies the exact task or deletion that it applies to.
-func (d *deputy) runRound(ctx context.Context) {
+// expireTasksAndPurgeShares cancels overdue tasks and then purges expired shares from the recycle
+// bin. It purges for at most one interval, so that a full recycle bin cannot delay the next
+// cancellation. A stale view is harmless, because each command identifies the exact task or
+// deletion that it applies to.
+func (d *deputy) expireTasksAndPurgeShares(ctx context.Context) {
 	running := d.watch.tasks.Running()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
 		view, seen, in := d.Viewer.View(), running[id], d.planInput(share.ByDeputy)
@@ -29,11 +30,11 @@ func (d *deputy) runRound(ctx context.Context) {
 			continue
 		}
 		in.TaskAge = time.Since(seen.Since)
-		if err := d.runPlan(ctx, view, id, in); err != nil {
+		if err := d.proposePlannedSteps(ctx, view, id, in); err != nil {
 			return
 		}
 	}
-	if len(d.toPurge) == 0 && d.isScanDue() {
+	if len(d.toPurge) == 0 && d.startScanIfDue() {
 		now := time.Now().UnixNano()
 		for s := range d.Viewer.View().InBin("") {
 			if s.Bin.Until <= now {
@@ -42,7 +43,7 @@ func (d *deputy) runRound(ctx context.Context) {
 		}
 	}
 	for start := time.Now(); len(d.toPurge) > 0 && time.Since(start) < d.Timing.Interval; d.toPurge = d.toPurge[1:] {
-		if err := d.runPlan(ctx, d.Viewer.View(), d.toPurge[0], d.planInput(share.ByDeputy)); err != nil {
+		if err := d.proposePlannedSteps(ctx, d.Viewer.View(), d.toPurge[0], d.planInput(share.ByDeputy)); err != nil {
 			return
 		}
 	}

@@ -23,7 +23,8 @@ const (
 	interval          = time.Second
 	promotionTimeout  = share.PromotionTimeout
 	promotionCooldown = 5 * time.Minute
-	deputyGrace       = promotionTimeout / 12 // Time that the deputy leaves to the share's actor.
+	// How long the leader waits for the share's own actor before it cancels an overdue task itself.
+	deputyGrace = promotionTimeout / 12
 )
 
 // fixture is a real state machine behind a fake log whose proposals a test can delay or fail. Its

@@ -64,8 +64,8 @@ func (l *Leader) Run(ctx context.Context) {
 	defer l.limiter.Store(nil)
 	var jobs sync.WaitGroup
 	jobs.Go(func() { l.Controller.Run(ctx) })
-	jobs.Go(func() { limiter.runLoop(ctx, limiter.runRound) })
-	jobs.Go(func() { deputy.runLoop(ctx, deputy.runRound) })
+	jobs.Go(func() { limiter.runLoop(ctx, limiter.runLimiterRound) })
+	jobs.Go(func() { deputy.runLoop(ctx, deputy.expireTasksAndPurgeShares) })
 	jobs.Wait()
 }
 
@@ -124,9 +124,9 @@ func (j *job) runLoop(ctx context.Context, round func(context.Context)) {
 	}
 }
 
-// isScanDue reports whether scanInterval has passed since the last scan, and if so restarts the
-// interval.
-func (j *job) isScanDue() bool {
+// startScanIfDue reports whether scanInterval has passed since the last scan, and if so restarts
+// the interval.
+func (j *job) startScanIfDue() bool {
 	if time.Since(j.lastScan) < scanInterval {
 		return false
 	}
@@ -163,8 +163,9 @@ func (j *job) planInput(runner share.Runner) share.Input {
 	return share.Input{Runner: runner, Now: time.Now(), NewID: newID, Timeout: j.Timing.Promotion}
 }
 
-// runPlan plans a share and proposes the steps. It is only for steps that need no slot.
-func (j *job) runPlan(ctx context.Context, view *fsm.View, id cairn.ShareID, in share.Input) error {
+// proposePlannedSteps plans a share and proposes the resulting steps. It must not be used for steps
+// that have a cluster-wide concurrency limit.
+func (j *job) proposePlannedSteps(ctx context.Context, view *fsm.View, id cairn.ShareID, in share.Input) error {
 	for _, step := range share.Plan(view, view.Share(id), in).Steps {
 		rejected, err := j.propose(ctx, step.Command)
 		if err != nil {

@@ -44,7 +44,9 @@ func (f *fixture) addRecycledShares(node int, names ...string) {
 func TestFullRecycleBinDoesNotDelayFailover(t *testing.T) {
 	const commit = 10 * time.Millisecond
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, 3) // The nodes have an old command version, so the leader purges all shares.
+		// The fixture's nodes are too old to purge shares themselves, so the leader purges all of
+		// them.
+		f := newFixture(t, 3)
 		names := make([]string, 5000)
 		for i := range names {
 			names[i] = fmt.Sprint("old", i)
@@ -75,7 +77,7 @@ func TestFullRecycleBinDoesNotDelayFailover(t *testing.T) {
 	})
 }
 
-func TestActorOrDeputyPurgesExpiredShare(t *testing.T) {
+func TestActorOrLeaderPurgesExpiredShare(t *testing.T) {
 	for name, c := range map[string]struct {
 		fixture func(*testing.T, int) *fixture
 		node    func(*fixture)
@@ -104,7 +106,7 @@ func TestActorOrDeputyPurgesExpiredShare(t *testing.T) {
 	}
 }
 
-func TestActorOrDeputyCancelsOverduePromotion(t *testing.T) {
+func TestActorOrLeaderCancelsOverduePromotion(t *testing.T) {
 	single := func(f *fixture) { f.mustApply(&fsm.PromoteShare{Share: "b", Replica: "b-3", Task: "t2"}) }
 	both := func(f *fixture) {
 		f.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"a", "b"}},

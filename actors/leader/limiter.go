@@ -25,7 +25,8 @@ const (
 	maxQueried = 512
 )
 
-// limiter admits the steps that need a cluster-wide slot, and chooses their pools.
+// limiter starts moves and promotions within their cluster-wide concurrency limits, and chooses
+// their target pools.
 type limiter struct {
 	job
 	failover *failover.Controller
@@ -36,26 +37,28 @@ type limiter struct {
 	load              map[cairn.NodeID]int
 }
 
-func (l *limiter) runRound(ctx context.Context) {
-	if view := l.Viewer.View(); len(l.candidateShares(view)) == 0 && view.Rebalance() == nil {
+func (l *limiter) runLimiterRound(ctx context.Context) {
+	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
-		l.countSlots(view)
-		reasons := l.admitAll(ctx, view)
+		l.countMovesAndPromotions(view)
+		reasons := l.proposeStepsWithinLimits(ctx, view)
 		if ctx.Err() == nil {
 			l.reasons.Replace(l.Logger, l.name, reasons)
 		}
-		l.advanceRebalance(ctx, view) // Run last, so that drains and rebuilds get free slots first.
+		// Advance the rebalance last, so that drains and rebuilds get the free concurrency slots
+		// first.
+		l.advanceRebalance(ctx, view)
 	}
-	if l.isScanDue() {
-		l.reclaimSpace(ctx, l.Viewer.View())
+	if l.startScanIfDue() {
+		l.purgeRecycleBinOfFullPools(ctx, l.Viewer.View())
 		l.reportPoolUsage(ctx, l.Viewer.View())
 	}
 }
 
-// candidateShares returns, without duplicates, the shares whose plans may contain a step for the
-// limiter.
-func (l *limiter) candidateShares(view *fsm.View) (shares []*cairn.Share) {
+// sharesNeedingPlacement returns, without duplicates, the shares whose plans may contain a step for
+// the limiter.
+func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share) {
 	seen := make(map[cairn.ShareID]bool)
 	add := func(s *cairn.Share, isCandidate bool) {
 		if isCandidate && !seen[s.ID] {
@@ -77,7 +80,7 @@ func (l *limiter) candidateShares(view *fsm.View) (shares []*cairn.Share) {
 	return shares
 }
 
-func (l *limiter) countSlots(view *fsm.View) {
+func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
@@ -91,10 +94,10 @@ func (l *limiter) countSlots(view *fsm.View) {
 	}
 }
 
-// admitAll plans all candidate shares and admits their steps. It returns the reason for each share
-// that has to wait.
-func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
-	shares, reasons := l.candidateShares(view), make(map[cairn.ShareID]handover.Reason)
+// proposeStepsWithinLimits plans each candidate share and proposes the steps that the concurrency
+// limits allow. It returns the reason for each share that has to wait.
+func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
+	shares, reasons := l.sharesNeedingPlacement(view), make(map[cairn.ShareID]handover.Reason)
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.planInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
@@ -108,10 +111,12 @@ func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareI
 		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
-			why, err := l.admitStep(ctx, view, s, step)
+			why, err := l.proposeStepIfSlotFree(ctx, view, s, step)
 			if err != nil {
 				reasons[s.ID] = handover.UnknownOutcomeReason(err)
-				return reasons // The next round's linearizable read reveals the outcome.
+				// The proposal's outcome is unknown, so stop. The next round learns it from a
+				// linearizable read.
+				return reasons
 			}
 			plan.WaitReason = cmp.Or(why, plan.WaitReason)
 		}
@@ -158,9 +163,9 @@ func countServedShares(view *fsm.View, node cairn.NodeID) (n int) {
 	return n
 }
 
-// admitStep proposes a step if a slot is free and a pool fits. Otherwise it returns why the share
-// has to wait.
-func (l *limiter) admitStep(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
+// proposeStepIfSlotFree proposes a step if a slot is free and a pool fits. Otherwise it returns why
+// the share has to wait.
+func (l *limiter) proposeStepIfSlotFree(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
 	attempt := handover.Attempt{Share: s, Task: view.Task(s.ID), Type: view.Type(s.Type), From: view.Replica(s.Active)}
 	var slots *int
 	switch c := step.Command.(type) {
@@ -180,7 +185,9 @@ func (l *limiter) admitStep(ctx context.Context, view *fsm.View, s *cairn.Share,
 		}
 	case *fsm.PlaceElsewhere:
 		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
-			return why, nil // The share's fault already explains the wait.
+			// No other pool fits. Return no wait reason, because the share's fault already explains
+			// the wait.
+			return why, nil
 		}
 		_, err = l.propose(ctx, c)
 		return why, err

@@ -45,9 +45,9 @@ func usageLevel(percent, reported int64) (level int64) {
 	return level
 }
 
-// reclaimSpace purges the oldest share in the recycle bin from each pool that is nearly full. The
-// state machine separately purges shares to make space for a new share.
-func (l *limiter) reclaimSpace(ctx context.Context, view *fsm.View) {
+// purgeRecycleBinOfFullPools purges the oldest share in the recycle bin from each pool that is
+// nearly full. The state machine separately purges shares to make space for a new share.
+func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View) {
 	oldest := make(map[cairn.PoolID]*cairn.Share)
 	for s := range view.InBin("") {
 		for r := range view.ReplicasOf(s.ID) {
@@ -65,7 +65,7 @@ func (l *limiter) reclaimSpace(ctx context.Context, view *fsm.View) {
 	for _, id := range slices.Sorted(maps.Keys(chosen)) {
 		in := l.planInput(share.ByLimiter)
 		in.Telemetry.NeedsSpace = true
-		if err := l.runPlan(ctx, view, id, in); err != nil {
+		if err := l.proposePlannedSteps(ctx, view, id, in); err != nil {
 			return
 		}
 	}

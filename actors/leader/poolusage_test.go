@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestPoolUsageEvents checks that a filling pool causes one event per usage level, even across
-// leader changes, and no further events while usage hovers around a level.
-func TestPoolUsageEvents(t *testing.T) {
+// TestPoolUsageEmitsOneEventPerLevel checks that a filling pool causes one event per usage level,
+// even across leader changes, and no further events while usage hovers around a level.
+func TestPoolUsageEmitsOneEventPerLevel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
 		var used atomic.Int64 // Usage in percent. Negative means unknown.

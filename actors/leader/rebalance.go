@@ -14,8 +14,9 @@ import (
 // rebalancePlan is this leader's plan for the running rebalance. Each shift in it is one move or
 // promotion.
 type rebalancePlan struct {
-	task   cairn.TaskID
-	first  int64 // Number of shifts that the task had handled when the plan was computed.
+	task cairn.TaskID
+	// Number of moves and promotions that the rebalance had handled when the plan was computed.
+	first  int64
 	shifts []placement.Change
 }
 
@@ -33,10 +34,12 @@ func (l *limiter) advanceRebalance(ctx context.Context, view *fsm.View) {
 			rejected, err = l.propose(ctx, c)
 		}
 		if err != nil || rejected != nil {
-			return // The next round's linearizable read reveals the outcome.
+			// The proposal failed, so stop. The next round learns the current state from a
+			// linearizable read.
+			return
 		}
 		view = l.Viewer.View()
-		l.countSlots(view)
+		l.countMovesAndPromotions(view)
 	}
 }
 
@@ -49,7 +52,9 @@ func (l *limiter) nextRebalanceCommand(view *fsm.View, r *fsm.Rebalance) fsm.Com
 	}
 	if l.plan.task != r.Task.ID {
 		if !isIdle {
-			return nil // Planning now would count a moving share in two pools.
+			// Wait for running moves before planning, or a moving share would be counted in two
+			// pools.
+			return nil
 		}
 		l.plan = rebalancePlan{r.Task.ID, r.Handled, placement.Rebalance(view, l.freeBytes, r.Roles)}
 	}

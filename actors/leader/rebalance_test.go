@@ -18,9 +18,9 @@ func (f *fixture) wantRebalance(state cairn.TaskState, text string) {
 	}
 }
 
-// TestRebalanceRoles checks that a role rebalance runs eight promotions at a time, and that the
-// next leader resumes it.
-func TestRebalanceRoles(t *testing.T) {
+// TestRoleRebalanceResumesAfterLeaderChange checks that a role rebalance runs eight promotions at a
+// time, and that the next leader resumes it.
+func TestRoleRebalanceResumesAfterLeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newUpgradedFixture(t, 2)
 		var first []string

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestRecycleBinPurge checks that deleted shares are purged when their retention expires, and one
-// at a time, oldest first, while their pool is nearly full.
-func TestRecycleBinPurge(t *testing.T) {
+// TestRecycleBinIsPurgedOnExpiryOrFullPool checks that deleted shares are purged when their
+// retention expires, and one at a time, oldest first, while their pool is nearly full.
+func TestRecycleBinIsPurgedOnExpiryOrFullPool(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
 		var free atomic.Int64

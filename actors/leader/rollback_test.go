@@ -18,7 +18,7 @@ func newUpgradedFixture(t *testing.T, nodes int) *fixture {
 	return f
 }
 
-func (f *fixture) setObstacle(share string, node int, obstacle string) {
+func (f *fixture) setTakeoverObstacle(share string, node int, obstacle string) {
 	f.withLock(func() { f.obstacles[replicaID(share, node)] = obstacle })
 }
 
@@ -60,13 +60,13 @@ func TestStandbyThatCannotTakeOverIsSkipped(t *testing.T) {
 				f := newUpgradedFixture(t, 3)
 				f.addShare("a", "auto", 1, 2, 3)
 				f.mustApply(&fsm.MarkCorrupt{Node: "n2", Replica: "a-2", Epoch: 1, Finding: "it differs"})
-				f.setObstacle("a", 3, "needs space")
+				f.setTakeoverObstacle("a", 3, "needs space")
 				controller := f.newLeader()
 				defer f.startTerm(controller)()
 				c.leave(f)
 				f.wantCommands()
 				f.wantReason(controller, "a", "the replica on node n2 is corrupt; the replica on node n3 needs space")
-				f.setObstacle("a", 3, "")
+				f.setTakeoverObstacle("a", 3, "")
 				advanceTime(interval)
 				f.wantCommands(c.want)
 			})

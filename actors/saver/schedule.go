@@ -83,7 +83,8 @@ func (p *taskStore) Make(ctx context.Context, repository string, id cairn.ShareI
 	}
 	p.recordScheduledRun(id, start.Task)
 	err := p.proposeWithRetry(ctx, start)
-	if errors.Is(err, cairn.ErrBusy) { // The next pass retries.
+	// Another task is running on the share. The next reconciliation retries the backup.
+	if errors.Is(err, cairn.ErrBusy) {
 		return nil
 	}
 	p.hasStarted = err == nil

@@ -59,8 +59,8 @@ type Workers struct {
 	progress      sync.Map // Maps cairn.TaskID to [2]int64{done, total}, in bytes.
 }
 
-// Register adds the backup and restore workers to a share actor. observe, which may be nil, is
-// called when a scheduled run starts. The function that it returns receives the run's error.
+// RegisterWorkers adds the backup and restore workers to a share actor. observe, which may be nil,
+// is called when a scheduled run starts. The function that it returns receives the run's error.
 func Register(shares *share.Actor, copier Copier, observe func(cairn.ShareID) (done func(error))) *Workers {
 	if observe == nil {
 		observe = func(cairn.ShareID) func(error) { return func(error) {} }
@@ -132,14 +132,14 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 	done(err)
 	end.Fault = cairn.FaultOf(err)
 	if err := w.proposeWithRetry(ctx, end); err != nil {
-		return actors.Outcome{}, errors.Join(err, w.removeDuplicate(ctx, job, end.Saved))
+		return actors.Outcome{}, errors.Join(err, w.removeDuplicateBackup(ctx, job, end.Saved))
 	}
 	return actors.Outcome{}, nil
 }
 
-// removeDuplicate deletes a backup if its task has already succeeded with a different backup. This
-// happens when a partitioned node finishes its attempt after a failover.
-func (w *Workers) removeDuplicate(ctx context.Context, job Job, saved cairn.BackupResult) error {
+// removeDuplicateBackup deletes a backup if its task has already succeeded with a different backup.
+// This happens when a partitioned node finishes its attempt after a failover.
+func (w *Workers) removeDuplicateBackup(ctx context.Context, job Job, saved cairn.BackupResult) error {
 	task := w.shares.Viewer.View().TaskByID(job.Task)
 	if saved.ID == "" || task == nil || task.State != cairn.TaskSucceeded || task.Result == saved.ID {
 		return nil
@@ -154,7 +154,9 @@ func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share
 	task := view.TaskByID(step.Task)
 	defer w.progress.Delete(task.ID)
 	end := &fsm.EndAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts}
-	err := errInterrupted // Unless the step is RestoreReady, an interrupted attempt left partial data.
+	// A restore that has left the step RestoreReady was interrupted and has written partial data,
+	// so it fails.
+	err := errInterrupted
 	if task.Step == fsm.RestoreReady {
 		if end.Attempt, err = w.startAttempt(ctx, task); err != nil {
 			return actors.Outcome{}, err

@@ -19,9 +19,9 @@ const minRevertCheckRate = 8 << 20
 // isRecycled reports whether the share is in the recycle bin and can be restored.
 func isRecycled(s *cairn.Share) bool { return s.Bin.At != 0 && s.Status == cairn.StatusAvailable }
 
-// canActorExpire reports whether the share's actor can send ExpireShare and ExpireTask: its node is
-// up, and the cluster supports both commands.
-func (p *planner) canActorExpire() bool {
+// canActorProposeExpiry reports whether the share's actor can send ExpireShare and ExpireTask: its
+// node is up, and the cluster supports both commands.
+func (p *planner) canActorProposeExpiry() bool {
 	active := p.view.Replica(p.share.Active)
 	return p.view.CommandVersion() >= fsm.ExpiryVersion && active != nil && p.view.Node(active.Node).State == cairn.NodeUp
 }
@@ -29,14 +29,15 @@ func (p *planner) canActorExpire() bool {
 // gracePeriod returns how long the runner waits so that the share's actor can run a due step first.
 // It returns d for the deputy if the actor is able to act, and 0 otherwise.
 func (p *planner) gracePeriod(d time.Duration) time.Duration {
-	if p.Runner == ByDeputy && p.canActorExpire() {
+	if p.Runner == ByDeputy && p.canActorProposeExpiry() {
 		return d
 	}
 	return 0
 }
 
-// planPurge plans the permanent deletion of a share whose recycle bin retention has expired.
-func (p *planner) planPurge() {
+// planRecycleBinPurge plans the permanent deletion of a share whose recycle bin retention has
+// expired.
+func (p *planner) planRecycleBinPurge() {
 	if !isRecycled(p.share) {
 		return
 	}
@@ -57,14 +58,15 @@ func HasDeadline(task *cairn.Task) bool {
 	return task.Running() && (task.Kind == cairn.TaskPromote || task.Kind == cairn.TaskRevert && task.Group != "")
 }
 
-// planDeadline plans the cancellation of an overdue task. The group's actor, not the share's actor,
-// cancels group tasks.
-func (p *planner) planDeadline() {
+// planOverdueTaskCancellation plans the cancellation of an overdue task. The group's actor, not the
+// share's actor, cancels group tasks.
+func (p *planner) planOverdueTaskCancellation() {
 	task := p.view.Task(p.share.ID)
 	if !HasDeadline(task) {
 		return
 	}
-	p.replanAfter(p.Timeout / 4) // Poll, because a replica fault changes the timeout without a wake.
+	// Poll: a replica fault shortens the task's timeout, but does not wake this actor.
+	p.replanAfter(p.Timeout / 4)
 	limit := p.taskTimeout(task)
 	if limit == 0 || p.Runner != ByDeputy && (p.Runner == ByGroup) != (task.Group != "") {
 		return
@@ -133,7 +135,7 @@ func (w *Stopwatch) Observe(id cairn.ShareID, task *cairn.Task) time.Duration {
 	return 0
 }
 
-// Running returns the tasks that were running when they were last observed.
+// RunningTasks returns the tasks that were running when they were last observed.
 func (w *Stopwatch) Running() map[cairn.ShareID]ObservedTask {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 // The actions for volume imports and exports.
 const (
 	ExpireLease Action = "expire lease"
-	Import      Action = "import" // Import is a long step, which a Worker runs.
+	Import      Action = "import" // Import is the long-running step that receives a volume's data from a client.
 )
 
 // importPollInterval is how often a running import polls the local view for the client's progress.
@@ -54,12 +54,12 @@ func (a *Actor) Importer(receive ReceiveFunc) Worker {
 		report := fsm.AdvanceImport{Node: a.Node, Task: step.Task, Replica: share.Active, Step: cairn.StepOpening}
 		if view.RunningImport(share.ID).Step != cairn.StepOpening {
 			report.Fault = cairn.Fault{Code: cairn.FaultNodeDown, Message: "the volume's node was interrupted, and may have lost data"}
-			return actors.Outcome{}, a.reportImport(ctx, report)
+			return actors.Outcome{}, a.proposeImportProgress(ctx, report)
 		}
 		isOpen := false
 		sector, err := receive(ctx, share.Active, func(ctx context.Context) error {
 			isOpen = true
-			if err := a.reportImport(ctx, report); err != nil {
+			if err := a.proposeImportProgress(ctx, report); err != nil {
 				return err
 			}
 			// failpoint: import-opened
@@ -75,7 +75,7 @@ func (a *Actor) Importer(receive ReceiveFunc) Worker {
 		}
 		// failpoint: import-flushed
 		report.Step, report.Bootable = cairn.StepFinishing, isBootSector(sector)
-		return actors.Outcome{}, a.reportImport(ctx, report)
+		return actors.Outcome{}, a.proposeImportProgress(ctx, report)
 	}
 }
 
@@ -93,10 +93,10 @@ func (a *Actor) waitForImportData(ctx context.Context, id cairn.ShareID) error {
 	}
 }
 
-// reportImport retries the proposal until it is applied or rejected, so that a leader change does
-// not fail the import. A rejection means that an earlier attempt was committed or that the task has
-// finished.
-func (a *Actor) reportImport(ctx context.Context, report fsm.AdvanceImport) error {
+// proposeImportProgress retries the proposal until it is applied or rejected, so that a leader
+// change does not fail the import. A rejection means that an earlier attempt was committed or that
+// the task has finished.
+func (a *Actor) proposeImportProgress(ctx context.Context, report fsm.AdvanceImport) error {
 	for {
 		if rejected, err := a.propose(ctx, &report); err == nil && !errors.Is(rejected, cairn.ErrUnavailable) {
 			return nil

@@ -16,7 +16,7 @@ import (
 // those of cairn.KindShare, so a backup delays neither scheduled snapshots nor a move.
 const KindWork cairn.Kind = "work"
 
-// The actions of long steps.
+// The actions of long-running steps, which a Worker performs.
 const (
 	// ScheduledBackup runs the share's backup plan. Only the repository records when the last
 	// backup was created, so the worker decides whether a backup is due.
@@ -89,7 +89,7 @@ func (a *Actor) runLongStep(ctx context.Context, id cairn.ShareID, step Step) (a
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// Register the step before the read, so that Interrupt sees every change after the read.
+	// Register the step before reading the view, so that Interrupt sees every later change.
 	a.running.Store(id, &runningStep{step, cancel})
 	defer a.running.Delete(id)
 	var outcome actors.Outcome

@@ -8,9 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestHeldMoveCompletesAfterCutover moves the active replica to another pool on the same node. The
-// move must pause while it is held, and complete after the cutover.
-func TestHeldMoveCompletesAfterCutover(t *testing.T) {
+// TestPausedMoveCompletesAfterCutover moves the active replica to another pool on the same node,
+// with a manual cutover. The move must pause after the copy, and complete after the cutover.
+func TestPausedMoveCompletesAfterCutover(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.machine.View().Pool("n1/data"), newSparePool(f, "n1")}})
 	f.mustApply(&fsm.MoveShare{Share: "s", Task: "m", From: "r1", To: fsm.Placement{ID: "r3", Pool: "n1/spare"}, Held: true})

@@ -21,7 +21,7 @@ const triggerDraining = "its node is draining"
 // Telemetry holds the inputs to a share's plan that only the leader has.
 type Telemetry struct {
 	// Standbys lists the share's standbys, with the obstacles that their nodes report. It is set
-	// only if IsLeaving is true for the share.
+	// only if IsActiveOnDrainingNode is true for the share.
 	Standbys []handover.Standby
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
@@ -44,7 +44,7 @@ func (p *planner) planPlacement() {
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At})
 	case p.share.Deleted():
 	default:
-		for _, plan := range []func(){p.planRelocation, p.planDrain, p.planRebuild} {
+		for _, plan := range []func(){p.planCreationInOtherPool, p.planDrain, p.planStandbyRebuild} {
 			if plan(); len(p.Steps) > 0 {
 				return
 			}
@@ -52,8 +52,8 @@ func (p *planner) planPlacement() {
 	}
 }
 
-// planRelocation plans to retry a failed share creation in another pool.
-func (p *planner) planRelocation() {
+// planCreationInOtherPool plans to retry a failed share creation in another pool.
+func (p *planner) planCreationInOtherPool() {
 	age, failing := p.Now.Sub(time.Unix(0, p.share.CreatedAt)), p.Now.Sub(time.Unix(0, p.share.Fault.At))
 	if p.view.CanPlaceElsewhere(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
 		p.addStep(Relocate, &fsm.PlaceElsewhere{
@@ -62,8 +62,9 @@ func (p *planner) planRelocation() {
 	}
 }
 
-// IsLeaving reports whether the share's active replica is on a draining node and no promotion is
-// running yet. It returns false if that node is down, because the share then fails over instead.
+// IsActiveOnDrainingNode reports whether the share's active replica is on a draining node and no
+// promotion is running yet. It returns false if that node is down, because the share then fails
+// over instead.
 func IsLeaving(view *fsm.View, share *cairn.Share) bool {
 	if share.Deleted() {
 		return false
@@ -80,19 +81,20 @@ func (p *planner) planDrain() {
 	}
 	from, t := p.view.Replica(p.share.Active), p.Telemetry
 	if move := p.view.Move(p.share.ID); len(t.Standbys) == 0 || move.Running() && move.From == from.ID {
-		p.planMoveAway(Evacuate, from, triggerDraining)
+		p.planMoveOffNode(Evacuate, from, triggerDraining)
 		return
 	}
 	ready := slices.DeleteFunc(slices.Clone(t.Standbys), func(s handover.Standby) bool { return !s.IsReady() || s.Node.Draining })
 	switch {
-	case p.waitIfBusy(triggerDraining):
+	case p.recordWaitReasonIfBusy(triggerDraining):
 	case t.Cooldown > 0:
 		p.setWaitReason(triggerDraining, "a promotion was cancelled",
 			fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", t.Cooldown.Round(time.Second)))
 	case len(ready) == 0:
 		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is also draining"))
 	default:
-		// A planned promotion brings any standby fully up to date, so choose the least loaded node.
+		// Choose the standby on the least loaded node. Its lag does not matter, because a planned
+		// promotion first brings it up to date.
 		if len(ready) > 1 {
 			ready = slices.DeleteFunc(ready, func(s handover.Standby) bool { return s.Row.ID == t.LastTarget })
 		}
@@ -104,8 +106,9 @@ func (p *planner) planDrain() {
 	}
 }
 
-// planRebuild plans to replace a standby whose node has been down for the type's RebuildAfter.
-func (p *planner) planRebuild() {
+// planStandbyRebuild plans to replace a standby whose node has been down for the type's
+// RebuildAfter.
+func (p *planner) planStandbyRebuild() {
 	after, active := time.Duration(p.view.Type(p.share.Type).RebuildAfter), p.view.Replica(p.share.Active)
 	if after == 0 || p.view.Node(active.Node).State == cairn.NodeDown || p.view.Pool(active.Pool).Fault.Code == cairn.FaultPool {
 		return // The active replica is unavailable, so there is no source to copy from.
@@ -116,22 +119,22 @@ func (p *planner) planRebuild() {
 		// it again.
 		isReplaced := last != nil && last.From == row.ID && last.State == cairn.TaskSucceeded
 		if p.Telemetry.DownFor[row.Node] >= after && row.Want.Presence == cairn.Present && !isReplaced {
-			p.planMoveAway(Rebuild, row, "node "+p.view.Node(row.Node).Name+", which has a replica, is down")
+			p.planMoveOffNode(Rebuild, row, "node "+p.view.Node(row.Node).Name+", which has a replica, is down")
 			return
 		}
 	}
 }
 
-// planMoveAway plans a move of a replica that must leave its node, or records why the move has to
-// wait.
-func (p *planner) planMoveAway(action Action, from *cairn.Replica, trigger string) {
+// planMoveOffNode plans a move of a replica that must leave its node, or records why the move has
+// to wait.
+func (p *planner) planMoveOffNode(action Action, from *cairn.Replica, trigger string) {
 	switch move := p.view.Move(p.share.ID); {
 	case move.Running() && move.From == from.ID:
 		node, pool := move.Target.Split()
 		p.setWaitReason(trigger, "", fmt.Sprintf("it is moving to pool %s/%s: %s", p.view.Node(node).Name, pool, p.view.StepOf(move)))
 	case p.view.CommandVersion() < fsm.Version(&fsm.MoveShare{}):
 		p.setWaitReason(trigger, "no other replica", "it has no other replica: add one, or delete it")
-	case p.waitIfBusy(trigger):
+	case p.recordWaitReasonIfBusy(trigger):
 	case move.Running():
 		p.setWaitReason(trigger, "another replica is moving", "another of its replicas is moving")
 	default:
@@ -141,8 +144,9 @@ func (p *planner) planMoveAway(action Action, from *cairn.Replica, trigger strin
 	}
 }
 
-// waitIfBusy reports whether the share cannot start a task now, and if so records the reason.
-func (p *planner) waitIfBusy(trigger string) bool {
+// recordWaitReasonIfBusy reports whether the share cannot start a task now, and if so records the
+// reason.
+func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
 	switch task := p.view.Task(p.share.ID); {
 	case p.share.Status != cairn.StatusAvailable:
 		p.setWaitReason(trigger, "not available yet", fmt.Sprintf("it is %s", p.share.Status))

@@ -15,17 +15,24 @@ import (
 // status.
 type Action string
 
-// The actions of short steps.
+// The actions of short steps, which are commands to the state machine. A slot is one unit of a
+// cluster-wide concurrency limit.
 const (
 	TakeSnapshot   Action = "scheduled snapshot"
 	ExpireSnapshot Action = "expire snapshot"
 	AdvanceMove    Action = "advance move"
 	Purge          Action = "purge"
 	ExpireTask     Action = "cancel overdue task"
-	Drain          Action = "drain"    // Promotes a standby. Needs a slot.
-	Evacuate       Action = "evacuate" // Moves the active replica. Needs a slot and a pool.
-	Rebuild        Action = "rebuild"  // Replaces a lost standby. Needs a slot and a pool.
-	Relocate       Action = "relocate" // Retries the share's creation in another pool. Needs a pool.
+	// Drain promotes a standby to take the share off a draining node. It is subject to a
+	// cluster-wide concurrency limit.
+	Drain Action = "drain"
+	// Evacuate moves the active replica off a draining node. The leader limits concurrent moves and
+	// chooses the pool.
+	Evacuate Action = "evacuate"
+	// Rebuild replaces a lost standby. The leader limits concurrent moves and chooses the pool.
+	Rebuild Action = "rebuild"
+	// Relocate retries the share's creation in another pool, which the leader chooses.
+	Relocate Action = "relocate"
 )
 
 // Step is one unit of work for a share. A short step is a command to propose. A long step has no
@@ -35,7 +42,7 @@ type Step struct {
 	Command fsm.Command
 	// Task is the task that a long step works on, or "" if it has none.
 	Task cairn.TaskID
-	// Trigger is the reason for a step that needs a slot, such as "its node is draining".
+	// Trigger explains why a promotion or move is needed, such as "its node is draining".
 	Trigger string
 }
 
@@ -45,10 +52,12 @@ type Runner int
 
 // The components that run a plan. DESIGN.md lists the steps of each.
 const (
-	ByShare   Runner = iota // The share's actor.
-	ByGroup                 // The actor of the share's group.
-	ByDeputy                // The leader, in place of an actor that is down or unresponsive.
-	ByLimiter               // The leader, for steps that need a slot or the leader's telemetry.
+	ByShare  Runner = iota // The share's actor.
+	ByGroup                // The actor of the share's group.
+	ByDeputy               // The leader, in place of an actor that is down or unresponsive.
+	// The leader, for steps that have a cluster-wide concurrency limit or need data that only the
+	// leader has.
+	ByLimiter
 )
 
 // Input holds all inputs of Plan other than the replicated state.
@@ -66,8 +75,8 @@ type Input struct {
 
 // Decision is the result of Plan.
 type Decision struct {
-	Steps []Step // Short steps, in the order in which to propose them.
-	Long  []Step // Long steps, which run concurrently with the short steps.
+	Steps []Step // Steps that are state machine commands, in the order in which to propose them.
+	Long  []Step // Long-running steps, such as backups, which run concurrently with Steps.
 	// WaitReason explains why a replica that must leave its node cannot leave yet.
 	WaitReason handover.Reason
 	// Outcome holds the delay until the next plan, and the reason if due work is blocked.
@@ -83,13 +92,13 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 	case in.Runner == ByLimiter:
 		p.planPlacement()
 	case in.Runner == ByDeputy:
-		p.planDeadline()
-		p.planPurge()
+		p.planOverdueTaskCancellation()
+		p.planRecycleBinPurge()
 	case in.Runner == ByGroup:
-		p.planDeadline()
+		p.planOverdueTaskCancellation()
 	case isActiveOn(view, share, in.Node):
-		p.planDeadline()
-		p.planPurge()
+		p.planOverdueTaskCancellation()
+		p.planRecycleBinPurge()
 		p.planSnapshots()
 		p.planLeaseExpiry()
 		p.planMove() // Plan the move last, because its promotion locks the share.

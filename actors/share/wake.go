@@ -26,9 +26,9 @@ func isActiveOn(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 // isLive reports whether the share is available and not in the recycle bin.
 func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !s.Deleted() }
 
-// hasShortSteps reports whether Plan may return a short step for the node, either now or later
-// without any change to the state.
-func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+// mayPlanCommands reports whether Plan may return a command for this node to propose, either now or
+// merely because time passes.
+func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return HasSnapshotSchedule(v, s, node) ||
 		isRecycled(s) ||
 		HasDeadline(v.Task(s.ID)) ||
@@ -45,7 +45,7 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 			if !isActiveOn(v, s, node) {
 				continue
 			}
-			if hasShortSteps(v, s, node) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
+			if mayPlanCommands(v, s, node) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
 				return
 			}
 			if len(longSteps(v, s)) > 0 && !yield(actors.Key{Kind: KindWork, ID: string(id)}) {
