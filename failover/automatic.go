@@ -22,9 +22,9 @@ type strandedShare struct {
 	poolMissing bool
 }
 
-// strandedShares returns the shares that need a failover. It considers only the committed state of
-// nodes and pools.
-func strandedShares(view *fsm.View) (out []strandedShare) {
+// sharesNeedingFailover returns the shares that need a failover. It considers only the committed
+// state of nodes and pools.
+func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
 	add := func(node *cairn.Node, from *cairn.Replica, missing bool) {
 		share := view.Share(from.Share)
 		if share.Active != from.ID || share.Status != cairn.StatusAvailable {
@@ -51,11 +51,11 @@ func strandedShares(view *fsm.View) (out []strandedShare) {
 	return out
 }
 
-// lastPossibleWrite returns the latest time at which the active replica may have accepted a write.
-// It also returns a reason if the failover must wait.
-func (t *term) lastPossibleWrite(view *fsm.View, s *strandedShare) (time.Time, reason) {
+// lastPossibleWriteTime returns the latest time at which the active replica may have accepted a
+// write. It also returns a reason if the failover must wait.
+func (t *term) lastPossibleWriteTime(view *fsm.View, s *strandedShare) (time.Time, reason) {
 	if !s.poolMissing {
-		return t.outages.lastPossibleWrite(s.node.ID), reason{}
+		return t.outages.lastPossibleWriteTime(s.node.ID), reason{}
 	}
 	since, lost := t.outages.missingSince(s.from.Pool)
 	switch {
@@ -76,12 +76,12 @@ type decision struct {
 // failOverShares decides and proposes the failover of each stranded share. It adds an entry to
 // reasons for each share that cannot fail over.
 func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
-	shares := strandedShares(view)
+	shares := sharesNeedingFailover(view)
 	querySyncStates(ctx, t.Config, standbysToQuery(shares))
 	var decided []decision
 	for i := range shares {
 		s := &shares[i]
-		last, why := t.lastPossibleWrite(view, s)
+		last, why := t.lastPossibleWriteTime(view, s)
 		if why != (reason{}) {
 			reasons[s.share.ID] = why
 			continue

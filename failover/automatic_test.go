@@ -52,9 +52,9 @@ func TestFreshestStandbyIsPromoted(t *testing.T) {
 	})
 }
 
-// TestEqualSyncPointsUseSmallestWindow checks that standbys with the same sync point share the most
-// recent AsOf, because they have the same data.
-func TestEqualSyncPointsUseSmallestWindow(t *testing.T) {
+// TestEqualStandbysShareSmallestLossWindow checks that standbys with the same sync point share the
+// most recent AsOf, because they have the same data.
+func TestEqualStandbysShareSmallestLossWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 3)
 		f.addShare("a", "auto", 1, 2, 3)
@@ -136,10 +136,10 @@ func TestBlockedFailoverReportsReason(t *testing.T) {
 	}
 }
 
-// TestMaxRPOCountsFromTheEndOfWrites checks that the loss window does not grow while a share waits
+// TestLossWindowEndsWhenNodeGoesDown checks that the loss window does not grow while a share waits
 // for a failover. The window does grow if the node was briefly up, because the node may have
 // accepted writes.
-func TestMaxRPOCountsFromTheEndOfWrites(t *testing.T) {
+func TestLossWindowEndsWhenNodeGoesDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 2)
 		f.addShare("a", "strict", 1, 2)
@@ -162,7 +162,8 @@ func TestMaxRPOCountsFromTheEndOfWrites(t *testing.T) {
 		defer f.startTerm(c)()
 		f.markNodeDown(1)
 		advanceTime(time.Minute)
-		f.markNodeUp(1) // The controller is blocked in a query during both changes.
+		// The node comes up and goes down again while the controller is blocked in a query.
+		f.markNodeUp(1)
 		f.markNodeDown(1)
 		f.withLock(func() { f.slow["n2"] = 0 })
 		advanceTime(2 * roundInterval)
@@ -263,9 +264,9 @@ func TestNoFailoverWithoutLinearizableRead(t *testing.T) {
 	})
 }
 
-// TestLeaderChangeDuringFailover stops the leader during its query, and again after a command with
-// an unknown outcome. Every share must still fail over exactly once.
-func TestLeaderChangeDuringFailover(t *testing.T) {
+// TestSharesFailOverOnceDespiteLeaderChange stops the leader during its query, and again after a
+// command with an unknown outcome. Every share must still fail over exactly once.
+func TestSharesFailOverOnceDespiteLeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 2)
 		const shares = maxFailoversPerCommand + 44
@@ -276,7 +277,8 @@ func TestLeaderChangeDuringFailover(t *testing.T) {
 		f.slow["n2"] = queryTimeout / 2
 		stop := f.startTerm(first)
 		f.markNodeDown(1)
-		stop() // Stop during the query.
+		// End the leader's term while it is querying the standbys.
+		stop()
 		f.wantCommands()
 		stop = f.startTerm(first)
 		n := 0
@@ -289,7 +291,9 @@ func TestLeaderChangeDuringFailover(t *testing.T) {
 			}
 		})
 		advanceTime(queryTimeout / 2)
-		stop() // Both commands were applied, but the second has an unknown outcome.
+		// End the term after both failover commands were applied. The controller never learns the
+		// outcome of the second.
+		stop()
 		f.wantCommands(fmt.Sprintf("failover of %d", maxFailoversPerCommand), "failover of 44")
 		f.withLock(func() { f.beforeApply = nil })
 		defer f.startTerm(second)()
@@ -376,9 +380,9 @@ func TestMissingPoolCausesFailover(t *testing.T) {
 	})
 }
 
-// TestProposesOnlyFailovers checks that the controller leaves drains, overdue promotions and the
-// recycle bin to the leader's other jobs.
-func TestProposesOnlyFailovers(t *testing.T) {
+// TestControllerProposesOnlyFailovers checks that the controller leaves drains, overdue promotions
+// and the recycle bin to the leader's other jobs.
+func TestControllerProposesOnlyFailovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 3)
 		f.addShare("stranded", "auto", 3, 2)

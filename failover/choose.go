@@ -29,9 +29,9 @@ func standbysOf(view *fsm.View, share *cairn.Share) (out []standby) {
 	return out
 }
 
-// freshestStandby returns the candidate with the newest sync point, or nil if no candidate has a
-// sync point. Candidates with the same sync point have the same data, so the result gets the latest
-// asOf among them.
+// freshestStandby returns the candidate with the newest sync point, or nil if no candidate has one.
+// If several share that sync point, they have the same data, so the result's asOf field is set to
+// the latest of their times.
 func freshestStandby(candidates []standby) *standby {
 	var best *standby
 	for i := range candidates {

@@ -160,7 +160,7 @@ func (c *Controller) Run(ctx context.Context) {
 		}
 		done := c.config.Observe()
 		t.lastErr = nil
-		t.runRound(ctx)
+		t.runPendingFailovers(ctx)
 		done(t.lastErr)
 	}
 }
@@ -186,9 +186,9 @@ type term struct {
 	lastErr    error          // Error of this round's last read or proposal that had an unknown outcome.
 }
 
-// runRound decides all pending failovers. It uses a linearizable view, which includes every earlier
-// failover, even one whose outcome this leader never learned.
-func (t *term) runRound(ctx context.Context) {
+// runPendingFailovers decides all pending failovers. It uses a linearizable view, which includes
+// every earlier failover, even one whose outcome this leader never learned.
+func (t *term) runPendingFailovers(ctx context.Context) {
 	if !t.outages.hasOutages() {
 		t.reasons.Replace(t.Logger, "failover", nil)
 		return

@@ -36,7 +36,7 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	for _, s := range chosen {
 		if s.QueryErr != nil {
 			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
-				share.Ref(), s.Node.Name, s.QueryErr, namedReplicaHint(to), cairn.ErrUnavailable)
+				share.Ref(), s.Node.Name, s.QueryErr, hintToNameReplica(to), cairn.ErrUnavailable)
 		}
 	}
 	best := freshestStandby(chosen)
@@ -51,8 +51,8 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	}, nil
 }
 
-// namedReplicaHint returns a hint for the error message if the operator did not name a replica.
-func namedReplicaHint(to cairn.ReplicaID) string {
+// hintToNameReplica returns a hint for the error message if the operator did not name a replica.
+func hintToNameReplica(to cairn.ReplicaID) string {
 	if to != "" {
 		return ""
 	}
@@ -77,14 +77,15 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 		return 0, err
 	}
 	holds, release := func() bool { return true }, func(uint64) {}
-	// If the pool is missing, the node cannot write to it, and the state machine verifies that the
-	// pool is still missing.
+	// Withhold the lease only if the pool is present. The node cannot write to a missing pool, and
+	// the state machine verifies that the pool is still missing.
 	if !first.Missing {
 		if holds, release, err = c.config.Leases.Withhold(ctx, node); err != nil {
 			return 0, err
 		}
 	}
-	// Plan again, so that the window includes the writes until the lease expired.
+	// Plan the failover again, so that the data loss window includes the writes made until the
+	// lease expired.
 	final, err := c.planForcedFailover(ctx, share, first.Replica)
 	if err == nil && (final.Epoch != first.Epoch || final.Missing != first.Missing) {
 		err = fmt.Errorf("share %s: its active replica has changed in the meantime; check again: %w", share, cairn.ErrBusy)
@@ -163,7 +164,7 @@ func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (o
 // a follower.
 func (c *Controller) DownSince(node cairn.NodeID) time.Time {
 	if t := c.term.Load(); t != nil {
-		return t.outages.lastPossibleWrite(node)
+		return t.outages.lastPossibleWriteTime(node)
 	}
 	return time.Now()
 }

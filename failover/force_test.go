@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func TestForceChoosesAndValidatesTarget(t *testing.T) {
+func TestForcedFailoverChoosesAndValidatesTarget(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		to      cairn.ReplicaID
@@ -60,9 +60,9 @@ func TestForceChoosesAndValidatesTarget(t *testing.T) {
 	}
 }
 
-// TestForceAbortsAndReleasesLease checks that Force fails and releases the lease if the failover
-// becomes impossible while Force waits for the lease to expire.
-func TestForceAbortsAndReleasesLease(t *testing.T) {
+// TestAbortedForcedFailoverReleasesLease checks that Force fails and releases the lease if the
+// failover becomes impossible while Force waits for the lease to expire.
+func TestAbortedForcedFailoverReleasesLease(t *testing.T) {
 	for name, meanwhile := range map[string]func(f *fixture){
 		"the node is down": func(f *fixture) { f.markNodeDown(2) },
 		"another leader":   func(f *fixture) { f.deposed = true },

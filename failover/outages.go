@@ -112,10 +112,10 @@ func (w *outageTracker) hasOutages() bool {
 	return len(w.down) > 0 || len(w.missing) > 0
 }
 
-// lastPossibleWrite returns the latest time at which the node may have accepted a write. For a node
-// that is down, that is when this leader first saw it as down: the node's lease expired before that
-// state was committed. For any other node it is the current time.
-func (w *outageTracker) lastPossibleWrite(node cairn.NodeID) time.Time {
+// lastPossibleWriteTime returns the latest time at which the node may have accepted a write. For a
+// node that is down, that is when this leader first saw it as down: the node's lease expired before
+// that state was committed. For any other node it is the current time.
+func (w *outageTracker) lastPossibleWriteTime(node cairn.NodeID) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if since, down := w.down[node]; down {

@@ -18,11 +18,11 @@ func TestSnapshotRestoreResetsDownTime(t *testing.T) {
 		f.markNodeDown(1)
 		w.handleChanges([]fsm.Change{{Table: fsm.TableNodes, Key: "n1"}})
 		advanceTime(time.Minute)
-		if since := time.Since(w.lastPossibleWrite("n1")); since != time.Minute {
+		if since := time.Since(w.lastPossibleWriteTime("n1")); since != time.Minute {
 			t.Errorf("n1 has not written for %s, want %s", since, time.Minute)
 		}
 		w.handleChanges(nil)
-		if since := time.Since(w.lastPossibleWrite("n1")); since != 0 {
+		if since := time.Since(w.lastPossibleWriteTime("n1")); since != 0 {
 			t.Errorf("n1 is assumed not to have written for %s, want 0s", since)
 		}
 		if !w.hasOutages() {
