@@ -73,9 +73,9 @@ func (c *Coordinator) Cut(ctx context.Context, members []group.Member) (held tim
 			participants[node] = &remoteParticipant{ctx: ctx, node: node, conn: c.Conn}
 		}
 	}
-	// runStep runs a step on all nodes concurrently and waits for them. The first failure cancels
-	// the barrier on all nodes.
-	runStep := func(limit time.Duration, step func(cairn.NodeID, participant) error) error {
+	// runStepOnAllNodes runs a step on all nodes concurrently and waits for them. The first failure
+	// cancels the barrier on all nodes.
+	runStepOnAllNodes := func(limit time.Duration, step func(cairn.NodeID, participant) error) error {
 		var steps errgroup.Group
 		for node, p := range participants {
 			steps.Go(func() error {
@@ -95,19 +95,19 @@ func (c *Coordinator) Cut(ctx context.Context, members []group.Member) (held tim
 		return nil
 	}
 	quiesceLimit, stepLimit := maxQuiesce*time.Duration(max(1, c.Patience)), stepTimeout*time.Duration(max(1, c.Patience))
-	if err := runStep(stepLimit, func(node cairn.NodeID, p participant) error { return p.lockReplicas(cuts[node]) }); err != nil {
+	if err := runStepOnAllNodes(stepLimit, func(node cairn.NodeID, p participant) error { return p.lockReplicas(cuts[node]) }); err != nil {
 		return 0, fmt.Errorf("barrier: lock replicas: %w", err)
 	}
-	if err := runStep(quiesceLimit, func(_ cairn.NodeID, p participant) error {
+	if err := runStepOnAllNodes(quiesceLimit, func(_ cairn.NodeID, p participant) error {
 		return p.quiesceWrites(quiesceLimit, len(participants) == 1)
 	}); err != nil {
 		return 0, fmt.Errorf("barrier: quiesce writes: %w", err)
 	}
-	if err := runStep(quiesceLimit, func(_ cairn.NodeID, p participant) error { return p.takeSnapshots() }); err != nil {
+	if err := runStepOnAllNodes(quiesceLimit, func(_ cairn.NodeID, p participant) error { return p.takeSnapshots() }); err != nil {
 		return 0, fmt.Errorf("barrier: take snapshots: %w", err)
 	}
 	times := make(chan time.Duration, len(participants))
-	err = runStep(stepLimit, func(_ cairn.NodeID, p participant) error {
+	err = runStepOnAllNodes(stepLimit, func(_ cairn.NodeID, p participant) error {
 		held, err := p.resumeWrites()
 		times <- held
 		return err

@@ -242,9 +242,9 @@ func testWriteOrder(t *testing.T, nodes []cairn.NodeID, protocols []cairn.Protoc
 	})
 }
 
-// TestCheckDetectsSequentialSnapshots verifies the checker: it must fail if the members are
+// TestOrderCheckDetectsSequentialSnapshots verifies the checker: it must fail if the members are
 // snapshotted one by one without quiescing writes.
-func TestCheckDetectsSequentialSnapshots(t *testing.T) {
+func TestOrderCheckDetectsSequentialSnapshots(t *testing.T) {
 	var g *workload
 	g = newWorkload(newCluster(t, threeNodes, dirPoolOpener(t), func(ctx context.Context, members []group.Member) (time.Duration, error) {
 		for _, m := range members {
@@ -271,10 +271,10 @@ func TestCheckDetectsSequentialSnapshots(t *testing.T) {
 	})
 }
 
-// TestNodeFailureDuringGroupSnapshot kills random nodes, including the coordinator, during group
-// snapshots. Every available snapshot must be consistent, and writes must resume after every failed
-// one.
-func TestNodeFailureDuringGroupSnapshot(t *testing.T) {
+// TestGroupSnapshotStaysConsistentIfNodesFail kills random nodes, including the coordinator, during
+// group snapshots. Every available snapshot must be consistent, and writes must resume after every
+// failed one.
+func TestGroupSnapshotStaysConsistentIfNodesFail(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	g := newWorkload(newCluster(t, threeNodes, dirPoolOpener(t), nil), threeNodes, bothProtocols, 5)

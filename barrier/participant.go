@@ -91,8 +91,8 @@ func (p *localParticipant) rootCause(err error) error {
 	return err
 }
 
-// resumeWrites resumes client writes. Success guarantees that writes were quiesced continuously
-// since quiesceWrites returned, so it checks the deadline before it resumes them.
+// resumeWrites resumes client writes. It fails if the quiesce deadline has already passed, so
+// success guarantees that writes were paused continuously since quiesceWrites returned.
 func (p *localParticipant) resumeWrites() (time.Duration, error) {
 	if p.quiesceCtx == nil {
 		return 0, errStepOrder
