@@ -24,7 +24,7 @@ func (d *demo) backUpAndRestore(ctx context.Context) (string, error) {
 	if err := d.runCLI(ctx, nil, "share", "create", backupShare, "--size", "1GiB"); err != nil {
 		return "", err
 	}
-	files, err := d.grantAndDial(ctx, backupShare)
+	files, err := d.grantAccessAndDialShare(ctx, backupShare)
 	if err != nil {
 		return "", err
 	}
@@ -42,7 +42,7 @@ func (d *demo) backUpAndRestore(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	if files, err = d.grantAndDial(ctx, backupShare); err != nil {
+	if files, err = d.grantAccessAndDialShare(ctx, backupShare); err != nil {
 		return "", err
 	}
 	defer files.Close()
@@ -56,8 +56,8 @@ func (d *demo) backUpAndRestore(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%d files, %s, all the same\nsha256 of all: %s", len(got), cairn.FormatSize(bytes), got.digest()), d.runCLI(ctx, nil, "share", "delete", backupShare, "--yes")
 }
 
-// addRepository configures a backup repository on the servers, if restic is installed.
-func (d *demo) addRepository(ctx context.Context) error {
+// addBackupRepository configures a backup repository on the servers, if restic is installed.
+func (d *demo) addBackupRepository(ctx context.Context) error {
 	err := d.cluster.AddRepository(ctx)
 	if d.hasRestic = err == nil; errors.Is(err, cairn.ErrNotSupported) {
 		return nil

@@ -56,7 +56,7 @@ func (d *demo) damageFiles(ctx context.Context) (string, error) {
 		if err := d.files.Move(ctx, dir, dir+".renamed"); err != nil {
 			return "", err
 		}
-		d.current.rename(dir, dir+".renamed")
+		d.current.renameDir(dir, dir+".renamed")
 	}
 	return fmt.Sprintf("%d files overwritten, %d deleted, %d added; renamed with everything in them: %s",
 		len(overwritten), len(deleted), len(added), strings.Join(renamed, ", ")), nil

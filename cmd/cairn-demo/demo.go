@@ -58,15 +58,15 @@ func (d *demo) steps() []step {
 	return []step{
 		{"form a cluster of three servers: init, two join tokens, two joins", d.formCluster},
 		{"create a share, and a user with write access", d.createShare},
-		{"upload every file over WebDAV, TLS verified against the cluster's CA", d.uploadSource},
+		{"upload every file over WebDAV, TLS verified against the cluster's CA", d.uploadSourceTree},
 		{"take a snapshot", d.takeSnapshot},
 		{"damage the files: overwrite, delete, add, rename directories", d.damageFiles},
 		{"kill -9 the Raft leader while the share is read and written", d.killLeader},
-		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restartAndVerify},
+		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restartServerAndVerifyFiles},
 		{"revert the share to the snapshot; meanwhile create and write a replicated share, see step 11", d.revertShare},
 		{"download every file and compare every byte with what was uploaded", d.verifyRevertedFiles},
 		{"read the snapshot itself, mounted read-only", d.verifySnapshot},
-		{"in parallel: kill -9 the server of the replicated share; a standby takes over, and the lost writes are recovered", d.reportTakeover},
+		{"in parallel: kill -9 the server of the replicated share; a standby takes over, and the lost writes are recovered", d.waitAndPrintFailoverResult},
 		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.snapshotGroup},
 		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.revertVolume},
 		{"back up a share outside the cluster, delete it, restore it, and compare every byte", d.backUpAndRestore},
@@ -78,10 +78,10 @@ func (d *demo) run(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if d.source, err = scanTree(ctx, d.options.source); err != nil {
+	if d.source, err = listSourceTree(ctx, d.options.source); err != nil {
 		return err
 	}
-	if err := d.checkSpace(); err != nil {
+	if err := d.checkFreeDiskSpace(); err != nil {
 		return err
 	}
 	d.printf("%d files, %s, from %s; working in %s", len(d.source.files), cairn.FormatSize(d.source.bytes), d.source.root, d.dir)
@@ -141,8 +141,8 @@ func (d *demo) resultSummary() any {
 // snapshot, and a revert in progress.
 const maxDataCopies = 3
 
-// checkSpace returns an error if the disk has too little free space for the demonstration.
-func (d *demo) checkSpace() error {
+// checkFreeDiskSpace returns an error if the disk has too little free space for the demonstration.
+func (d *demo) checkFreeDiskSpace() error {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(d.dir, &stat); err != nil {
 		return fmt.Errorf("working directory: %w", err)

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestSkippedStep checks that a skipped step is not reported as ok, and that later steps still run.
-func TestSkippedStep(t *testing.T) {
+// TestSkippedStepDoesNotStopLaterSteps checks that a skipped step is not reported as ok, and that
+// later steps still run.
+func TestSkippedStepDoesNotStopLaterSteps(t *testing.T) {
 	var out strings.Builder
 	d := &demo{stage: stage{out: &out}}
 	err := d.runSteps(t.Context(), []step{

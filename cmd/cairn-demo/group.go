@@ -12,15 +12,16 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ledgers names two shares that one writer uses in turn. It writes each record only after the
-// previous one, on the other share, was acknowledged.
+// ledgers names two shares to which one writer alternately writes numbered records. The writer
+// starts a record only after the previous one was acknowledged.
 var ledgers = []string{"debit", "credit"}
 
 // recordsPerPhase is how many records are written before and after the snapshot.
 const recordsPerPhase = 50
 
-// snapshotGroup takes a group snapshot of both ledgers while they are being written, and moves one
-// of them. It then checks that a group created from the snapshot has no gap in its records.
+// snapshotGroup takes a group snapshot of the two shares in ledgers while numbered records are
+// written to them, and moves one share to another server. It then checks that shares created from
+// the snapshot have no gap in their records.
 func (d *demo) snapshotGroup(ctx context.Context) (string, error) {
 	var files []*dav.Client
 	defer func() {
@@ -34,7 +35,7 @@ func (d *demo) snapshotGroup(ctx context.Context) (string, error) {
 			return "", err
 		}
 		apart = []string{"--apart-from", name}
-		f, err := d.grantAndDial(ctx, name)
+		f, err := d.grantAccessAndDialShare(ctx, name)
 		if err != nil {
 			return "", err
 		}
@@ -65,8 +66,8 @@ func (d *demo) snapshotGroup(ctx context.Context) (string, error) {
 	return fmt.Sprintf("it has exactly the first %d records; writes were paused for %s\nno write failed, even while a share moved", count, roundDuration(quiesced)), nil
 }
 
-// grantAndDial grants the demo user access to a new share and returns a client for it.
-func (d *demo) grantAndDial(ctx context.Context, name string) (*dav.Client, error) {
+// grantAccessAndDialShare grants the demo user access to a new share and returns a client for it.
+func (d *demo) grantAccessAndDialShare(ctx context.Context, name string) (*dav.Client, error) {
 	var access cairnv1.AllowAccessResponse
 	if err := d.runCLI(ctx, &access, "access", "allow", name, "user", userName, "rw"); err != nil {
 		return nil, err
@@ -126,19 +127,19 @@ func (d *demo) snapshotAndMoveWhileWriting(ctx context.Context, files []*dav.Cli
 	if err := d.runCLI(ctx, nil, "share", "move", ledgers[0]); err != nil {
 		return 0, 0, 0, err
 	}
-	select { // Discard a stale signal that was sent before the share moved.
+	select { // Discard any progress signal that the writer sent before the share moved.
 	case <-enough:
 	default:
 	}
 	return minRecords, maxRecords, time.Duration(snapshot.GetHeldUs()) * time.Microsecond, await()
 }
 
-// countRecords counts the records in the copies of the ledgers, and returns an error if the
-// sequence has a gap.
+// countRecords counts the numbered records in the two shares that were created from the group
+// snapshot. It returns an error if the sequence has a gap.
 func (d *demo) countRecords(ctx context.Context) (count int, err error) {
 	found := make(map[string]bool)
 	for _, name := range ledgers {
-		files, err := d.grantAndDial(ctx, "copy-"+name)
+		files, err := d.grantAccessAndDialShare(ctx, "copy-"+name)
 		if err != nil {
 			return 0, err
 		}

@@ -25,8 +25,8 @@ type journal struct {
 	done chan struct{}
 }
 
-// startJournal starts a writer that runs until stopAndWait is called.
-func startJournal(ctx context.Context, files *dav.Client) *journal {
+// startRecordWriter starts a writer that runs until stopAndWait is called.
+func startRecordWriter(ctx context.Context, files *dav.Client) *journal {
 	ctx, stop := context.WithCancel(ctx)
 	j := &journal{files: files, nextAck: make(chan struct{}), stop: stop, done: make(chan struct{})}
 	go j.writeRecords(ctx)
@@ -90,22 +90,23 @@ type loss struct {
 	earliest time.Time // acknowledgement time of the first missing record
 }
 
-// compareRecords returns the records that a failover lost, or an error if the loss violates the
-// guarantees. fenced is the earliest time at which a standby can have taken over; every record
-// acknowledged from then on must exist. The missing records must be a suffix of those acknowledged
-// before fenced. No missing record may be older than oldest, the time up to which the failover
-// reported the standby as complete.
-func compareRecords(acks []time.Time, fenced, oldest time.Time, survived func(n int) bool) (loss, error) {
+// findLostRecords returns the acknowledged records that a failover lost. It returns an error
+// unless:
+//   - every record acknowledged from earliestFailover on survived;
+//   - the lost records are the last ones acknowledged before earliestFailover; and
+//   - no lost record is older than syncedUntil, the time up to which the standby had all writes
+//     according to the failover event.
+func findLostRecords(acks []time.Time, earliestFailover, syncedUntil time.Time, survived func(n int) bool) (loss, error) {
 	var l loss
 	for n, at := range acks {
 		switch here := survived(n); {
-		case here && len(l.records) > 0 && at.Before(fenced):
+		case here && len(l.records) > 0 && at.Before(earliestFailover):
 			return l, fmt.Errorf("mismatch: record %d is there, and record %d, which was acknowledged before it, is not", n, l.records[0])
 		case here:
-		case !at.Before(fenced):
+		case !at.Before(earliestFailover):
 			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged after the failover", n)
-		case at.Before(oldest):
-			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged %s before the shown window", n, roundDuration(oldest.Sub(at)))
+		case at.Before(syncedUntil):
+			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged %s before the shown window", n, roundDuration(syncedUntil.Sub(at)))
 		default:
 			if len(l.records) == 0 {
 				l.earliest = at

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// TestCompareRecords checks that any loss outside the window that the failover reported is
-// detected.
-func TestCompareRecords(t *testing.T) {
+// TestLossOutsideReportedWindowIsDetected checks that any loss outside the window that the failover
+// reported is detected.
+func TestLossOutsideReportedWindowIsDetected(t *testing.T) {
 	second := func(n int) time.Time { return time.Unix(int64(n), 0) }
 	// The last two records were acknowledged after the failover.
 	acks := []time.Time{second(0), second(1), second(2), second(5), second(6)}
@@ -26,7 +26,7 @@ func TestCompareRecords(t *testing.T) {
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			got, err := compareRecords(acks, second(4), c.oldest, func(n int) bool { return !slices.Contains(c.gone, n) })
+			got, err := findLostRecords(acks, second(4), c.oldest, func(n int) bool { return !slices.Contains(c.gone, n) })
 			if c.want != "" {
 				if err == nil || !strings.Contains(err.Error(), c.want) {
 					t.Errorf("error = %v, want %q", err, c.want)

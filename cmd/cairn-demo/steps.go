@@ -24,7 +24,7 @@ func (d *demo) formCluster(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := d.addRepository(ctx); err != nil {
+	if err := d.addBackupRepository(ctx); err != nil {
 		return "", err
 	}
 	if err := d.cluster.Start(ctx, 3); err != nil {
@@ -65,14 +65,14 @@ func (d *demo) createShare(ctx context.Context) (string, error) {
 	}
 	defer stranger.Close()
 	if _, err := stranger.List(ctx); dav.StatusOf(err) != http.StatusUnauthorized {
-		return "", fmt.Errorf("a wrong password was not refused: %w", errOrSuccessNote(err))
+		return "", fmt.Errorf("a wrong password was not refused: %w", errOrUnexpectedSuccess(err))
 	}
 	return fmt.Sprintf("%s on %s; a password of %d characters was shown once, a wrong one is refused",
 		cairn.FormatSize(share.GetSize()), firstReplicaPool(&share), len(access.GetPassword().GetPassword())), nil
 }
 
-// errOrSuccessNote returns err, or an error stating that the request succeeded if err is nil.
-func errOrSuccessNote(err error) error {
+// errOrUnexpectedSuccess returns err, or an error stating that the request succeeded if err is nil.
+func errOrUnexpectedSuccess(err error) error {
 	if err == nil {
 		return errors.New("the request succeeded")
 	}
@@ -109,7 +109,7 @@ func (d *demo) findShareServer(ctx context.Context) (*local.Server, error) {
 	return d.cluster.Server(share.GetReplicas()[0].GetNode()), nil
 }
 
-func (d *demo) uploadSource(ctx context.Context) (string, error) {
+func (d *demo) uploadSourceTree(ctx context.Context) (string, error) {
 	start := time.Now()
 	var err error
 	if d.original, d.bytes, err = uploadTree(ctx, d.files, d.source, d.parallel); err != nil {
@@ -162,15 +162,15 @@ func (d *demo) verifyDamagedFiles(ctx context.Context) (string, error) {
 		len(got), cairn.FormatSize(bytes), got.digest(), d.original.digest(), d.original.compare(got)), nil
 }
 
-// revertShare reverts the main share. It also starts the failover scenario, which may kill a server
-// only after the main share is served again.
+// revertShare reverts the main share to its snapshot. It also starts the failover scenario in the
+// background, and lets the scenario kill a server once the main share is exported again.
 func (d *demo) revertShare(ctx context.Context) (string, error) {
 	host, err := d.findShareServer(ctx)
 	if err != nil {
 		return "", err
 	}
 	ready := make(chan struct{})
-	d.takeover = startTakeover(ctx, d.cluster, host, ready)
+	d.takeover = startFailoverScenario(ctx, d.cluster, host, ready)
 	if err := d.runCLI(ctx, nil, "share", "revert", shareName, snapshotName, "--yes"); err != nil {
 		return "", err
 	}
@@ -226,14 +226,15 @@ func (d *demo) verifySnapshot(ctx context.Context) (string, error) {
 	}
 	defer files.Close()
 	if err := files.Put(ctx, "new", strings.NewReader("x"), 1); dav.StatusOf(err) != http.StatusForbidden {
-		return "", fmt.Errorf("a write into a snapshot was not refused: %w", errOrSuccessNote(err))
+		return "", fmt.Errorf("a write into a snapshot was not refused: %w", errOrUnexpectedSuccess(err))
 	}
 	done, err := d.verifyOriginalFiles(ctx, files)
 	return done + "\na write is refused", err
 }
 
-// restartAndVerify restarts the killed server, and verifies all files while that server catches up.
-func (d *demo) restartAndVerify(ctx context.Context) (string, error) {
+// restartServerAndVerifyFiles restarts the killed server, and verifies all files while that server
+// catches up.
+func (d *demo) restartServerAndVerifyFiles(ctx context.Context) (string, error) {
 	if err := d.failover.Old.Start(); err != nil {
 		return "", err
 	}
@@ -256,7 +257,7 @@ func (d *demo) restartAndVerify(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s\nall three have digest %s at entry %d", read, state.Digest, state.Index), nil
 }
 
-func (d *demo) reportTakeover(context.Context) (string, error) {
+func (d *demo) waitAndPrintFailoverResult(context.Context) (string, error) {
 	done, err := d.takeover.wait()
 	if done != "" {
 		d.printf("%s", "      "+done)

@@ -28,8 +28,8 @@ const (
 	// and after it.
 	recordsBefore = 100
 	recordsAfter  = 50
-	// minTakeoverDelay is the time after a kill during which no standby can have taken over,
-	// because the lease lasts longer.
+	// minTakeoverDelay is how long after the kill a failover is still impossible, because the
+	// killed server's lease has not expired yet.
 	minTakeoverDelay = time.Second
 	// minLag is the standby's minimum lag at the kill. The demonstration deliberately picks a
 	// moment at which writes will be lost.
@@ -54,19 +54,20 @@ type takeover struct {
 	took     time.Duration // time from the kill to the first record that the new active replica acknowledged
 	window   time.Duration // window of possibly lost writes, as the failover event reported it
 	lost     loss
-	diverged string // name of the diverged snapshot
+	diverged string // name of the snapshot that holds the killed server's unreplicated writes
 
 	err  error
 	done chan struct{}
 }
 
-// startTakeover runs the failover scenario in the background. Call takeover.wait to get its output.
-func startTakeover(ctx context.Context, cluster *local.Cluster, survivor *local.Server, ready <-chan struct{}) *takeover {
+// startFailoverScenario runs the failover scenario in the background. Call takeover.wait to get its
+// output.
+func startFailoverScenario(ctx context.Context, cluster *local.Cluster, survivor *local.Server, ready <-chan struct{}) *takeover {
 	t := &takeover{survivor: survivor, ready: ready, done: make(chan struct{})}
 	t.stage = stage{&t.output, cluster}
 	go func() {
 		defer close(t.done)
-		t.err = t.runScenario(ctx)
+		t.err = t.runFailoverScenario(ctx)
 	}()
 	return t
 }
@@ -77,8 +78,8 @@ func (t *takeover) wait() (string, error) {
 	return strings.TrimSpace(t.output.String()), t.err
 }
 
-func (t *takeover) runScenario(ctx context.Context) error {
-	for _, part := range []func(context.Context) error{t.createShare, t.chooseVictim, t.killActiveServer, t.checkLoss, t.restartVictim, t.verifyDivergedSnapshot} {
+func (t *takeover) runFailoverScenario(ctx context.Context) error {
+	for _, part := range []func(context.Context) error{t.createShare, t.chooseServerToKill, t.killActiveServer, t.checkLostWrites, t.restartKilledServer, t.verifyDivergedSnapshot} {
 		if err := part(ctx); err != nil {
 			return err
 		}
@@ -102,12 +103,13 @@ func (t *takeover) createShare(ctx context.Context) error {
 		return err
 	}
 	t.password = access.GetPassword().GetPassword()
-	return t.awaitSync(ctx)
+	return t.waitForReplicasInSync(ctx)
 }
 
-// chooseVictim selects the server of the active replica to be killed. It first makes sure that this
-// server neither hosts the main share nor is the Raft leader, whose failure an earlier step covers.
-func (t *takeover) chooseVictim(ctx context.Context) error {
+// chooseServerToKill selects the server that holds the active replica. If that server also hosts
+// the demo's main share, the standby is promoted first. If it is the Raft leader, leadership is
+// transferred, because an earlier step already kills a leader.
+func (t *takeover) chooseServerToKill(ctx context.Context) error {
 	share, err := t.getShare(ctx)
 	if err != nil {
 		return err
@@ -139,17 +141,17 @@ func (t *takeover) killActiveServer(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, takeoverTimeout)
 	defer cancel()
-	files, err := t.dialViaSurvivor(ctx)
+	files, err := t.dialShareViaSurvivingServer(ctx)
 	if err != nil {
 		return err
 	}
 	defer files.Close()
-	journal := startJournal(ctx, files)
+	journal := startRecordWriter(ctx, files)
 	defer journal.stopAndWait()
 	if _, err := journal.waitForAcks(ctx, recordsBefore, time.Time{}); err != nil {
 		return err
 	}
-	if err := t.awaitLag(ctx); err != nil {
+	if err := t.waitForStandbyLag(ctx); err != nil {
 		return err
 	}
 	t.killed = time.Now()
@@ -167,14 +169,14 @@ func (t *takeover) killActiveServer(ctx context.Context) error {
 	return nil
 }
 
-// checkLoss reads the surviving records and checks that the loss is within the window that the
-// failover reported.
-func (t *takeover) checkLoss(ctx context.Context) error {
-	down, err := t.readFailoverEvents(ctx)
+// checkLostWrites checks that every record that the failover lost was written within the time
+// window that the failover event reported.
+func (t *takeover) checkLostWrites(ctx context.Context) error {
+	down, err := t.readLossWindowFromEvents(ctx)
 	if err != nil {
 		return err
 	}
-	files, err := t.dialViaSurvivor(ctx)
+	files, err := t.dialShareViaSurvivingServer(ctx)
 	if err != nil {
 		return err
 	}
@@ -183,7 +185,7 @@ func (t *takeover) checkLoss(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if t.lost, err = compareRecords(t.acks, t.killed.Add(minTakeoverDelay), down.Add(-t.window), func(n int) bool { return survived[n] }); err != nil {
+	if t.lost, err = findLostRecords(t.acks, t.killed.Add(minTakeoverDelay), down.Add(-t.window), func(n int) bool { return survived[n] }); err != nil {
 		return err
 	}
 	t.printf("        the failover says that up to %s of writes stay behind", t.window)
@@ -199,9 +201,10 @@ func (t *takeover) checkLoss(ctx context.Context) error {
 // lossWindowPattern extracts the window of lost writes from the message of a failover event.
 var lossWindowPattern = regexp.MustCompile(`up to (\S+) of writes stay behind`)
 
-// readFailoverEvents sets t.window from the failover event. It returns the time at which the victim
-// was declared down, which is the end of that window.
-func (t *takeover) readFailoverEvents(ctx context.Context) (down time.Time, err error) {
+// readLossWindowFromEvents sets t.window to the period of possibly lost writes that the failover
+// event reports. It returns the end of that period: the time at which the killed server was
+// declared down.
+func (t *takeover) readLossWindowFromEvents(ctx context.Context) (down time.Time, err error) {
 	api, err := t.apiClient()
 	if err != nil {
 		return down, err
@@ -254,16 +257,16 @@ func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	return records, nil
 }
 
-// restartVictim restarts the killed server, which must preserve the unreplicated writes in a
-// diverged snapshot before it becomes a standby.
-func (t *takeover) restartVictim(ctx context.Context) error {
+// restartKilledServer restarts the killed server. Before it becomes a standby, it must save its
+// unreplicated writes in a snapshot, called the diverged snapshot.
+func (t *takeover) restartKilledServer(ctx context.Context) error {
 	if err := t.victim.Start(); err != nil {
 		return err
 	}
 	if err := t.cluster.AwaitUp(ctx, t.victim); err != nil {
 		return err
 	}
-	if err := t.awaitSync(ctx); err != nil {
+	if err := t.waitForReplicasInSync(ctx); err != nil {
 		return err
 	}
 	t.printf("        %s is back as a standby", t.victim.Name)
@@ -284,8 +287,8 @@ func (t *takeover) restartVictim(ctx context.Context) error {
 	return nil
 }
 
-// verifyDivergedSnapshot checks that the killed server's diverged snapshot contains every lost
-// record.
+// verifyDivergedSnapshot checks that the snapshot of the killed server's unreplicated writes
+// contains every lost record.
 func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
 	if t.diverged == "" {
 		return nil
@@ -353,9 +356,9 @@ func (t *takeover) listReplicas(ctx context.Context) (*cairnv1.ListReplicasRespo
 	return api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: replicatedShare})
 }
 
-// dialViaSurvivor returns a WebDAV client that reaches the share through the surviving server,
-// which forwards its requests.
-func (t *takeover) dialViaSurvivor(ctx context.Context) (*dav.Client, error) {
+// dialShareViaSurvivingServer returns a WebDAV client that reaches the share through the surviving
+// server, which forwards its requests.
+func (t *takeover) dialShareViaSurvivingServer(ctx context.Context) (*dav.Client, error) {
 	share, err := t.getShare(ctx)
 	if err != nil {
 		return nil, err
@@ -368,8 +371,8 @@ func (t *takeover) dialViaSurvivor(ctx context.Context) (*dav.Client, error) {
 	return nil, fmt.Errorf("share %s: %s is not among its locations", replicatedShare, t.survivor.Name)
 }
 
-// awaitSync waits until both replicas are in sync.
-func (t *takeover) awaitSync(ctx context.Context) error {
+// waitForReplicasInSync waits until both replicas are in sync.
+func (t *takeover) waitForReplicasInSync(ctx context.Context) error {
 	return local.Await(ctx, "both replicas in sync", func(ctx context.Context) (bool, error) {
 		response, err := t.listReplicas(ctx)
 		if err != nil {
@@ -384,8 +387,8 @@ func (t *takeover) awaitSync(ctx context.Context) error {
 	})
 }
 
-// awaitLag waits until the standby has synced once more and then lags by at least minLag.
-func (t *takeover) awaitLag(ctx context.Context) error {
+// waitForStandbyLag waits until the standby has synced once more and then lags by at least minLag.
+func (t *takeover) waitForStandbyLag(ctx context.Context) error {
 	began := time.Now()
 	return local.Await(ctx, "the standby to follow, and to be behind again", func(ctx context.Context) (bool, error) {
 		response, err := t.listReplicas(ctx)

@@ -37,8 +37,8 @@ const (
 	trafficWriters = 2
 )
 
-// startTraffic starts clients that read the files in content and write new files below dir. content
-// must not change meanwhile.
+// startTraffic starts clients that read the files listed in the content manifest and write new
+// files below dir. The manifest must not change while they run.
 func startTraffic(ctx context.Context, files *dav.Client, content manifest, dir string) (*traffic, error) {
 	if err := files.Mkdir(ctx, dir); err != nil {
 		return nil, err

@@ -26,8 +26,9 @@ type tree struct {
 	bytes int64
 }
 
-// scanTree lists the tree at root. If root is "", it uses the source of the Go distribution.
-func scanTree(ctx context.Context, root string) (tree, error) {
+// listSourceTree lists the files and directories under root. If root is "", it uses the source of
+// the Go distribution.
+func listSourceTree(ctx context.Context, root string) (tree, error) {
 	if root == "" {
 		out, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "go", Args: []string{"env", "GOROOT"}})
 		if err != nil {
@@ -102,8 +103,8 @@ func (m manifest) digest() string {
 	return hex.EncodeToString(hash.Sum(nil))[:16]
 }
 
-// rename updates the paths of all files below a renamed directory.
-func (m manifest) rename(from, to string) {
+// renameDir updates the paths of all files below a renamed directory.
+func (m manifest) renameDir(from, to string) {
 	for name, sum := range maps.Clone(m) {
 		if rest, ok := strings.CutPrefix(name, from+"/"); ok {
 			delete(m, name)

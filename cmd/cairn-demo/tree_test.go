@@ -34,23 +34,23 @@ func TestManifestCompare(t *testing.T) {
 	}
 }
 
-func TestManifestRename(t *testing.T) {
+func TestRenameDirUpdatesManifestPaths(t *testing.T) {
 	m := manifest{"d/b": {1}, "d/e/f": {2}, "dx": {3}}
-	m.rename("d", "new")
+	m.renameDir("d", "new")
 	want := manifest{"new/b": {1}, "new/e/f": {2}, "dx": {3}}
 	if err := want.compare(m).err(); err != nil {
 		t.Errorf("%v: %v", m, err)
 	}
 }
 
-// TestScanTreeRejectsSmallTree checks that a tree with too few files for a meaningful demonstration
-// is rejected.
-func TestScanTreeRejectsSmallTree(t *testing.T) {
+// TestSourceTreeWithFewFilesIsRejected checks that a tree with too few files for a meaningful
+// demonstration is rejected.
+func TestSourceTreeWithFewFilesIsRejected(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "only"), []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := scanTree(t.Context(), dir); err == nil || !strings.Contains(err.Error(), "has 1 files") {
+	if _, err := listSourceTree(t.Context(), dir); err == nil || !strings.Contains(err.Error(), "has 1 files") {
 		t.Errorf("error = %v, want one that says how few files there are", err)
 	}
 }

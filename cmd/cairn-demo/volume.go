@@ -32,13 +32,13 @@ const (
 func (d *demo) revertVolume(ctx context.Context) (string, error) {
 	copyDisk, client := d.copyWithLibnbd, copier
 	if _, err := tool.Find(copier); errors.Is(err, cairn.ErrNotSupported) {
-		copyDisk, client = d.copyWithOwnClient, "Cairn's own NBD client ("+copier+" is not installed)"
+		copyDisk, client = d.copyWithBuiltinNBDClient, "Cairn's own NBD client ("+copier+" is not installed)"
 	} else if err != nil {
 		return "", err
 	}
 	files := filepath.Join(d.dir, "images")
 	original, other, back := filepath.Join(files, "original"), filepath.Join(files, "other"), filepath.Join(files, "back")
-	if err := d.createImages(files, original, other); err != nil {
+	if err := d.createRandomDiskImages(files, original, other); err != nil {
 		return "", err
 	}
 	if err := d.runCLI(ctx, nil, "volume", "create", volumeName, "--size", cairn.FormatSize(volumeSize)); err != nil {
@@ -83,9 +83,9 @@ func (d *demo) revertVolume(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s with %s, all the same; the URL from before it was detached is refused\nsha256: %x", cairn.FormatSize(volumeSize), client, sum), nil
 }
 
-// createImages creates disk images with random content, and the directory in which nbdcopy looks
-// for the cluster's CA.
-func (d *demo) createImages(dir string, paths ...string) error {
+// createRandomDiskImages creates disk images with random content, and the directory in which
+// nbdcopy looks for the cluster's CA.
+func (d *demo) createRandomDiskImages(dir string, paths ...string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("images: %w", err)
 	}
@@ -125,8 +125,8 @@ func (d *demo) copyWithLibnbd(ctx context.Context, from, to string) error {
 	return err
 }
 
-// copyWithOwnClient copies a file to the volume at a URL, or that volume to a file.
-func (d *demo) copyWithOwnClient(ctx context.Context, from, to string) error {
+// copyWithBuiltinNBDClient copies a file to the volume at a URL, or that volume to a file.
+func (d *demo) copyWithBuiltinNBDClient(ctx context.Context, from, to string) error {
 	ca, err := d.cluster.CA()
 	if err != nil {
 		return err
