@@ -44,12 +44,13 @@ func (a *App) newAccessCmd() *cobra.Command {
 	return a.newParentCommand("access", "Access rules of shares", a.newAccessAllowCmd(), a.newAccessDenyCmd(), a.newAccessSetCmd(), a.newAccessResetPasswordCmd(), a.newAccessListCmd())
 }
 
-// accessTarget returns the object that access rules apply to: a share, or one of its snapshots.
-func (r *runner) accessTarget(share, snapshot string) *pb.AccessTarget {
-	return &pb.AccessTarget{Share: trimKind(cairn.KindShare, share), Snapshot: snapshot}
+// newAccessRuleTarget returns the object that access rules apply to: a share, or one of its
+// snapshots.
+func (r *runner) newAccessRuleTarget(share, snapshot string) *pb.AccessTarget {
+	return &pb.AccessTarget{Share: trimKindPrefix(cairn.KindShare, share), Snapshot: snapshot}
 }
 
-func targetRef(t *pb.AccessTarget) string {
+func formatAccessRuleTarget(t *pb.AccessTarget) string {
 	if t.GetSnapshot() != "" {
 		return string(cairn.KindSnapshot) + "/" + t.GetShare() + "/" + t.GetSnapshot()
 	}
@@ -66,20 +67,20 @@ cairn access allow docs ip 10.0.0.0/8 ro
 cairn access allow docs user alice rw`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return allowAccess(ctx, r, r.accessTarget(args[0], ""), args[1], args[2], args[3])
+			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), args[1], args[2], args[3])
 		},
 	})
 }
 
 func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, who, level string) error {
-	in := &pb.AllowAccessRequest{Mutation: r.newMutation(), Target: target, Kind: kind, Who: who, Level: level}
+	in := &pb.AllowAccessRequest{Mutation: r.newMutationOptions(), Target: target, Kind: kind, Who: who, Level: level}
 	resp, err := r.AllowAccess(ctx, in)
 	if err != nil {
 		return err
 	}
 	rule := resp.GetRule()
 	// Print the password even if waiting fails, because no other response contains it.
-	r.reportDryRun("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target))
+	r.printIfDryRun("give %s %s %s access to %s", kind, rule.GetWho(), level, formatAccessRuleTarget(target))
 	rules, waitErr := r.waitForRules(ctx, target, nil, in, resp)
 	rule = findUpdatedItem(rule, rules)
 	resp.Rule = rule
@@ -134,26 +135,26 @@ func (a *App) newAccessDenyCmd() *cobra.Command {
 cairn access deny docs user alice`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return denyAccess(ctx, r, r.accessTarget(args[0], ""), args[1:])
+			return denyAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), args[1:])
 		},
 	})
 }
 
 // denyAccess removes an access rule. The rule argument holds either KIND and WHO, or a rule ID.
 func denyAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rule []string) error {
-	in := &pb.DenyAccessRequest{Mutation: r.newMutation(), Target: target}
+	in := &pb.DenyAccessRequest{Mutation: r.newMutationOptions(), Target: target}
 	if len(rule) == 2 {
 		in.Kind, in.Who = rule[0], rule[1]
 	} else {
-		in.Rule = trimKind(cairn.KindRule, rule[0])
+		in.Rule = trimKindPrefix(cairn.KindRule, rule[0])
 	}
 	resp, err := r.DenyAccess(ctx, in)
 	if err != nil {
 		return err
 	}
 	ref := string(cairn.KindRule) + "/" + resp.GetId()
-	if !r.reportDryRun("remove %s's access to %s", strings.Join(rule, " "), targetRef(target)) {
-		if err := r.waitForOperation(ctx, targetRef(target), in, resp); err != nil {
+	if !r.printIfDryRun("remove %s's access to %s", strings.Join(rule, " "), formatAccessRuleTarget(target)) {
+		if err := r.waitForOperation(ctx, formatAccessRuleTarget(target), in, resp); err != nil {
 			return err
 		}
 	}
@@ -181,7 +182,7 @@ change its level, use cairn access allow.` + passwordHelp,
 				}
 				rules = append(rules, rule)
 			}
-			return setAccess(ctx, r, r.accessTarget(args[0], ""), rules)
+			return setAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), rules)
 		},
 	})
 	cmd.Flags().BoolVar(&none, "none", false, "remove all rules: no client has access")
@@ -198,21 +199,21 @@ func parseRule(text string) (*pb.AccessRule, error) {
 }
 
 func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []*pb.AccessRule) error {
-	lost, err := r.confirmAccessLoss(ctx, target, rules)
+	lost, err := r.confirmRevokedAccess(ctx, target, rules)
 	if err != nil {
 		return err
 	}
-	in := &pb.SetAccessRequest{Mutation: r.newMutation(), Target: target, Rules: rules}
+	in := &pb.SetAccessRequest{Mutation: r.newMutationOptions(), Target: target, Rules: rules}
 	resp, err := r.SetAccess(ctx, in)
 	if err != nil {
 		return err
 	}
-	r.reportDryRun("replace the access rules of %s%s", targetRef(target), lost)
+	r.printIfDryRun("replace the access rules of %s%s", formatAccessRuleTarget(target), lost)
 	current, waitErr := r.waitForRules(ctx, target, resp.GetRules(), in, resp)
 	if r.flags.change.dryRun {
 		resp.Passwords = nil // A dry run's passwords are never valid.
 	}
-	res := ruleView.listResult(current, "no rules: no client has access to "+targetRef(target))
+	res := ruleView.listResult(current, "no rules: no client has access to "+formatAccessRuleTarget(target))
 	if len(resp.GetPasswords()) > 0 {
 		resp.Rules = current
 		res.messages, res.isList = []proto.Message{resp}, false
@@ -220,9 +221,9 @@ func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []
 	return errors.Join(r.printRulesAndPasswords(res, resp.GetPasswords()), waitErr)
 }
 
-// confirmAccessLoss asks for confirmation if the new rules would revoke the access of any client.
-// It returns a suffix for the dry-run message that lists those clients.
-func (r *runner) confirmAccessLoss(ctx context.Context, target *pb.AccessTarget, rules []*pb.AccessRule) (dryRunSuffix string, err error) {
+// confirmRevokedAccess asks for confirmation if the new rules would revoke the access of any
+// client. It returns a suffix for the dry-run message that lists those clients.
+func (r *runner) confirmRevokedAccess(ctx context.Context, target *pb.AccessTarget, rules []*pb.AccessRule) (dryRunSuffix string, err error) {
 	if !r.willPrompt() && !r.flags.change.dryRun {
 		return "", nil
 	}
@@ -237,17 +238,18 @@ func (r *runner) confirmAccessLoss(ctx context.Context, target *pb.AccessTarget,
 			return "", err
 		}
 	}
-	lost := formatClients(slices.DeleteFunc(current.GetRules(), func(rule *pb.AccessRule) bool {
+	lost := formatAllowedClients(slices.DeleteFunc(current.GetRules(), func(rule *pb.AccessRule) bool {
 		return slices.ContainsFunc(remaining.GetRules(), func(s *pb.AccessRule) bool { return s.GetId() == rule.GetId() })
 	}))
 	if lost == "" {
 		return "", nil
 	}
-	return "; these clients lose access: " + lost, r.confirm(ctx, false, "%s: these clients lose access and their passwords: %s", targetRef(target), lost)
+	return "; these clients lose access: " + lost, r.confirm(ctx, false, "%s: these clients lose access and their passwords: %s", formatAccessRuleTarget(target), lost)
 }
 
-// formatClients returns a comma-separated list of the clients that the rules grant access to.
-func formatClients(rules []*pb.AccessRule) string {
+// formatAllowedClients returns a comma-separated list of the clients that the rules grant access
+// to.
+func formatAllowedClients(rules []*pb.AccessRule) string {
 	var names []string
 	for _, rule := range rules {
 		if !cairn.RuleState(rule.GetState()).Denied() {
@@ -261,7 +263,7 @@ func (a *App) newAccessListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", args: []arg{shareArg}, short: "List the clients that have access to a share", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return listAccess(ctx, r, r.accessTarget(args[0], ""))
+			return listAccess(ctx, r, r.newAccessRuleTarget(args[0], ""))
 		},
 	})
 }
@@ -271,13 +273,14 @@ func listAccess(ctx context.Context, r *runner, target *pb.AccessTarget) error {
 	if err != nil {
 		return err
 	}
-	return r.print(ruleView.listResult(resp.GetRules(), "no rules: no client has access to "+targetRef(target)))
+	return r.print(ruleView.listResult(resp.GetRules(), "no rules: no client has access to "+formatAccessRuleTarget(target)))
 }
 
 // waitForRules waits for an access change to take effect and returns the target's updated rules. If
-// the command does not wait or cannot fetch the rules, it returns the known argument.
+// the command does not wait or cannot fetch the rules, it returns the rules that the caller passed
+// in.
 func (r *runner) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
-	waitErr := r.waitForOperation(ctx, targetRef(target), request, response)
+	waitErr := r.waitForOperation(ctx, formatAccessRuleTarget(target), request, response)
 	if failed := (*client.TaskError)(nil); !r.shouldWait() || waitErr != nil && !errors.As(waitErr, &failed) {
 		return known, waitErr
 	}

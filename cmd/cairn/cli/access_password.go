@@ -21,7 +21,7 @@ closed.`,
 		example:  "cairn access reset-password docs alice",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return resetPassword(ctx, r, r.accessTarget(args[0], snapshot), args[1])
+			return resetPassword(ctx, r, r.newAccessRuleTarget(args[0], snapshot), args[1])
 		},
 	})
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "reset the password for the snapshot with this `NAME` instead of the share")
@@ -29,13 +29,13 @@ closed.`,
 }
 
 func resetPassword(ctx context.Context, r *runner, target *pb.AccessTarget, user string) error {
-	in := &pb.ResetPasswordRequest{Mutation: r.newMutation(), Target: target, User: user}
+	in := &pb.ResetPasswordRequest{Mutation: r.newMutationOptions(), Target: target, User: user}
 	resp, err := r.ResetPassword(ctx, in)
 	if err != nil {
 		return err
 	}
-	ref := targetRef(target)
-	if r.reportDryRun("give user %s of %s a new password", user, ref) {
+	ref := formatAccessRuleTarget(target)
+	if r.printIfDryRun("give user %s of %s a new password", user, ref) {
 		return r.print(newMessageResult(ref, ref+" unchanged (dry run)", resp))
 	}
 	// The password is printed even if waiting fails, because no other response has it.

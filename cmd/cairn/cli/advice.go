@@ -48,8 +48,9 @@ var causeAdvice = map[cairn.Cause]string{
 
 var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
 
-// adviceFor returns the advice for the cause of err. It returns "" if there is none, or if an
-// argument is missing: an incomplete command could act on the wrong object.
+// adviceFor returns the suggested remedy for err. It returns "" if there is none, or if the error
+// lacks a value for one of the remedy's placeholders: an incomplete command could act on the wrong
+// object.
 func adviceFor(err error) string {
 	cause, args := cairn.CauseOf(err)
 	isComplete := true

@@ -144,7 +144,7 @@ func (a *App) readManifestFile(ctx context.Context, path string) (manifest.File,
 }
 
 func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o manifest.Options) (*manifest.Plan, error) {
-	listing, err := r.listProjects(ctx, want.Projects()...)
+	listing, err := r.fetchResourcesOfProjects(ctx, want.Projects()...)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +173,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 		}
 	}
 	for _, c := range plan.Changes {
-		if _, err := r.sendChange(ctx, c, true); err != nil && !c.IsExpectedError(err) {
+		if _, err := r.sendManifestChange(ctx, c, true); err != nil && !c.IsExpectedError(err) {
 			return wrapChangeError(c, err)
 		}
 	}
@@ -182,13 +182,13 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 	case len(plan.Changes) == 0:
 		r.notef("no changes")
 		return nil
-	case r.reportDryRun("make these changes:"):
+	case r.printIfDryRun("make these changes:"):
 		return r.printChanges(plan.Changes...)
 	}
 	if err := r.confirmDeletions(ctx, plan.Changes, f.options.Snapshots); err != nil {
 		return err
 	}
-	return r.applyChanges(ctx, plan.Changes)
+	return r.applyManifestChanges(ctx, plan.Changes)
 }
 
 func (r *runner) confirmDeletions(ctx context.Context, changes []manifest.Change, withSnapshots bool) error {

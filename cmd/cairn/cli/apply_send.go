@@ -18,15 +18,15 @@ type sentChange struct {
 	response proto.Message
 }
 
-// applyChanges sends all changes of a stage before it waits for any, so that their tasks overlap.
-// --wait=false skips only the wait after the last stage.
-func (r *runner) applyChanges(ctx context.Context, changes []manifest.Change) error {
+// applyManifestChanges sends all changes of a stage before it waits for any, so that their tasks
+// overlap. --wait=false skips only the wait after the last stage.
+func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Change) error {
 	waitsAtEnd := r.flags.change.wait
 	var sent []sentChange
 	for i, c := range changes {
-		response, err := r.sendChange(ctx, c, false)
+		response, err := r.sendManifestChange(ctx, c, false)
 		if err == nil {
-			err = r.printSentChange(c, response)
+			err = r.printAppliedManifestChange(c, response)
 		}
 		if err != nil {
 			return r.reportPartialApply(i, changes, wrapChangeError(c, err))
@@ -78,9 +78,9 @@ func (r *runner) reportPartialApply(sent int, changes []manifest.Change, err err
 	return err
 }
 
-// printSentChange prints a sent change along with any new password, which only this response
-// contains.
-func (r *runner) printSentChange(c manifest.Change, response proto.Message) error {
+// printAppliedManifestChange prints a change that the server accepted. It includes any new
+// password, which only this response contains.
+func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Message) error {
 	if allowed, ok := response.(*pb.AllowAccessResponse); ok && allowed.GetPassword() != nil {
 		r.notef("warning: a password is shown only once; save it now")
 		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())
@@ -90,8 +90,8 @@ func (r *runner) printSentChange(c manifest.Change, response proto.Message) erro
 	return r.printChanges(c)
 }
 
-// sendChange calls the API method that matches the type of the change's request.
-func (r *runner) sendChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
+// sendManifestChange calls the API method that matches the type of the change's request.
+func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
 	message := proto.Clone(c.Request).ProtoReflect()
 	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
 	switch in := message.Interface().(type) {

@@ -63,7 +63,7 @@ backup is complete. If it is interrupted, the backup continues; cairn task cance
 			}
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()
-			in.Share, in.NoWait = trimKind(cairn.KindShare, args[0]), !wait
+			in.Share, in.NoWait = trimKindPrefix(cairn.KindShare, args[0]), !wait
 			resp, err := r.CreateBackup(ctx, in)
 			if err != nil {
 				return err
@@ -109,7 +109,7 @@ func (r *runner) listBackups(ctx context.Context, repository, selector string) (
 	if err != nil || selector == "" {
 		return resp.GetBackups(), err
 	}
-	share, timeOrID, _ := strings.Cut(trimKind(cairn.KindShare, selector), "@")
+	share, timeOrID, _ := strings.Cut(trimKindPrefix(cairn.KindShare, selector), "@")
 	var found []*pb.Backup
 	for _, b := range resp.GetBackups() {
 		if b.GetShare() == share && (strings.HasPrefix(b.GetCreatedAt(), timeOrID) || b.GetId() == timeOrID) {

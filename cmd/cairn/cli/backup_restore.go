@@ -50,7 +50,7 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		n = volumes
 	}
 	if in.GetName() != "" {
-		name = trimKind(n.kind, in.GetName())
+		name = trimKindPrefix(n.kind, in.GetName())
 	}
 	if err := cairn.CheckName(string(n.kind), name); err != nil {
 		return err

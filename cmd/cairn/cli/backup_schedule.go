@@ -31,9 +31,9 @@ the existing ones. A schedule deletes only backups that it created. Without WHEN
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if len(args) < 2 {
-				return r.listBackupPlans(ctx, args)
+				return r.printBackupSchedules(ctx, args)
 			}
-			in := &pb.PlanBackupsRequest{Mutation: r.newMutation(), Share: trimKind(cairn.KindShare, args[0]), When: args[1], Keep: keep, Repository: to}
+			in := &pb.PlanBackupsRequest{Mutation: r.newMutationOptions(), Share: trimKindPrefix(cairn.KindShare, args[0]), When: args[1], Keep: keep, Repository: to}
 			switch isNever := args[1] == cairn.Never; {
 			case isNever && keep+to != "":
 				return usagef("backup schedule: --keep and --to cannot be used with never")
@@ -47,10 +47,10 @@ the existing ones. A schedule deletes only backups that it created. Without WHEN
 				return err
 			}
 			if in.GetWhen() == "" {
-				r.reportDryRun("stop the backups of %s", shareNameToRef(in.GetShare()))
+				r.printIfDryRun("stop the backups of %s", shareNameToRef(in.GetShare()))
 				return r.print(newMessageResult(shareNameToRef(in.GetShare()), shareNameToRef(in.GetShare())+" is no longer backed up by a schedule", resp))
 			}
-			r.reportDryRun("back up %s", shareNameToRef(in.GetShare()))
+			r.printIfDryRun("back up %s", shareNameToRef(in.GetShare()))
 			return r.print(backupPlanView.rowResult(resp.GetPlan()))
 		},
 	})
@@ -59,15 +59,15 @@ the existing ones. A schedule deletes only backups that it created. Without WHEN
 	return cmd
 }
 
-// listBackupPlans prints all backup schedules, or only the schedule of the share in args.
-func (r *runner) listBackupPlans(ctx context.Context, args []string) error {
+// printBackupSchedules prints all backup schedules, or only the schedule of the share in args.
+func (r *runner) printBackupSchedules(ctx context.Context, args []string) error {
 	resp, err := r.ListBackupPlans(ctx, &pb.ListBackupPlansRequest{})
 	if err != nil {
 		return err
 	}
 	var found []*pb.BackupPlan
 	for _, plan := range resp.GetPlans() {
-		if len(args) == 0 || plan.GetShare() == trimKind(cairn.KindShare, args[0]) {
+		if len(args) == 0 || plan.GetShare() == trimKindPrefix(cairn.KindShare, args[0]) {
 			found = append(found, plan)
 		}
 	}

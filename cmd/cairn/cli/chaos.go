@@ -236,11 +236,11 @@ func (a *App) runInNamespaces(ctx context.Context, program string, f chaosFlags)
 	return nil
 }
 
-// stopTimeout is how long an interrupted run may take to heal all faults and exit.
+// stopTimeout is how long an interrupted chaos test may take to undo its injected faults and exit.
 const stopTimeout = 20 * time.Second
 
-// stopProcess sends SIGTERM to a run and kills it after stopTimeout. An immediate kill would leave
-// the file systems that the run serves mounted without a server.
+// stopProcess sends SIGTERM to a chaos test process and kills it after stopTimeout. An immediate
+// kill would leave the test's file systems mounted without a server.
 func stopProcess(process *tool.Process) error {
 	if err := process.Signal(syscall.SIGTERM); err != nil {
 		return err

@@ -74,9 +74,9 @@ func (a *App) newLeaderTransferCmd() *cobra.Command {
 		use: "transfer", args: []arg{{"[NODE]", completeNodes}}, short: "Transfer leadership to another voter", features: withOutput | withDryRun,
 		long: "Transfer Raft leadership to the given node, or to any other voter.",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.TransferLeadershipRequest{Mutation: r.newMutation()}
+			in := &pb.TransferLeadershipRequest{Mutation: r.newMutationOptions()}
 			if len(args) > 0 {
-				in.Node = trimKind(cairn.KindNode, args[0])
+				in.Node = trimKindPrefix(cairn.KindNode, args[0])
 			}
 			resp, err := r.TransferLeadership(ctx, in)
 			if err != nil {
@@ -84,14 +84,14 @@ func (a *App) newLeaderTransferCmd() *cobra.Command {
 			}
 			// A dry run cannot tell which node would be elected.
 			if resp.GetLeader() == "" {
-				r.reportDryRun("transfer leadership to another voter")
-				res := newMessageResult("", "leader "+r.outcomeText("changed"), resp)
+				r.printIfDryRun("transfer leadership to another voter")
+				res := newMessageResult("", "leader "+r.verbOrDryRunText("changed"), resp)
 				res.refs = nil
 				return r.print(res)
 			}
 			ref := string(cairn.KindNode) + "/" + resp.GetLeader()
-			r.reportDryRun("make %s the leader", ref)
-			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("leads"), resp))
+			r.printIfDryRun("make %s the leader", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("leads"), resp))
 		},
 	})
 }
@@ -113,12 +113,12 @@ RESOURCE is KIND/NAME, as printed by -o name: share/NAME, snapshot/SHARE/NAME, n
 			if err != nil {
 				return err
 			}
-			return r.print(newWhyResult(args[0], resp))
+			return r.print(newWhyCommandOutput(args[0], resp))
 		},
 	})
 }
 
-func newWhyResult(ref string, resp *pb.WhyResponse) result {
+func newWhyCommandOutput(ref string, resp *pb.WhyResponse) result {
 	return result{
 		refs: []string{ref}, messages: []proto.Message{resp},
 		text: func(out *bytes.Buffer, p printer) {

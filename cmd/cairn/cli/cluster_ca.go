@@ -71,14 +71,14 @@ func (a *App) newCAReplaceCmd() *cobra.Command {
 trusted until you run cairn cluster ca finish. Before that, every user must run cairn user refresh, and other clients
 need both CA certificates (cairn cluster ca show --pem).`,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			resp, err := r.ReplaceAuthority(ctx, &pb.ReplaceAuthorityRequest{Mutation: r.newMutation()})
+			resp, err := r.ReplaceAuthority(ctx, &pb.ReplaceAuthorityRequest{Mutation: r.newMutationOptions()})
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("create a new CA") {
+			if !r.printIfDryRun("create a new CA") {
 				r.notef("every user must now run `cairn user refresh`; then run `cairn cluster ca finish`")
 			}
-			return r.print(newMessageResult("ca", "CA "+r.outcomeText("added"), resp))
+			return r.print(newMessageResult("ca", "CA "+r.verbOrDryRunText("added"), resp))
 		},
 	})
 }
@@ -94,14 +94,14 @@ command requires --force. Join tokens and console sessions are revoked.`,
 			if err := r.confirm(ctx, true, "the old CA will be retired, and clients that trust only that CA will lose access"); err != nil {
 				return err
 			}
-			resp, err := r.FinishAuthority(ctx, &pb.FinishAuthorityRequest{Mutation: r.newMutation(), Force: force})
+			resp, err := r.FinishAuthority(ctx, &pb.FinishAuthorityRequest{Mutation: r.newMutationOptions(), Force: force})
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("retire the old CA") {
+			if !r.printIfDryRun("retire the old CA") {
 				r.notef("run `cairn user refresh` once more to remove the old CA from your client configuration")
 			}
-			return r.print(newMessageResult("ca", "CA "+r.outcomeText("replaced"), resp))
+			return r.print(newMessageResult("ca", "CA "+r.verbOrDryRunText("replaced"), resp))
 		},
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "finish even if some users lose access")
@@ -114,11 +114,11 @@ func (a *App) newUserRefreshCmd() *cobra.Command {
 		long: `Update your client configuration during a CA rotation. The new CA signs your certificate, and the cluster's current CA
 certificates are stored in the file. Your key, name and expiry date do not change. The command rewrites the
 configuration file that it connects with.`,
-		run: func(ctx context.Context, r *runner, _ []string) error { return refreshUser(ctx, r) },
+		run: func(ctx context.Context, r *runner, _ []string) error { return refreshClientConfig(ctx, r) },
 	})
 }
 
-func refreshUser(ctx context.Context, r *runner) (err error) {
+func refreshClientConfig(ctx context.Context, r *runner) (err error) {
 	path, err := r.clientConfigPath(r.flags)
 	if err == nil {
 		path, err = filepath.EvalSymlinks(path)
@@ -136,15 +136,15 @@ func refreshUser(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.close()) }()
-	resp, err := r.RefreshUser(ctx, &pb.RefreshUserRequest{Mutation: r.newMutation(), Certificate: string(cfg.Certificate)})
+	resp, err := r.RefreshUser(ctx, &pb.RefreshUserRequest{Mutation: r.newMutationOptions(), Certificate: string(cfg.Certificate)})
 	if err != nil {
 		return err
 	}
-	if !r.reportDryRun("write %s", path) {
+	if !r.printIfDryRun("write %s", path) {
 		cfg.Certificate, cfg.CA = []byte(resp.GetCertificate()), []byte(resp.GetCa())
 		if err := file.commit(cfg.TOML()); err != nil {
 			return err
 		}
 	}
-	return r.print(newMessageResult(path, path+" "+r.outcomeText("refreshed"), resp))
+	return r.print(newMessageResult(path, path+" "+r.verbOrDryRunText("refreshed"), resp))
 }

@@ -40,7 +40,7 @@ node from a partitioned one: power off the lost nodes first, and never start the
 		if err != nil {
 			return err
 		}
-		lines := describeLosses(recovery.View(), nodes)
+		lines := describeDataLostWithNodes(recovery.View(), nodes)
 		if !yes && !dryRun {
 			if err := a.confirm(ctx, true, fmt.Sprintf("the cluster will permanently continue without %s", strings.Join(lost, ", ")), lines...); err != nil {
 				return err
@@ -63,8 +63,8 @@ node from a partitioned one: power off the lost nodes first, and never start the
 	return cmd
 }
 
-// describeLosses describes what the cluster loses by continuing without the lost nodes.
-func describeLosses(view *fsm.View, lost []*cairn.Node) []string {
+// describeDataLostWithNodes describes what the cluster loses by continuing without the lost nodes.
+func describeDataLostWithNodes(view *fsm.View, lost []*cairn.Node) []string {
 	var lines []string
 	for e := range view.Events(max(view.LastEvent(), 1) - 1) {
 		lines = append(lines, fmt.Sprintf("the newest event on this node is from %s; later changes may be lost", time.Unix(0, e.At).UTC().Format(time.RFC3339)))

@@ -50,9 +50,9 @@ func (a *App) newCommand(s commandSpec) *cobra.Command {
 	return cmd
 }
 
-// connectAndRun connects to the cluster and runs the command. An explicit --timeout bounds the
-// whole command. For commands that wait, the default bounds only the wait; the client gives up on
-// an unresponsive cluster much sooner.
+// connectAndRun connects to the cluster and runs the command. An explicit --timeout limits the
+// whole command. If the command waits for a task, the default timeout limits only that wait, since
+// the client itself gives up on an unresponsive cluster much sooner.
 func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, s commandSpec, args []string) error {
 	if f.timeout < 0 {
 		return usagef("--timeout %s: must be more than 0", f.timeout)

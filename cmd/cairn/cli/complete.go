@@ -100,14 +100,14 @@ func completeVolumes(ctx context.Context, r *runner, _ []string) ([]string, erro
 // completeAnyShare completes the names of shares ("docs") and volumes ("volume/db").
 func completeAnyShare(ctx context.Context, r *runner, _ []string) ([]string, error) {
 	shares, err := r.listShares(ctx, "")
-	return mapToStrings(shares, func(s *pb.Share) string { return trimKind(cairn.KindShare, shareRef(s)) }), err
+	return mapToStrings(shares, func(s *pb.Share) string { return trimKindPrefix(cairn.KindShare, shareRef(s)) }), err
 }
 
 // completeSnapshots completes the snapshot names of the share in the first argument.
 func completeSnapshots(ctx context.Context, r *runner, args []string) ([]string, error) {
 	request := &pb.ListSnapshotsRequest{Read: r.readOptions()}
 	if len(args) > 0 {
-		request.Share = trimKind(cairn.KindShare, args[0])
+		request.Share = trimKindPrefix(cairn.KindShare, args[0])
 	}
 	snapshots, err := r.listSnapshots(ctx, request)
 	return mapToStrings(snapshots, (*pb.Snapshot).GetName), err

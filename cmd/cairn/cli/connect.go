@@ -113,9 +113,11 @@ func splitAddresses(list string) ([]string, error) {
 	return addresses, nil
 }
 
-// trimKind strips the kind prefix, turning "share/docs" into "docs", so that commands accept the
-// output of -o name.
-func trimKind(kind cairn.Kind, name string) string { return strings.TrimPrefix(name, string(kind)+"/") }
+// trimKindPrefix strips the kind prefix, turning "share/docs" into "docs", so that commands accept
+// the output of -o name.
+func trimKindPrefix(kind cairn.Kind, name string) string {
+	return strings.TrimPrefix(name, string(kind)+"/")
+}
 
 // suggestCommand formats a command for the user to run next. It appends this invocation's --config
 // and --project, so that the command cannot act on a resource of the same name elsewhere.
@@ -150,8 +152,8 @@ func (r *runner) print(res result) error {
 	return p.print(r.Stdout, r.Stderr, res)
 }
 
-// reportDryRun prints "would ..." if --dry-run is set, and reports whether it is set.
-func (r *runner) reportDryRun(format string, args ...any) bool {
+// printIfDryRun prints "would ..." if --dry-run is set, and reports whether it is set.
+func (r *runner) printIfDryRun(format string, args ...any) bool {
 	if r.flags.change.dryRun {
 		r.notef("would %s", fmt.Sprintf(format, args...))
 	}

@@ -64,7 +64,7 @@ configuration in $CAIRN_CONFIG or ~/.config/cairn/config.toml. The exit code is 
 	config := cmd.Flag("config")
 	config.DefValue = packagedConfig
 	if err := config.Value.Set(packagedConfig); err != nil {
-		panic(err) // A string flag accepts any value.
+		panic(err) // Unreachable: a string flag accepts any value.
 	}
 	return cmd
 }
@@ -112,13 +112,13 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(config.CA)
 	findings := checkUserCertificate(config.Certificate, a.Now())
-	status, nodes, err := a.fetchMembers(ctx, f, config.Addresses)
+	status, nodes, err := a.fetchClusterStatusAndNodes(ctx, f, config.Addresses)
 	if err != nil {
 		return append(findings, skipCheck(strings.TrimPrefix(formatError(err), "cairn: "))...)
 	}
 	for _, member := range status.GetMembers() {
 		if member.GetRole() == "leader" && status.GetAnsweredBy() != status.GetLeader() {
-			if asLeader, _, err := a.fetchMembers(ctx, f, []string{member.GetAddress()}); err == nil {
+			if asLeader, _, err := a.fetchClusterStatusAndNodes(ctx, f, []string{member.GetAddress()}); err == nil {
 				status = asLeader
 			}
 			break
@@ -135,8 +135,9 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 	return append(findings, doctor.Run(ctx, doctor.Network(all, roots))...)
 }
 
-// fetchMembers requests the cluster status and the node list from one of the addresses.
-func (a *App) fetchMembers(ctx context.Context, f *flags, addresses []string) (*pb.GetClusterStatusResponse, []*pb.Node, error) {
+// fetchClusterStatusAndNodes requests the cluster status and the node list from one of the
+// addresses.
+func (a *App) fetchClusterStatusAndNodes(ctx context.Context, f *flags, addresses []string) (*pb.GetClusterStatusResponse, []*pb.Node, error) {
 	config, err := a.loadClientConfig(f)
 	if err != nil {
 		return nil, nil, err
@@ -161,7 +162,7 @@ func checkUserCertificate(text []byte, now time.Time) []doctor.Finding {
 	const soon = 30 * 24 * time.Hour
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil // Connecting reports the invalid certificate.
+		return nil // No finding is needed: the connection check reports an invalid certificate.
 	}
 	certificate, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {

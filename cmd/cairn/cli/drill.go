@@ -46,7 +46,7 @@ func (f formatter) formatPreciseMillis(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-func (a *App) newDrillCmd() *cobra.Command {
+func (a *App) newFailoverDrillCmd() *cobra.Command {
 	var on string
 	cmd := a.newCommand(commandSpec{
 		use: "drill", args: []arg{anyShareArg}, short: "Test a failover of a share without causing one",
@@ -62,8 +62,8 @@ standby is then marked corrupt and can be promoted only with --force, until cair
 		run: func(ctx context.Context, r *runner, args []string) error {
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()
-			share := trimKind(cairn.KindShare, args[0])
-			resp, err := r.DrillShare(ctx, &pb.DrillShareRequest{Share: share, Replica: trimKind(cairn.KindReplica, on)})
+			share := trimKindPrefix(cairn.KindShare, args[0])
+			resp, err := r.DrillShare(ctx, &pb.DrillShareRequest{Share: share, Replica: trimKindPrefix(cairn.KindReplica, on)})
 			if err != nil {
 				return err
 			}

@@ -26,9 +26,9 @@ const (
 	exitInterrupted  = 130 // 128 + SIGINT, by shell convention
 )
 
-// errorClasses maps each sentinel error to its exit code, and to the advice for errors that carry
-// none. The first matching row applies. Exit code 7 promises that nothing changed, so an unknown
-// outcome maps to the timeout code instead.
+// errorClasses maps each sentinel error to an exit code and default advice. The first matching
+// entry applies. ErrUnknownOutcome maps to exitTimeout, because exitUnavailable promises that
+// nothing changed.
 var errorClasses = []struct {
 	err    error
 	code   int
@@ -75,7 +75,7 @@ func exitCode(err error) int {
 func formatError(err error) string {
 	text := strings.ReplaceAll(sanitizeLine(err.Error()), context.Canceled.Error(), "interrupted")
 	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
-		text = strings.TrimSpace(rest) // The preceding text already says what is invalid.
+		text = strings.TrimSpace(rest) // Drop the ErrInvalid suffix: the message already says what is invalid.
 	}
 	if advice := adviceFor(err); advice != "" {
 		return "cairn: " + text + "; " + advice

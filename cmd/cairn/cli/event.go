@@ -71,7 +71,7 @@ cairn events --after 1234`,
 			case follow:
 				return log.followEvents(ctx)
 			}
-			return log.reportIfEmpty()
+			return log.printNoteIfNoEvents()
 		},
 	})
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events as they happen")
@@ -116,7 +116,8 @@ func (l *eventPrinter) printExistingEvents(ctx context.Context, since string) er
 		if !l.hasPrinted && l.lastSeq != 0 && l.lastSeq < page.GetCompleteAfter() {
 			l.notef("warning: some events between %d and %d are no longer retained", l.lastSeq, page.GetCompleteAfter()+1)
 		}
-		// The server returns the resource by ID, which stays valid after a rename.
+		// Use the resource ID that the server returned in later requests, because it survives a
+		// rename.
 		l.resource = page.GetResource()
 		events := page.GetEvents()
 		if err := l.printNewEvents(events...); err != nil {
@@ -129,8 +130,8 @@ func (l *eventPrinter) printExistingEvents(ctx context.Context, since string) er
 	}
 }
 
-// reportIfEmpty prints a note on stderr if there were no events.
-func (l *eventPrinter) reportIfEmpty() error {
+// printNoteIfNoEvents prints a note on stderr if there were no events.
+func (l *eventPrinter) printNoteIfNoEvents() error {
 	if l.hasPrinted || l.flags.output.style == "json" {
 		return nil
 	}

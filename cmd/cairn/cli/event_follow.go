@@ -18,8 +18,8 @@ const (
 )
 
 // followEvents prints new events until ctx is cancelled. After a lost connection it resumes from
-// the last seen event, on any node that responds. It returns all other errors, including the one
-// that reports discarded events.
+// the last seen event, on any node that responds. Any other error ends it, for example if the
+// server has discarded events that were not printed yet.
 func (l *eventPrinter) followEvents(ctx context.Context) error {
 	pause := resumeMin
 	for {
@@ -28,7 +28,7 @@ func (l *eventPrinter) followEvents(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case !canResume(err):
+		case !isResumableStreamError(err):
 			return err
 		case l.lastSeq > seen:
 			pause = resumeMin
@@ -67,9 +67,9 @@ func (l *eventPrinter) streamEvents(ctx context.Context) error {
 	}
 }
 
-// canResume reports whether a stream ended only because its node went away, so that a new stream
-// may succeed.
-func canResume(err error) bool {
+// isResumableStreamError reports whether a stream ended only because its node went away, so that a
+// new stream may succeed.
+func isResumableStreamError(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, cairn.ErrUnavailable)
 }
 

@@ -25,7 +25,7 @@ func (a *App) newExportCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			listing, err := r.listProjects(ctx, project)
+			listing, err := r.fetchResourcesOfProjects(ctx, project)
 			if err != nil {
 				return err
 			}
@@ -57,21 +57,22 @@ func (r *runner) defaultProject(ctx context.Context) (string, error) {
 	return resp.GetQuota().GetProject(), err
 }
 
-// listProjects fetches the share types and every resource of the projects that a manifest can
-// declare.
-func (r *runner) listProjects(ctx context.Context, projects ...string) (manifest.Listing, error) {
+// fetchResourcesOfProjects fetches the share types, and all resources in the given projects that a
+// manifest can declare.
+func (r *runner) fetchResourcesOfProjects(ctx context.Context, projects ...string) (manifest.Listing, error) {
 	types, err := r.ListTypes(ctx, &pb.ListTypesRequest{})
 	if err != nil {
 		return manifest.Listing{}, err
 	}
 	l := manifest.Listing{Types: types.GetTypes()}
-	// Type schedules are part of any project's listing, so without projects fetch them separately.
+	// The snapshot schedules of share types normally arrive with each project's schedules. If there
+	// is no project, fetch them separately.
 	if len(projects) == 0 {
 		l.Schedules, err = r.listSchedules(ctx, &pb.ListSchedulesRequest{})
 		return l, err
 	}
 	for _, project := range projects {
-		if err := r.listProject(ctx, project, &l); err != nil {
+		if err := r.addProjectResourcesToListing(ctx, project, &l); err != nil {
 			return l, err
 		}
 	}
@@ -79,7 +80,7 @@ func (r *runner) listProjects(ctx context.Context, projects ...string) (manifest
 	return l, err
 }
 
-func (r *runner) listProject(ctx context.Context, project string, l *manifest.Listing) error {
+func (r *runner) addProjectResourcesToListing(ctx context.Context, project string, l *manifest.Listing) error {
 	quotas, err := r.listQuotas(ctx, project)
 	if err != nil {
 		return err

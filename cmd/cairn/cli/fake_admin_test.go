@@ -120,7 +120,7 @@ func (srv *fakeServer) DrainNode(_ context.Context, in *pb.DrainNodeRequest) (*p
 			return nil, err
 		}
 		if !in.GetMutation().GetDryRun() {
-			srv.applyNextStep(node.GetId())
+			srv.applyNextStateChange(node.GetId())
 		}
 		node.Draining = !in.GetUndo()
 		return &pb.DrainNodeResponse{Node: node, Shares: srv.sharesOnNode, Staying: srv.drainBlockers}, nil

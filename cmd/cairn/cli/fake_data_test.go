@@ -106,16 +106,16 @@ func newTestEvents() []*pb.Event {
 	return journal
 }
 
-// queueSteps queues state changes. Each poll by the client applies one.
-func (srv *fakeServer) queueSteps(steps ...func()) {
+// queueStateChanges queues state changes. Each poll by the client applies one.
+func (srv *fakeServer) queueStateChanges(steps ...func()) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
 	srv.pendingSteps = append(srv.pendingSteps, steps...)
 }
 
-// applyNextStep applies the next queued state change and publishes an event for the resource. The
-// caller must hold the lock.
-func (srv *fakeServer) applyNextStep(id string) {
+// applyNextStateChange applies the next queued state change and publishes an event for the
+// resource. The caller must hold the lock.
+func (srv *fakeServer) applyNextStateChange(id string) {
 	if len(srv.pendingSteps) == 0 || srv.isStuck {
 		return
 	}

@@ -55,7 +55,7 @@ func (srv *fakeServer) GetShare(_ context.Context, in *pb.GetShareRequest) (*pb.
 		if err != nil {
 			return nil, err
 		}
-		srv.applyNextStep(share.GetId())
+		srv.applyNextStateChange(share.GetId())
 		return &pb.GetShareResponse{Share: copyWithUsage(in.GetRead(), share)[0]}, nil
 	})
 }
@@ -236,7 +236,8 @@ func (srv *fakeServer) CutOverShare(_ context.Context, in *pb.CutOverShareReques
 			srv.shares[slices.IndexFunc(srv.shares, func(s *pb.Share) bool { return s.GetId() == share.GetId() })].Move = share.GetMove()
 		}
 		resp := &pb.CutOverShareResponse{Share: share, LagMs: 1500, LagBytes: 3 << 20, Event: srv.lastEventSeq()}
-		// Simulate a new replica that has synced once, so the pause can be estimated.
+		// Return an estimate of the cut-over pause, as a server does once the move's new replica
+		// has synced.
 		if in.GetMutation().GetDryRun() {
 			resp.PauseMs = 1600
 		}
@@ -279,7 +280,7 @@ func (srv *fakeServer) GetSnapshot(_ context.Context, in *pb.GetSnapshotRequest)
 		if err != nil {
 			return nil, err
 		}
-		srv.applyNextStep(snap.GetId())
+		srv.applyNextStateChange(snap.GetId())
 		return &pb.GetSnapshotResponse{Snapshot: snap}, nil
 	})
 }
@@ -341,7 +342,7 @@ func (srv *fakeServer) ListAccess(_ context.Context, in *pb.ListAccessRequest) (
 		if in.GetTarget().GetSnapshot() != "" {
 			id = beforeID
 		}
-		srv.applyNextStep(id)
+		srv.applyNextStateChange(id)
 		return resp, nil
 	})
 }

@@ -72,7 +72,7 @@ func (srv *fakeServer) ListAttachments(_ context.Context, in *pb.ListAttachments
 		for i, attachment := range resp.GetAttachments() {
 			resp.Attachments[i] = proto.Clone(attachment).(*pb.Attachment)
 		}
-		srv.applyNextStep(dbID)
+		srv.applyNextStateChange(dbID)
 		return resp, nil
 	})
 }

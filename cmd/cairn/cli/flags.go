@@ -161,7 +161,9 @@ func (k *keyValues) Set(text string) error {
 	return nil
 }
 
-func (r *runner) newMutation() *pb.Mutation { return &pb.Mutation{DryRun: r.flags.change.dryRun} }
+func (r *runner) newMutationOptions() *pb.Mutation {
+	return &pb.Mutation{DryRun: r.flags.change.dryRun}
+}
 
 // readOptions returns the options for a read request. It requests usage figures, which the server
 // must gather from other nodes, only if the output format shows them.

@@ -38,7 +38,7 @@ var groupMemberView = view[*pb.GroupMember]{
 
 // groupRef returns "group/NAME" for a name given with or without that prefix.
 func groupRef(typed string) string {
-	return string(cairn.KindGroup) + "/" + trimKind(cairn.KindGroup, typed)
+	return string(cairn.KindGroup) + "/" + trimKindPrefix(cairn.KindGroup, typed)
 }
 
 // groupArg is the argument that names an existing group.
@@ -73,12 +73,12 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 			if err := cairn.CheckName("group", args[0]); err != nil {
 				return err
 			}
-			in.Mutation, in.Name, in.Metadata = r.newMutation(), args[0], metadata
+			in.Mutation, in.Name, in.Metadata = r.newMutationOptions(), args[0], metadata
 			resp, err := r.CreateGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("create %s", groupRef(args[0]))
+			r.printIfDryRun("create %s", groupRef(args[0]))
 			if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 				return err
 			}
@@ -130,7 +130,7 @@ func (a *App) newGroupShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "show", args: []arg{groupArg}, short: "Show a group with its members", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetGroup(ctx, &pb.GetGroupRequest{Group: trimKind(cairn.KindGroup, args[0]), Read: r.readOptions()})
+			resp, err := r.GetGroup(ctx, &pb.GetGroupRequest{Group: trimKindPrefix(cairn.KindGroup, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
@@ -226,12 +226,12 @@ func (a *App) newGroupRenameCmd() *cobra.Command {
 }
 
 func updateGroup(ctx context.Context, r *runner, action string, in *pb.UpdateGroupRequest) error {
-	in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, in.GetGroup())
+	in.Mutation, in.Group = r.newMutationOptions(), trimKindPrefix(cairn.KindGroup, in.GetGroup())
 	resp, err := r.UpdateGroup(ctx, in)
 	if err != nil {
 		return err
 	}
-	r.reportDryRun("change %s: %s", groupRef(in.GetGroup()), action)
+	r.printIfDryRun("change %s: %s", groupRef(in.GetGroup()), action)
 	return r.print(groupView.rowResult(resp.GetGroup()))
 }
 
@@ -252,12 +252,12 @@ deletes them.`,
 					return err
 				}
 			}
-			in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, args[0])
+			in.Mutation, in.Group = r.newMutationOptions(), trimKindPrefix(cairn.KindGroup, args[0])
 			resp, err := r.DeleteGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("delete %s", ref) {
+			if !r.printIfDryRun("delete %s", ref) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -283,12 +283,12 @@ member.`,
 		example:  "cairn group promote shop --to n2",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, args[0])
+			in.Mutation, in.Group = r.newMutationOptions(), trimKindPrefix(cairn.KindGroup, args[0])
 			resp, err := r.PromoteGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("promote %s", groupRef(args[0])) {
+			if !r.printIfDryRun("promote %s", groupRef(args[0])) {
 				if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 					return err
 				}

@@ -51,9 +51,9 @@ const groupSnapshotHelp = "Name the snapshot by group and name, or by one argume
 // ID, group is empty.
 func parseGroupSnapshotArgs(args ...string) (group, name string) {
 	if len(args) > 1 {
-		return trimKind(cairn.KindGroup, args[0]), args[1]
+		return trimKindPrefix(cairn.KindGroup, args[0]), args[1]
 	}
-	group, name, both := strings.Cut(trimKind(cairn.KindGroupSnapshot, args[0]), "/")
+	group, name, both := strings.Cut(trimKindPrefix(cairn.KindGroupSnapshot, args[0]), "/")
 	if !both {
 		return "", group
 	}
@@ -63,7 +63,7 @@ func parseGroupSnapshotArgs(args ...string) (group, name string) {
 func completeGroupSnapshots(ctx context.Context, r *runner, args []string) ([]string, error) {
 	in := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}
 	if len(args) > 0 {
-		in.Group = trimKind(cairn.KindGroup, args[0])
+		in.Group = trimKindPrefix(cairn.KindGroup, args[0])
 	}
 	found, err := r.listGroupSnapshots(ctx, in)
 	return mapToStrings(found, (*pb.GroupSnapshot).GetName), err
@@ -94,13 +94,13 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 			if err := cairn.CheckName("snapshot", in.Name); err != nil {
 				return err
 			}
-			in.Mutation, in.Group, in.Metadata = r.newMutation(), trimKind(cairn.KindGroup, args[0]), metadata
+			in.Mutation, in.Group, in.Metadata = r.newMutationOptions(), trimKindPrefix(cairn.KindGroup, args[0]), metadata
 			resp, err := r.CreateGroupSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
 			snap := resp.GetSnapshot()
-			r.reportDryRun("create %s", groupSnapshotRef(snap))
+			r.printIfDryRun("create %s", groupSnapshotRef(snap))
 			if err := r.waitForOperation(ctx, groupSnapshotRef(snap), in, resp); err != nil {
 				return err
 			}
@@ -126,7 +126,7 @@ func (a *App) newGroupSnapshotListCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in, none := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}, r.withProjectSuffix("no group snapshots")
 			if len(args) > 0 {
-				in.Group = trimKind(cairn.KindGroup, args[0])
+				in.Group = trimKindPrefix(cairn.KindGroup, args[0])
 				none = "no snapshots of group " + in.Group
 			}
 			found, err := r.listGroupSnapshots(ctx, in)
@@ -175,12 +175,12 @@ func (a *App) newGroupSnapshotDeleteCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			group, name := parseGroupSnapshotArgs(args...)
 			ref := string(cairn.KindGroupSnapshot) + "/" + strings.TrimPrefix(group+"/"+name, "/")
-			in := &pb.DeleteGroupSnapshotRequest{Mutation: r.newMutation(), Snapshot: name, Group: group}
+			in := &pb.DeleteGroupSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: name, Group: group}
 			resp, err := r.DeleteGroupSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("delete %s", ref) {
+			if !r.printIfDryRun("delete %s", ref) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -203,13 +203,13 @@ attached volume, none is. ` + groupSnapshotHelp,
 			if err := r.confirm(ctx, true, "all members of the group will lose all changes since snapshot %s", strings.TrimPrefix(group+"/"+name, "/")); err != nil {
 				return err
 			}
-			in := &pb.RevertGroupRequest{Mutation: r.newMutation(), Snapshot: name, Group: group}
+			in := &pb.RevertGroupRequest{Mutation: r.newMutationOptions(), Snapshot: name, Group: group}
 			resp, err := r.RevertGroup(ctx, in)
 			if err != nil {
 				return err
 			}
 			reverted := resp.GetGroup()
-			if !r.reportDryRun("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
+			if !r.printIfDryRun("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
 				if err := r.waitForOperation(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
 					return err
 				}

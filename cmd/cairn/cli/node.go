@@ -67,7 +67,7 @@ func (a *App) newNodeShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "show", args: []arg{nodeArg}, short: "Show a node and its pools", features: withOutput | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: trimKind(cairn.KindNode, args[0]), Read: r.readOptions()})
+			resp, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: trimKindPrefix(cairn.KindNode, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
@@ -98,14 +98,14 @@ still move. When cairn node ok-to-stop succeeds, you can power off the machine. 
 again, but moves nothing back.`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.drainNode(ctx, trimKind(cairn.KindNode, args[0]), undo)
+			resp, err := r.drainNode(ctx, trimKindPrefix(cairn.KindNode, args[0]), undo)
 			if err != nil {
 				return err
 			}
 			if undo {
-				r.reportDryRun("allow new replicas on node/%s again", resp.GetNode().GetName())
+				r.printIfDryRun("allow new replicas on node/%s again", resp.GetNode().GetName())
 			} else {
-				r.reportDryRun("move everything that node/%s serves to other nodes, and place no new replicas there", resp.GetNode().GetName())
+				r.printIfDryRun("move everything that node/%s serves to other nodes, and place no new replicas there", resp.GetNode().GetName())
 				if shares := resp.GetShares(); len(shares) > 0 {
 					r.notef("node/%s still holds %s", resp.GetNode().GetName(), formatShareCount(shares))
 				}
@@ -124,7 +124,7 @@ again, but moves nothing back.`,
 }
 
 func (r *runner) drainNode(ctx context.Context, node string, undo bool) (*pb.DrainNodeResponse, error) {
-	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.newMutation(), Node: node, Undo: undo})
+	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.newMutationOptions(), Node: node, Undo: undo})
 }
 
 // formatShareCount formats share names with their count, as in "2 shares: docs, media".
@@ -151,7 +151,7 @@ To empty a node without interrupting clients:
   cairn replica remove SHARE NODE   for each replica that is still there`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return leaveCluster(ctx, r, trimKind(cairn.KindNode, args[0]))
+			return leaveCluster(ctx, r, trimKindPrefix(cairn.KindNode, args[0]))
 		},
 	})
 }
@@ -195,7 +195,7 @@ removes them, too: shares that have no other replica are lost, and the command n
 never come back. It asks for confirmation; without a terminal, pass --yes. The data on the node's disks does not change.`,
 		features: withOutput | withDryRun | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindNode, args[0])
+			name := trimKindPrefix(cairn.KindNode, args[0])
 			if force {
 				if err := r.confirm(ctx, true, "node/%s will be removed, and shares without a replica elsewhere will be lost", name); err != nil {
 					return err
@@ -213,7 +213,7 @@ never come back. It asks for confirmation; without a terminal, pass --yes. The d
 }
 
 func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool) error {
-	resp, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.newMutation(), Node: node.GetId(), Force: force})
+	resp, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.newMutationOptions(), Node: node.GetId(), Force: force})
 	if err != nil {
 		return err
 	}
@@ -222,16 +222,16 @@ func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool) error
 	if shares := resp.GetLostShares(); len(shares) > 0 {
 		lost = ", with the only replica of " + formatShareCount(shares)
 	}
-	r.reportDryRun("remove %s%s", ref, lost)
+	r.printIfDryRun("remove %s%s", ref, lost)
 	if lost != "" && !r.flags.change.dryRun {
 		r.notef("%s is removed%s", ref, lost)
 	}
-	return r.print(newMessageResult(ref, ref+" "+r.outcomeText("removed"), resp))
+	return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("removed"), resp))
 }
 
-// outcomeText returns verb, or "unchanged (dry run)" in a dry run. It is for commands that complete
-// without a task.
-func (r *runner) outcomeText(verb string) string {
+// verbOrDryRunText returns the word that reports a command's outcome: the given verb, or "unchanged
+// (dry run)". It is for commands that start no task.
+func (r *runner) verbOrDryRunText(verb string) string {
 	if r.flags.change.dryRun {
 		return "unchanged (dry run)"
 	}
@@ -244,7 +244,7 @@ func (a *App) newNodeOkToStopCmd() *cobra.Command {
 		long:     "Check whether stopping a node now would break the quorum or interrupt shares. Exit code 0 means that it is safe, 5 that it is not.",
 		features: withOutput,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindNode, args[0])
+			name := trimKindPrefix(cairn.KindNode, args[0])
 			resp, err := r.CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: name})
 			if err != nil {
 				return err

@@ -36,7 +36,7 @@ to trust. It is a secret and is shown only once, as the only output on stdout.`,
 		example:  "cairn node token create --name n2 --ttl 30m",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			return createToken(ctx, r, in, ttl)
+			return createJoinToken(ctx, r, in, ttl)
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the new node")
@@ -45,7 +45,7 @@ to trust. It is a secret and is shown only once, as the only output on stdout.`,
 	return cmd
 }
 
-func createToken(ctx context.Context, r *runner, in *pb.CreateNodeTokenRequest, ttl time.Duration) error {
+func createJoinToken(ctx context.Context, r *runner, in *pb.CreateNodeTokenRequest, ttl time.Duration) error {
 	name := in.GetName()
 	if name == "" {
 		return usagef("node token: --name is missing; give the name of the new node, such as --name n2")
@@ -56,17 +56,17 @@ func createToken(ctx context.Context, r *runner, in *pb.CreateNodeTokenRequest, 
 	if ttl < time.Second {
 		return usagef("node token: --ttl %s: must be at least 1s", ttl)
 	}
-	in.Mutation, in.TtlSeconds = r.newMutation(), int64(ttl/time.Second)
+	in.Mutation, in.TtlSeconds = r.newMutationOptions(), int64(ttl/time.Second)
 	resp, err := r.CreateNodeToken(ctx, in)
 	if err != nil {
 		return err
 	}
 	switch {
-	case in.GetRejoin() && r.reportDryRun("declare node/%s lost, and create a token for it to rejoin", name):
+	case in.GetRejoin() && r.printIfDryRun("declare node/%s lost, and create a token for it to rejoin", name):
 	case in.GetRejoin():
 		r.notef("node/%s is lost until it joins with this token, once, within %s; never start it with its old data directory; on the machine with its pools: cairn node join TOKEN --config FILE",
 			name, formatDuration(ttl))
-	case !r.reportDryRun("create a token for node/%s", name):
+	case !r.printIfDryRun("create a token for node/%s", name):
 		r.notef("the token for node/%s works once, within %s; on that machine: cairn node join TOKEN --config FILE", name, formatDuration(ttl))
 	}
 	return r.print(result{
@@ -96,14 +96,14 @@ func (a *App) newNodeTokenDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "delete", args: []arg{{"ID", completeTokens}}, short: "Revoke a token", features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			id := trimKind(cairn.KindToken, args[0])
-			resp, err := r.DeleteNodeToken(ctx, &pb.DeleteNodeTokenRequest{Mutation: r.newMutation(), Id: id})
+			id := trimKindPrefix(cairn.KindToken, args[0])
+			resp, err := r.DeleteNodeToken(ctx, &pb.DeleteNodeTokenRequest{Mutation: r.newMutationOptions(), Id: id})
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindToken) + "/" + id
-			r.reportDryRun("delete %s", ref)
-			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
+			r.printIfDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})
 }

@@ -23,8 +23,8 @@ type Column[T any] struct {
 	Min int
 	// Cell renders one item. Several values are separated by line breaks.
 	Cell func(formatter, T) string
-	// listOnly omits the column from the row printed after a change, because its value may not be
-	// final yet.
+	// listOnly hides the column when a command prints the resource that it just changed, because
+	// the value may not be final yet.
 	listOnly bool
 }
 
@@ -138,7 +138,7 @@ func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 	for _, item := range items {
 		row := make([]string, len(columns))
 		for i, column := range columns {
-			row[i] = strings.Join(splitCell(column.Cell(p.formatter, item)), ",")
+			row[i] = strings.Join(splitTableCellIntoLines(column.Cell(p.formatter, item)), ",")
 		}
 		rows = append(rows, row)
 	}
@@ -154,7 +154,7 @@ func (v view[T]) writeDetail(out *bytes.Buffer, p printer, item T) {
 	var rows [][]string
 	for _, column := range v.columns {
 		name := column.Header
-		for _, line := range splitCell(column.Cell(p.formatter, item)) {
+		for _, line := range splitTableCellIntoLines(column.Cell(p.formatter, item)) {
 			if p.headers {
 				rows = append(rows, []string{name, line})
 			} else {
@@ -176,9 +176,9 @@ func (v view[T]) visibleColumns(wide bool) []Column[T] {
 	return columns
 }
 
-// splitCell splits a cell into sanitized lines, so that its value cannot break the table. An empty
-// cell becomes "-".
-func splitCell(cell string) []string {
+// splitTableCellIntoLines splits a cell into sanitized lines, so that its value cannot break the
+// table. An empty cell becomes "-".
+func splitTableCellIntoLines(cell string) []string {
 	if cell == "" {
 		return []string{"-"}
 	}

@@ -59,7 +59,7 @@ func (a *App) newPoolCmd() *cobra.Command {
 
 // splitPoolName splits "NODE/POOL" into its two parts.
 func splitPoolName(path string) (node, pool string, err error) {
-	node, pool, ok := strings.Cut(trimKind(cairn.KindPool, path), "/")
+	node, pool, ok := strings.Cut(trimKindPrefix(cairn.KindPool, path), "/")
 	if !ok || node == "" || pool == "" {
 		return "", "", usagef("pool %q: want NODE/POOL, such as n1/data", path)
 	}
@@ -91,7 +91,7 @@ func (a *App) newPoolShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "show", args: []arg{poolArg}, short: "Show a pool", features: withOutput | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetPool(ctx, &pb.GetPoolRequest{Pool: trimKind(cairn.KindPool, args[0]), Read: r.readOptions()})
+			resp, err := r.GetPool(ctx, &pb.GetPoolRequest{Pool: trimKindPrefix(cairn.KindPool, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
@@ -120,7 +120,7 @@ func (a *App) newPoolThawCmd() *cobra.Command {
 }
 
 func freezePool(ctx context.Context, r *runner, pool string, thaw bool) error {
-	resp, err := r.FreezePool(ctx, &pb.FreezePoolRequest{Mutation: r.newMutation(), Pool: trimKind(cairn.KindPool, pool), Thaw: thaw})
+	resp, err := r.FreezePool(ctx, &pb.FreezePoolRequest{Mutation: r.newMutationOptions(), Pool: trimKindPrefix(cairn.KindPool, pool), Thaw: thaw})
 	if err != nil {
 		return err
 	}
@@ -128,7 +128,7 @@ func freezePool(ctx context.Context, r *runner, pool string, thaw bool) error {
 	if thaw {
 		verb = "thaw"
 	}
-	r.reportDryRun("%s %s", verb, poolRef(resp.GetPool()))
+	r.printIfDryRun("%s %s", verb, poolRef(resp.GetPool()))
 	return r.print(poolView.rowResult(resp.GetPool()))
 }
 
@@ -142,31 +142,31 @@ missing, you do not need this: the pool is used again when the disk is back.`,
 		example:  "cairn pool replace n1/second",
 		features: withOutput | withDryRun | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindPool, args[0])
+			name := trimKindPrefix(cairn.KindPool, args[0])
 			preview, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: name})
 			if err != nil {
 				return err
 			}
-			text := describeReplaceLosses(preview)
+			text := describeReplicasOnLostDisk(preview)
 			if err := r.confirm(ctx, true, "the replicas on the old disk of pool/%s will be discarded: %s", name, text); err != nil {
 				return err
 			}
 			if r.flags.change.dryRun {
-				r.reportDryRun("replace the disk of pool/%s: %s", name, text)
+				r.printIfDryRun("replace the disk of pool/%s: %s", name, text)
 				return r.print(poolView.rowResult(preview.GetPool()))
 			}
-			resp, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: r.newMutation(), Pool: name})
+			resp, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: r.newMutationOptions(), Pool: name})
 			if err != nil {
 				return err
 			}
-			r.notef("pool/%s has a new disk: %s", name, describeReplaceLosses(resp))
+			r.notef("pool/%s has a new disk: %s", name, describeReplicasOnLostDisk(resp))
 			return r.print(poolView.rowResult(resp.GetPool()))
 		},
 	})
 }
 
-// describeReplaceLosses describes what happens to the replicas that were on a lost disk.
-func describeReplaceLosses(c *pb.ReplacePoolResponse) string {
+// describeReplicasOnLostDisk describes what happens to the replicas that were on a lost disk.
+func describeReplicasOnLostDisk(c *pb.ReplacePoolResponse) string {
 	var parts []string
 	if shares := c.GetLostShares(); len(shares) > 0 {
 		parts = append(parts, "lost, because there is no other replica: "+summarizeNames(shares))

@@ -54,7 +54,7 @@ func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.Poo
 			{Header: "CREATED", Wide: true, Cell: func(f formatter, o *pb.PoolObject) string { return f.formatAge(o.GetOrphan().GetCreatedAt()) }},
 			{Header: "NEWEST SNAPSHOT", Wide: true, Cell: func(f formatter, o *pb.PoolObject) string { return f.formatAge(o.GetOrphan().GetNewestSnapshotAt()) }},
 			{Header: "MANAGE IT WITH", Cell: func(_ formatter, o *pb.PoolObject) string {
-				switch better := orphans.findBetterReplica(o); {
+				switch better := orphans.findNewerReplicaOfSameShare(o); {
 				case o.GetUnfit() != "":
 					return "- (" + o.GetUnfit() + ")"
 				case o.GetOrphan().GetCopyOf() != "":
@@ -75,7 +75,7 @@ func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.Poo
 // importCommandForObject returns the command that imports an unmanaged object. For a file share it
 // rounds the size up to the next GiB; the share can be extended later.
 func importCommandForObject(o *pb.PoolObject) string {
-	name, object := suggestName(o.GetName()), shellQuote(o.GetName())
+	name, object := validNameForPoolObject(o.GetName()), shellQuote(o.GetName())
 	if o.GetShare() != "" {
 		command := "cairn snapshot manage " + o.GetShare() + " " + object
 		if name != o.GetName() {
@@ -95,8 +95,9 @@ func importCommandForObject(o *pb.PoolObject) string {
 	return "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + object + " --size " + size
 }
 
-// suggestName derives a valid Cairn name from an object's name, changing as little as possible.
-func suggestName(object string) string {
+// validNameForPoolObject derives a valid Cairn name from an object's name, changing as little as
+// possible.
+func validNameForPoolObject(object string) string {
 	name := strings.Map(func(r rune) rune {
 		if cairn.CheckName("name", "a"+string(r)) != nil {
 			return '-'
@@ -117,7 +118,7 @@ force, or the state of the cluster was restored from an older backup. Managing i
 access rules. cairn pool delete-object deletes it.`,
 		example: "cairn pool objects n1/data",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			pool := trimKind(cairn.KindPool, args[0])
+			pool := trimKindPrefix(cairn.KindPool, args[0])
 			all, err := r.listPoolObjects(ctx, pool)
 			if err != nil {
 				return err
@@ -135,7 +136,8 @@ func (r *runner) listPoolObjects(ctx context.Context, pool string) (all []*pb.Po
 			return nil, err
 		}
 		for _, o := range page.GetObjects() {
-			o.Pool = cmp.Or(o.GetPool(), pool) // Nodes of the first release omit the pool.
+			// Fill in the pool's name, which nodes of the first release omit from the response.
+			o.Pool = cmp.Or(o.GetPool(), pool)
 			all = append(all, o)
 		}
 		token = page.GetNextPageToken()

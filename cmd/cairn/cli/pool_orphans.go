@@ -29,15 +29,16 @@ func importCommandForOrphan(o *pb.PoolObject) string {
 	return command
 }
 
-// orphanSet is a list of orphans, some of which may be replicas of the same share.
+// orphanSet is a list of orphans (pool data that no share owns). Several may be replicas of the
+// same former share.
 type orphanSet []*pb.PoolObject
 
-// findBetterReplica returns another replica of the same share that should be imported instead of o,
-// or nil if o is the best.
-func (c orphanSet) findBetterReplica(o *pb.PoolObject) *pb.PoolObject {
+// findNewerReplicaOfSameShare returns another replica of the same share that should be imported
+// instead of o, or nil if o is the best.
+func (c orphanSet) findNewerReplicaOfSameShare(o *pb.PoolObject) *pb.PoolObject {
 	best := o
 	for _, other := range c {
-		if isSameShare(o, other) && isNewerReplica(other, best) {
+		if areReplicasOfSameShare(o, other) && isNewerReplica(other, best) {
 			best = other
 		}
 	}
@@ -47,9 +48,9 @@ func (c orphanSet) findBetterReplica(o *pb.PoolObject) *pb.PoolObject {
 	return best
 }
 
-// isSameShare reports whether two orphans are replicas of one share. Replicas always have a
-// snapshot in common, at least an internal replication snapshot.
-func isSameShare(a, b *pb.PoolObject) bool {
+// areReplicasOfSameShare reports whether two unowned pool objects are replicas of one share.
+// Replicas always have a snapshot in common, at least an internal replication snapshot.
+func areReplicasOfSameShare(a, b *pb.PoolObject) bool {
 	return slices.ContainsFunc(a.GetOrphan().GetSnapshotIds(), func(id string) bool { return slices.Contains(b.GetOrphan().GetSnapshotIds(), id) })
 }
 
@@ -100,7 +101,7 @@ objects lists them. The command shows what will be lost and asks for confirmatio
 		example:  "cairn pool delete-object n1/data 01990000-0000-7000-8000-000000000001",
 		features: withOutput | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.DeletePoolObjectRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: trimKind(cairn.KindPool, args[0]), Object: args[1]}
+			in := &pb.DeletePoolObjectRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: trimKindPrefix(cairn.KindPool, args[0]), Object: args[1]}
 			preview, err := r.DeletePoolObject(ctx, in)
 			if err != nil {
 				return err
@@ -110,10 +111,10 @@ objects lists them. The command shows what will be lost and asks for confirmatio
 				return err
 			}
 			ref := "object/" + in.GetObject()
-			if r.reportDryRun("delete %s", text) {
+			if r.printIfDryRun("delete %s", text) {
 				return r.print(newMessageResult(ref, ref+" is still there", preview))
 			}
-			in.Mutation = r.newMutation()
+			in.Mutation = r.newMutationOptions()
 			resp, err := r.DeletePoolObject(ctx, in)
 			if err != nil {
 				return err
@@ -126,7 +127,8 @@ objects lists them. The command shows what will be lost and asks for confirmatio
 	})
 }
 
-// describeOrphan describes the data that is lost when an orphan is deleted.
+// describeOrphan describes an orphan (pool data that no share owns), so that the user knows what
+// deleting it loses.
 func describeOrphan(r *runner, o *pb.PoolObject) string {
 	orphan := o.GetOrphan()
 	text := fmt.Sprintf("orphan %s in pool/%s (%s", o.GetName(), o.GetPool(), cairn.FormatSize(o.GetSize()))

@@ -6,7 +6,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestFindBetterReplica(t *testing.T) {
+func TestNewestOrphanedReplicaIsPreferredForImport(t *testing.T) {
 	orphan := func(pool, newest string, standby bool, ids ...string) *pb.PoolObject {
 		return &pb.PoolObject{Pool: pool, Orphan: &pb.Orphan{NewestSnapshotAt: newest, Standby: standby, SnapshotIds: ids}}
 	}
@@ -25,7 +25,7 @@ func TestFindBetterReplica(t *testing.T) {
 		{"equally new, pools swapped", orphan("n2/a", late, false, "s1"), orphan("n1/a", late, false, "s1"), true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			if better := (orphanSet{test.one, test.two}).findBetterReplica(test.one); (better == test.two) != test.wantOther {
+			if better := (orphanSet{test.one, test.two}).findNewerReplicaOfSameShare(test.one); (better == test.two) != test.wantOther {
 				t.Errorf("findBetterReplica() = %v, which is the wrong choice", better)
 			}
 		})

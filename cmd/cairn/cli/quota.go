@@ -41,10 +41,10 @@ var quotaView = view[*pb.Quota]{
 			return f.formatVolumeQuota(q.GetVolumeUsage().GetSnapshotBytes(), volumeLimits(q).SnapshotBytes, f.formatSize)
 		}},
 		{Header: "RECORDS", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
-			return f.formatFootprintQuota(q, (*pb.Footprint).GetRecords, formatInt)
+			return f.formatMetadataQuota(q, (*pb.Footprint).GetRecords, formatInt)
 		}},
 		{Header: "METADATA", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
-			return f.formatFootprintQuota(q, (*pb.Footprint).GetMetadataBytes, f.formatSize)
+			return f.formatMetadataQuota(q, (*pb.Footprint).GetMetadataBytes, f.formatSize)
 		}},
 	},
 }
@@ -74,10 +74,9 @@ func (f formatter) formatVolumeQuota(used int64, limit *int64, render func(int64
 	return render(used) + "/" + sharedLimit
 }
 
-// formatFootprintQuota is like formatQuota for one field of a project's footprint, which is the
-// number and size of its metadata records. It returns "" for older servers, which report no
-// footprint.
-func (f formatter) formatFootprintQuota(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
+// formatMetadataQuota is like formatQuota for the number or the size of a project's metadata
+// records. It returns "" for older servers, which do not report them.
+func (f formatter) formatMetadataQuota(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
 	if q.GetFootprintLimits() == nil {
 		return ""
 	}
@@ -92,7 +91,8 @@ func volumeLimits(q *pb.Quota) *pb.VolumeLimits {
 	return &pb.VolumeLimits{}
 }
 
-// sharedLimit is the limit shown for volumes that count against the share limit.
+// sharedLimit is the text shown in place of a volume quota limit when volumes count against the
+// limit for shares.
 const sharedLimit = "shared"
 
 func (a *App) newQuotaCmd() *cobra.Command {
@@ -106,7 +106,7 @@ func (a *App) newQuotaShowCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.GetQuotaRequest{Read: r.readOptions()}
 			if len(args) > 0 {
-				in.Project = trimKind(cairn.KindQuota, args[0])
+				in.Project = trimKindPrefix(cairn.KindQuota, args[0])
 			}
 			resp, err := r.GetQuota(ctx, in)
 			if err != nil {
@@ -147,7 +147,7 @@ cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
 cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Project = r.newMutation(), trimKind(cairn.KindQuota, args[0])
+			in.Mutation, in.Project = r.newMutationOptions(), trimKindPrefix(cairn.KindQuota, args[0])
 			isSet := func(limit *int64) bool { return limit != nil }
 			if !slices.ContainsFunc([]*int64{
 				in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes, in.Records, in.MetadataBytes,
@@ -158,7 +158,7 @@ cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("change %s", quotaRef(resp.GetQuota()))
+			r.printIfDryRun("change %s", quotaRef(resp.GetQuota()))
 			return r.print(quotaView.rowResult(resp.GetQuota()))
 		},
 	})

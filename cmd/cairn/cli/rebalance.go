@@ -54,9 +54,9 @@ for it again. 'cairn task cancel' stops it; a move that has started continues.`,
 			}
 			for _, s := range shifts {
 				if in.GetRoles() {
-					r.reportDryRun("promote the replica of %s on %s", shiftView.ref(s), s.GetTo())
+					r.printIfDryRun("promote the replica of %s on %s", shiftView.ref(s), s.GetTo())
 				} else {
-					r.reportDryRun("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo())
+					r.printIfDryRun("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo())
 				}
 			}
 			if task == nil {
@@ -88,7 +88,7 @@ func (r *runner) startRebalance(ctx context.Context, in *pb.PlanRebalanceRequest
 		plan, err := r.PlanRebalance(ctx, in)
 		return plan.GetShifts(), nil, err
 	}
-	started, err := r.StartRebalance(ctx, &pb.StartRebalanceRequest{Mutation: r.newMutation(), Roles: in.GetRoles()})
+	started, err := r.StartRebalance(ctx, &pb.StartRebalanceRequest{Mutation: r.newMutationOptions(), Roles: in.GetRoles()})
 	if errors.Is(err, cairn.ErrNotSupported) {
 		err = fmt.Errorf("rebalance: needs every node to run this version; finish the upgrade first: %w", cairn.ErrUpgrade)
 	}

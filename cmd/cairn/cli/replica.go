@@ -21,7 +21,7 @@ var syncView = view[*pb.ReplicaSync]{
 		}},
 		{Header: "LAG", Cell: func(f formatter, s *pb.ReplicaSync) string { return formatSyncLag(f, s) }},
 		{Header: "BEHIND", Cell: func(f formatter, s *pb.ReplicaSync) string { return f.formatSize(s.GetLagBytes()) }},
-		{Header: "TRANSFER", Cell: formatTransfer},
+		{Header: "TRANSFER", Cell: formatReceiveProgress},
 		{Header: "READ-ONLY AT", Wide: true, Cell: func(_ formatter, s *pb.ReplicaSync) string { return formatLocations(s.GetReplica().GetLocations()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, s *pb.ReplicaSync) string { return s.GetReplica().GetId() }},
 		{Header: "EPOCH", Wide: true, Cell: func(_ formatter, s *pb.ReplicaSync) string { return formatInt(s.GetReplica().GetEpoch()) }},
@@ -35,8 +35,8 @@ func formatSyncLag(f formatter, s *pb.ReplicaSync) string {
 	return f.formatMillis(s.GetLagMs())
 }
 
-// formatTransfer formats the progress of the snapshot that the replica is receiving, if any.
-func formatTransfer(f formatter, s *pb.ReplicaSync) string {
+// formatReceiveProgress formats the progress of the snapshot that the replica is receiving, if any.
+func formatReceiveProgress(f formatter, s *pb.ReplicaSync) string {
 	if s.GetTotal() == 0 {
 		return ""
 	}
@@ -59,13 +59,13 @@ everything, including snapshots. Types that were created without replication_typ
 		example:  "cairn replica add docs --zone ber2",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Share = r.newMutation(), trimKind(cairn.KindShare, args[0])
+			in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0])
 			resp, err := r.AddReplica(ctx, in)
 			if err != nil {
 				return err
 			}
 			replica := resp.GetReplica()
-			r.reportDryRun("add a replica of %s on %s/%s", shareNameToRef(in.GetShare()), replica.GetNode(), replica.GetPool())
+			r.printIfDryRun("add a replica of %s on %s/%s", shareNameToRef(in.GetShare()), replica.GetNode(), replica.GetPool())
 			if err := r.waitForOperation(ctx, string(cairn.KindReplica)+"/"+replica.GetId(), in, resp); err != nil {
 				return err
 			}
@@ -95,17 +95,17 @@ it has data that no other replica has (see cairn replica list), you need --force
 		example:  "cairn replica remove docs n3",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			share := trimKind(cairn.KindShare, args[0])
+			share := trimKindPrefix(cairn.KindShare, args[0])
 			if err := r.confirm(ctx, false, "the replica of %s on %s will be deleted", shareNameToRef(share), args[1]); err != nil {
 				return err
 			}
-			in := &pb.RemoveReplicaRequest{Mutation: r.newMutation(), Share: share, Replica: trimKind(cairn.KindReplica, args[1]), Force: force}
+			in := &pb.RemoveReplicaRequest{Mutation: r.newMutationOptions(), Share: share, Replica: trimKindPrefix(cairn.KindReplica, args[1]), Force: force}
 			resp, err := r.RemoveReplica(ctx, in)
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindReplica) + "/" + resp.GetId()
-			if !r.reportDryRun("remove %s of %s", ref, shareNameToRef(share)) {
+			if !r.printIfDryRun("remove %s of %s", ref, shareNameToRef(share)) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -129,7 +129,7 @@ the share as it was LAG ago.
 them (cairn share create --from-snapshot) and delete them (cairn snapshot delete).`,
 		features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			share := trimKind(cairn.KindShare, args[0])
+			share := trimKindPrefix(cairn.KindShare, args[0])
 			resp, err := r.ListReplicas(ctx, &pb.ListReplicasRequest{Share: share, Read: r.readOptions()})
 			switch {
 			case err != nil:
@@ -159,8 +159,8 @@ A standby that cairn drill found corrupt is deleted and copied again in full. A 
 check the data of the active replica first.`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			share, replica := trimKind(cairn.KindShare, args[0]), trimKind(cairn.KindReplica, args[1])
-			resp, err := r.ResyncReplica(ctx, &pb.ResyncReplicaRequest{Mutation: r.newMutation(), Share: share, Replica: replica})
+			share, replica := trimKindPrefix(cairn.KindShare, args[0]), trimKindPrefix(cairn.KindReplica, args[1])
+			resp, err := r.ResyncReplica(ctx, &pb.ResyncReplicaRequest{Mutation: r.newMutationOptions(), Share: share, Replica: replica})
 			if err != nil {
 				return err
 			}
@@ -169,7 +169,7 @@ check the data of the active replica first.`,
 			if resp.GetRebuilding() {
 				action, result = "delete the corrupt %s and copy it again", "is being copied again; see: "+r.suggestCommand("cairn replica list %s", share)
 			}
-			r.reportDryRun(action, what)
+			r.printIfDryRun(action, what)
 			return r.print(newMessageResult(ref, what+" "+r.taskOutcomeText(result, result), resp))
 		},
 	})
@@ -188,13 +188,13 @@ will not be back soon. The old replica keeps what was written since the last syn
 		example:  "cairn share promote docs --to n2",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindShare, args[0])
+			name := trimKindPrefix(cairn.KindShare, args[0])
 			if force {
 				if err := r.confirm(ctx, true, "%s will lack what was written since the last sync", shareNameToRef(name)); err != nil {
 					return err
 				}
 			}
-			in := &pb.PromoteShareRequest{Mutation: r.newMutation(), Share: name, Replica: trimKind(cairn.KindReplica, to), Force: force}
+			in := &pb.PromoteShareRequest{Mutation: r.newMutationOptions(), Share: name, Replica: trimKindPrefix(cairn.KindReplica, to), Force: force}
 			resp, err := r.PromoteShare(ctx, in)
 			if err != nil {
 				return err
@@ -202,7 +202,7 @@ will not be back soon. The old replica keeps what was written since the last syn
 			if force {
 				r.notef("up to %s of writes will be missing", time.Duration(resp.GetLeftBehindMs())*time.Millisecond)
 			}
-			r.reportDryRun("promote %s", shareRef(resp.GetShare()))
+			r.printIfDryRun("promote %s", shareRef(resp.GetShare()))
 			share, err := r.waitForShare(ctx, in, resp)
 			if err != nil {
 				return err

@@ -24,8 +24,8 @@ Exit codes: 0 ok; 2 usage; 3 not found; 4 conflict (exists, busy, in use); 5 pre
 loss, not supported); 6 time-out or unknown outcome; 7 unavailable, nothing was changed; 130 interrupted; 1 anything
 else, such as permission denied. An error is one line on stderr that says what failed, why, and what to do.`
 
-// usageTemplate is cobra's default template without the usage line for running a parent command on
-// its own, which is an error.
+// usageTemplate is cobra's default template, except that it does not show a parent command as
+// runnable without a subcommand.
 const usageTemplate = `Usage:{{if .HasAvailableSubCommands}}
   {{.CommandPath}} COMMAND{{else}}
   {{.UseLine}}{{end}}{{if .HasExample}}
@@ -43,7 +43,7 @@ Flags:
 // newRootCmd builds the whole command tree.
 func (a *App) newRootCmd() *cobra.Command {
 	root := a.newParentCommand("cairn", "A storage cluster in one binary",
-		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newQuotaCmd(),
+		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newFailoverDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newQuotaCmd(),
 		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(),
 		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
 	root.Long = rootLong

@@ -74,12 +74,12 @@ cairn schedule set type/default 1d --keep 7`,
 			if in.Keep == "" && args[1] != cairn.Never {
 				return usagef("schedule set: --keep is missing, and snapshots would fill the pool; give a rule, such as --keep 24x1h,14x1d,8x1w")
 			}
-			in.Mutation, in.Target, in.When = r.newMutation(), trimKind(cairn.KindShare, args[0]), args[1]
+			in.Mutation, in.Target, in.When = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), args[1]
 			resp, err := r.SetSchedule(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("set the schedule of %s", resp.GetSchedule().GetTarget())
+			r.printIfDryRun("set the schedule of %s", resp.GetSchedule().GetTarget())
 			return r.print(scheduleView.rowResult(resp.GetSchedule()))
 		},
 	})
@@ -94,7 +94,7 @@ func (a *App) newScheduleListCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in, none := &pb.ListSchedulesRequest{Read: r.readOptions()}, r.withProjectSuffix("no schedules")
 			if len(args) > 0 {
-				in.Share = trimKind(cairn.KindShare, args[0])
+				in.Share = trimKindPrefix(cairn.KindShare, args[0])
 				none = "no schedule for " + args[0]
 			}
 			all, err := r.listSchedules(ctx, in)
@@ -125,13 +125,13 @@ func (a *App) newScheduleDeleteCmd() *cobra.Command {
 		use: "delete", args: []arg{scheduleTargetArg}, short: "Delete a schedule", features: withOutput | withProject | withDryRun,
 		long: "Delete the schedule of a share, group or type. A share then follows the schedule of its type. Snapshots stay.",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			target := trimKind(cairn.KindShare, args[0])
-			resp, err := r.SetSchedule(ctx, &pb.SetScheduleRequest{Mutation: r.newMutation(), Target: target})
+			target := trimKindPrefix(cairn.KindShare, args[0])
+			resp, err := r.SetSchedule(ctx, &pb.SetScheduleRequest{Mutation: r.newMutationOptions(), Target: target})
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("delete the schedule of %s", target)
-			return r.print(newMessageResult("schedule/"+target, "the schedule of "+target+" is "+r.outcomeText("deleted"), resp))
+			r.printIfDryRun("delete the schedule of %s", target)
+			return r.print(newMessageResult("schedule/"+target, "the schedule of "+target+" is "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})
 }
@@ -153,8 +153,8 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 			if err != nil {
 				return err
 			}
-			share := trimKind(cairn.KindShare, args[0])
-			if err := r.checkPruneRules(ctx, share, rules); err != nil {
+			share := trimKindPrefix(cairn.KindShare, args[0])
+			if err := r.checkRetentionRules(ctx, share, rules); err != nil {
 				return err
 			}
 			all, err := r.listSnapshots(ctx, &pb.ListSnapshotsRequest{Share: share})
@@ -171,10 +171,10 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 				}
 			}
 			for _, snap := range expired {
-				if _, err := r.DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Mutation: r.newMutation(), Snapshot: snap.GetId()}); err != nil {
+				if _, err := r.DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: snap.GetId()}); err != nil {
 					return err
 				}
-				r.reportDryRun("delete %s", snapshotRef(snap))
+				r.printIfDryRun("delete %s", snapshotRef(snap))
 			}
 			return r.print(snapshotView.listResult(expired, "every snapshot of "+share+" is kept"))
 		},
@@ -183,14 +183,15 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 	return cmd
 }
 
-// checkPruneRules rejects retention rules that would delete snapshots that the user probably means
-// to keep.
-func (r *runner) checkPruneRules(ctx context.Context, share string, keep schedule.Keep) error {
+// checkRetentionRules rejects retention rules that would delete snapshots that the user probably
+// means to keep.
+func (r *runner) checkRetentionRules(ctx context.Context, share string, keep schedule.Keep) error {
 	if err := keep.CheckUnits(); err != nil {
 		return err
 	}
 	resp, err := r.ListSchedules(ctx, &pb.ListSchedulesRequest{Share: share})
-	if err != nil && !errors.Is(err, cairn.ErrNotSupported) { // The first release has no schedules.
+	// Tolerate servers of the first release, which do not support schedules.
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) {
 		return err
 	}
 	for _, s := range resp.GetSchedules() {
@@ -206,9 +207,9 @@ func (r *runner) checkPruneRules(ctx context.Context, share string, keep schedul
 	return nil
 }
 
-// selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects
-// snapshots that are not yet available, diverged snapshots, whose data no other replica has, or
-// group snapshots.
+// selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects group
+// snapshots, snapshots that are not yet available, or diverged snapshots (the only copy of writes
+// lost in a failover).
 func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snapshot, error) {
 	createdAt := make(map[*pb.Snapshot]int64)
 	var rows []*pb.Snapshot

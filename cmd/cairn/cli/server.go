@@ -67,7 +67,7 @@ server itself lacks the capability to load modules.`,
 		if loadModules {
 			return node.LoadModules(ctx, cfg)
 		}
-		path, err := filepath.Abs(path) // The server changes its working directory.
+		path, err := filepath.Abs(path) // Make the path absolute, because the server changes its working directory.
 		if err == nil && a.prepareServer != nil {
 			err = a.prepareServer()
 		}
@@ -172,9 +172,9 @@ start the node with cairn server.`,
 	return cmd
 }
 
-// checkAlreadyInitialized reports whether the file out was written by an identical cluster init
-// that was killed before it reported success. memberErr is set if this machine already belongs to a
-// cluster, and names that cluster.
+// checkAlreadyInitialized reports whether this `cairn cluster init` repeats an identical one that
+// wrote the output file but was killed before it reported success. If this machine already belongs
+// to a cluster for another reason, memberErr names that cluster.
 func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int) (isRetry bool, memberErr error) {
 	if joined, err := node.Joined(cfg); err != nil || !joined {
 		return false, err

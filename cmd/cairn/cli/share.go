@@ -102,17 +102,17 @@ cairn share create copy --from-snapshot docs/before
 cairn share create docs --size 10GiB --dry-run`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Name, in.Size, in.Metadata = r.newMutation(), args[0], int64(bytes), metadata
+			in.Mutation, in.Name, in.Size, in.Metadata = r.newMutationOptions(), args[0], int64(bytes), metadata
 			return createShare(ctx, r, n, in)
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default with --from or --from-snapshot: that of the source)")
-	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptText("share type")+" (default: "+n.defaultType+")")
+	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptHelpText("share type")+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
 	cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, "number of replicas, on different nodes; types created without replication_type allow only one")
-	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptText("start with the current data of another share: its `NAME` or ID"))
-	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
+	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptHelpText("start with the current data of another share: its `NAME` or ID"))
+	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptHelpText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
@@ -133,7 +133,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 		return usagef("%s %s: give --from or --from-snapshot, not both", n.kind, in.GetName())
 	}
 	if in.GetSourceShare() != "" {
-		if in.SourceShare = trimKind(n.kind, in.GetSourceShare()); strings.Contains(in.GetSourceShare(), "/") {
+		if in.SourceShare = trimKindPrefix(n.kind, in.GetSourceShare()); strings.Contains(in.GetSourceShare(), "/") {
 			return usagef("--from %s: want the name of a %s; for a snapshot use --from-snapshot %[1]s", in.GetSourceShare(), n.kind)
 		}
 		in.SourceShare = n.ref(in.GetSourceShare())
@@ -159,7 +159,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	switch {
 	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))
-	case r.reportDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
+	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
 		return r.print(shareView.rowResult(share))
 	}
 	if share, err = r.waitForShare(ctx, in, resp); err != nil {
@@ -187,11 +187,11 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(shareView.listResult(shares, r.withProjectSuffix(n.adaptText("no shares"))))
+			return r.print(shareView.listResult(shares, r.withProjectSuffix(n.adaptHelpText("no shares"))))
 		},
 	})
-	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptText("list deleted shares that cairn share restore can bring back"))
-	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptText("list how full shares are, fullest first"))
+	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptHelpText("list deleted shares that cairn share restore can bring back"))
+	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptHelpText("list how full shares are, fullest first"))
 	return cmd
 }
 
@@ -218,7 +218,7 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 	return n.newCommand(a, commandSpec{
 		use: "show", args: []arg{shareArg}, short: "Show a share with its locations, task and replicas", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetShare(ctx, &pb.GetShareRequest{Share: trimKind(cairn.KindShare, args[0]), Read: r.readOptionsWithUsage()})
+			resp, err := r.GetShare(ctx, &pb.GetShareRequest{Share: trimKindPrefix(cairn.KindShare, args[0]), Read: r.readOptionsWithUsage()})
 			if err != nil {
 				return err
 			}
@@ -234,8 +234,9 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 	})
 }
 
-// taskOutcomeText returns the wording for a change that starts a task: finished if the command
-// waited for the task, pending if not, or "unchanged (dry run)".
+// taskOutcomeText returns the word that reports the outcome of a command that starts a task. It is
+// the finished argument if the command waited, the pending argument if not, or "unchanged (dry
+// run)".
 func (r *runner) taskOutcomeText(finished, pending string) string {
 	switch {
 	case r.flags.change.dryRun:

@@ -35,18 +35,18 @@ func (a *App) newShareShrinkCmd() *cobra.Command {
 }
 
 func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) error {
-	name := trimKind(cairn.KindShare, args[0])
+	name := trimKindPrefix(cairn.KindShare, args[0])
 	bytes, err := r.resolveSize(ctx, name, args[1], shrink)
 	if err != nil {
 		return err
 	}
-	in := &pb.ResizeShareRequest{Mutation: r.newMutation(), Share: name, Size: bytes, Shrink: shrink}
+	in := &pb.ResizeShareRequest{Mutation: r.newMutationOptions(), Share: name, Size: bytes, Shrink: shrink}
 	resp, err := r.ResizeShare(ctx, in)
 	if err != nil {
 		return err
 	}
 	share := resp.GetShare()
-	if !r.reportDryRun("change %s from %s to %s", shareRef(share), cairn.FormatSize(share.GetSize()), cairn.FormatSize(bytes)) {
+	if !r.printIfDryRun("change %s from %s to %s", shareRef(share), cairn.FormatSize(share.GetSize()), cairn.FormatSize(bytes)) {
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err
 		}
@@ -62,17 +62,17 @@ terminal, pass --yes. Clients cannot use the share meanwhile.`,
 		example:  "cairn share revert docs before",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindShare, args[0])
+			name := trimKindPrefix(cairn.KindShare, args[0])
 			if err := r.confirm(ctx, true, "%s will lose all changes since snapshot %s", shareNameToRef(name), args[1]); err != nil {
 				return err
 			}
-			in := &pb.RevertShareRequest{Mutation: r.newMutation(), Share: name, Snapshot: args[1]}
+			in := &pb.RevertShareRequest{Mutation: r.newMutationOptions(), Share: name, Snapshot: args[1]}
 			resp, err := r.RevertShare(ctx, in)
 			if err != nil {
 				return err
 			}
 			share := resp.GetShare()
-			if !r.reportDryRun("revert %s to snapshot %s", shareRef(share), args[1]) {
+			if !r.printIfDryRun("revert %s to snapshot %s", shareRef(share), args[1]) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err
 				}
@@ -111,13 +111,13 @@ type must have failover=auto. Give the address with its prefix length; each node
 				address = ""
 			}
 			resp, err := r.SetServiceAddress(ctx, &pb.SetServiceAddressRequest{
-				Mutation: r.newMutation(), Share: trimKind(cairn.KindShare, args[0]), ServiceAddress: address,
+				Mutation: r.newMutationOptions(), Share: trimKindPrefix(cairn.KindShare, args[0]), ServiceAddress: address,
 			})
 			if err != nil {
 				return err
 			}
 			share := resp.GetShare()
-			r.reportDryRun("serve %s at %s", shareRef(share), args[1])
+			r.printIfDryRun("serve %s at %s", shareRef(share), args[1])
 			return r.print(shareView.rowResult(share))
 		},
 	})
@@ -137,21 +137,21 @@ times.`,
 		example:  "cairn share manage docs --pool n1/data --object old-docs --size 10GiB",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Name, in.Size = r.newMutation(), args[0], int64(bytes)
-			return manageShare(ctx, r, n, pool, in)
+			in.Mutation, in.Name, in.Size = r.newMutationOptions(), args[0], int64(bytes)
+			return adoptExistingDataAsShare(ctx, r, n, pool, in)
 		},
 	})
 	cmd.Flags().StringVar(&pool, "pool", "", "pool that contains the object, as `NODE/POOL`")
 	cmd.Flags().StringVar(&in.Object, "object", "", "`NAME` of the directory in the pool")
 	cmd.Flags().Var(&bytes, "size", "size limit; the command fails if the object contains more data")
-	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptText("share type")+" (default: "+n.defaultType+")")
+	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptHelpText("share type")+" (default: "+n.defaultType+")")
 	n.addProtocolFlag(cmd, &in.Protocol)
 	mustRegisterCompletion(cmd, "pool", a.completeFlag(completePools))
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	return cmd
 }
 
-func manageShare(ctx context.Context, r *runner, n shareKind, pool string, in *pb.ManageShareRequest) error {
+func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool string, in *pb.ManageShareRequest) error {
 	in.Format = string(n.requestFormat)
 	if err := cairn.CheckName(string(n.kind), in.GetName()); err != nil {
 		return err
@@ -173,7 +173,7 @@ func manageShare(ctx context.Context, r *runner, n shareKind, pool string, in *p
 		return err
 	}
 	share := resp.GetShare()
-	if !r.reportDryRun("manage %[2]s in pool %[3]s as %[1]s", shareRef(share), in.GetObject(), pool) {
+	if !r.printIfDryRun("manage %[2]s in pool %[3]s as %[1]s", shareRef(share), in.GetObject(), pool) {
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err
 		}
@@ -189,18 +189,18 @@ func (a *App) newShareUnmanageCmd(n shareKind) *cobra.Command {
 share has snapshots. Its access rules and their passwords are lost; on a terminal the command lists them and asks first.`,
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindShare, args[0])
+			name := trimKindPrefix(cairn.KindShare, args[0])
 			ref := shareNameToRef(name)
-			lost, err := r.confirmAccessLoss(ctx, r.accessTarget(name, ""), nil)
+			lost, err := r.confirmRevokedAccess(ctx, r.newAccessRuleTarget(name, ""), nil)
 			if err != nil {
 				return err
 			}
-			in := &pb.UnmanageShareRequest{Mutation: r.newMutation(), Share: name, Object: object}
+			in := &pb.UnmanageShareRequest{Mutation: r.newMutationOptions(), Share: name, Object: object}
 			resp, err := r.UnmanageShare(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("stop managing %s and keep its data as %s%s", ref, resp.GetObject(), lost) {
+			if !r.printIfDryRun("stop managing %s and keep its data as %s%s", ref, resp.GetObject(), lost) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -209,6 +209,6 @@ share has snapshots. Its access rules and their passwords are lost; on a termina
 			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("is no longer managed"+stays, "is being released"+stays), resp))
 		},
 	})
-	cmd.Flags().StringVar(&object, "object", "", n.adaptText("`NAME` for the directory (default: the share's)"))
+	cmd.Flags().StringVar(&object, "object", "", n.adaptHelpText("`NAME` for the directory (default: the share's)"))
 	return cmd
 }

@@ -38,7 +38,7 @@ immediately, even for a share that is already deleted.`,
 		example:  "cairn share delete docs\ncairn share delete docs --now",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Share = r.newMutation(), trimKind(cairn.KindShare, args[0])
+			in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0])
 			ref, snapshots := shareNameToRef(in.GetShare()), map[bool]string{true: ", and all of its snapshots"}[in.GetSnapshots()]
 			what := ref + " will be deleted" + snapshots
 			if in.GetNow() {
@@ -51,7 +51,7 @@ immediately, even for a share that is already deleted.`,
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("delete %s", ref) {
+			if !r.printIfDryRun("delete %s", ref) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -77,13 +77,13 @@ address again.`,
 		example:  "cairn share restore docs\ncairn share restore docs --as docs-old",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Share = r.newMutation(), trimKind(cairn.KindShare, args[0])
+			in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0])
 			resp, err := r.RestoreShare(ctx, in)
 			if err != nil {
 				return err
 			}
 			share := resp.GetShare()
-			if !r.reportDryRun("restore %s", shareRef(share)) {
+			if !r.printIfDryRun("restore %s", shareRef(share)) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err
 				}

@@ -16,8 +16,8 @@ import (
 type shareKind struct {
 	kind   cairn.Kind
 	format cairn.Format
-	// requestFormat is the format to send in a create request. It is empty for file shares, whose
-	// format follows from their type, as in the first release.
+	// requestFormat is the format to send in a create request. It is empty for file shares, because
+	// the server derives their format from the share type, as the first release did.
 	requestFormat cairn.Format
 	defaultType   string
 	// serviceAddressProtocols names the protocols that support a service address, for help texts.
@@ -29,13 +29,13 @@ var (
 	volumes    = shareKind{cairn.KindVolume, cairn.FormatBlock, cairn.FormatBlock, cairn.VolumeType, "iSCSI"}
 )
 
-// newCommand builds a command for this kind from a spec written for file shares.
+// newCommand builds a share or volume command from a spec written for file shares.
 func (n shareKind) newCommand(a *App, s commandSpec) *cobra.Command {
 	if n == fileShares {
 		return a.newCommand(s)
 	}
 	run, hasShareArg := s.run, len(s.args) > 0 && s.args[0].name == shareArg.name
-	s.short, s.long, s.example = n.adaptText(s.short), n.adaptText(s.long), n.adaptText(s.example)
+	s.short, s.long, s.example = n.adaptHelpText(s.short), n.adaptHelpText(s.long), n.adaptHelpText(s.example)
 	if hasShareArg {
 		s.args = slices.Clone(s.args)
 		s.args[0] = volumeArg
@@ -46,9 +46,9 @@ func (n shareKind) newCommand(a *App, s commandSpec) *cobra.Command {
 	return a.newCommand(s)
 }
 
-// adaptText rewrites a help text about file shares so that it applies to this kind: for volumes,
-// "share" becomes "volume".
-func (n shareKind) adaptText(text string) string {
+// adaptHelpText rewrites a help text about file shares so that it applies to this kind: for
+// volumes, "share" becomes "volume".
+func (n shareKind) adaptHelpText(text string) string {
 	if n == fileShares {
 		return text
 	}
@@ -71,12 +71,14 @@ func (n shareKind) nameCompleter() completer {
 }
 
 // ref returns "KIND/NAME" for a name given with or without the kind prefix.
-func (n shareKind) ref(typed string) string { return string(n.kind) + "/" + trimKind(n.kind, typed) }
+func (n shareKind) ref(typed string) string {
+	return string(n.kind) + "/" + trimKindPrefix(n.kind, typed)
+}
 
 // qualifySnapshot turns "db/before" into "volume/db/before" for volumes. It returns other names
 // unchanged.
 func (n shareKind) qualifySnapshot(typed string) string {
-	if path := trimKind(cairn.KindSnapshot, typed); n == volumes && strings.Count(path, "/") == 1 {
+	if path := trimKindPrefix(cairn.KindSnapshot, typed); n == volumes && strings.Count(path, "/") == 1 {
 		return n.ref(path)
 	}
 	return typed

@@ -26,15 +26,15 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 		example:  "cairn share move docs --to n3/tank\ncairn share move docs --cut-over manual\ncairn share move docs --cut-over",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindShare, args[0])
+			name := trimKindPrefix(cairn.KindShare, args[0])
 			if when.isNow() {
 				if in.Pool != "" || in.Replica != "" {
 					return usagef("--cut-over: continues a move that has started, so it cannot be used with --to or --from")
 				}
 				return r.cutOverShare(ctx, name)
 			}
-			in.Mutation, in.Share, in.Hold = r.newMutation(), name, when.value == cutOverManual
-			in.Replica = trimKind(cairn.KindReplica, in.GetReplica())
+			in.Mutation, in.Share, in.Hold = r.newMutationOptions(), name, when.value == cutOverManual
+			in.Replica = trimKindPrefix(cairn.KindReplica, in.GetReplica())
 			resp, err := r.MoveShare(ctx, in)
 			if err != nil {
 				return err
@@ -43,7 +43,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 			if resp.GetWhy() != "" {
 				r.notef("%s moves to %s: %s", shareRef(share), resp.GetPool(), resp.GetWhy())
 			}
-			if !r.reportDryRun("move %s to %s", shareRef(share), resp.GetPool()) {
+			if !r.printIfDryRun("move %s to %s", shareRef(share), resp.GetPool()) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err
 				}
@@ -65,7 +65,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 
 // cutOverShare resumes a move that is waiting for a manual cut-over.
 func (r *runner) cutOverShare(ctx context.Context, name string) error {
-	in := &pb.CutOverShareRequest{Mutation: r.newMutation(), Share: name}
+	in := &pb.CutOverShareRequest{Mutation: r.newMutationOptions(), Share: name}
 	resp, err := r.CutOverShare(ctx, in)
 	if err != nil {
 		return err
@@ -73,12 +73,12 @@ func (r *runner) cutOverShare(ctx context.Context, name string) error {
 	share := resp.GetShare()
 	switch lag, pause := resp.GetLagMs(), resp.GetPauseMs(); {
 	case pause > 0:
-		r.notef("clients will wait for about %s, until the new replica has the last changes", formatEstimate(pause))
+		r.notef("clients will wait for about %s, until the new replica has the last changes", formatEstimatedDuration(pause))
 	case lag >= 0:
 		r.notef("the new replica is %s behind and lacks about %s; clients wait until it has that",
 			formatDuration(time.Duration(lag)*time.Millisecond), cairn.FormatSize(max(0, resp.GetLagBytes())))
 	}
-	if !r.reportDryRun("make the new replica of %s take over", shareRef(share)) {
+	if !r.printIfDryRun("make the new replica of %s take over", shareRef(share)) {
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err
 		}
@@ -105,12 +105,12 @@ func (c *cutOverFlag) register(cmd *cobra.Command) {
 	cmd.Flags().Var(&enumFlag{&c.value, []string{"auto", cutOverManual, cutOverNow}}, "cut-over", "`WHEN` the new replica takes over: auto or manual; without a value, cut over a move that is waiting")
 	cmd.Flags().Lookup("cut-over").NoOptDefVal = cutOverNow
 	check, run := cmd.Args, cmd.RunE
-	cmd.Args = func(cmd *cobra.Command, args []string) error { return check(cmd, c.extractValue(args)) }
-	cmd.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, c.extractValue(args)) }
+	cmd.Args = func(cmd *cobra.Command, args []string) error { return check(cmd, c.takeValueFromArgs(args)) }
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, c.takeValueFromArgs(args)) }
 }
 
-// extractValue removes "manual" from the positional arguments and uses it as the flag's value.
-func (c *cutOverFlag) extractValue(args []string) []string {
+// takeValueFromArgs removes "manual" from the positional arguments and uses it as the flag's value.
+func (c *cutOverFlag) takeValueFromArgs(args []string) []string {
 	at := slices.Index(args, cutOverManual)
 	if c.value == "auto" || len(args) != 2 || at < 0 {
 		return args

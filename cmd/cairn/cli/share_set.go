@@ -59,8 +59,8 @@ cairn share set docs --type fast`,
 	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
 	cmd.Flags().StringArrayVar(&remove, "remove", nil, "remove this metadata `KEY`; may be repeated")
 	cmd.Flags().BoolVar(&protected, "protected", false, "protect it from deletion; --protected=false removes the protection")
-	cmd.Flags().StringVar(&retype.Type, "type", "", n.adaptText("change the type of the share"))
-	cmd.Flags().BoolVar(&retype.Stay, "stay", false, n.adaptText("with --type: refuse if the share would have to move"))
+	cmd.Flags().StringVar(&retype.Type, "type", "", n.adaptHelpText("change the type of the share"))
+	cmd.Flags().BoolVar(&retype.Stay, "stay", false, n.adaptHelpText("with --type: refuse if the share would have to move"))
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	if n == volumes {
 		cmd.Flags().BoolVar(&bootable, "bootable", false, "mark it as bootable; --bootable=false removes the mark")
@@ -69,29 +69,29 @@ cairn share set docs --type fast`,
 }
 
 func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateShareRequest) error {
-	in.Mutation, in.Share = r.newMutation(), trimKind(cairn.KindShare, in.GetShare())
+	in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, in.GetShare())
 	resp, err := r.UpdateShare(ctx, in)
 	if err != nil {
 		return err
 	}
-	r.reportDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)
+	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)
 	return r.print(shareView.rowResult(resp.GetShare()))
 }
 
 // retypeShare changes a share's type, or starts the move that the new type requires.
 func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShareRequest) error {
-	in.Mutation, in.Share = r.newMutation(), trimKind(cairn.KindShare, name)
+	in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, name)
 	resp, err := r.RetypeShare(ctx, in)
 	if err != nil {
 		return err
 	}
 	share := resp.GetShare()
-	switch isDryRun := r.reportDryRun("change %s to type %s", shareRef(share), in.GetType()); {
+	switch isDryRun := r.printIfDryRun("change %s to type %s", shareRef(share), in.GetType()); {
 	case resp.GetPool() == "":
 	case isDryRun:
 		r.notef("it would move to %s: %s", resp.GetPool(), resp.GetWhy())
 	default:
-		r.notef("%s moves to %s and then gets type %s (%s); see: %s", shareRef(share), resp.GetPool(), in.GetType(), resp.GetWhy(), r.suggestCommand("cairn task show %s", trimKind(cairn.KindShare, shareRef(share))))
+		r.notef("%s moves to %s and then gets type %s (%s); see: %s", shareRef(share), resp.GetPool(), in.GetType(), resp.GetWhy(), r.suggestCommand("cairn task show %s", trimKindPrefix(cairn.KindShare, shareRef(share))))
 	}
 	return r.print(shareView.rowResult(share))
 }

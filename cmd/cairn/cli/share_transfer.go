@@ -25,7 +25,7 @@ previous one, and --cancel withdraws the offer. The transfer removes the snapsho
 			if ttl < time.Second {
 				return usagef("--ttl %s: must be at least 1s", ttl)
 			}
-			in.Mutation, in.Share, in.TtlSeconds = r.newMutation(), trimKind(cairn.KindShare, args[0]), int64(ttl/time.Second)
+			in.Mutation, in.Share, in.TtlSeconds = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), int64(ttl/time.Second)
 			ref := shareNameToRef(in.GetShare())
 			resp, err := r.OfferShare(ctx, in)
 			switch {
@@ -33,7 +33,7 @@ previous one, and --cancel withdraws the offer. The transfer removes the snapsho
 				return err
 			case in.GetWithdraw():
 				return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("is no longer offered", "is no longer offered"), resp))
-			case r.reportDryRun("offer %s", ref):
+			case r.printIfDryRun("offer %s", ref):
 				return r.print(newMessageResult(ref, ref+" unchanged (dry run)", resp))
 			}
 			r.notef("the key for %s works once, within %s; to use it: cairn %s accept KEY", ref, formatDuration(ttl), n.kind)
@@ -57,12 +57,12 @@ prints the passwords of users who are new to the project.`,
 		example:  "cairn share accept KEY --as docs-of-ann",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Key = r.newMutation(), args[0]
+			in.Mutation, in.Key = r.newMutationOptions(), args[0]
 			resp, err := r.AcceptShare(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("take over %s", shareRef(resp.GetShare()))
+			r.printIfDryRun("take over %s", shareRef(resp.GetShare()))
 			waitErr := r.waitForOperation(ctx, shareRef(resp.GetShare()), in, resp)
 			res := shareView.rowResult(resp.GetShare())
 			if len(resp.GetPasswords()) > 0 {

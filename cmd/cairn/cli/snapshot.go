@@ -55,11 +55,11 @@ func (a *App) newSnapshotCmd() *cobra.Command {
 // share is empty.
 func parseSnapshotArgs(args ...string) (share, name string) {
 	if len(args) > 1 {
-		return trimKind(cairn.KindShare, args[0]), args[1]
+		return trimKindPrefix(cairn.KindShare, args[0]), args[1]
 	}
-	path := trimKind(cairn.KindSnapshot, args[0])
+	path := trimKindPrefix(cairn.KindSnapshot, args[0])
 	at := strings.LastIndex(path, "/") // The share part may be volume/NAME.
-	return trimKind(cairn.KindShare, path[:max(at, 0)]), path[at+1:]
+	return trimKindPrefix(cairn.KindShare, path[:max(at, 0)]), path[at+1:]
 }
 
 // fetchSnapshot returns the snapshot that args specify.
@@ -81,13 +81,13 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 			if err := cairn.CheckName("snapshot", args[1]); err != nil {
 				return err
 			}
-			in.Mutation, in.Share, in.Name, in.Metadata = r.newMutation(), trimKind(cairn.KindShare, args[0]), args[1], metadata
+			in.Mutation, in.Share, in.Name, in.Metadata = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), args[1], metadata
 			resp, err := r.CreateSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
 			snap := resp.GetSnapshot()
-			if !r.reportDryRun("create %s", snapshotRef(snap)) {
+			if !r.printIfDryRun("create %s", snapshotRef(snap)) {
 				if snap, err = r.waitForSnapshot(ctx, snap, in, resp); err != nil {
 					return err
 				}
@@ -116,7 +116,7 @@ func (a *App) newSnapshotListCmd() *cobra.Command {
 			in := &pb.ListSnapshotsRequest{Read: r.readOptions()}
 			none := r.withProjectSuffix("no snapshots")
 			if len(args) > 0 {
-				in.Share = trimKind(cairn.KindShare, args[0])
+				in.Share = trimKindPrefix(cairn.KindShare, args[0])
 				none = "no snapshots of share " + in.Share
 			}
 			snapshots, err := r.listSnapshots(ctx, in)
@@ -165,12 +165,12 @@ func (a *App) newSnapshotDeleteCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share, name := parseSnapshotArgs(args...)
 			ref := string(cairn.KindSnapshot) + "/" + strings.TrimPrefix(share+"/"+name, "/")
-			in := &pb.DeleteSnapshotRequest{Mutation: r.newMutation(), Snapshot: name, Share: share}
+			in := &pb.DeleteSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: name, Share: share}
 			resp, err := r.DeleteSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("delete %s", ref) {
+			if !r.printIfDryRun("delete %s", ref) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}
@@ -188,7 +188,7 @@ not apply to snapshots.` + passwordHelp,
 		example:  "cairn snapshot allow docs before ip 10.0.0.0/8",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return allowAccess(ctx, r, r.accessTarget(args[0], args[1]), args[2], args[3], "ro")
+			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], args[1]), args[2], args[3], "ro")
 		},
 	})
 }
@@ -200,7 +200,7 @@ func (a *App) newSnapshotDenyCmd() *cobra.Command {
 		long:     "Remove a client's access to a snapshot. Name the rule by kind and client, or by its ID.",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return denyAccess(ctx, r, r.accessTarget(args[0], args[1]), args[2:])
+			return denyAccess(ctx, r, r.newAccessRuleTarget(args[0], args[1]), args[2:])
 		},
 	})
 }
@@ -209,7 +209,7 @@ func (a *App) newSnapshotAccessCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "access", args: []arg{anyShareArg, {"SNAPSHOT", completeSnapshots}}, short: "List the clients that have access to a snapshot", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return listAccess(ctx, r, r.accessTarget(args[0], args[1]))
+			return listAccess(ctx, r, r.newAccessRuleTarget(args[0], args[1]))
 		},
 	})
 }

@@ -20,7 +20,7 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 		example:  "cairn snapshot manage docs autosnap_2026-01-01_00:00:01_daily --name new-year",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Share, in.Object = r.newMutation(), trimKind(cairn.KindShare, args[0]), args[1]
+			in.Mutation, in.Share, in.Object = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), args[1]
 			if err := cairn.CheckObjectName("object", in.GetObject()); err != nil {
 				return err
 			}
@@ -35,7 +35,7 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 				return err
 			}
 			snap := resp.GetSnapshot()
-			if !r.reportDryRun("manage %[2]s as %[1]s", snapshotRef(snap), in.GetObject()) {
+			if !r.printIfDryRun("manage %[2]s as %[1]s", snapshotRef(snap), in.GetObject()) {
 				if snap, err = r.waitForSnapshot(ctx, snap, in, resp); err != nil {
 					return err
 				}
@@ -57,12 +57,12 @@ func (a *App) newSnapshotUnmanageCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share, name := parseSnapshotArgs(args...)
 			ref := string(cairn.KindSnapshot) + "/" + strings.TrimPrefix(share+"/"+name, "/")
-			in := &pb.UnmanageSnapshotRequest{Mutation: r.newMutation(), Snapshot: name, Share: share}
+			in := &pb.UnmanageSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: name, Share: share}
 			resp, err := r.UnmanageSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.reportDryRun("stop managing %s and keep it as %s", ref, resp.GetObject()) {
+			if !r.printIfDryRun("stop managing %s and keep it as %s", ref, resp.GetObject()) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err
 				}

@@ -71,7 +71,7 @@ func (a *App) writeBundle(ctx context.Context, in *bundleOptions) (err error) {
 	} else {
 		a.notef("the archive has nothing about the cluster: %s", strings.TrimPrefix(formatError(connectErr), "cairn: "))
 	}
-	for _, part := range r.clusterParts() {
+	for _, part := range r.clusterSupportBundleParts() {
 		// Omit the error's text: it could quote the configuration, which contains a private key.
 		if connectErr != nil {
 			part.Get = func(context.Context) ([]byte, error) { return nil, errNoClient }
@@ -79,7 +79,7 @@ func (a *App) writeBundle(ctx context.Context, in *bundleOptions) (err error) {
 		parts = append(parts, part)
 	}
 	if in.server != "" {
-		parts = append(parts, a.serverParts(in)...)
+		parts = append(parts, a.localSupportBundleParts(in)...)
 	}
 	archive, problems, err := support.Bundle(ctx, a.Now(), in.client.timeout, parts)
 	if err != nil {
@@ -110,8 +110,8 @@ func collectVersions(context.Context) ([]byte, error) {
 // checks may quote values that Config.RedactedString omits.
 var disclosableChecks = []string{"data directory", "tool ", "pool ", "NFS server", "port ", "open files", "space for state", "clock", "module "}
 
-// serverParts returns the parts of a support bundle that describe this machine.
-func (a *App) serverParts(in *bundleOptions) []support.Part {
+// localSupportBundleParts returns the parts of a support bundle that describe this machine.
+func (a *App) localSupportBundleParts(in *bundleOptions) []support.Part {
 	config, configErrs := node.ReadConfig(in.server)
 	ifConfigValid := func(get func(context.Context) ([]byte, error)) func(context.Context) ([]byte, error) {
 		if len(configErrs) == 0 {

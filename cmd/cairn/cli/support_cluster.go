@@ -15,8 +15,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// clusterParts returns the parts of a support bundle that come from the API.
-func (r *runner) clusterParts() []support.Part {
+// clusterSupportBundleParts returns the parts of a support bundle that come from the API.
+func (r *runner) clusterSupportBundleParts() []support.Part {
 	return []support.Part{
 		{Name: "cluster.json", About: "leader and members, as one node sees them", Get: func(ctx context.Context) ([]byte, error) {
 			status, err := r.GetClusterStatus(ctx, &pb.GetClusterStatusRequest{})
@@ -29,7 +29,7 @@ func (r *runner) clusterParts() []support.Part {
 		{Name: "pools.json", About: "pools", Get: newListCollector(r.listPoolsInScope)},
 		{Name: "shares.json", About: "shares and volumes with their replicas", Get: newListCollector(r.listSharesInScope)},
 		{Name: "events.json", About: "recent events", Get: newListCollector(r.listEventsInScope)},
-		{Name: "why.txt", About: "output of cairn why for each unhealthy resource", Get: r.explainUnhealthy},
+		{Name: "why.txt", About: "output of cairn why for each unhealthy resource", Get: r.explainUnhealthyResources},
 	}
 }
 
@@ -45,7 +45,8 @@ const everyProject = "*"
 // one.
 const consistentReadTimeout = 10 * time.Second
 
-// newListCollector returns a function that runs list and formats the items as a bundle part.
+// newListCollector returns a function that calls the list function and formats its items as a file
+// of a support bundle.
 func newListCollector[M proto.Message](list func(context.Context, listScope) ([]M, error)) func(context.Context) ([]byte, error) {
 	return func(ctx context.Context) ([]byte, error) {
 		items, problem := listWithStaleFallback(ctx, list)
@@ -60,20 +61,20 @@ func newListCollector[M proto.Message](list func(context.Context, listScope) ([]
 func listWithStaleFallback[M proto.Message](ctx context.Context, list func(context.Context, listScope) ([]M, error)) ([]M, error) {
 	bounded, cancel := context.WithTimeout(ctx, consistentReadTimeout)
 	defer cancel()
-	items, consistentErr := listPermittedProjects(bounded, &pb.Read{Usage: true}, list)
+	items, consistentErr := listInPermittedProjects(bounded, &pb.Read{Usage: true}, list)
 	if consistentErr == nil || errors.Is(consistentErr, cairn.ErrDenied) {
 		return items, consistentErr
 	}
-	items, err := listPermittedProjects(ctx, &pb.Read{Stale: true}, list)
+	items, err := listInPermittedProjects(ctx, &pb.Read{Stale: true}, list)
 	if err != nil {
 		return nil, err
 	}
 	return items, fmt.Errorf("may be outdated, because only the node's local state could be read: %w", consistentErr)
 }
 
-// listPermittedProjects runs list for all projects. If that is denied, it runs list for the user's
-// own project.
-func listPermittedProjects[M proto.Message](ctx context.Context, read *pb.Read, list func(context.Context, listScope) ([]M, error)) ([]M, error) {
+// listInPermittedProjects calls the list function for all projects. If that is denied, it calls it
+// for the user's own project.
+func listInPermittedProjects[M proto.Message](ctx context.Context, read *pb.Read, list func(context.Context, listScope) ([]M, error)) ([]M, error) {
 	items, err := list(ctx, listScope{everyProject, read})
 	if errors.Is(err, cairn.ErrDenied) {
 		return list(ctx, listScope{"", read})
@@ -123,9 +124,9 @@ type unhealthyResource struct{ resource, name string }
 // maxExplained limits how many unhealthy resources a support bundle explains.
 const maxExplained = 200
 
-// explainUnhealthy returns the output of cairn why for each unhealthy resource. The error names
-// what could not be listed or explained.
-func (r *runner) explainUnhealthy(ctx context.Context) ([]byte, error) {
+// explainUnhealthyResources returns the output of `cairn why` for each unhealthy resource. The
+// error names what could not be listed or explained.
+func (r *runner) explainUnhealthyResources(ctx context.Context) ([]byte, error) {
 	all, problem := r.listUnhealthyResources(ctx)
 	if more := len(all) - maxExplained; more > 0 {
 		all, problem = all[:maxExplained], fmt.Errorf("%d more are not healthy", more)
@@ -141,7 +142,7 @@ func (r *runner) explainUnhealthy(ctx context.Context) ([]byte, error) {
 				return nil // Still explain the other resources.
 			}
 			fmt.Fprintf(&texts[i], "== %s\n", one.name)
-			newWhyResult(one.resource, resp).text(&texts[i], printer{headers: true})
+			newWhyCommandOutput(one.resource, resp).text(&texts[i], printer{headers: true})
 			return nil
 		})
 	}
@@ -170,13 +171,13 @@ func (r *runner) listUnhealthyResources(ctx context.Context) (all []unhealthyRes
 	}
 	// Use stale reads: without a quorum, each consistent read would wait for another timeout.
 	read := &pb.Read{Stale: true}
-	pools, poolsErr := listPermittedProjects(ctx, read, r.listPoolsInScope)
+	pools, poolsErr := listInPermittedProjects(ctx, read, r.listPoolsInScope)
 	for _, p := range pools {
 		if p.GetFault() != nil {
 			all = append(all, unhealthyResource{"pool/" + p.GetName(), "pool/" + p.GetName()})
 		}
 	}
-	shares, sharesErr := listPermittedProjects(ctx, read, r.listSharesInScope)
+	shares, sharesErr := listInPermittedProjects(ctx, read, r.listSharesInScope)
 	for _, s := range shares {
 		if !isShareHealthy(s, down) {
 			ref := shareRef(s)

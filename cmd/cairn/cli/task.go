@@ -51,13 +51,14 @@ func formatTaskProgress(f formatter, t *pb.Task) string {
 	case t.GetTotal() > 0:
 		return fmt.Sprintf("%s, %s of about %s", t.GetStep(), f.formatSize(t.GetReceived()), f.formatSize(t.GetTotal()))
 	case t.GetStep() == stepAwaitingCutOver && t.GetPauseMs() > 0:
-		return fmt.Sprintf("%s, cut-over takes about %s", t.GetStep(), formatEstimate(t.GetPauseMs()))
+		return fmt.Sprintf("%s, cut-over takes about %s", t.GetStep(), formatEstimatedDuration(t.GetPauseMs()))
 	}
 	return t.GetStep()
 }
 
-// formatEstimate formats an estimate given in milliseconds, as at least one second.
-func formatEstimate(ms int64) string {
+// formatEstimatedDuration formats an estimated duration given in milliseconds. It shows at least
+// one second.
+func formatEstimatedDuration(ms int64) string {
 	return formatDuration(max(time.Second, (time.Duration(ms) * time.Millisecond).Round(time.Second)))
 }
 
@@ -103,7 +104,7 @@ func (a *App) newTaskListCmd() *cobra.Command {
 that has ended in the last 24 hours.`,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Read = r.readOptions(); len(args) > 0 {
-				in.Share = trimKind(cairn.KindShare, args[0])
+				in.Share = trimKindPrefix(cairn.KindShare, args[0])
 			}
 			tasks, err := r.listTasks(ctx, in)
 			if err != nil {
@@ -157,7 +158,7 @@ func (r *runner) resolveTaskArg(ctx context.Context, text string) (id, share str
 			return text, "", nil
 		}
 	}
-	return "", trimKind(cairn.KindShare, text), err
+	return "", trimKindPrefix(cairn.KindShare, text), err
 }
 
 func (a *App) newTaskShowCmd() *cobra.Command {
@@ -223,7 +224,8 @@ func (r *runner) findTasksToWaitFor(ctx context.Context, id, share string) ([]*p
 	if len(tasks) == 0 || err != nil {
 		return nil, err
 	}
-	// Skip a promotion that is part of a running move, because the move retries it.
+	// Ignore a replica promotion that belongs to a running share move: if the promotion fails, the
+	// move retries it.
 	tasks = slices.DeleteFunc(slices.Clone(tasks), func(t *pb.Task) bool {
 		return t.GetKind() == string(cairn.TaskPromote) && slices.ContainsFunc(tasks, func(move *pb.Task) bool {
 			return move.GetKind() != t.GetKind() && move.GetReplica() == t.GetReplica() && move.GetState() == string(cairn.TaskRunning)
@@ -246,7 +248,7 @@ rebalance can be cancelled, a revert only while it waits for its nodes.`,
 			if err != nil {
 				return err
 			}
-			resp, err := r.CancelTask(ctx, &pb.CancelTaskRequest{Mutation: r.newMutation(), Id: id, Share: share})
+			resp, err := r.CancelTask(ctx, &pb.CancelTaskRequest{Mutation: r.newMutationOptions(), Id: id, Share: share})
 			if err != nil {
 				return err
 			}
@@ -254,7 +256,7 @@ rebalance can be cancelled, a revert only while it waits for its nodes.`,
 			if id != "" {
 				ref = taskRef(resp.GetTask())
 			}
-			r.reportDryRun("cancel the %s of %s", resp.GetTask().GetKind(), ref)
+			r.printIfDryRun("cancel the %s of %s", resp.GetTask().GetKind(), ref)
 			return r.print(taskView(map[string]string{resp.GetTask().GetShare(): share}).rowResult(resp.GetTask()))
 		},
 	})

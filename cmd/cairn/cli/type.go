@@ -53,11 +53,11 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 				return err
 			}
 			in.Name, in.Specs = args[0], specs
-			resp, err := r.CreateType(ctx, &pb.CreateTypeRequest{Mutation: r.newMutation(), Type: in})
+			resp, err := r.CreateType(ctx, &pb.CreateTypeRequest{Mutation: r.newMutationOptions(), Type: in})
 			if err != nil {
 				return err
 			}
-			r.reportDryRun("create %s", typeRef(resp.GetType()))
+			r.printIfDryRun("create %s", typeRef(resp.GetType()))
 			return r.print(typeView.rowResult(resp.GetType()))
 		},
 	})
@@ -85,7 +85,7 @@ func (a *App) newTypeShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "show", args: []arg{typeArg}, short: "Show a share type with its extra specs", features: withOutput | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: trimKind(cairn.KindType, args[0]), Read: r.readOptions()})
+			resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: trimKindPrefix(cairn.KindType, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
@@ -98,14 +98,14 @@ func (a *App) newTypeDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "delete", args: []arg{typeArg}, short: "Delete a share type that no share uses", features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindType, args[0])
-			resp, err := r.DeleteType(ctx, &pb.DeleteTypeRequest{Mutation: r.newMutation(), Name: name})
+			name := trimKindPrefix(cairn.KindType, args[0])
+			resp, err := r.DeleteType(ctx, &pb.DeleteTypeRequest{Mutation: r.newMutationOptions(), Name: name})
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindType) + "/" + name
-			r.reportDryRun("delete %s", ref)
-			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
+			r.printIfDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})
 }

@@ -95,12 +95,12 @@ func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
 		return err
 	}
 	resp, err := r.CreateUser(ctx, &pb.CreateUserRequest{
-		Mutation: r.newMutation(), User: &pb.User{Name: u.name, Role: u.role, Project: u.project}, Csr: csr, TtlDays: u.days,
+		Mutation: r.newMutationOptions(), User: &pb.User{Name: u.name, Role: u.role, Project: u.project}, Csr: csr, TtlDays: u.days,
 	})
 	if err != nil {
 		return err
 	}
-	if !r.reportDryRun("create %s with role %s and write %s", userRef(resp.GetUser()), u.role, u.out) {
+	if !r.printIfDryRun("create %s with role %s and write %s", userRef(resp.GetUser()), u.role, u.out) {
 		cfg := client.Config{
 			Addresses: r.config.Addresses, Project: u.project,
 			CA: []byte(resp.GetCa()), Certificate: []byte(resp.GetCertificate()), Key: key,
@@ -130,14 +130,14 @@ func (a *App) newUserDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate and API tokens stop working immediately", features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindUser, args[0])
-			resp, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.newMutation(), Name: name})
+			name := trimKindPrefix(cairn.KindUser, args[0])
+			resp, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.newMutationOptions(), Name: name})
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindUser) + "/" + name
-			r.reportDryRun("delete %s", ref)
-			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
+			r.printIfDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})
 }

@@ -30,14 +30,14 @@ the project with --project.`,
 		example:  "cairn user grant ann team-b reader",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			grant := &pb.Grant{User: trimKind(cairn.KindUser, args[0]), Project: args[1], Role: args[2]}
-			resp, err := r.GrantRole(ctx, &pb.GrantRoleRequest{Mutation: r.newMutation(), Grant: grant})
+			grant := &pb.Grant{User: trimKindPrefix(cairn.KindUser, args[0]), Project: args[1], Role: args[2]}
+			resp, err := r.GrantRole(ctx, &pb.GrantRoleRequest{Mutation: r.newMutationOptions(), Grant: grant})
 			if err != nil {
 				return err
 			}
 			what := fmt.Sprintf("role %s of %s in project %s", grant.GetRole(), grantRef(grant), grant.GetProject())
-			r.reportDryRun("grant %s", what)
-			return r.print(newMessageResult(grantRef(grant), what+" "+r.outcomeText("granted"), resp))
+			r.printIfDryRun("grant %s", what)
+			return r.print(newMessageResult(grantRef(grant), what+" "+r.verbOrDryRunText("granted"), resp))
 		},
 	})
 }
@@ -47,14 +47,14 @@ func (a *App) newUserRevokeCmd() *cobra.Command {
 		use: "revoke", args: []arg{{"USER", completeUsers}, {"PROJECT", completeProjects}}, short: "Revoke the role that a user was granted in a project",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			grant := &pb.Grant{User: trimKind(cairn.KindUser, args[0]), Project: args[1]}
-			resp, err := r.RevokeRole(ctx, &pb.RevokeRoleRequest{Mutation: r.newMutation(), Grant: grant})
+			grant := &pb.Grant{User: trimKindPrefix(cairn.KindUser, args[0]), Project: args[1]}
+			resp, err := r.RevokeRole(ctx, &pb.RevokeRoleRequest{Mutation: r.newMutationOptions(), Grant: grant})
 			if err != nil {
 				return err
 			}
 			what := fmt.Sprintf("role of %s in project %s", grantRef(grant), grant.GetProject())
-			r.reportDryRun("revoke the %s", what)
-			return r.print(newMessageResult(grantRef(grant), what+" "+r.outcomeText("revoked"), resp))
+			r.printIfDryRun("revoke the %s", what)
+			return r.print(newMessageResult(grantRef(grant), what+" "+r.verbOrDryRunText("revoked"), resp))
 		},
 	})
 }
@@ -65,7 +65,7 @@ func (a *App) newUserRolesCmd() *cobra.Command {
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.ListRolesRequest{Read: r.readOptions()}
 			if len(args) > 0 {
-				in.User = trimKind(cairn.KindUser, args[0])
+				in.User = trimKindPrefix(cairn.KindUser, args[0])
 			}
 			for all := []*pb.Grant(nil); ; {
 				page, err := r.ListRoles(ctx, in)

@@ -55,13 +55,13 @@ and while the user's certificate has expired.`,
 				return err
 			}
 			token.Name = args[0]
-			resp, err := r.CreateToken(ctx, &pb.CreateTokenRequest{Mutation: r.newMutation(), Token: token, TtlSeconds: seconds})
+			resp, err := r.CreateToken(ctx, &pb.CreateTokenRequest{Mutation: r.newMutationOptions(), Token: token, TtlSeconds: seconds})
 			if err != nil {
 				return err
 			}
 			created := resp.GetToken()
 			summary := fmt.Sprintf("token %s of user %s with role %s, valid until %s", created.GetName(), created.GetUser(), created.GetRole(), formatter{}.formatTime(created.GetExpiresAt()))
-			if !r.reportDryRun("create %s", summary) {
+			if !r.printIfDryRun("create %s", summary) {
 				r.notef("%s; it is shown only once", summary)
 			}
 			return r.print(result{
@@ -130,14 +130,14 @@ func (a *App) newUserTokenDeleteCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "delete", args: []arg{{name: "NAME"}}, short: "Revoke an API token, by name or ID, and the tokens that were created with it", features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Name = r.newMutation(), trimKind(cairn.KindAPIToken, args[0])
+			in.Mutation, in.Name = r.newMutationOptions(), trimKindPrefix(cairn.KindAPIToken, args[0])
 			resp, err := r.DeleteToken(ctx, in)
 			if err != nil {
 				return err
 			}
 			ref := apiTokenRef(resp.GetId())
-			r.reportDryRun("delete %s", ref)
-			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
+			r.printIfDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})
 	a.addUserFlag(cmd, &in.User, "the user of the token, for administrators (default: you)")

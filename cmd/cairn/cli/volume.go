@@ -165,7 +165,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err != nil {
 				return err
 			}
-			return attachVolume(ctx, r, &pb.AttachVolumeRequest{Volume: trimKind(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}, here)
+			return attachVolume(ctx, r, &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}, here)
 		},
 	})
 	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
@@ -181,7 +181,7 @@ func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, he
 	switch {
 	case err != nil:
 		return err
-	case r.reportDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
+	case r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
 		return r.print(attachmentView.rowResult(attachment))
 	}
 	res, url := attachmentView.rowResult(attachment), attachmentURL(attachment)
@@ -191,7 +191,7 @@ func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, he
 		}
 	}
 	res.text = func(out *bytes.Buffer, _ printer) { fmt.Fprintln(out, url) }
-	if url == "" { // The command did not wait for the export.
+	if url == "" { // There is no URL yet, because the command did not wait for the volume to be exported.
 		r.notef("%s is not served yet; see: %s", ref, r.suggestCommand("cairn volume attachments %s -o wide", in.GetVolume()))
 		res.text = func(*bytes.Buffer, printer) {}
 	}
@@ -201,7 +201,7 @@ func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, he
 // attachAndWait attaches a volume and waits until the host can connect. The attachment may exist
 // even if an error is returned.
 func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.Attachment, error) {
-	in.Mutation = r.newMutation()
+	in.Mutation = r.newMutationOptions()
 	resp, err := r.AttachVolume(ctx, in)
 	if err != nil {
 		return nil, err
@@ -239,7 +239,7 @@ cairn volume detach db --host web1`,
 			if err != nil {
 				return err
 			}
-			return detachVolume(ctx, r, trimKind(cairn.KindVolume, args[0]), name, here)
+			return detachVolume(ctx, r, trimKindPrefix(cairn.KindVolume, args[0]), name, here)
 		},
 	})
 	cmd.Flags().BoolVar(&here, "here", false, "disconnect its device on this machine first")
@@ -262,13 +262,13 @@ func detachVolume(ctx context.Context, r *runner, volume, host string, here bool
 	if err != nil {
 		return err
 	}
-	r.reportDryRun("detach %s from host %s", ref, host)
+	r.printIfDryRun("detach %s from host %s", ref, host)
 	return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("detached from host "+host, "is being detached from host "+host), resp))
 }
 
 // detachAndWait detaches a volume and waits until the host can no longer reach it.
 func (r *runner) detachAndWait(ctx context.Context, volume *pb.Share, host string) (*pb.DetachVolumeResponse, error) {
-	in := &pb.DetachVolumeRequest{Mutation: r.newMutation(), Volume: volume.GetId(), Host: host}
+	in := &pb.DetachVolumeRequest{Mutation: r.newMutationOptions(), Volume: volume.GetId(), Host: host}
 	resp, err := r.DetachVolume(ctx, in)
 	if err != nil {
 		return nil, err
@@ -281,7 +281,7 @@ func (a *App) newVolumeAttachmentsCmd() *cobra.Command {
 		use: "attachments", args: []arg{volumeArg}, short: "List the hosts that a volume is attached to", features: withOutput | withProject | withStale,
 		long: "List the hosts that a volume is attached to. -o wide shows the URLs with their secrets, if you may attach volumes.",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKind(cairn.KindVolume, args[0])
+			name := trimKindPrefix(cairn.KindVolume, args[0])
 			resp, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: name, Read: r.readOptions()})
 			if err != nil {
 				return err

@@ -18,7 +18,8 @@ import (
 // diskTimeout bounds a handshake with an NBD server, and tailTimeout the write of a partial sector.
 const (
 	diskTimeout = 10 * time.Second
-	tailTimeout = 30 * time.Minute // The server may first flush gigabytes.
+	// long, because the server may have to flush gigabytes before it acknowledges the write
+	tailTimeout = 30 * time.Minute
 )
 
 // attachedDisk is a volume that is attached temporarily for an import or export.
@@ -28,9 +29,9 @@ type attachedDisk struct {
 	ca  *x509.CertPool
 }
 
-// runTransfer runs an import or export task, and calls use with the attached volume to copy the
-// data.
-func (r *runner) runTransfer(ctx context.Context, ref string, task *pb.Task, use func(context.Context, attachedDisk) error) error {
+// runVolumeImportOrExport runs an import or export task. While the volume is attached, it calls the
+// use function to copy the data.
+func (r *runner) runVolumeImportOrExport(ctx context.Context, ref string, task *pb.Task, use func(context.Context, attachedDisk) error) error {
 	err := r.client.Transfer(ctx, task, func(ctx context.Context, attachment *pb.Attachment) error {
 		at := attachment.GetConnection().GetData()
 		if attachment.GetConnection().GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
@@ -38,8 +39,8 @@ func (r *runner) runTransfer(ctx context.Context, ref string, task *pb.Task, use
 		}
 		disk := attachedDisk{url: attachmentURL(attachment), ca: x509.NewCertPool()}
 		disk.ca.AppendCertsFromPEM(r.config.CA)
-		// Tunnel TLS for qemu-img. It reads a CA only from a directory, which a killed command
-		// would leave behind.
+		// Give qemu-img a local tunnel that handles TLS. For its own TLS, qemu-img needs the CA in
+		// a directory, which would be left behind if this command were killed.
 		tunnel, err := client.OpenTunnel(ctx, at.GetTargetPortal(), disk.ca, diskTimeout)
 		if err != nil {
 			return err

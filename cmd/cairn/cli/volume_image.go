@@ -35,7 +35,8 @@ or 20 seconds after this command was killed.`,
 		features: withOutput | withProject | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Name, in.Size = args[0], int64(bytes)
-			options.TempDir = cmp.Or(r.Getenv("TMPDIR"), "/var/tmp") // /tmp is often a tmpfs.
+			// Default to /var/tmp, because /tmp is often a tmpfs and images are large.
+			options.TempDir = cmp.Or(r.Getenv("TMPDIR"), "/var/tmp")
 			return importVolume(ctx, r, in, args[1], options)
 		},
 	})
@@ -75,7 +76,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if err != nil {
 		return err
 	}
-	err = r.runTransfer(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
+	err = r.runVolumeImportOrExport(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
 		return disk.writeImage(ctx, image, in.GetSize())
 	})
 	if err != nil {
@@ -138,7 +139,7 @@ func exportVolume(ctx context.Context, r *runner, ref, file, declared string) er
 		return explainOldServerError(err)
 	}
 	size := started.GetTask().GetSize()
-	err = r.runTransfer(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
+	err = r.runVolumeImportOrExport(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
 	if err != nil {
 		return err
 	}

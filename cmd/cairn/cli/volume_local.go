@@ -18,7 +18,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// diskCommand is the hidden command that runs the relay of an NBD device.
+// diskCommand is the hidden subcommand that relays the kernel's NBD requests for an attached volume
+// to the cluster.
 const diskCommand = "disk"
 
 // checkLocalAttach verifies that --here can work on this machine, before any request is sent.
@@ -63,8 +64,8 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Relay the kernel's NBD requests for a volume", features: noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			// Ignore signals: at shutdown they arrive before the file systems on the device are
-			// unmounted.
+			// Ignore signals and keep serving the device: at system shutdown, signals arrive before
+			// its file systems are unmounted.
 			signal.Ignore(os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 			relay := &attach.Relay{
 				Volume: args[0], Attachment: args[1],

@@ -85,7 +85,8 @@ func (r *runner) waitWithProgress(ctx context.Context, ref string, wait func(con
 	return task, annotateWaitError(ref, last, r.suggestCommand("%s", next), err)
 }
 
-// formatTaskState returns the progress text for a task, or "" if an error will report its state.
+// formatTaskState returns the progress text for a task. It returns "" for a failed, cancelled or
+// blocked task, whose state appears in the command's error instead.
 func formatTaskState(t *pb.Task) string {
 	kind := cairn.TaskKind(t.GetKind())
 	switch {
@@ -138,7 +139,7 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:
 		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.suggestCommand("cairn task cancel %s", share)
 	case kind == cairn.TaskManage:
-		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn task cancel %s", trimKind(cairn.KindShare, share))
+		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn task cancel %s", trimKindPrefix(cairn.KindShare, share))
 	default:
 		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn %s delete %s", noun, name)
 	}

@@ -230,7 +230,7 @@ func TestInterruptedPromptSendsNothing(t *testing.T) {
 // arrives between the dry run and the drain.
 func TestRejectedNodeLeaveUndoesDrain(t *testing.T) {
 	srv := newFakeServer(t)
-	srv.queueSteps(func() { srv.sharesOnNode = []string{"default/late"} })
+	srv.queueStateChanges(func() { srv.sharesOnNode = []string{"default/late"} })
 	o := srv.runCommand(t.Context(), invocation{args: []string{"node", "leave", "n1"}})
 	if o.code != exitConflict || !strings.Contains(o.stderr, "default/late") {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
@@ -244,7 +244,7 @@ func TestRejectedNodeLeaveUndoesDrain(t *testing.T) {
 	}
 }
 
-func TestDrainFailsIfSharesStay(t *testing.T) {
+func TestDrainFailsIfSharesRemainOnNode(t *testing.T) {
 	for _, args := range [][]string{{"node", "drain", "n1"}, {"node", "drain", "n1", "--dry-run"}} {
 		srv := newFakeServer(t)
 		srv.drainBlockers = []string{"share/huge: cannot move: no pool fits"}
