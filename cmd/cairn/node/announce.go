@@ -13,14 +13,15 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// announceInterval is the delay before a failed announcement is retried.
+// announceInterval is the delay before retrying to publish the node's addresses and pools.
 const announceInterval = 500 * time.Millisecond
 
-// announceLoop announces the node at startup and after every change: a missing pool became
-// available, the configuration was reloaded, or a network fence became usable.
-func (n *Node) announceLoop(ctx context.Context) error {
+// publishNodeOnEveryChange publishes the node's addresses and pools to the cluster at startup. It
+// publishes them again when a missing pool becomes available, the configuration is reloaded, or
+// packet filtering becomes usable.
+func (n *Node) publishNodeOnEveryChange(ctx context.Context) error {
 	for returned := false; ; {
-		if err := n.announce(ctx); err != nil {
+		if err := n.publishNodeWithRetry(ctx); err != nil {
 			return err
 		}
 		if returned {
@@ -37,39 +38,41 @@ func (n *Node) announceLoop(ctx context.Context) error {
 	}
 }
 
-// announceWhenFenceReady requests a new announcement once a network fence that was unusable becomes
-// usable.
-func (n *Node) announceWhenFenceReady(ctx context.Context, gate *fence.FencedExporter) {
+// republishNodeWhenFenceUsable waits until an exporter's packet filter, which blocks clients when
+// the node's lease expires, becomes usable. It then has the node's pools published to the cluster
+// again. It does nothing if the filter is already usable.
+func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.FencedExporter) {
 	if gate.SupportError() == nil {
 		return
 	}
 	select {
 	case <-gate.Supported():
-		n.requestAnnouncement()
+		n.requestNodeRepublish()
 	case <-ctx.Done():
 	}
 }
 
-// awaitPools passes each missing pool to the replica actor when the pool becomes available. The
-// actors are woken after the pool has been announced.
-func (n *Node) awaitPools(ctx context.Context) {
+// waitForMissingPools waits for pools that were unavailable at startup. It passes each pool that
+// appears to the replica actor, and has the node's pools published to the cluster again, which then
+// wakes the actors.
+func (n *Node) waitForMissingPools(ctx context.Context) {
 	n.pools.AwaitMissing(ctx, func(p *pools.Pool) {
 		n.logger.Info("pool is available again", "pool", p.Config.Name)
 		n.actor.SetPool(p.ID, p.Driver())
 		select {
 		case n.poolReturned <- struct{}{}:
-		default: // An announcement is already pending and will include this pool.
+		default: // A request to publish the node's pools is already pending and will cover this pool.
 		}
 	})
 }
 
-// announce publishes the node's addresses and pools to the cluster. It retries transient errors,
-// such as a missing leader. Any other error stops the server.
-func (n *Node) announce(ctx context.Context) error {
+// publishNodeWithRetry publishes the node's addresses and pools to the cluster. It retries
+// transient errors, such as a missing leader. Any other error stops the server.
+func (n *Node) publishNodeWithRetry(ctx context.Context) error {
 	timer := time.NewTicker(announceInterval)
 	defer timer.Stop()
 	for warned := false; ; {
-		err := n.announceOnce(ctx)
+		err := n.publishNodeAndPools(ctx)
 		switch {
 		case err == nil:
 			n.logger.Info("node is a member", "address", n.config.advertisedAddress(n.config.Listen), "pools", len(n.pools))
@@ -99,7 +102,7 @@ func isTransient(err error) bool {
 		errors.Is(err, context.DeadlineExceeded)
 }
 
-func (n *Node) announceOnce(ctx context.Context) error {
+func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	id, live := n.member.Identity(), n.live.Load()
@@ -108,7 +111,7 @@ func (n *Node) announceOnce(ctx context.Context) error {
 		var row cairn.Pool
 		var err error
 		if cause := p.Missing(); cause != nil {
-			row = p.MissingRow(id.Name, n.lookupPoolRow(ctx, p.ID), cause)
+			row = p.MissingRow(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
 		} else if row, err = p.Row(ctx, n.exporters, n.fences); err != nil {
 			return err
 		}
@@ -122,10 +125,10 @@ func (n *Node) announceOnce(ctx context.Context) error {
 	}, rows)
 }
 
-// lookupPoolRow returns the cluster's record of a pool, or nil if this node cannot get it. A node
-// that has just rejoined receives no state until it has announced itself, so it uses the pool
-// records from its join response.
-func (n *Node) lookupPoolRow(ctx context.Context, id cairn.PoolID) *cairn.Pool {
+// lookupPoolRecord returns the cluster's record of a pool, or nil if it is unavailable. A node that
+// has just rejoined receives no replicated state until it has published its addresses and pools.
+// Until then, the record comes from the join response.
+func (n *Node) lookupPoolRecord(ctx context.Context, id cairn.PoolID) *cairn.Pool {
 	if n.member.HasEmptyLog() {
 		_, name := id.Split()
 		return pools.FindFormerPool(n.member.Identity(), name)

@@ -35,7 +35,7 @@ func auditWebDAV(state viewer, record func(audit.Entry), next http.Handler) http
 		switch parts := strings.SplitN(r.URL.Path, "/", 5); { // File names must not appear in the audit log.
 		case len(parts) > 3 && strings.HasPrefix(r.URL.Path, gateway.FilesPath):
 			e.Resource = map[string]string{string(cairn.KindShare): parts[2] + "/" + parts[3]}
-		case gateway.IsIndexPath(r.URL.Path): // A virtual folder above the shares names no resource.
+		case gateway.IsIndexPath(r.URL.Path): // Record no resource: this path is a virtual directory that lists shares.
 		case len(parts) > 2:
 			e.Resource = map[string]string{strings.TrimSuffix(parts[1], "s"): parts[2]}
 		}
@@ -43,9 +43,9 @@ func auditWebDAV(state viewer, record func(audit.Entry), next http.Handler) http
 	})
 }
 
-// auditLogins returns a callback that records an audit entry for a client with an invalid or
-// expired certificate. The TLS handshake fails, so no interceptor sees such a client.
-func auditLogins(record func(audit.Entry)) func(net.Addr, error) {
+// newRejectedCertAuditor returns a callback that records an audit entry for a client with an
+// invalid or expired certificate. The TLS handshake fails, so no interceptor sees such a client.
+func newRejectedCertAuditor(record func(audit.Entry)) func(net.Addr, error) {
 	return func(peer net.Addr, cause error) {
 		e := audit.Entry{Via: cairn.ViaGRPC, Call: "login", Outcome: "Unauthenticated", Refused: true}
 		e.Address, _, _ = net.SplitHostPort(peer.String())

@@ -25,7 +25,8 @@ func (c *BackupConfig) validate(name string) error {
 	remote := strings.HasPrefix(c.Repository, "sftp:") || strings.HasPrefix(c.Repository, "s3:")
 	withPassword := regexp.MustCompile(`^(sftp|s3):(https?:)?(//)?[^/@:]*:[^/@][^@]*@`)
 	switch { // Errors are logged, so they must not quote a value that may contain a password.
-	case withPassword.MatchString(c.Repository): // The password would be visible in restic's command line.
+	case withPassword.MatchString(c.Repository):
+		// Reject a password in the URL: it would be visible in restic's command line.
 		return fmt.Errorf("backup.%s: repository: has a password in it, which other users of this machine could see; give the server the SSH key or AWS_SECRET_ACCESS_KEY instead: %w", name, cairn.ErrInvalid)
 	case !remote && !filepath.IsAbs(c.Repository):
 		return fmt.Errorf("backup.%s: repository: want an absolute path, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET: %w", name, cairn.ErrInvalid)

@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// barrierStorage gives snapshot barriers access to this node's replicas.
+// barrierStorage adapts this node's replicas to barrier.Storage, so that they can be snapshotted at
+// the same instant as replicas on other nodes.
 type barrierStorage struct{ *replica.Locker }
 
 // Enter implements barrier.Storage.
@@ -23,9 +24,9 @@ func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotReques
 	return visit, nil
 }
 
-// newBarrier creates both sides of the protocol that snapshots several replicas at one point in
-// time: the coordinator, and the server that takes part in barriers of other nodes.
-func newBarrier(member *cluster.Node, visitor *replica.Locker) (*barrier.Coordinator, *barrier.Server) {
+// newSnapshotBarrier creates both sides of the protocol that snapshots several replicas at one
+// point in time: the coordinator, and the server that answers coordinators on other nodes.
+func newSnapshotBarrier(member *cluster.Node, visitor *replica.Locker) (*barrier.Coordinator, *barrier.Server) {
 	id := member.Identity()
 	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.ReadyConn, Patience: id.Patience}
 	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {

@@ -150,9 +150,9 @@ func parseAndValidate(data []byte) (Config, []error) {
 		return Config{}, problems // The decoder stopped at the error, so the configuration is incomplete.
 	}
 	results := config.validate()
-	// checkStart validates combinations of sections, so each section must be valid first.
+	// validateForStartup checks combinations of sections, so each section must be valid first.
 	if errors.Join(results...) == nil {
-		results = config.checkStart()
+		results = config.validateForStartup()
 	}
 	for _, err := range results {
 		if err != nil {
@@ -165,44 +165,44 @@ func parseAndValidate(data []byte) (Config, []error) {
 // validate checks every section. The result has each section's first error, or nil for a valid
 // section.
 func (c *Config) validate() []error {
-	results := []error{c.checkNode(), c.checkAddresses(), c.HTTPS.validate()}
+	results := []error{c.checkDataDirAndName(), c.checkAddresses(), c.HTTPS.validate()}
 	results = append(results, c.checkPools()...)
 	if c.NFS != nil {
-		results = append(results, withKey("nfs", c.NFS.validate()))
+		results = append(results, wrapWithConfigKey("nfs", c.NFS.validate()))
 	}
 	if c.SMB != nil {
-		results = append(results, withKey("smb", c.SMB.validate()))
+		results = append(results, wrapWithConfigKey("smb", c.SMB.validate()))
 	}
 	if c.NBD != nil {
-		results = append(results, withKey("nbd", c.NBD.validate()))
+		results = append(results, wrapWithConfigKey("nbd", c.NBD.validate()))
 	}
 	if c.ISCSI != nil {
-		results = append(results, withKey("iscsi", c.ISCSI.validate()))
+		results = append(results, wrapWithConfigKey("iscsi", c.ISCSI.validate()))
 	}
 	_, err := c.Metrics.allowedNetworks()
-	results = append(results, withKey("metrics.allow", err))
+	results = append(results, wrapWithConfigKey("metrics.allow", err))
 	_, err = c.Gateway.waitTimeout()
-	results = append(results, withKey("gateway.wait", err), withKey("replication", c.Replication.validate()))
+	results = append(results, wrapWithConfigKey("gateway.wait", err), wrapWithConfigKey("replication", c.Replication.validate()))
 	for _, name := range slices.Sorted(maps.Keys(c.Backups)) {
 		repository := c.Backups[name]
-		results = append(results, withKey("backup."+name, repository.validate(name)))
+		results = append(results, wrapWithConfigKey("backup."+name, repository.validate(name)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Webhooks)) {
 		hook := c.Webhooks[name]
-		results = append(results, withKey("webhook."+name, hook.validate(name)))
+		results = append(results, wrapWithConfigKey("webhook."+name, hook.validate(name)))
 	}
-	return append(results, withKey("log", c.Log.validate()))
+	return append(results, wrapWithConfigKey("log", c.Log.validate()))
 }
 
-func (c *Config) checkNode() error {
+func (c *Config) checkDataDirAndName() error {
 	if c.DataDir == "" {
 		return fmt.Errorf("data_dir: is missing; set it to a directory for this node alone: %w", cairn.ErrInvalid)
 	}
 	if !filepath.IsAbs(c.DataDir) {
-		return withKey("data_dir", fmt.Errorf("data_dir %q: must be an absolute path: %w", c.DataDir, cairn.ErrInvalid))
+		return wrapWithConfigKey("data_dir", fmt.Errorf("data_dir %q: must be an absolute path: %w", c.DataDir, cairn.ErrInvalid))
 	}
 	if c.Name != "" {
-		return withKey("name", cairn.CheckName("node", c.Name))
+		return wrapWithConfigKey("name", cairn.CheckName("node", c.Name))
 	}
 	return nil
 }
@@ -213,12 +213,12 @@ func (c *Config) checkPools() (results []error) {
 		section, name := fmt.Sprintf("pool[%d]", i), c.Pools[i].Name
 		err := c.Pools[i].validate()
 		if m, ok := errors.AsType[*keyError](err); ok {
-			err = withKey(section+"."+m.key, m.err)
+			err = wrapWithConfigKey(section+"."+m.key, m.err)
 		}
 		if err == nil && seen[name] {
 			err = fmt.Errorf("pool %q: is configured twice: %w", name, cairn.ErrInvalid)
 		}
-		results = append(results, withKey(section, err))
+		results = append(results, wrapWithConfigKey(section, err))
 		seen[name] = true
 	}
 	return results
@@ -227,16 +227,16 @@ func (c *Config) checkPools() (results []error) {
 func (c *Config) checkAddresses() error {
 	for _, one := range []struct{ key, address string }{{"listen", c.Listen}, {"gossip", c.Gossip}, {"http", c.HTTP}} {
 		if err := checkAddress(one.key, one.address); err != nil {
-			return withKey(one.key, err)
+			return wrapWithConfigKey(one.key, err)
 		}
 	}
 	for _, seed := range c.Seeds {
 		if err := checkAddress("seeds", seed); err != nil {
-			return withKey("seeds", err)
+			return wrapWithConfigKey("seeds", err)
 		}
 	}
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && isWildcard(host) {
-		return withKey("listen", fmt.Errorf("advertise: is missing, and listen %q has no host that other nodes can reach: %w", c.Listen, cairn.ErrInvalid))
+		return wrapWithConfigKey("listen", fmt.Errorf("advertise: is missing, and listen %q has no host that other nodes can reach: %w", c.Listen, cairn.ErrInvalid))
 	}
 	return nil
 }
@@ -255,7 +255,7 @@ func isWildcard(host string) bool {
 
 func (p *PoolConfig) validate() error {
 	if err := cairn.CheckName("pool", p.Name); err != nil {
-		return withKey("name", err)
+		return wrapWithConfigKey("name", err)
 	}
 	if p.OverSubscriptionPercent == 0 {
 		p.OverSubscriptionPercent = 100
@@ -265,12 +265,12 @@ func (p *PoolConfig) validate() error {
 	}
 	switch {
 	case p.ReservedPercent < 0 || p.ReservedPercent > 99:
-		return withKey("reserved_percent", fmt.Errorf("pool %q: reserved_percent %d: must be 0 to 99: %w", p.Name, p.ReservedPercent, cairn.ErrInvalid))
+		return wrapWithConfigKey("reserved_percent", fmt.Errorf("pool %q: reserved_percent %d: must be 0 to 99: %w", p.Name, p.ReservedPercent, cairn.ErrInvalid))
 	case p.OverSubscriptionPercent < 100 || p.OverSubscriptionPercent > 10000:
-		return withKey("over_subscription_percent", fmt.Errorf("pool %q: over_subscription_percent %d: must be 100 to 10000: %w", p.Name, p.OverSubscriptionPercent, cairn.ErrInvalid))
+		return wrapWithConfigKey("over_subscription_percent", fmt.Errorf("pool %q: over_subscription_percent %d: must be 100 to 10000: %w", p.Name, p.OverSubscriptionPercent, cairn.ErrInvalid))
 	}
 	if _, err := p.maxBytes(); err != nil {
-		return withKey("max_size", fmt.Errorf("pool %q: max_size: %w", p.Name, err))
+		return wrapWithConfigKey("max_size", fmt.Errorf("pool %q: max_size: %w", p.Name, err))
 	}
 	return nil
 }
@@ -279,9 +279,9 @@ func (p *PoolConfig) checkDriver() error {
 	onPath := p.Driver == DriverDir || p.Driver == DriverBtrfs
 	switch known := slices.Sorted(maps.Keys(Drivers())); {
 	case !slices.Contains(known, p.Driver):
-		return withKey("driver", fmt.Errorf("pool %q: driver %q is not known; supported drivers: %s: %w", p.Name, p.Driver, strings.Join(known, ", "), cairn.ErrInvalid))
+		return wrapWithConfigKey("driver", fmt.Errorf("pool %q: driver %q is not known; supported drivers: %s: %w", p.Name, p.Driver, strings.Join(known, ", "), cairn.ErrInvalid))
 	case onPath && !filepath.IsAbs(p.Path):
-		return withKey("path", fmt.Errorf("pool %q: path %q: must be an absolute path: %w", p.Name, p.Path, cairn.ErrInvalid))
+		return wrapWithConfigKey("path", fmt.Errorf("pool %q: path %q: must be an absolute path: %w", p.Name, p.Path, cairn.ErrInvalid))
 	case p.Driver != DriverZFS && p.ZFS != nil:
 		return fmt.Errorf("pool %q: has a section pool.zfs, but driver %q: %w", p.Name, p.Driver, cairn.ErrInvalid)
 	case p.Driver != DriverLVM && p.LVM != nil:
@@ -329,15 +329,15 @@ func (p *PoolConfig) maxBytes() (int64, error) {
 
 func (l LogConfig) validate() error {
 	if _, err := l.level(); err != nil {
-		return withKey("log.level", err)
+		return wrapWithConfigKey("log.level", err)
 	}
 	if l.Format != "" && l.Format != "text" && l.Format != "json" {
-		return withKey("log.format", fmt.Errorf("log.format %q: want text or json: %w", l.Format, cairn.ErrInvalid))
+		return wrapWithConfigKey("log.format", fmt.Errorf("log.format %q: want text or json: %w", l.Format, cairn.ErrInvalid))
 	}
 	if l.Audit != "" && !filepath.IsAbs(l.Audit) {
-		return withKey("log.audit", fmt.Errorf("log.audit %q: must be an absolute path: %w", l.Audit, cairn.ErrInvalid))
+		return wrapWithConfigKey("log.audit", fmt.Errorf("log.audit %q: must be an absolute path: %w", l.Audit, cairn.ErrInvalid))
 	}
-	return withKey("log.traces", checkTracesURL(l.Traces))
+	return wrapWithConfigKey("log.traces", checkTracesURL(l.Traces))
 }
 
 // advertisedAddress replaces the host in address with the one that other machines use to reach this

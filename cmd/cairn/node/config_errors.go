@@ -29,8 +29,8 @@ func (m *keyError) Error() string {
 
 func (m *keyError) Unwrap() error { return m.err }
 
-// withKey attaches a configuration key to err, unless err is nil or already has a key.
-func withKey(key string, err error) error {
+// wrapWithConfigKey attaches a configuration key to err, unless err is nil or already has a key.
+func wrapWithConfigKey(key string, err error) error {
 	if _, known := errors.AsType[*keyError](err); known || err == nil {
 		return err
 	}
@@ -49,8 +49,8 @@ func expectedFormatWithExample(path []string) string {
 // isEnumFormat reports whether a format description lists the allowed values.
 func isEnumFormat(form string) bool { return strings.HasPrefix(form, `"`) }
 
-// findKeyDoc returns the documentation of a key. It returns nil for a section, and for a key below
-// a name that the operator chose.
+// findKeyDoc returns the documentation of a configuration key. It returns nil for a section, and
+// for a key in a section with a user-defined name, such as [backup.NAME].
 func findKeyDoc(path []string) *key {
 	for _, s := range documentedSections() {
 		for _, k := range s.keys {
@@ -179,7 +179,8 @@ func indexKeyLines(data []byte) map[string]int {
 		}
 		for part := expression.Key(); part.Next(); {
 			if n, ok := lists[key]; ok && expression.Kind != unstable.KeyValue {
-				key = fmt.Sprintf("%s[%d]", key, n-1) // A subsection belongs to the last element of the array.
+				// In TOML, a subsection such as [pool.zfs] belongs to the latest [[pool]].
+				key = fmt.Sprintf("%s[%d]", key, n-1)
 			}
 			key = strings.TrimPrefix(key+"."+string(part.Node().Data), ".")
 			line = p.Shape(part.Node().Raw).Start.Line

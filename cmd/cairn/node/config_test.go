@@ -145,8 +145,9 @@ func TestConfigErrorMessages(t *testing.T) {
 	}
 }
 
-// TestConfigAsSavedOnWindows checks that the encodings and line endings of Notepad are accepted.
-func TestConfigAsSavedOnWindows(t *testing.T) {
+// TestConfigAcceptsWindowsEncodings checks that the encodings and line endings of Notepad are
+// accepted.
+func TestConfigAcceptsWindowsEncodings(t *testing.T) {
 	text := strings.ReplaceAll(goodConfig, "\n", "\r\n") + "[labels]\r\nsite = \"Köln\"\r\n"
 	units := utf16.Encode([]rune("\ufeff" + text))
 	little, big := make([]byte, 0, 2*len(units)), make([]byte, 0, 2*len(units))
@@ -161,8 +162,9 @@ func TestConfigAsSavedOnWindows(t *testing.T) {
 	}
 }
 
-// TestCertificateHosts checks that the certificate covers every name and address of the node.
-func TestCertificateHosts(t *testing.T) {
+// TestCertificateCoversAllNodeAddresses checks that the certificate covers every name and address
+// of the node.
+func TestCertificateCoversAllNodeAddresses(t *testing.T) {
 	cfg, err := ParseConfig([]byte(goodConfig[:strings.Index(goodConfig, "[[")] +
 		"http = \"10.0.0.2:7452\"\n[https]\nurl = \"https://files.example.com:8443\"\nnames = [\"10.0.0.100\", \"nas\"]\n"))
 	if err != nil {
@@ -174,8 +176,9 @@ func TestCertificateHosts(t *testing.T) {
 	}
 }
 
-// TestChangedKeys checks that each change is reported by its key, without a pool index.
-func TestChangedKeys(t *testing.T) {
+// TestChangedConfigKeysAreListed checks that each change is reported by its key, without a pool
+// index.
+func TestChangedConfigKeysAreListed(t *testing.T) {
 	before, err := ParseConfig([]byte(goodConfig))
 	if err != nil {
 		t.Fatal(err)
@@ -191,7 +194,7 @@ func TestChangedKeys(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Join(changedKeys("", reflect.ValueOf(before), reflect.ValueOf(after)), " "); got != c.want {
+		if got := strings.Join(changedConfigKeys("", reflect.ValueOf(before), reflect.ValueOf(after)), " "); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -44,9 +44,9 @@ func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*json
 	})
 }
 
-// consoleUser returns the user behind a console session, provided that the session's certificate is
-// the user's current one and has not expired. A server that has just started may not have applied
-// the whole log yet, so it returns a retryable error.
+// consoleUser returns the user of a web console session, if the session's certificate is the user's
+// current one and has not expired. Otherwise it returns an error. The error is retryable on a
+// server that has just started, which may not know the user yet.
 func (n *Node) consoleUser(person console.Person) (*cairn.User, error) {
 	user := n.member.View().User(person.User)
 	switch {

@@ -18,14 +18,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// drillTimeout limits how long a drill's client takes to connect.
+// drillTimeout limits how long the test client of a failover drill may take to connect to a
+// standby.
 const drillTimeout = 2 * time.Second
 
-// newDriller creates the runner of failover drills, which test this node's standbys through real
-// network clients. The WebDAV client has no certificate, so it must authenticate by password, as
-// the NBD client does. The NFS and SMB clients connect from the server's own service addresses and
-// check that they can reach the share's directory.
-func newDriller(config Config, member *cluster.Node, actor *replica.Actor, repl *replicator, wake func(actors.Key)) *replica.Driller {
+// newFailoverDrillRunner creates the runner of failover drills, which test this node's standbys
+// through real network clients. The WebDAV client has no certificate, so it must authenticate by
+// password, as the NBD client does. The NFS and SMB clients connect from the server's own service
+// addresses and check that they can reach the share's directory.
+func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.Actor, repl *replicator, wake func(actors.Key)) *replica.Driller {
 	id := member.Identity()
 	secure := id.ClientConfig("http/1.1", id.Node)
 	secure.Certificates, secure.GetClientCertificate = nil, nil

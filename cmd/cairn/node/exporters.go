@@ -44,13 +44,13 @@ const (
 
 func (c *NFSConfig) validate() error {
 	if c.Server != NFSKernel && c.Server != NFSGanesha {
-		return withKey("nfs.server", fmt.Errorf("nfs.server %q: want %s or %s: %w", c.Server, NFSKernel, NFSGanesha, cairn.ErrInvalid))
+		return wrapWithConfigKey("nfs.server", fmt.Errorf("nfs.server %q: want %s or %s: %w", c.Server, NFSKernel, NFSGanesha, cairn.ErrInvalid))
 	}
 	if c.Server == NFSKernel && (c.Port != 0 || c.Grace != "" || c.IgnoreSize || c.Subvolumes) {
 		return fmt.Errorf("nfs: port, grace, ignore_size and subvolumes are for server = %q: %w", NFSGanesha, cairn.ErrInvalid)
 	}
 	if _, err := c.gracePeriod(); err != nil {
-		return withKey("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))
+		return wrapWithConfigKey("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))
 	}
 	return checkAddresses("nfs", c.Addresses)
 }
@@ -58,7 +58,7 @@ func (c *NFSConfig) validate() error {
 func checkAddresses(section string, addresses []string) error {
 	for _, address := range addresses {
 		if _, err := netip.ParseAddr(address); err != nil {
-			return withKey(section+".addresses", fmt.Errorf("%s.addresses: %q: want an IP address: %w", section, address, cairn.ErrInvalid))
+			return wrapWithConfigKey(section+".addresses", fmt.Errorf("%s.addresses: %q: want an IP address: %w", section, address, cairn.ErrInvalid))
 		}
 	}
 	return nil
@@ -96,7 +96,7 @@ func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.E
 		return nil, nil
 	}
 	if c.Server == NFSKernel {
-		settings, err := c.kernelConfig(config)
+		settings, err := c.kernelNFSConfig(config)
 		if err != nil {
 			return nil, err
 		}
@@ -113,8 +113,8 @@ func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.E
 	return exporter, prefixError("nfs", err)
 }
 
-// kernelConfig returns the validated settings of the exporter for the kernel's server.
-func (c *NFSConfig) kernelConfig(config Config) (settings nfs.Config, err error) {
+// kernelNFSConfig returns the validated exporter settings for the kernel's NFS server.
+func (c *NFSConfig) kernelNFSConfig(config Config) (settings nfs.Config, err error) {
 	settings = nfs.DefaultConfig()
 	if settings.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
 		return settings, err
@@ -142,8 +142,9 @@ func (c *NFSConfig) ganeshaConfig(config Config) (settings ganesha.Config, err e
 // fenceTableName returns the name of Cairn's nftables table for a protocol.
 func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(protocol) }
 
-// newFencedNFSExporter puts a packet filter fence in front of an NFS exporter, because the NFS
-// server keeps running if this process stops.
+// newFencedNFSExporter wraps an NFS exporter with a packet filter that blocks clients when the
+// node's lease expires. The filter is needed because the NFS server keeps running if this process
+// stops.
 func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.FencedExporter, error) {
 	tools := tool.NewMachine()
 	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: cmp.Or(config.NFS.Port, ganesha.DefaultConfig().Port)}
@@ -174,8 +175,8 @@ func prefixError(prefix string, err error) error {
 	return nil
 }
 
-// closeExporters stops the servers that the exporters started. The kernel's server keeps running,
-// so clients of a share with one replica do not notice a restart of Cairn.
+// closeExporters stops the servers that the exporters started. The kernel's NFS server keeps
+// running, so clients of a share with one replica do not notice a restart of Cairn.
 func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 	var failed []error
 	for _, exporter := range exporters {
@@ -186,15 +187,17 @@ func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 	return errors.Join(failed...)
 }
 
-// fencerCatchUpTimeout limits how long a starting node waits for the current state before it starts
-// fencing. It is multiplied by the cluster's timeout scale.
+// fencerCatchUpTimeout limits how long a starting node waits for the current replicated state
+// before it withdraws stale exports. It is multiplied by the cluster's timeout scale.
 const fencerCatchUpTimeout = 10 * time.Second
 
-// runFencer withdraws exports that this node may no longer serve. It first waits for the state to
-// catch up: a process that has just started knows none of its shares, and would withdraw exports
-// that the kernel is still serving to clients. Meanwhile the packet filter blocks exports that need
-// a lease until the node has one.
-func (n *Node) runFencer(ctx context.Context) {
+// withdrawStaleExportsLoop withdraws exports that this node may no longer serve. It first waits for
+// the replicated state to catch up. A new process knows none of its shares, and would otherwise
+// withdraw exports that the kernel is still serving.
+//
+// The wait is safe: while the node has no lease, the packet filter blocks the exports that need
+// one.
+func (n *Node) withdrawStaleExportsLoop(ctx context.Context) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
 	replica.CatchUp(catchUpCtx, n.member, announceInterval)
 	cancel()

@@ -23,7 +23,8 @@ type GatewayConfig struct {
 	Wait string `toml:"wait"`
 }
 
-// maxGatewayWait is the upper limit of gateway.wait. Clients time out before that.
+// maxGatewayWait is the largest allowed value of the gateway.wait setting. A longer wait is
+// useless, because clients time out sooner.
 const maxGatewayWait = 5 * time.Minute
 
 func (c *GatewayConfig) waitTimeout() (time.Duration, error) {

@@ -9,15 +9,15 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// recordHistory records the usage of pools and replicas and the lag of standbys until ctx is
+// recordUsageHistory records the usage of pools and replicas and the lag of standbys until ctx is
 // cancelled.
-func (n *Node) recordHistory(ctx context.Context) {
+func (n *Node) recordUsageHistory(ctx context.Context) {
 	path := filepath.Join(n.config.DataDir, "history")
 	if err := n.history.Load(path); err != nil {
 		n.logger.Warn("cannot load the usage history", "error", err)
 	}
 	n.history.Run(ctx, path, n.recordUsageSample, func(err error) {
-		n.loopRecorder(cairn.LoopHistory)(err)
+		n.newLoopResultRecorder(cairn.LoopHistory)(err)
 		if err != nil {
 			n.logger.Warn("cannot save the usage history", "error", err)
 		}
@@ -25,7 +25,7 @@ func (n *Node) recordHistory(ctx context.Context) {
 }
 
 func (n *Node) recordUsageSample(now time.Time) {
-	source, view := n.monitorSource(), n.member.View()
+	source, view := n.storageMetricsSources(), n.member.View()
 	for pool, free := range n.free.Bytes() {
 		n.history.Last("free/"+string(pool), now, float64(free))
 	}

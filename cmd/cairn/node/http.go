@@ -39,8 +39,8 @@ type httpHandlers struct {
 func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16, handlers httpHandlers, logger *slog.Logger) *http.Server {
 	route := func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
-		// A ServeMux would redirect paths with dots or double slashes, but the exporter must
-		// validate those paths itself.
+		// Route by hand: a ServeMux would redirect paths with dots or double slashes, but the
+		// WebDAV exporter must validate those paths itself.
 		case gateway.IsIndexPath(path):
 			admission.WithWriteTimeout(handlers.folders).ServeHTTP(w, r)
 		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, gateway.FilesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):

@@ -33,23 +33,23 @@ func (c *HTTPSConfig) validate() error {
 	if c.URL != "" {
 		u, err := url.Parse(c.URL)
 		if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.User != nil {
-			return withKey("https.url", fmt.Errorf("https.url %q: want https:// and a host, such as https://files.example.com: %w", c.URL, cairn.ErrInvalid))
+			return wrapWithConfigKey("https.url", fmt.Errorf("https.url %q: want https:// and a host, such as https://files.example.com: %w", c.URL, cairn.ErrInvalid))
 		}
 	}
 	for _, name := range c.Names {
 		if u, err := url.Parse("https://" + net.JoinHostPort(name, "1")); name == "" || err != nil || u.Hostname() != name {
-			return withKey("https.names", fmt.Errorf("https.names: %q: want a name or an IP address without a port: %w", name, cairn.ErrInvalid))
+			return wrapWithConfigKey("https.names", fmt.Errorf("https.names: %q: want a name or an IP address without a port: %w", name, cairn.ErrInvalid))
 		}
 	}
 	switch {
 	case c.OldestTLS != "" && c.OldestTLS != "1.2" && c.OldestTLS != "1.3":
-		return withKey("https.oldest_tls", fmt.Errorf("https.oldest_tls %q: want 1.2 or 1.3: %w", c.OldestTLS, cairn.ErrInvalid))
+		return wrapWithConfigKey("https.oldest_tls", fmt.Errorf("https.oldest_tls %q: want 1.2 or 1.3: %w", c.OldestTLS, cairn.ErrInvalid))
 	case (c.Certificate == "") != (c.Key == ""):
-		return withKey("https", fmt.Errorf("https: certificate and key belong together; one is missing: %w", cairn.ErrInvalid))
+		return wrapWithConfigKey("https", fmt.Errorf("https: certificate and key belong together; one is missing: %w", cairn.ErrInvalid))
 	case c.Certificate != "" && !filepath.IsAbs(c.Certificate):
-		return withKey("https.certificate", fmt.Errorf("https.certificate %q: must be an absolute path: %w", c.Certificate, cairn.ErrInvalid))
+		return wrapWithConfigKey("https.certificate", fmt.Errorf("https.certificate %q: must be an absolute path: %w", c.Certificate, cairn.ErrInvalid))
 	case c.Key != "" && !filepath.IsAbs(c.Key):
-		return withKey("https.key", fmt.Errorf("https.key: must be the absolute path of a file with the key: %w", cairn.ErrInvalid))
+		return wrapWithConfigKey("https.key", fmt.Errorf("https.key: must be the absolute path of a file with the key: %w", cairn.ErrInvalid))
 	}
 	return nil
 }

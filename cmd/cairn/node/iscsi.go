@@ -35,10 +35,10 @@ const clearTimeout = 30 * time.Second
 
 func (c *ISCSIConfig) validate() error {
 	if c.Server != ISCSILIO && c.Server != ISCSITgt {
-		return withKey("iscsi.server", fmt.Errorf("iscsi.server %q: want %s or %s: %w", c.Server, ISCSILIO, ISCSITgt, cairn.ErrInvalid))
+		return wrapWithConfigKey("iscsi.server", fmt.Errorf("iscsi.server %q: want %s or %s: %w", c.Server, ISCSILIO, ISCSITgt, cairn.ErrInvalid))
 	}
 	_, err := c.listenAddresses()
-	return withKey("iscsi.listen", err)
+	return wrapWithConfigKey("iscsi.listen", err)
 }
 
 func (c *ISCSIConfig) listenAddresses() ([]netip.AddrPort, error) {
@@ -81,7 +81,7 @@ func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
 }
 
 // newTargetServer creates the configured iSCSI server. For tgt it also returns a function that
-// checks that no other process listens on the fenced port.
+// checks that no other process listens on the iSCSI port.
 func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPort, dataDir string, logger *slog.Logger) (iscsi.Server, func() error, error) {
 	if c.Server == ISCSILIO {
 		ctx, cancel := context.WithTimeout(ctx, clearTimeout)
@@ -106,8 +106,8 @@ func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt
 	return tgt.Config{StateDir: filepath.Join(dataDir, "tgt"), Listen: listen, Logger: logger}
 }
 
-// openISCSI creates the iSCSI exporter. It needs a packet filter fence, because its server is a
-// separate process or the kernel.
+// openISCSI creates the iSCSI exporter. The target server runs outside this process, so a packet
+// filter must block clients when the node's lease expires.
 func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	c := n.config.ISCSI
 	listen, err := c.listenAddresses()

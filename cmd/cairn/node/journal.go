@@ -46,7 +46,8 @@ func journalPriority(level slog.Level) string {
 	return "<7>"
 }
 
-// newLogger creates the configured logger, with priorities if it writes to the journal.
+// newLogger creates the configured logger. If out is the systemd journal, each line gets a priority
+// prefix.
 func (s Supervisor) newLogger(config LogConfig, out io.Writer, level *slog.LevelVar) *slog.Logger {
 	if !s.isJournal(out) {
 		return config.newLogger(out, level)
@@ -55,8 +56,8 @@ func (s Supervisor) newLogger(config LogConfig, out io.Writer, level *slog.Level
 	return slog.New(journalHandler{config.newLogger(writer, level).Handler(), writer})
 }
 
-// journalWriter puts the priority before a record. The handlers of slog write a record as one line,
-// with one call.
+// journalWriter prefixes each write with a journald priority. This works because slog handlers
+// write each record as one line in a single call.
 type journalWriter struct {
 	out   io.Writer
 	mu    sync.Mutex // held by the handler while it writes a record

@@ -47,10 +47,10 @@ func (k key) exampleValue() string {
 
 // documentedSections returns all sections and their keys, in the order of the documentation.
 func documentedSections() []section {
-	return append([]section{nodeKeys(), poolKeys(), zfsKeys(), lvmKeys()}, serviceKeys()...)
+	return append([]section{topLevelKeyDocs(), poolKeyDocs(), zfsKeyDocs(), lvmKeyDocs()}, optionalSectionDocs()...)
 }
 
-func nodeKeys() section {
+func topLevelKeyDocs() section {
 	return section{keys: []key{
 		{name: "data_dir", format: "an absolute path in quotes", example: `"/var/lib/cairn"`, required: true,
 			description: "Directory for this node's identity, keys and cluster state. Each node needs its own. Shares are not stored here."},
@@ -73,7 +73,7 @@ func nodeKeys() section {
 	}}
 }
 
-func poolKeys() section {
+func poolKeyDocs() section {
 	return section{
 		header: "[[pool]]", description: "Storage for shares and volumes. Repeat the section for each pool of the node.",
 		keys: []key{
@@ -92,7 +92,7 @@ func poolKeys() section {
 	}
 }
 
-func zfsKeys() section {
+func zfsKeyDocs() section {
 	return section{
 		header: "[pool.zfs]", preamble: "[[pool]]\nname = \"tank\"\ndriver = \"zfs\"", description: "Settings of a pool with `driver = \"zfs\"`.",
 		keys: []key{
@@ -105,7 +105,7 @@ func zfsKeys() section {
 	}
 }
 
-func lvmKeys() section {
+func lvmKeyDocs() section {
 	return section{
 		header: "[pool.lvm]", preamble: "[[pool]]\nname = \"disks\"\ndriver = \"lvm\"", description: "Settings of a pool with `driver = \"lvm\"`.",
 		keys: []key{
@@ -117,8 +117,8 @@ func lvmKeys() section {
 	}
 }
 
-// serviceKeys returns the documentation of the optional sections.
-func serviceKeys() []section {
+// optionalSectionDocs returns the documentation of the optional sections.
+func optionalSectionDocs() []section {
 	kernel, ganeshaDefaults := nfs.DefaultConfig(), ganesha.DefaultConfig()
 	return []section{
 		{header: "[nfs]", description: "Serve file shares over NFS. NFS is disabled without this section.", keys: []key{

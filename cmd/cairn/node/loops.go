@@ -22,11 +22,12 @@ const (
 	copyLimit     = 25 * time.Hour // loops that copy a share; one copy may take a day
 )
 
-// checkInterval is how often the node polls the components that store their own last error.
+// checkInterval is how often the node checks its replicated state, audit log and packet filters for
+// errors.
 const checkInterval = 5 * time.Second
 
-// loopRecorder returns a function that records the results of a background loop.
-func (n *Node) loopRecorder(loop cairn.Loop) func(error) {
+// newLoopResultRecorder returns a function that records the results of a background loop.
+func (n *Node) newLoopResultRecorder(loop cairn.Loop) func(error) {
 	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
 }
 
@@ -39,20 +40,21 @@ func (n *Node) backupTimeLimit(id string) time.Duration {
 	return scheduleTimeLimit(share.Backups.When, time.Now())
 }
 
-// scheduleTimeLimit returns the time limit for a scheduled run. It is the interval between the
-// schedule's next two runs, clamped to a range, because a longer run would make the schedule miss
-// one.
+// scheduleTimeLimit returns how long a scheduled run may take before it counts as stalled. A run
+// must end before the next one is due, so the limit is the schedule's interval, clamped between
+// decisionLimit and copyLimit.
 func scheduleTimeLimit(text string, now time.Time) time.Duration {
 	when, err := schedule.ParseWhen(text)
-	if err != nil { // The share actor reports an invalid schedule.
+	if err != nil { // Use the longest limit; the share actor reports the invalid schedule.
 		return copyLimit
 	}
 	next := when.Next(now)
 	return min(max(when.Next(next).Sub(next), decisionLimit), copyLimit)
 }
 
-// watchLoops reports failing background loops to the cluster until the context is cancelled.
-func (n *Node) watchLoops(ctx context.Context) {
+// reportFailingBackgroundLoops reports failing background loops to the cluster until the context is
+// cancelled.
+func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	replica.CatchUp(ctx, n.member, announceInterval)
 	id := n.member.Identity()
 	var running sync.WaitGroup
@@ -62,7 +64,7 @@ func (n *Node) watchLoops(ctx context.Context) {
 			n.loops.Poll(ctx, cairn.LoopID{Loop: loop, Instance: instance}, checkInterval*time.Duration(max(1, id.Patience)), check)
 		})
 	}
-	poll(cairn.LoopState, "", n.checkState)
+	poll(cairn.LoopState, "", n.checkReplicatedStateHealth)
 	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
@@ -71,9 +73,9 @@ func (n *Node) watchLoops(ctx context.Context) {
 	reporter.Run(ctx)
 }
 
-// checkState returns an error if the node's copy of the replicated state has diverged, lags behind,
-// or cannot be stored safely.
-func (n *Node) checkState(ctx context.Context) error {
+// checkReplicatedStateHealth returns an error if the node's copy of the replicated state has
+// diverged, lags behind, or cannot be stored safely.
+func (n *Node) checkReplicatedStateHealth(ctx context.Context) error {
 	if _, diverged := n.member.Machine().Divergence(); diverged {
 		return errors.New("its state differs from the leader's")
 	}

@@ -36,15 +36,15 @@ func InitCluster(config Config, clusterName string, timeoutScale int) ([]byte, e
 	_, err := cluster.Init(cluster.InitConfig{
 		DataDir: config.DataDir, NodeName: config.Name, ClusterName: clusterName, Hosts: config.Hosts(), Patience: timeoutScale,
 	})
-	if err != nil && !isInterruptedInit(config, clusterName, timeoutScale) {
+	if err != nil && !isInterruptedClusterInit(config, clusterName, timeoutScale) {
 		return nil, err
 	}
 	return AdminConfig(config)
 }
 
-// isInterruptedInit reports whether an init with the same parameters created the data directory and
-// no server has used it yet.
-func isInterruptedInit(config Config, clusterName string, timeoutScale int) bool {
+// isInterruptedClusterInit reports whether `cairn cluster init` created the data directory with the
+// same parameters, and no server has used it yet.
+func isInterruptedClusterInit(config Config, clusterName string, timeoutScale int) bool {
 	id, err := cluster.LoadIdentity(config.DataDir)
 	if err != nil || id.Founder == nil || id.Name != config.Name || id.Cluster.Name != clusterName || id.Patience != timeoutScale {
 		return false

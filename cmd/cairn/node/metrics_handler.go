@@ -44,7 +44,7 @@ func (c *MetricsConfig) allowedNetworks() ([]netip.Prefix, error) {
 func (n *Node) metricsHandler(registry *prometheus.Registry) http.Handler {
 	networks, _ := n.config.Metrics.allowedNetworks() // Validated when the configuration was read.
 	shares := prometheus.NewRegistry()
-	shares.MustRegister(monitor.NewShares(n.monitorSource()), monitor.NewConditions(n.monitorSource()))
+	shares.MustRegister(monitor.NewShares(n.storageMetricsSources()), monitor.NewConditions(n.storageMetricsSources()))
 	everything := promhttp.HandlerFor(prometheus.Gatherers{registry, shares}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes})
 	common := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -21,7 +21,8 @@ func Modules(config Config) (names []string) {
 		}
 	}
 	if config.NFS != nil || config.SMB != nil || config.ISCSI != nil {
-		names = append(names, "nf_tables") // These exporters need the packet filter fence.
+		// NFS, SMB and iSCSI need nftables to block clients when the node's lease expires.
+		names = append(names, "nf_tables")
 	}
 	if config.NFS != nil && config.NFS.Server == NFSKernel {
 		names = append(names, "nfsd")

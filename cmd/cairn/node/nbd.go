@@ -26,7 +26,7 @@ func (c *NBDConfig) validate() error {
 	if c.Listen == "" {
 		return fmt.Errorf("nbd.listen: is missing; set it to an address such as 0.0.0.0:10809: %w", cairn.ErrInvalid)
 	}
-	return withKey("nbd.listen", checkAddress("nbd.listen", c.Listen))
+	return wrapWithConfigKey("nbd.listen", checkAddress("nbd.listen", c.Listen))
 }
 
 // volumeServer is the NBD exporter with its listener.
@@ -49,7 +49,7 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	host, text, _ := net.SplitHostPort(config.advertisedAddress(config.NBD.Listen))
 	port, err := net.LookupPort("tcp", text)
 	if err != nil {
-		return nil, withKey("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
+		return nil, wrapWithConfigKey("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
 	}
 	id := member.Identity()
 	// Linux's nbd-client supports nothing newer than TLS 1.2.

@@ -90,11 +90,11 @@ type reloadState struct {
 	live        atomic.Pointer[Config]
 	credentials certSelector   // server certificates of the HTTP port
 	level       *slog.LevelVar // log level; nil if it cannot be changed
-	reannounce  chan struct{}  // signals that the node must announce itself again
+	reannounce  chan struct{}  // signals that the node must publish its addresses and pools again
 	audit       *audit.Log
 }
 
-// Open assembles a server and binds both ports. Nothing is served until Serve is called.
+// Open creates a server and binds its API and HTTP ports. Nothing is served until Serve is called.
 func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logger *slog.Logger) (_ *Node, err error) {
 	id, err := cluster.LoadIdentity(config.DataDir)
 	if err != nil {
@@ -127,24 +127,25 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	n.free = pools.NewFreeSpace(n.pools, id.Patience, n.reannounce, &n.loops, n.logger)
 	n.free.Measure(ctx)
 	assembled := make(chan struct{})
-	leaderTask := func(ctx context.Context) { // The member may become the leader before the node is fully assembled.
+	// Wait for Open to create n.failover: Raft may elect this node before then.
+	leaderTask := func(ctx context.Context) {
 		select {
 		case <-assembled:
 			n.failover.Run(ctx)
 		case <-ctx.Done():
 		}
 	}
-	if n.member, err = openMember(ctx, config, n.free, leaderTask, auditLogins(n.audit.Write), n.loopRecorder(cairn.LoopCertificate), n.logger); err != nil {
+	if n.member, err = openClusterMember(ctx, config, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
 		return nil, err
 	}
-	if err := n.assemble(ctx); err != nil {
+	if err := n.createComponents(ctx); err != nil {
 		return nil, err
 	}
 	close(assembled)
 	return n, nil
 }
 
-func openMember(ctx context.Context, config Config, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
+func openClusterMember(ctx context.Context, config Config, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
 		return nil, err
@@ -156,8 +157,9 @@ func openMember(ctx context.Context, config Config, free *pools.FreeSpace, leade
 	})
 }
 
-// assemble creates the components that depend on the cluster member.
-func (n *Node) assemble(ctx context.Context) error {
+// createComponents creates the exporters and other components that need the node's Raft member,
+// n.member.
+func (n *Node) createComponents(ctx context.Context) error {
 	id := n.member.Identity()
 	self := id.Node
 	n.credentials.cluster = id
@@ -221,7 +223,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Locker{Actor: actor, Wake: n.runtime.Wake}
 	shares.Workers[share.Import] = shares.Importer(visitor.ReceiveVolume)
-	coordinator, barrierServer := newBarrier(n.member, visitor)
+	coordinator, barrierServer := newSnapshotBarrier(n.member, visitor)
 	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.FixedLimit(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
@@ -246,7 +248,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	})
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.fences))}
 	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))
-	n.meter = newMeter(n.pools, n.member, &n.loops, n.logger)
+	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
@@ -265,7 +267,7 @@ func (n *Node) assemble(ctx context.Context) error {
 				return n.console.CreateLogin(console.Person{User: user, Serial: serial})
 			},
 		},
-		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryWhenAnnounced(n.member)},
+		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)},
 		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
 	})
 	if n.console, err = newConsole(n, api); err != nil {
@@ -290,7 +292,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	return nil
 }
 
-// Member returns the node's cluster member.
+// Member returns the component that runs this node's Raft and gossip membership.
 func (n *Node) Member() *cluster.Node { return n.member }
 
 // Serve runs the server until ctx is cancelled or a fatal error occurs.
@@ -310,13 +312,13 @@ func (n *Node) Serve(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
-	group.Go(func() error { n.gauges.measureUntilCancelled(serving); return nil })
-	group.Go(func() error { n.recordHistory(serving); return nil })
-	group.Go(func() error { n.watchLoops(serving); return nil })
-	group.Go(func() error { n.runFencer(serving); return nil })
+	group.Go(func() error { n.gauges.runSpaceMeasurements(serving); return nil })
+	group.Go(func() error { n.recordUsageHistory(serving); return nil })
+	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
+	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
 	for _, gate := range n.fences {
 		group.Go(func() error { gate.Run(serving); return nil })
-		group.Go(func() error { n.announceWhenFenceReady(serving, gate); return nil })
+		group.Go(func() error { n.republishNodeWhenFenceUsable(serving, gate); return nil })
 	}
 	for _, hook := range n.webhooks {
 		group.Go(func() error { n.runWebhook(serving, hook); return nil })
@@ -324,8 +326,8 @@ func (n *Node) Serve(ctx context.Context) error {
 	if n.volumes != nil {
 		group.Go(func() error { return n.volumes.Serve(serving, n.volumes.listener) })
 	}
-	group.Go(func() error { return n.announceLoop(serving) })
-	group.Go(func() error { n.awaitPools(serving); return nil })
+	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
+	group.Go(func() error { n.waitForMissingPools(serving); return nil })
 	group.Go(func() error {
 		select {
 		case <-serving.Done():
@@ -341,9 +343,9 @@ func (n *Node) Serve(ctx context.Context) error {
 	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 
-// withLeadershipTransfer returns a context that is cancelled after ctx, once this node has
-// transferred Raft leadership. The node keeps serving meanwhile, so clients see a short pause
-// instead of an election. If no node can take over, an election follows anyway.
+// withLeadershipTransfer returns a context for serving. When ctx is cancelled, this node first
+// transfers Raft leadership and then cancels the returned context. Clients thus see a short pause
+// instead of an election, unless no node can take over.
 func (n *Node) withLeadershipTransfer(ctx context.Context) context.Context {
 	stopping, stop := context.WithCancel(context.WithoutCancel(ctx))
 	context.AfterFunc(ctx, func() {

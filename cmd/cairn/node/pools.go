@@ -15,9 +15,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// OpenPool opens a pool with one driver. If used is true, the pool must already exist: a missing
-// ownership tag then means an unmounted disk, not a new pool. If the result is an io.Closer, the
-// node closes it at shutdown.
+// OpenPool opens a pool with one driver. used says that the node has opened the pool before. If
+// such a pool lacks Cairn's ownership tag, its disk is not mounted, and it must not be initialized
+// as a new pool. If the result is an io.Closer, the node closes it at shutdown.
 type OpenPool func(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool, logger *slog.Logger) (drivers.Pool, error)
 
 // Drivers returns the pool drivers by their names in the configuration.
@@ -92,5 +92,6 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 	return pools.Open(ctx, node, config.DataDir, configs, logger)
 }
 
-// PoolUsed calls [pools.WasUsed].
+// PoolUsed reports whether this node has opened the named pool before, and whether the pool had its
+// own file system. See [pools.WasUsed].
 func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.WasUsed(dataDir, name) }

@@ -72,8 +72,8 @@ backup is set
 	}
 }
 
-// TestPublicKeysExist checks that publicKeys lists only existing configuration keys.
-func TestPublicKeysExist(t *testing.T) {
+// TestUnredactedKeysExistInConfig checks that publicKeys lists only existing configuration keys.
+func TestUnredactedKeysExistInConfig(t *testing.T) {
 	var known []string
 	for _, s := range documentedSections() {
 		for _, k := range s.keys {

@@ -22,7 +22,7 @@ func (n *Node) Reload(next Config) {
 	}
 	before := n.live.Load()
 	var applied, needRestart []string
-	for _, key := range changedKeys("", reflect.ValueOf(*before), reflect.ValueOf(next)) {
+	for _, key := range changedConfigKeys("", reflect.ValueOf(*before), reflect.ValueOf(next)) {
 		if slices.Contains(reloadable, key) {
 			applied = append(applied, key)
 		} else {
@@ -44,7 +44,7 @@ func (n *Node) Reload(next Config) {
 	if level, err := merged.Log.level(); err == nil && n.level != nil {
 		n.level.Set(level)
 	}
-	n.requestAnnouncement()
+	n.requestNodeRepublish()
 	if len(needRestart) > 0 {
 		n.logger.Warn("configuration was reloaded; some changes need a restart", "changed", strings.Join(applied, ", "), "need_restart", strings.Join(needRestart, ", "))
 		return
@@ -52,11 +52,11 @@ func (n *Node) Reload(next Config) {
 	n.logger.Info("configuration and certificates were reloaded", "changed", strings.Join(applied, ", "))
 }
 
-// requestAnnouncement makes the node announce itself again.
-func (n *Node) requestAnnouncement() {
+// requestNodeRepublish makes the node publish its addresses and pools to the cluster again.
+func (n *Node) requestNodeRepublish() {
 	select {
 	case n.reannounce <- struct{}{}:
-	default: // An announcement is already pending and will include this change.
+	default: // A request is already pending and will cover this change.
 	}
 }
 
@@ -69,8 +69,8 @@ func (c *Config) findPool(name string) *PoolConfig {
 	return &c.Pools[i]
 }
 
-// changedKeys lists the keys whose values differ, each once. Pools are matched by name.
-func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
+// changedConfigKeys lists the keys whose values differ, each once. Pools are matched by name.
+func changedConfigKeys(prefix string, a, b reflect.Value) (keys []string) {
 	if a.Kind() != reflect.Struct {
 		if reflect.DeepEqual(a.Interface(), b.Interface()) {
 			return nil
@@ -79,7 +79,7 @@ func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
 	}
 	for i := range a.NumField() {
 		if a.Type().Field(i).Anonymous {
-			keys = append(keys, changedKeys(prefix, a.Field(i), b.Field(i))...)
+			keys = append(keys, changedConfigKeys(prefix, a.Field(i), b.Field(i))...)
 			continue
 		}
 		key := strings.TrimPrefix(fmt.Sprintf("%s.%s", prefix, a.Type().Field(i).Tag.Get("toml")), ".")
@@ -88,7 +88,7 @@ func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
 			keys = append(keys, changedPoolKeys(key, pools, y.Interface().([]PoolConfig))...)
 			continue
 		}
-		keys = append(keys, changedKeys(key, x, y)...)
+		keys = append(keys, changedConfigKeys(key, x, y)...)
 	}
 	return keys
 }
@@ -99,7 +99,7 @@ func changedPoolKeys(key string, a, b []PoolConfig) (keys []string) {
 		return []string{key}
 	}
 	for i := range a {
-		for _, changed := range changedKeys(key, reflect.ValueOf(a[i]), reflect.ValueOf(b[i])) {
+		for _, changed := range changedConfigKeys(key, reflect.ValueOf(a[i]), reflect.ValueOf(b[i])) {
 			if !slices.Contains(keys, changed) {
 				keys = append(keys, changed)
 			}

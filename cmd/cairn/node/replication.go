@@ -24,9 +24,9 @@ func (c *ReplicationConfig) validate() error {
 	_, err := c.rateLimit()
 	switch replication.Compression(c.Compression) {
 	case "", replication.CompressNone, replication.CompressZstd:
-		return withKey("replication.rate", err)
+		return wrapWithConfigKey("replication.rate", err)
 	}
-	return withKey("replication.compression", fmt.Errorf("replication.compression %q: want %s or %s: %w", c.Compression, replication.CompressNone, replication.CompressZstd, cairn.ErrInvalid))
+	return wrapWithConfigKey("replication.compression", fmt.Errorf("replication.compression %q: want %s or %s: %w", c.Compression, replication.CompressNone, replication.CompressZstd, cairn.ErrInvalid))
 }
 
 // rateLimit returns the limit in bytes per second, or 0 if there is none.
@@ -68,7 +68,7 @@ func (r *replicator) initServerAndWatcher(config Config, member *cluster.Node, a
 	self := member.Identity().Node
 	rate, _ := config.Replication.rateLimit() // Validated when the configuration was read.
 	r.server = replication.NewServer(replication.ServerConfig{
-		Self: self, Viewer: member, Source: actor, Hints: r.hints, Caller: cluster.Caller, Driller: newDriller(config, member, actor, r, wake),
+		Self: self, Viewer: member, Source: actor, Hints: r.hints, Caller: cluster.Caller, Driller: newFailoverDrillRunner(config, member, actor, r, wake),
 		Rate: rate, Compression: replication.Compression(config.Replication.Compression),
 	})
 	r.watcher = &replication.Watcher{

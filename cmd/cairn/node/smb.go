@@ -33,8 +33,8 @@ func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
 	return serviceAddresses("smb", c.Addresses, config.advertisedAddress(config.Listen))
 }
 
-// openSMB creates the SMB exporter. It needs a packet filter fence, because Samba is a separate
-// process.
+// openSMB creates the SMB exporter. Samba is a separate process, so a packet filter must block
+// clients when the node's lease expires.
 func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, used func(drivers.ExportID) int64, logger *slog.Logger) (*fence.FencedExporter, error) {
 	addresses, err := config.SMB.serviceAddresses(config)
 	if err != nil {

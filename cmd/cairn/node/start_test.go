@@ -25,9 +25,9 @@ import (
 
 const withDataDir = "data_dir = \"/d\"\n"
 
-// TestConfigThatCannotStart checks that values that a driver or the cluster would reject at startup
-// are already rejected when the file is parsed.
-func TestConfigThatCannotStart(t *testing.T) {
+// TestParseConfigRejectsValuesThatFailStartup checks that values that a driver or the cluster would
+// reject at startup are already rejected when the file is parsed.
+func TestParseConfigRejectsValuesThatFailStartup(t *testing.T) {
 	const named = withDataDir + "listen = \"nas1:7450\"\n"
 	for name, tt := range map[string]struct{ config, want string }{
 		"zone":             {withDataDir + "zone = \"a\\nb\"\n", "line 2: zone: "},
@@ -75,7 +75,7 @@ type fakeAnnouncer struct{ atomic.Bool }
 
 func (a *fakeAnnouncer) Announced() bool { return a.Load() }
 
-func TestRetryWhenAnnounced(t *testing.T) {
+func TestRequestIsRetriedAfterPoolsArePublished(t *testing.T) {
 	for name, tt := range map[string]struct {
 		before, want   error
 		announce, took time.Duration
@@ -89,7 +89,7 @@ func TestRetryWhenAnnounced(t *testing.T) {
 			member, start := new(fakeAnnouncer), time.Now()
 			defer time.AfterFunc(tt.announce-time.Millisecond, func() { member.Store(true) }).Stop()
 			info := &grpc.UnaryServerInfo{FullMethod: "/cairn.v1.ShareService/CreateShare"}
-			_, err := retryWhenAnnounced(member)(t.Context(), nil, info, func(context.Context, any) (any, error) {
+			_, err := retryAfterPoolsPublished(member)(t.Context(), nil, info, func(context.Context, any) (any, error) {
 				if member.Announced() {
 					return nil, nil
 				}
@@ -102,9 +102,9 @@ func TestRetryWhenAnnounced(t *testing.T) {
 	}
 }
 
-// TestJournalPriorities checks that log lines have a priority prefix if and only if they go to the
-// journal.
-func TestJournalPriorities(t *testing.T) {
+// TestOnlyJournalLogsGetPriorityPrefix checks that log lines have a priority prefix if and only if
+// they go to the journal.
+func TestOnlyJournalLogsGetPriorityPrefix(t *testing.T) {
 	for name, tt := range map[string]struct {
 		format     string
 		redirected bool

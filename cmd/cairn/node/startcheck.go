@@ -12,44 +12,44 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// checkStart runs the drivers' and the cluster's own validation early. Their errors would otherwise
-// stop the server at startup or after a reload. It does not inspect the machine: package doctor
-// does.
-func (c *Config) checkStart() []error {
-	results := []error{withKey("zone", fsm.CheckZone(c.Zone)), withKey("labels", prefixError("labels", fsm.CheckLabels(c.Labels)))}
+// validateForStartup checks the configuration with the validators of the drivers and the cluster.
+// It thus finds errors that would otherwise stop the server at startup or after a reload. Package
+// doctor, not this method, checks the machine.
+func (c *Config) validateForStartup() []error {
+	results := []error{wrapWithConfigKey("zone", fsm.CheckZone(c.Zone)), wrapWithConfigKey("labels", prefixError("labels", fsm.CheckLabels(c.Labels)))}
 	_, port, _ := net.SplitHostPort(c.Gossip)
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		results = append(results, withKey("gossip", fmt.Errorf("gossip %q: want a port number up to 65535: %w", c.Gossip, cairn.ErrInvalid)))
+		results = append(results, wrapWithConfigKey("gossip", fmt.Errorf("gossip %q: want a port number up to 65535: %w", c.Gossip, cairn.ErrInvalid)))
 	}
 	for i, p := range c.Pools {
 		if p.ZFS != nil {
 			err := zfs.Config{Dataset: p.ZFS.Dataset, Prefix: p.ZFS.Prefix, CreateOptions: p.ZFS.Create}.Validate()
-			results = append(results, withKey(fmt.Sprintf("pool[%d]", i), prefixError(fmt.Sprintf("pool %q", p.Name), err)))
+			results = append(results, wrapWithConfigKey(fmt.Sprintf("pool[%d]", i), prefixError(fmt.Sprintf("pool %q", p.Name), err)))
 		}
 	}
 	if c.NFS != nil {
-		results = append(results, withKey("nfs", c.NFS.checkStart(*c)))
+		results = append(results, wrapWithConfigKey("nfs", c.NFS.validateForStartup(*c)))
 	}
 	if c.SMB != nil {
 		_, err := c.SMB.serviceAddresses(*c)
-		results = append(results, withKey("smb", err))
+		results = append(results, wrapWithConfigKey("smb", err))
 	}
 	if c.ISCSI != nil {
-		results = append(results, withKey("iscsi", prefixError("iscsi", c.ISCSI.checkStart(*c))))
+		results = append(results, wrapWithConfigKey("iscsi", prefixError("iscsi", c.ISCSI.validateForStartup(*c))))
 	}
 	return results
 }
 
-func (c *NFSConfig) checkStart(config Config) (err error) {
+func (c *NFSConfig) validateForStartup(config Config) (err error) {
 	if c.Server == NFSKernel {
-		_, err = c.kernelConfig(config)
+		_, err = c.kernelNFSConfig(config)
 	} else {
 		_, err = c.ganeshaConfig(config)
 	}
 	return err
 }
 
-func (c *ISCSIConfig) checkStart(config Config) error {
+func (c *ISCSIConfig) validateForStartup(config Config) error {
 	portals, err := c.portals(config)
 	if err != nil || c.Server != ISCSITgt {
 		return err

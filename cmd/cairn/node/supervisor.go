@@ -30,7 +30,7 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	defer background.Wait()
 	defer cancel()
 	background.Go(func() {
-		awaitAnnounced(ctx, n.member)
+		waitUntilPoolsPublished(ctx, n.member)
 		if ctx.Err() != nil {
 			return
 		}

@@ -21,16 +21,16 @@ type gauges struct {
 	history history.Recorder
 }
 
-func (g *gauges) measureUntilCancelled(ctx context.Context) {
+func (g *gauges) runSpaceMeasurements(ctx context.Context) {
 	var running sync.WaitGroup
 	running.Go(func() { g.free.Run(ctx) })
 	running.Go(func() { g.meter.Run(ctx) })
 	running.Wait()
 }
 
-// newMeter creates a usage meter that counts users' snapshots, but not the internal snapshots of
-// replication.
-func newMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
+// newUsageMeter creates a usage meter that counts users' snapshots, but not the internal snapshots
+// of replication.
+func newUsageMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
 	m := &usage.Meter{
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
 		Wanted: func(id cairn.SnapshotID) bool { return state.View().Snapshot(id) != nil },
