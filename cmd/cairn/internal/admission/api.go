@@ -36,20 +36,20 @@ const (
 	maxStreams = 4096
 )
 
-// APIPort limits the connections of the cluster port. Its gRPC server must be set up with
+// LimitAPIListener limits the connections of the gRPC port. Its server must be set up with
 // APICredentials and APIOptions.
 func APIPort(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 
-// APICredentials wraps inner to mark user connections, whose calls are limited. Connections from
-// nodes are not limited.
+// APICredentials wraps transport credentials so that they identify connections from users, whose
+// calls are limited. Connections from nodes are not limited.
 func APICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return &userCredentials{TransportCredentials: inner, users: make(map[string]*user)}
 }
 
-// APIOptions returns server options that limit the calls on connections that APICredentials has
-// marked. The options must precede other interceptors.
+// APIOptions returns gRPC server options that limit the calls on the user connections that
+// APICredentials identified. The options must precede other interceptors.
 func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newCodec(inner)),

@@ -24,12 +24,12 @@ func newCodec(inner encoding.CodecV2) encoding.CodecV2 {
 
 type codec struct {
 	encoding.CodecV2
-	empty []byte // zero length, but with enough capacity that gRPC returns it to its pool
+	empty []byte // backs sentMarker's empty buffer; gRPC returns a buffer to its pool only if it has enough capacity
 }
 
 // Unmarshal implements encoding.CodecV2.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	// Every field takes at least two bytes.
+	// Each field takes at least two bytes, so a smaller message cannot exceed maxFields.
 	if m, ok := v.(proto.Message); ok && data.Len() > 2*maxFields {
 		if message := m.ProtoReflect().Descriptor(); message.ParentFile().Package() == "cairn.v1" {
 			if err := checkFieldCount(data.Materialize(), message); err != nil {

@@ -25,8 +25,8 @@ type frontEndUser struct {
 	rate     *rate.Limiter
 }
 
-// userLocked returns a user's counters, creating them if needed. The caller must hold f.mu.
-func (f *FrontEnds) userLocked(name string) *frontEndUser {
+// getOrAddUserLocked returns a user's counters, creating them if needed. The caller must hold f.mu.
+func (f *FrontEnds) getOrAddUserLocked(name string) *frontEndUser {
 	if f.users == nil {
 		f.users = make(map[string]*frontEndUser)
 	}
@@ -36,11 +36,11 @@ func (f *FrontEnds) userLocked(name string) *frontEndUser {
 	return f.users[name]
 }
 
-// Acquire reserves a slot for one call. The caller must call release exactly once.
+// AcquireCallSlot reserves a slot for one call. The caller must call release exactly once.
 func (f *FrontEnds) Acquire(name string) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	user := f.userLocked(name)
+	user := f.getOrAddUserLocked(name)
 	switch {
 	case user.calls >= maxCallsPerUser:
 		return nil, fmt.Errorf("user %s: has %d calls in progress, which is the limit; try again later: %w", name, user.calls, cairn.ErrUnavailable)
@@ -61,7 +61,7 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 	if size > maxRequestBytes {
 		return fmt.Errorf("request: has %d bytes, at most %d are allowed: %w", size, maxRequestBytes, cairn.ErrInvalid)
 	}
-	if size > 2*maxFields { // every field takes at least two bytes
+	if size > 2*maxFields { // Each field takes at least two bytes, so a smaller message cannot exceed maxFields.
 		data, err := proto.Marshal(request)
 		if err != nil {
 			return fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
@@ -71,7 +71,7 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 		}
 	}
 	f.mu.Lock()
-	limiter := f.userLocked(name).rate
+	limiter := f.getOrAddUserLocked(name).rate
 	f.mu.Unlock()
 	if err := ctx.Err(); err != nil { // Do not report the caller's expired deadline as a rate limit.
 		return fmt.Errorf("request: %w", err)
@@ -84,12 +84,12 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 	return nil
 }
 
-// Reserve counts a request or response buffer against the user's memory budget. The caller must
-// call release exactly once.
+// ReserveBufferMemory counts a request or response buffer against the user's memory budget. The
+// caller must call release exactly once.
 func (f *FrontEnds) Reserve(name string, bytes int64) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	user := f.userLocked(name)
+	user := f.getOrAddUserLocked(name)
 	if user.buffered+bytes > maxUnsentBytes {
 		return nil, fmt.Errorf("user %s: has %s of requests and responses in transit; try again later: %w", name, cairn.FormatSize(user.buffered), cairn.ErrUnavailable)
 	}

@@ -21,7 +21,8 @@ const (
 	stallTimeout = 2 * time.Minute
 )
 
-// HTTPPort limits the connections of the HTTP port. Its server must be set up with LimitHTTP.
+// LimitHTTPListener limits the connections of the HTTP port. Its server must be set up with
+// LimitHTTP.
 func HTTPPort(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: 2048, PerClient: 1024})
 }
@@ -37,8 +38,8 @@ func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 		return context.WithValue(ctx, connKey{}, unwrapLimitedConn(conn))
 	}
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The server drains the rest of the body and flushes the response, both without a deadline
-		// of its own. Setting a deadline fails only if the connection is already closed.
+		// Set deadlines, because after the handler returns net/http drains the body and flushes the
+		// response without any. Setting a deadline fails only if the connection is already closed.
 		control := http.NewResponseController(w)
 		limitBody := func() {
 			if r.ContentLength != 0 {

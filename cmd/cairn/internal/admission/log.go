@@ -17,7 +17,7 @@ const (
 	maxErrorValueBytes = 8 << 10
 )
 
-// Logger returns a rate-limited logger for a component in which clients can trigger log lines. It
+// NewRateLimitedLogger returns a logger for a component in which clients can trigger log lines. It
 // limits the length of values and the lines per minute, and reports how many lines it dropped. Each
 // level has its own limit, so that noise cannot hide errors.
 func Logger(inner *slog.Logger, component string) *slog.Logger {
@@ -36,12 +36,12 @@ func (b *logBudget) allowLine(level slog.Level) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.windows[level]++; b.windows[level] == 1 {
-		time.AfterFunc(logWindow, func() { b.closeWindow(level) })
+		time.AfterFunc(logWindow, func() { b.resetWindowAndLogDropCount(level) })
 	}
 	return b.windows[level] <= linesPerWindow
 }
 
-func (b *logBudget) closeWindow(level slog.Level) {
+func (b *logBudget) resetWindowAndLogDropCount(level slog.Level) {
 	b.mu.Lock()
 	omitted := b.windows[level] - linesPerWindow
 	delete(b.windows, level)

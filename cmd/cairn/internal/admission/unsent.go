@@ -68,8 +68,9 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return append(data, mem.NewBuffer(&marker.empty, marker)), nil
 }
 
-// sentMarker detects when a response has left memory. It acts as the pool of an empty buffer
-// appended to the response. gRPC returns that buffer once it has written or dropped the response.
+// sentMarker detects when gRPC has written or dropped a response. The codec appends an empty buffer
+// to the response, with the sentMarker as its mem.BufferPool. gRPC calls Put when it frees the
+// response.
 type sentMarker struct {
 	mem.NopBufferPool
 	conn  *userConn

@@ -25,7 +25,7 @@ func (d Disk) qemuImgArgs(name string, args ...string) []string {
 	return append([]string{name, "--object", d.Object}, args...)
 }
 
-// Escape quotes a value in a list of QEMU options.
+// EscapeQEMUOption quotes a value in a list of QEMU options.
 func Escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
 
 // CopyTo writes the first size bytes of the image to a disk that must read as zeros. It skips
@@ -45,7 +45,8 @@ func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64) error {
 	return err
 }
 
-// Tail returns the bytes after the last complete sector. Only raw images can have any.
+// TrailingPartialSector returns the bytes after the last complete sector. Only raw images can have
+// any.
 func (i *Image) Tail() ([]byte, error) {
 	tail := make([]byte, i.Size%SectorSize)
 	if _, err := i.file.ReadAt(tail, i.Size-int64(len(tail))); err != nil {

@@ -47,7 +47,7 @@ func (e *Export) Close() { e.partial.remove() }
 func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	file := e.partial.file
 	args := []string{"-t", "writeback", "--image-opts", "-O", e.Format}
-	if e.Format == VPC { // By default QEMU rounds the size up to a CHS geometry.
+	if e.Format == VPC { // Force the exact size: by default QEMU rounds a VHD up to a CHS geometry.
 		args = append(args, "-o", "force_size=on")
 	}
 	image := &Image{Format: e.Format, label: e.Path, file: file, path: e.partial.path}
@@ -59,7 +59,7 @@ func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	case Raw:
 		err = e.finishRawImage(size)
 	case VMDK:
-		err = renameExtent(file, filepath.Base(e.partial.path), filepath.Base(e.Path))
+		err = setVMDKExtentFileName(file, filepath.Base(e.partial.path), filepath.Base(e.Path))
 	}
 	if err != nil {
 		return fmt.Errorf("image %s: %w", e.Path, err)

@@ -35,7 +35,7 @@ const (
 	packTar   = "tar"
 )
 
-func isPacking(kind string) bool {
+func isCompressionOrArchive(kind string) bool {
 	return slices.Contains([]string{packGzip, packXZ, packZstd, packBzip2, packTar}, kind)
 }
 
@@ -81,7 +81,7 @@ func formatFromSignature(head []byte) string {
 	return ""
 }
 
-func readHead(file io.ReaderAt) ([]byte, error) {
+func readFileHeader(file io.ReaderAt) ([]byte, error) {
 	head := make([]byte, headSize)
 	n, err := file.ReadAt(head, 0)
 	if errors.Is(err, io.EOF) {
@@ -90,10 +90,11 @@ func readHead(file io.ReaderAt) ([]byte, error) {
 	return head[:n], err
 }
 
-// detectFormat identifies a file by the signature at its start, or else in its last sector. Either
-// location may hold guest data, so the last sector takes precedence if a VHD is expected.
+// detectFormat identifies a file by the signature at its start, or else in its last sector. If a
+// VHD is expected, the last sector is checked first, because a fixed VHD starts with guest data
+// that may resemble any signature.
 func detectFormat(file *layout, expected string) (string, error) {
-	head, err := readHead(file.file)
+	head, err := readFileHeader(file.file)
 	if err != nil {
 		return "", err
 	}
@@ -138,8 +139,8 @@ func formatFromName(name string) string {
 	return ""
 }
 
-// chooseFormat reconciles the signature of a file with its name and the declared format.
-func chooseFormat(detected, name, declared string) (string, error) {
+// chooseImportFormat reconciles the signature of a file with its name and the declared format.
+func chooseImportFormat(detected, name, declared string) (string, error) {
 	named := formatFromName(name)
 	switch {
 	case declared == Raw || declared != "" && declared == detected:
@@ -153,13 +154,13 @@ func chooseFormat(detected, name, declared string) (string, error) {
 	case !slices.Contains(Formats(), detected):
 		return "", invalidf("has format %s; want one of %s; if it is a raw disk, pass --format raw", detected, strings.Join(Formats(), ", "))
 	case named == Raw:
-		return "", errAmbiguous(detected)
+		return "", errImageOrRawDisk(detected)
 	}
 	return detected, nil
 }
 
-// FormatFor returns the format for an export to the named file: the declared format if set, else
-// that of the file's extension, else qcow2.
+// ChooseExportFormat returns the image format for an export to the named file. It uses the declared
+// format if set, then the file's extension, and defaults to qcow2.
 func FormatFor(name, declared string) (string, error) {
 	named := formatFromName(name)
 	if named != "" && !slices.Contains(Formats(), named) {
@@ -171,11 +172,11 @@ func FormatFor(name, declared string) (string, error) {
 	return cmp.Or(declared, named, QCOW2), nil
 }
 
-// rawTag is an extended attribute on raw exports that look like another format. It has the same
-// effect as the extension .raw.
+// rawTag is an extended attribute that marks an exported raw image whose content looks like another
+// format. An import treats a file with this attribute as if its name ended in .raw.
 const rawTag = "user.cairn.raw"
 
-func hasRawTag(file *os.File) bool {
+func hasRawFormatXattr(file *os.File) bool {
 	_, err := unix.Fgetxattr(int(file.Fd()), rawTag, nil)
 	return err == nil
 }

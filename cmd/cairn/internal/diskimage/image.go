@@ -88,18 +88,18 @@ func (i *Image) unpackAndInspect(ctx context.Context, options Options) error {
 		return invalidf("is a directory; name the image file")
 	case info.Mode()&fs.ModeCharDevice != 0:
 		return invalidf("is a character device; name a file or a block device")
-	case info.Mode()&fs.ModeDevice != 0 || hasRawTag(source):
+	case info.Mode()&fs.ModeDevice != 0 || hasRawFormatXattr(source):
 		name = "disk.raw"
 	}
 	if info.Mode().IsRegular() || info.Mode()&fs.ModeDevice != 0 {
-		head, err := readHead(source)
+		head, err := readFileHeader(source)
 		if err != nil {
 			return err
 		}
-		if packing, err := detectPacking(head, name, options); err != nil {
+		if packing, err := detectCompressionOrArchive(head, name, options); err != nil {
 			return err
 		} else if packing == "" {
-			return i.inspect(ctx, name, options.Format)
+			return i.detectFormatAndSize(ctx, name, options.Format)
 		}
 	}
 	i.file = nil
@@ -107,8 +107,8 @@ func (i *Image) unpackAndInspect(ctx context.Context, options Options) error {
 	return i.unpackToTempFile(ctx, source, name, options)
 }
 
-// inspect determines the format and size of the unpacked image.
-func (i *Image) inspect(ctx context.Context, name, declared string) error {
+// detectFormatAndSize determines the format and size of the unpacked image.
+func (i *Image) detectFormatAndSize(ctx context.Context, name, declared string) error {
 	size, err := i.file.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 	if err != nil {
 		return err
 	}
-	if i.Format, err = chooseFormat(found, name, declared); err != nil {
+	if i.Format, err = chooseImportFormat(found, name, declared); err != nil {
 		return err
 	}
 	if i.Format == Raw {
@@ -129,7 +129,7 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 		if declared == Raw {
 			return nil
 		}
-		return checkPartitions(file)
+		return checkPartitionsFitDisk(file)
 	}
 	isGuess := declared == "" && formatFromName(name) != i.Format
 	if err := file.checkImage(i.Format); err != nil {
@@ -157,7 +157,7 @@ func (i *Image) querySize(ctx context.Context) error {
 		return fmt.Errorf("qemu-img info: %w", err)
 	}
 	if info.Backing != "" {
-		return errNeedsParent()
+		return errNeedsBackingFile()
 	}
 	i.Size = info.Size
 	return nil
@@ -167,19 +167,21 @@ func (i *Image) querySize(ctx context.Context) error {
 // file. If data follows the image, the file may be a raw disk on which a guest stored an image.
 func (i *Image) checkGuessedFormat(ctx context.Context, file *layout) error {
 	end := file.end
-	if i.Format == QCOW2 { // Snapshots and bitmaps may follow the data.
+	// Ask qemu-img where the image ends, because qcow2 snapshots and bitmaps may follow the data.
+	if i.Format == QCOW2 {
 		out, err := i.runQemuImg(ctx, "", "check", "--output=json", "--image-opts", i.qemuOptions())
 		var report struct {
 			End int64 `json:"image-end-offset"`
 		}
-		// qemu-img also exits with an error for harmless leaked clusters.
+		// Ignore the exit status if there is a report: qemu-img also fails for harmless leaked
+		// clusters.
 		if json.Unmarshal(out, &report) != nil && err != nil {
 			return err
 		}
 		end = max(end, report.End)
 	}
 	if file.size-end > maxPadding || file.isFixedVHD {
-		return errAmbiguous(i.Format)
+		return errImageOrRawDisk(i.Format)
 	}
 	return nil
 }
@@ -191,7 +193,7 @@ func (i *Image) qemuOptions() string {
 		protocol = "host_device"
 	}
 	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, Escape(i.path))
-	if i.Format == VPC { // By default QEMU truncates some disks to their CHS geometry.
+	if i.Format == VPC { // Override QEMU's default, which truncates some VHD disks to their CHS geometry.
 		options += ",force_size_calc=current_size"
 	}
 	return options
@@ -223,10 +225,10 @@ func userErrorf(kind error, format string, args ...any) error {
 
 func invalidf(format string, args ...any) error { return userErrorf(cairn.ErrInvalid, format, args...) }
 
-func errNeedsParent() error {
+func errNeedsBackingFile() error {
 	return invalidf("needs a parent image (backing file); merge them into one image first")
 }
 
-func errAmbiguous(format string) error {
+func errImageOrRawDisk(format string) error {
 	return invalidf("is either a %s image or a raw disk that contains one; pass --format %[1]s or --format raw", format)
 }

@@ -52,7 +52,8 @@ func TestTruncationAtEverySectorIsRejected(t *testing.T) {
 		content := f.convertDisk(args)
 		for length := len(bytes.TrimRight(content, "\x00")) - 1; length > 0; length = (length - 1) &^ (SectorSize - 1) {
 			cut := &layout{file: bytes.NewReader(content[:length]), size: int64(length)}
-			// The end of a compressed cluster may be a marker without data.
+			// Tolerate a cut inside a sector of a compressed qcow2: it may remove only the
+			// end-of-stream marker, not data.
 			if cut.checkImage(strings.Fields(args)[0]) == nil && (length%SectorSize == 0 || args != "qcow2 -c") {
 				t.Errorf("%s: %d of %d bytes were accepted", args, length, len(content))
 				break
@@ -61,7 +62,7 @@ func TestTruncationAtEverySectorIsRejected(t *testing.T) {
 	}
 }
 
-func TestUnpack(t *testing.T) {
+func TestCompressedAndArchivedImagesAreImported(t *testing.T) {
 	f := newFixture(t)
 	qcow, stream := f.convertDisk("qcow2"), f.convertDisk("vmdk -o subformat=streamOptimized")
 	ovf := tarMember{"vm.ovf", []byte("<Envelope/>")}
@@ -105,7 +106,7 @@ func TestUnpack(t *testing.T) {
 	}
 }
 
-func TestRejectedImages(t *testing.T) {
+func TestInvalidImagesAreRejected(t *testing.T) {
 	f := newFixture(t)
 	created := func(args string) []byte {
 		f.runCommand("qemu-img create -q "+args, nil)
@@ -172,9 +173,9 @@ func TestRejectedImages(t *testing.T) {
 	f.expectRejection("disk", qcow, Options{Format: VMDK}, "check --format")
 }
 
-// TestRawDiskThatContainsAnImage checks that a raw disk is never mistaken for an image that its
-// guest stored on it.
-func TestRawDiskThatContainsAnImage(t *testing.T) {
+// TestRawDiskIsNotMistakenForImageOnIt checks that a raw disk is never mistaken for an image that
+// its guest stored on it.
+func TestRawDiskIsNotMistakenForImageOnIt(t *testing.T) {
 	f := newFixture(t)
 	for kind, inner := range map[string][]byte{
 		"qcow2": f.convertDisk("qcow2"), "vmdk": f.convertDisk("vmdk"), "vdi": f.convertDisk("vdi"), "vpc": f.convertDisk("vpc"),
@@ -237,9 +238,9 @@ func TestExportImportRoundTrip(t *testing.T) {
 	}
 }
 
-// TestRawExportResemblingImageIsTagged exports a volume whose content is exactly a qcow2 image. The
-// raw export must be tagged, so that an import does not mistake it for that image.
-func TestRawExportResemblingImageIsTagged(t *testing.T) {
+// TestRawExportOfQCOW2ContentIsMarkedRaw exports a volume whose content is exactly a qcow2 image.
+// The raw export must be tagged, so that an import does not mistake it for that image.
+func TestRawExportOfQCOW2ContentIsMarkedRaw(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("volume", f.convertDisk("qcow2"))
 	if err := syscall.Setxattr(f.path("source"), rawTag, []byte("1"), 0); err != nil {

@@ -35,7 +35,7 @@ func (l *layout) checkImage(format string) error {
 	case VMDK:
 		l.checkVMDK()
 	case VPC:
-		l.checkVPC()
+		l.checkVHD()
 	}
 	return l.err
 }
@@ -54,9 +54,9 @@ func (l *layout) failDamaged(part string) {
 	l.recordError(invalidf("is damaged: its %s is invalid; download or copy it again", part))
 }
 
-// requireRange records that the image references a range of the file, and fails if the range lies
-// beyond the end.
-func (l *layout) requireRange(offset, length uint64) {
+// requireRangeInFile records that the image references a range of the file, and fails if the range
+// lies beyond the end.
+func (l *layout) requireRangeInFile(offset, length uint64) {
 	if offset > uint64(l.size) || length > uint64(l.size)-offset {
 		l.failTruncated()
 		return
@@ -67,7 +67,7 @@ func (l *layout) requireRange(offset, length uint64) {
 // read reads a small, fixed-length structure from the file.
 func (l *layout) read(offset, length uint64) []byte {
 	data := make([]byte, length)
-	if l.requireRange(offset, length); l.err == nil && length > 0 {
+	if l.requireRangeInFile(offset, length); l.err == nil && length > 0 {
 		if _, err := l.file.ReadAt(data, int64(offset)); err != nil {
 			l.recordError(err)
 		}
@@ -77,7 +77,7 @@ func (l *layout) read(offset, length uint64) []byte {
 
 // readTable reads a range whose length comes from the image itself. It returns nil after an error.
 func (l *layout) readTable(offset, length uint64) []byte {
-	l.requireRange(offset, length)
+	l.requireRangeInFile(offset, length)
 	// Valid tables do not overlap, so their total size is at most the file size. Without this
 	// limit, a small image could make the check reread one table for hours.
 	if l.tableBytes += length; length > maxTable || l.tableBytes > uint64(l.size) {
@@ -95,9 +95,9 @@ func le16(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint16(b[
 func le32(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint32(b[at:])) }
 func le64(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
 
-// checkPartitions rejects a raw disk that ends before its partitions do. A raw disk has no other
-// record of its length.
-func checkPartitions(l *layout) error {
+// checkPartitionsFitDisk rejects a raw disk that ends before its partitions do. A raw disk has no
+// other record of its length.
+func checkPartitionsFitDisk(l *layout) error {
 	const gptProtective, gptMagic = 0xee, "EFI PART"
 	if l.size < SectorSize {
 		return nil

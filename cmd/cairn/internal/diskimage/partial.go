@@ -53,7 +53,7 @@ func (p *partialFile) link(to string) error {
 		}
 		return nil
 	}
-	// An open file cannot be renamed on some network file systems.
+	// Close the file first, because some network file systems cannot rename an open file.
 	if err := p.file.Close(); err != nil {
 		return fmt.Errorf("image %s: %w", to, err)
 	}

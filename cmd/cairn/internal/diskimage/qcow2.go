@@ -32,7 +32,7 @@ func (l *layout) checkQCOW2() {
 	}
 	switch {
 	case be64(header, 8) != 0:
-		l.recordError(errNeedsParent())
+		l.recordError(errNeedsBackingFile())
 	case q.features&qcowDataFile != 0:
 		l.recordError(invalidf("needs an external data file; convert it to a single file with qemu-img convert first"))
 	case be32(header, 32) != 0:
@@ -47,19 +47,19 @@ func (l *layout) checkQCOW2() {
 	refcounts := l.readTable(be64(header, 48), be32(header, 56)*q.cluster)
 	for at := 0; at < len(refcounts); at += 8 {
 		if block := be64(refcounts, at) & qcowOffset; block != 0 {
-			l.requireRange(block, q.cluster)
+			l.requireRangeInFile(block, q.cluster)
 		}
 	}
 	l1 := l.readTable(be64(header, 40), be32(header, 36)*8)
 	for i := 0; i < len(l1)/8 && l.err == nil; i++ {
-		// qemu-img rejects tables that are not aligned.
+		// Skip unaligned L2 tables, which qemu-img itself rejects.
 		if l2 := be64(l1, 8*i) & qcowOffset; l2 != 0 && l2%q.cluster == 0 {
-			q.checkL2(uint64(i), l.readTable(l2, q.cluster))
+			q.checkL2Table(uint64(i), l.readTable(l2, q.cluster))
 		}
 	}
 }
 
-func (q qcow2) checkL2(index uint64, table []byte) {
+func (q qcow2) checkL2Table(index uint64, table []byte) {
 	width := 8
 	if q.features&qcowExtendedL2 != 0 {
 		width = 16
@@ -71,27 +71,29 @@ func (q qcow2) checkL2(index uint64, table []byte) {
 			return
 		}
 		used := min(q.cluster, q.diskSize-guest)
-		if width == 16 { // Count only up to the last allocated of the 32 subclusters.
+		// With extended L2 entries, the file needs to hold the cluster only up to its last
+		// allocated subcluster (of 32).
+		if width == 16 {
 			used = min(used, uint64(bits.Len64(be32(table, i*width+12)))*q.cluster/32)
 		}
 		switch {
 		case entry&qcowCompressed != 0:
-			q.checkCompressed(entry)
+			q.checkCompressedCluster(entry)
 		case entry&qcowOffset != 0 && entry&qcowZero == 0 && used > 0:
-			q.requireRange(entry&qcowOffset, used)
+			q.requireRangeInFile(entry&qcowOffset, used)
 		}
 	}
 }
 
-// checkCompressed checks that a compressed cluster is complete. Its length is rounded up to
-// sectors, so even a complete file may end inside it. In that case the cluster must be decompressed
-// to find out.
-func (q qcow2) checkCompressed(entry uint64) {
+// checkCompressedCluster checks that a compressed qcow2 cluster is not truncated. The recorded
+// length is rounded up to sectors, so it may exceed the end of even a complete file. In that case
+// the check decompresses the cluster.
+func (q qcow2) checkCompressedCluster(entry uint64) {
 	shift := 62 - (q.clusterBits - 8)
 	offset := entry & (1<<shift - 1)
 	length := (entry&(qcowCompressed-1)>>shift+1)*SectorSize - offset%SectorSize
-	if q.requireRange(offset, 1); q.err != nil || offset+length <= uint64(q.size) {
-		q.requireRange(offset, length)
+	if q.requireRangeInFile(offset, 1); q.err != nil || offset+length <= uint64(q.size) {
+		q.requireRangeInFile(offset, length)
 		return
 	}
 	rest := io.NewSectionReader(q.file, int64(offset), q.size-int64(offset))

@@ -34,35 +34,35 @@ const (
 func UnpackModes() []string { return []string{UnpackAuto, UnpackAlways, UnpackNever} }
 
 const (
-	maxLayers     = 4 // A compressed archive with a compressed disk has three layers.
+	maxLayers     = 4 // limit on nested compression and archive layers; a compressed tar of a compressed disk has three
 	maxMembers    = 10_000
 	maxDescriptor = 16 << 20 // maximum size of an OVF file in bytes
 	maxZstdWindow = 2 << 30  // window size of zstd --long=31
 )
 
-// detectPacking returns the packing layer to remove from an input, or "" if the input is the image
-// itself.
-func detectPacking(head []byte, name string, options Options) (string, error) {
+// detectCompressionOrArchive returns the format of the input's outermost compression or archive
+// layer, or "" if the input is the image itself.
+func detectCompressionOrArchive(head []byte, name string, options Options) (string, error) {
 	found, named := formatFromSignature(head), formatFromName(name)
 	isRawName := named == Raw || lowerExtension(name) == ".img"
 	switch {
 	case options.Unpack == UnpackNever || len(head) == 0:
 		return "", nil
-	case !isPacking(found) && isPacking(named):
+	case !isCompressionOrArchive(found) && isCompressionOrArchive(named):
 		return "", invalidf("is named like a %s file, but is not one; if it is already unpacked, rename it", named)
-	case !isPacking(found):
+	case !isCompressionOrArchive(found):
 		return "", nil
-	case isPacking(named) || options.Unpack == UnpackAlways:
+	case isCompressionOrArchive(named) || options.Unpack == UnpackAlways:
 		return found, nil
 	case options.Format == Raw && isRawName:
 		return "", nil
 	case options.Format == Raw || options.Format == "" && named == Raw:
-		return "", errAmbiguousPacking(found)
+		return "", errArchiveOrRawDisk(found)
 	}
 	return found, nil
 }
 
-func errAmbiguousPacking(packing string) error {
+func errArchiveOrRawDisk(packing string) error {
 	return invalidf("is either a %s file or a raw disk that contains one; pass --unpack always, or --format raw --unpack never", packing)
 }
 
@@ -74,7 +74,8 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 		return errTempFile(err)
 	}
 	i.file = spooled.file
-	if err := os.RemoveAll(spooled.dir); err != nil { // This does nothing if the file has no name.
+	// Unlink the open file. With O_TMPFILE there is no directory, and this does nothing.
+	if err := os.RemoveAll(spooled.dir); err != nil {
 		return errTempFile(err)
 	}
 	if i.path, err = descriptorPath(i.file); err != nil {
@@ -82,7 +83,8 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 	}
 	u := &unpacker{options: options, out: i.file}
 	done := make(chan error, 1)
-	go func() { done <- u.unpack(ctx, in, name, 0) }() // A read from standard input cannot be cancelled.
+	// Unpack in a goroutine, because a read from standard input cannot be cancelled.
+	go func() { done <- u.unpack(ctx, in, name, 0) }()
 	select {
 	case err = <-done:
 	case <-ctx.Done():
@@ -93,7 +95,7 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 	case err != nil:
 		return err
 	}
-	return i.inspect(ctx, u.name, options.Format)
+	return i.detectFormatAndSize(ctx, u.name, options.Format)
 }
 
 func errTempFile(err error) error {
@@ -119,7 +121,7 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 	if depth > 0 { // --unpack applies only to the outermost layer.
 		options.Unpack = UnpackAuto
 	}
-	packing, err := detectPacking(head, name, options)
+	packing, err := detectCompressionOrArchive(head, name, options)
 	switch {
 	case err != nil:
 		return err
@@ -129,7 +131,7 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 	case depth == maxLayers:
 		return invalidf("is packed more than %d times; unpack it first", maxLayers)
 	}
-	isGuess := !isPacking(formatFromName(name)) && options.Unpack != UnpackAlways
+	isGuess := !isCompressionOrArchive(formatFromName(name)) && options.Unpack != UnpackAlways
 	if packing == packTar {
 		err = u.extractArchive(ctx, source, isGuess, depth)
 	} else {
@@ -150,7 +152,7 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 
 // decompressedName returns the name of a compressed file after decompression.
 func decompressedName(name string) string {
-	if format := formatFromName(name); !isPacking(format) || format == packTar {
+	if format := formatFromName(name); !isCompressionOrArchive(format) || format == packTar {
 		return name
 	}
 	return strings.TrimSuffix(name, path.Ext(name))
@@ -178,8 +180,10 @@ func decompress(ctx context.Context, packing string, in io.Reader, isGuess bool,
 	if err := runXZ(ctx, io.TeeReader(in, last), use); err != nil {
 		return err
 	}
-	if isGuess && last.value == 0 { // xz accepts any number of zeros after its footer, so this may be a raw disk.
-		return errAmbiguousPacking(packXZ)
+	// Reject trailing zeros as ambiguous: xz ignores them, but the input may be a raw disk that
+	// starts with an xz file.
+	if isGuess && last.value == 0 {
+		return errArchiveOrRawDisk(packXZ)
 	}
 	return nil
 }
@@ -229,7 +233,7 @@ func (u *unpacker) extractArchive(ctx context.Context, in io.Reader, isGuess boo
 		case strings.HasPrefix(name, "._"): // Skip the metadata files that tar adds on macOS.
 		case lowerExtension(name) == ".ovf":
 			required, err = listOVFFiles(archive)
-		case !isDiskName(name):
+		case !hasDiskImageExtension(name):
 		case disk != "":
 			return invalidf("contains several disks (%s, %s); extract them with tar and import each one", disk, name)
 		default:
@@ -245,7 +249,7 @@ func (u *unpacker) extractArchive(ctx context.Context, in io.Reader, isGuess boo
 	case err != nil:
 		return err
 	case isGuess && padding > maxPadding:
-		return errAmbiguousPacking(packTar)
+		return errArchiveOrRawDisk(packTar)
 	case disk == "":
 		return invalidf("is an archive without a disk image; extract the disk first, or, if it is a raw disk, pass --format raw --unpack never")
 	}
@@ -257,7 +261,7 @@ func (u *unpacker) extractArchive(ctx context.Context, in io.Reader, isGuess boo
 	return nil
 }
 
-func isDiskName(name string) bool {
+func hasDiskImageExtension(name string) bool {
 	name = decompressedName(name)
 	return lowerExtension(name) == ".img" || slices.Contains(Formats(), formatFromName(name))
 }
@@ -279,7 +283,7 @@ func listOVFFiles(descriptor io.Reader) (files []string, err error) {
 	}
 	for _, disk := range envelope.Disks {
 		if disk.Parent != "" {
-			return nil, errNeedsParent()
+			return nil, errNeedsBackingFile()
 		}
 	}
 	for _, file := range envelope.Files {
@@ -292,7 +296,8 @@ func listOVFFiles(descriptor io.Reader) (files []string, err error) {
 func (u *unpacker) copySparse(in io.Reader) error {
 	block, zeros := make([]byte, 64<<10), make([]byte, 64<<10)
 	for size := int64(0); size <= cairn.MaxSize; {
-		// io.ReadFull would return the same error for a short last block as for a truncated stream.
+		// Fill the block without io.ReadFull, which returns the same error for a short last block
+		// as for a truncated stream.
 		var n int
 		var err error
 		for n < len(block) && err == nil {

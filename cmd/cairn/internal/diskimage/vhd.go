@@ -2,9 +2,9 @@ package diskimage
 
 import "bytes"
 
-// checkVPC checks that a VHD image is complete. Every VHD ends with a footer; QEMU checks the
-// blocks of a dynamic one.
-func (l *layout) checkVPC() {
+// checkVHD checks that a VHD image is complete, which means that it ends with a footer. QEMU itself
+// checks the blocks of a dynamic VHD.
+func (l *layout) checkVHD() {
 	const magic, fixed, differencing = "conectix", 2, 4
 	footer := l.read(uint64(max(l.size-SectorSize, 0)), SectorSize)
 	if !bytes.HasPrefix(footer, []byte(magic)) {
@@ -12,12 +12,14 @@ func (l *layout) checkVPC() {
 		return
 	}
 	switch be32(footer, 60) {
-	case differencing: // QEMU would read the parent's blocks as zeros.
-		l.recordError(errNeedsParent())
+	case differencing: // Reject an image with a parent: QEMU would read the parent's blocks as zeros.
+		l.recordError(errNeedsBackingFile())
 	case fixed:
 		l.isFixedVHD = true
-		l.requireRange(SectorSize, be64(footer, 48))
-		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) { // QEMU would use the inner VHD's footer.
+		l.requireRangeInFile(SectorSize, be64(footer, 48))
+		// Reject a fixed VHD whose data starts with another VHD: QEMU would use that VHD's footer
+		// instead of this one's.
+		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) {
 			l.recordError(invalidf("is a fixed VHD that contains another VHD; remove its last 512 bytes and pass --format raw"))
 		}
 	default:
@@ -34,10 +36,12 @@ const (
 	vhdxParameters = "\x37\x67\xa1\xca\x36\xfa\x43\x4d\xb3\xb6\x33\xf0\xaa\x44\xe7\x6b"
 )
 
-// checkVHDX checks the regions of a VHDX. QEMU checks its blocks, if their table is complete.
+// checkVHDX checks that the regions of a VHDX image lie within the file. QEMU itself checks the
+// data blocks, provided that the block allocation table is complete.
 func (l *layout) checkVHDX() {
 	const tableSize, maxEntries, hasParent = 64 << 10, 2047, 2
-	if l.size%SectorSize != 0 { // QEMU would round the length up to a sector.
+	// Treat a partial last sector as truncation, which QEMU would hide by rounding the length up.
+	if l.size%SectorSize != 0 {
 		l.failTruncated()
 	}
 	var bat []byte
@@ -46,7 +50,7 @@ func (l *layout) checkVHDX() {
 	for i := range int(min(le32(regions, 8), maxEntries)) {
 		region := regions[16+32*i:]
 		offset, length := le64(region, 16), le32(region, 24)
-		l.requireRange(offset, length)
+		l.requireRangeInFile(offset, length)
 		switch string(region[:16]) {
 		case vhdxBAT:
 			bat = l.readTable(offset, length)
@@ -56,7 +60,7 @@ func (l *layout) checkVHDX() {
 				if item := items[32+32*j:]; string(item[:16]) == vhdxParameters {
 					parameters := l.read(offset+le32(item, 16), 8)
 					if blockSize = le32(parameters, 0); le32(parameters, 4)&hasParent != 0 {
-						l.recordError(errNeedsParent())
+						l.recordError(errNeedsBackingFile())
 					}
 				}
 			}

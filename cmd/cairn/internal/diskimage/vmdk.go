@@ -17,15 +17,15 @@ const (
 	vmdkHasMarker = 1 << 17
 )
 
-// checkVMDK accepts the two kinds of VMDK that are a single file. For the others QEMU would open
-// any file that the descriptor names.
+// checkVMDK accepts only single-file VMDK images. For a multi-file image, QEMU would open any file
+// that the descriptor names.
 func (l *layout) checkVMDK() {
 	if magic := l.read(0, 4); l.err == nil && string(magic) != vmdkMagic {
-		l.recordError(errSeveralFiles())
+		l.recordError(errMultiFileVMDK())
 	}
 	header := l.read(0, SectorSize)
 	if le64(header, 12) == 0 {
-		l.recordError(errSeveralFiles())
+		l.recordError(errMultiFileVMDK())
 	}
 	l.checkDescriptor(l.readTable(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
 	if l.err == nil && le64(header, 56) == vmdkInFooter {
@@ -41,7 +41,7 @@ func (l *layout) checkVMDK() {
 	if l.err != nil {
 		return
 	}
-	l.requireRange(0, le64(header, 64)*SectorSize)
+	l.requireRangeInFile(0, le64(header, 64)*SectorSize)
 	var last, lastLength uint64 // sector and length of the last grain in the file
 	directory := l.readTable(le64(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
 	for i := 0; i < len(directory)/4 && l.err == nil; i++ {
@@ -60,7 +60,7 @@ func (l *layout) checkVMDK() {
 	if last != 0 && le32(header, 8)&vmdkHasMarker != 0 {
 		lastLength = 12 + le32(l.read(last*SectorSize, 12), 8)
 	}
-	l.requireRange(last*SectorSize, lastLength)
+	l.requireRangeInFile(last*SectorSize, lastLength)
 }
 
 func (l *layout) checkDescriptor(descriptor []byte) {
@@ -71,17 +71,17 @@ func (l *layout) checkDescriptor(descriptor []byte) {
 		return ""
 	}
 	if parent := value("parentCID"); parent != "" && parent != "ffffffff" {
-		l.recordError(errNeedsParent())
+		l.recordError(errNeedsBackingFile())
 	}
 	if kind := value("createType"); kind != "monolithicsparse" && kind != "streamoptimized" {
-		l.recordError(errSeveralFiles())
+		l.recordError(errMultiFileVMDK())
 	}
 }
 
-// renameExtent corrects the descriptor of a VMDK, which records the name under which the file was
-// created.
-func renameExtent(file *os.File, from, to string) error {
-	header, err := readHead(file)
+// setVMDKExtentFileName replaces the file name in a VMDK's embedded descriptor, which still has the
+// name under which the file was created.
+func setVMDKExtentFileName(file *os.File, from, to string) error {
+	header, err := readFileHeader(file)
 	if err != nil || len(header) < SectorSize {
 		return cmp.Or(err, io.ErrUnexpectedEOF)
 	}
@@ -95,6 +95,6 @@ func renameExtent(file *os.File, from, to string) error {
 	return err
 }
 
-func errSeveralFiles() error {
+func errMultiFileVMDK() error {
 	return invalidf("is a part of a VMDK that consists of several files; convert it to a single file with qemu-img convert first")
 }

@@ -48,8 +48,8 @@ func (f *fixture) mustApply(commands ...fsm.Command) {
 	}
 }
 
-// reportReplica reports the current generation of the share's replica, with the given fault.
-func (f *fixture) reportReplica(fault cairn.Fault) {
+// reportReplicaFault reports the given fault for the current generation of the share's replica.
+func (f *fixture) reportReplicaFault(fault cairn.Fault) {
 	r := f.View().Replica("r1")
 	f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
 		Presence: cairn.Present, Size: r.Want.Size, Fault: fault, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
@@ -106,7 +106,7 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 			&fsm.CreateShare{Share: cairn.Share{
 				ID: "s1", Project: "web", Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 			}, Replicas: []fsm.Placement{{ID: "r1", Pool: "n1/data"}}})
-		f.reportReplica(cairn.Fault{})
+		f.reportReplicaFault(cairn.Fault{})
 		f.mustApply(&fsm.PlanBackups{Share: "s1", Plan: cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"}})
 		f.restart()
 		defer func() { f.stop() }()
@@ -118,7 +118,7 @@ type actorFunc func() (actors.Outcome, error)
 
 func (a actorFunc) Reconcile(context.Context, string) (actors.Outcome, error) { return a() }
 
-func TestReporter(t *testing.T) {
+func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 	backup := cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s1"}
 	webhook := cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "ops"}
 	broken := errors.New("broken")
@@ -206,7 +206,7 @@ func TestReporter(t *testing.T) {
 			f.expectConditionsAfter(time.Minute, webhookFails)
 		},
 		"a replica's fault is not reported twice": func(f *fixture) {
-			f.reportReplica(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
+			f.reportReplicaFault(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
 			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: resize: no space")
 		},

@@ -20,8 +20,8 @@ const (
 	// resendInterval limits how often one failure is written to the Raft log, because its message
 	// may differ each time.
 	resendInterval = time.Minute
-	// startTimeout is how long a failure recorded before a restart is retained if its loop has not
-	// run again.
+	// startTimeout is how long after a restart the node waits for a previously failing loop to run
+	// again. After that, it clears the loop's recorded failure.
 	startTimeout  = time.Minute
 	pruneInterval = 10 * time.Minute
 	callTimeout   = 10 * time.Second
@@ -65,15 +65,15 @@ func (r *Reporter) Run(ctx context.Context) {
 		}
 		view, now := r.Cluster.View(), time.Now()
 		if now.Sub(pruned) >= pruneInterval {
-			r.Tracker.removeIf(func(id cairn.LoopID) bool { return r.loopOwner(view, id) == "" })
+			r.Tracker.removeIf(func(id cairn.LoopID) bool { return r.resourceDependingOnLoop(view, id) == "" })
 			pruned = now
 		}
-		err := r.reportChanges(ctx, view, now)
+		err := r.reportFailuresAndRecoveries(ctx, view, now)
 		if err != nil && !warned && ctx.Err() == nil {
 			r.Logger.Warn("cannot report failing background loops; retrying", "error", err)
 		}
-		// Back off after an error: if this node cannot apply the log, it gets an error although its
-		// command was committed, and each retry adds another entry.
+		// Back off after an error. If this node cannot apply the Raft log, its commands are
+		// committed but appear to fail, so each retry adds another log entry.
 		if warned = err != nil; warned {
 			tick.Reset(resendInterval / 2)
 		} else {
@@ -82,7 +82,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-func (r *Reporter) reportChanges(ctx context.Context, view *fsm.View, now time.Time) error {
+func (r *Reporter) reportFailuresAndRecoveries(ctx context.Context, view *fsm.View, now time.Time) error {
 	if !r.Cluster.LeaseValid() {
 		r.offline = now
 		return nil
@@ -121,22 +121,22 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 		if now.Sub(since) < r.gracePeriod(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
 			continue
 		}
-		// Without a leader nearly every loop fails. Actors retry within a minute after a leader is
-		// elected, so wait for that.
+		// Delay reporting a failure that began while the node had no leader, because nearly every
+		// loop fails then. Actors retry within a minute after an election.
 		if since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaleTimeout(grace) {
 			continue
 		}
-		owner := r.loopOwner(view, id)
+		owner := r.resourceDependingOnLoop(view, id)
 		if owner == "" {
 			r.Tracker.remove(id)
 			continue
 		}
-		if old := view.LoopFailure(r.Node, id); old != nil && old.Message == message || isCoveredByFault(view, id, owner, message) {
+		if old := view.LoopFailure(r.Node, id); old != nil && old.Message == message || isAlreadyReportedAsFault(view, id, owner, message) {
 			continue
 		}
 		row := cairn.LoopFailure{Node: r.Node, ID: id, Owner: owner, Message: message, Since: since.UnixNano()}
-		// Omit the last success of the backup loop. Most of its runs find no backup due, so the
-		// time would be mistaken for that of the last backup.
+		// Omit the time of the backup loop's last success. Most runs succeed without making a
+		// backup, so users would mistake it for the time of the last backup.
 		if !s.lastSuccess.IsZero() && id.Loop != cairn.LoopBackup {
 			row.LastSuccess = s.lastSuccess.UnixNano()
 		}
@@ -161,7 +161,7 @@ func (r *Reporter) recoveredLoops(view *fsm.View, now time.Time) (ids []cairn.Lo
 		succeeded := message == "" && !s.lastSuccess.IsZero()
 		// The loop no longer exists, such as a removed webhook.
 		stopped := !known && now.Sub(r.started) > r.scaleTimeout(startTimeout)
-		if succeeded || stopped || r.loopOwner(view, row.ID) == "" {
+		if succeeded || stopped || r.resourceDependingOnLoop(view, row.ID) == "" {
 			ids = append(ids, row.ID)
 		}
 		if len(ids) == maxChanges {
@@ -171,9 +171,9 @@ func (r *Reporter) recoveredLoops(view *fsm.View, now time.Time) (ids []cairn.Lo
 	return ids
 }
 
-// loopOwner returns the ID of the resource that depends on a loop, or "" if this node no longer
-// needs to run the loop.
-func (r *Reporter) loopOwner(view *fsm.View, id cairn.LoopID) string {
+// resourceDependingOnLoop returns the ID of the resource that depends on a loop, or "" if this node
+// no longer needs to run the loop.
+func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) string {
 	switch id.Loop {
 	case cairn.LoopReconcile, cairn.LoopReplication:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil {
@@ -194,10 +194,10 @@ func (r *Reporter) loopOwner(view *fsm.View, id cairn.LoopID) string {
 	return ""
 }
 
-// isCoveredByFault reports whether the replicated state already records this failure as a fault of
-// the resource that depends on the loop. One missing disk must not cause an event for each of its
-// shares.
-func isCoveredByFault(view *fsm.View, id cairn.LoopID, owner, message string) bool {
+// isAlreadyReportedAsFault reports whether the replicated state already shows this loop failure as
+// a fault of the affected pool or share. Such failures are not reported again, so that one missing
+// disk does not cause an event for each of its shares.
+func isAlreadyReportedAsFault(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 	if pool := view.Pool(cairn.PoolID(owner)); pool != nil {
 		return !pool.Fault.Healthy()
 	}
@@ -209,7 +209,8 @@ func isCoveredByFault(view *fsm.View, id cairn.LoopID, owner, message string) bo
 		return false
 	}
 	if r := view.Replica(cairn.ReplicaID(id.Instance)); !r.Have.Fault.Healthy() {
-		// A standby that is being removed has no health condition.
+		// The fault of a standby that is being removed does not count, because it is not shown as a
+		// health condition.
 		return r.Role == cairn.RoleActive || r.Want.Presence == cairn.Present
 	}
 	for _, c := range view.ShareConditions(share) {

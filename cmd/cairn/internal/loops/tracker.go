@@ -55,7 +55,7 @@ func (t *Tracker) update(id cairn.LoopID, change func(*loopState)) {
 	t.loops[id] = s
 }
 
-// Record notes the result of one run of a loop.
+// RecordResult records the result of one run of a background loop.
 func (t *Tracker) Record(id cairn.LoopID, err error) {
 	now := time.Now()
 	t.update(id, func(s *loopState) {
@@ -71,7 +71,8 @@ func (t *Tracker) Record(id cairn.LoopID, err error) {
 	})
 }
 
-// Begin notes the start of a run, which counts as stalled after limit. Call done with its result.
+// BeginRun records the start of a loop's run, which counts as stalled once the given limit has
+// elapsed. Call the returned function with the run's result.
 func (t *Tracker) Begin(id cairn.LoopID, limit time.Duration) (done func(error)) {
 	now := time.Now()
 	t.update(id, func(s *loopState) { s.started, s.limit = now, limit })
@@ -95,13 +96,13 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 	}
 }
 
-// Actor wraps an actor and records each reconcile run as a run of the loop. limit returns how long
-// a run for the given ID may take.
+// WrapActor returns an actor that records each of actor's Reconcile calls as a run of the loop. The
+// limit function returns how long a run for the given ID may take.
 func (t *Tracker) Actor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
 	return &trackedActor{t, loop, limit, actor}
 }
 
-// FixedLimit returns a limit function for Tracker.Actor that gives every ID the same limit.
+// FixedTimeLimit returns a function for Tracker.WrapActor that gives every ID the same time limit.
 func FixedLimit(limit time.Duration) func(id string) time.Duration {
 	return func(string) time.Duration { return limit }
 }

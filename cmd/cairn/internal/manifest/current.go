@@ -12,7 +12,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// failoverNewest is the API's name for the default failover of a group.
+// failoverNewest is the API's name for a group's default failover policy, in which each member
+// continues from its own newest replicated data.
 const failoverNewest = "newest"
 
 // Listing holds the API's list responses for one or more projects.
@@ -37,21 +38,21 @@ func FromListing(l Listing) *Manifest {
 		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = scheduleSpec{when: s.GetWhen(), keep: s.GetKeep()}
 	}
 	for _, b := range l.Backups {
-		backups[[2]string{b.GetProject(), qualifyName(b.GetShare())}] = scheduleSpec{b.GetWhen(), b.GetKeep(), b.GetRepository()}
+		backups[[2]string{b.GetProject(), addDefaultKindPrefix(b.GetShare())}] = scheduleSpec{b.GetWhen(), b.GetKeep(), b.GetRepository()}
 	}
 	for _, t := range l.Types {
 		m.types = append(m.types, &shareType{
-			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeSpecs(t.GetSpecs()),
+			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeExtraSpecs(t.GetSpecs()),
 			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}],
 		})
 	}
 	for _, q := range l.Quotas {
-		m.getOrAddProject(q.GetProject()).quota.limits = currentLimits(q)
+		m.getOrAddProject(q.GetProject()).quota.limits = nonDefaultQuotaLimits(q)
 	}
 	for _, live := range l.Shares {
-		s := currentShare(live, l.Rules[live.GetId()])
-		// Skip shares of format block with a file protocol. Only the first release stored those,
-		// and no request creates them.
+		s := shareFromPB(live, l.Rules[live.GetId()])
+		// Skip shares that are being deleted. Also skip block-format shares with a file protocol:
+		// only Cairn's first release could create them.
 		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(formatForKind(s.kind)) {
 			continue
 		}
@@ -75,15 +76,15 @@ func FromListing(l Listing) *Manifest {
 	return m
 }
 
-// qualifyName prefixes "share/" to a name that has no kind.
-func qualifyName(name string) string {
+// addDefaultKindPrefix prefixes "share/" to a name that has no kind.
+func addDefaultKindPrefix(name string) string {
 	if strings.Contains(name, "/") {
 		return name
 	}
 	return string(cairn.KindShare) + "/" + name
 }
 
-func currentShare(live *pb.Share, rules []*pb.AccessRule) *share {
+func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 	s := &share{
 		live: live, kind: cairn.KindShare, name: live.GetName(), typeName: live.GetType(), protocol: live.GetProtocol(), size: live.GetSize(),
 		replicas: len(live.GetReplicas()), labels: labels{new(live.GetDescription()), live.GetMetadata()},
@@ -105,8 +106,8 @@ func currentShare(live *pb.Share, rules []*pb.AccessRule) *share {
 
 func isRunning(t *pb.Task) bool { return t.GetState() == string(cairn.TaskRunning) }
 
-// currentLimits returns the limits that differ from those of a project without a quota.
-func currentLimits(q *pb.Quota) map[string]int64 {
+// nonDefaultQuotaLimits returns the limits that differ from those of a project without a quota.
+func nonDefaultQuotaLimits(q *pb.Quota) map[string]int64 {
 	all, volumes := q.GetLimits(), cmp.Or(q.GetVolumeLimits(), &pb.VolumeLimits{})
 	set := &pb.SetQuotaRequest{
 		Shares: new(all.GetShares()), Bytes: new(all.GetBytes()), Snapshots: new(all.GetSnapshots()), SnapshotBytes: new(all.GetSnapshotBytes()),
@@ -117,16 +118,16 @@ func currentLimits(q *pb.Quota) map[string]int64 {
 	}
 	found := map[string]int64{}
 	for _, l := range quotaLimits() {
-		if n := *l.field(set); n != nil && l.normalize(*n) != l.initialValue() {
+		if n := *l.field(set); n != nil && l.defaultToUnset(*n) != l.initialValue() {
 			found[l.key] = *n
 		}
 	}
 	return found
 }
 
-// normalizeSpecs converts extra specs to the server's canonical form, and removes those that have
-// their default value.
-func normalizeSpecs(specs map[string]string) map[string]string {
+// normalizeExtraSpecs converts extra specs to the server's canonical form, and removes those that
+// have their default value.
+func normalizeExtraSpecs(specs map[string]string) map[string]string {
 	normal := maps.Clone(specs)
 	for key, value := range specs {
 		switch key {

@@ -145,9 +145,9 @@ func (d *decoder) recordError(at Position, err error) {
 	}
 }
 
-// resolve follows an alias and returns the node. If the node is not of the given kind, it records
-// an error and returns nil.
-func (d *decoder) resolve(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node {
+// resolveAliasAndCheckKind follows an alias and returns the node. If the node is not of the given
+// kind, it records an error and returns nil.
+func (d *decoder) resolveAliasAndCheckKind(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node {
 	at := d.positionOf(n)
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -171,14 +171,14 @@ func (d *decoder) resolve(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node 
 }
 
 func (d *decoder) decodeText(n *yaml.Node) string {
-	if n = d.resolve(n, yaml.ScalarNode, "a single value"); n == nil {
+	if n = d.resolveAliasAndCheckKind(n, yaml.ScalarNode, "a single value"); n == nil {
 		return ""
 	}
 	return n.Value
 }
 
 func (d *decoder) decodeList(n *yaml.Node, item field) {
-	if n = d.resolve(n, yaml.SequenceNode, `a list of lines that begin with "- ", or [] for none`); n == nil {
+	if n = d.resolveAliasAndCheckKind(n, yaml.SequenceNode, `a list of lines that begin with "- ", or [] for none`); n == nil {
 		return
 	}
 	for _, one := range n.Content {
@@ -196,7 +196,7 @@ func (d *decoder) mappingEntries(n *yaml.Node, depth int) []pair {
 	if depth > maxMergeDepth {
 		d.failf(d.positionOf(n), "merge keys are nested more than %d deep, or refer to each other", maxMergeDepth)
 	}
-	if n = d.resolve(n, yaml.MappingNode, "lines of KEY: VALUE, or {} for none"); n == nil {
+	if n = d.resolveAliasAndCheckKind(n, yaml.MappingNode, "lines of KEY: VALUE, or {} for none"); n == nil {
 		return nil
 	}
 	var all []pair

@@ -52,8 +52,8 @@ func (t *shareType) toYAML() *yaml.Node {
 	return m.Node
 }
 
-// toYAML converts the project to a YAML mapping. It includes empty lists, so that applying the
-// document with pruning covers all kinds.
+// toYAML converts the project to a YAML mapping. It includes empty lists, because `cairn apply
+// --prune` deletes undeclared objects only of the kinds that have a list.
 func (p *project) toYAML() mapping {
 	m, quota := newMapping(), newMapping()
 	m.addString("project", p.name)

@@ -28,11 +28,12 @@ func (p *projectPlanner) planGroups() {
 	}
 }
 
-// planMemberRemovals plans the removal of members from an existing group, and the group's deletion
-// if it is pruned. want is nil if the group is not declared. It returns the members that stay.
+// planMemberRemovals plans the removal of members from an existing group, and returns the members
+// that stay. If the manifest omits the group (want is nil) and pruning applies, it also plans the
+// group's deletion.
 func (p *projectPlanner) planMemberRemovals(want, have *group, destinations map[string]string) (stay []string) {
 	s, at := p.newObjectPlanner(have.ref(), "group/"+have.id), p.want.lists[cairn.KindGroup]
-	isPruned := want == nil && p.listsKind(cairn.KindGroup) && p.shouldPrune()
+	isPruned := want == nil && p.manifestHasListOfKind(cairn.KindGroup) && p.shouldPrune()
 	if want != nil {
 		at = want.keyPosition("members")
 	}
@@ -64,20 +65,20 @@ func (p *projectPlanner) planMemberRemovals(want, have *group, destinations map[
 	return stay
 }
 
-// planGroup plans the changes to a declared group. staysIn maps each share that stays in its
-// current group to that group.
+// planGroup plans the changes to a declared group. staysIn maps shares that will not leave their
+// current group to the group's name.
 func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string) {
 	s := p.newObjectPlanner(want.ref(), want.ref())
 	var joining []string
 	for _, m := range want.members {
 		switch member := p.shares[m.ref]; {
 		case member == nil:
-			p.recordError(m.rejectf("%s: member %.300q is not declared; declare it, or write a volume as volume/NAME", s.ref, m.ref))
+			p.recordError(m.preconditionf("%s: member %.300q is not declared; declare it, or write a volume as volume/NAME", s.ref, m.ref))
 		case staysIn[m.ref] == want.name:
 		case staysIn[m.ref] != "":
-			p.recordError(m.rejectf("%s: is in group %s, which is not declared; declare that group without it", m.ref, staysIn[m.ref]))
+			p.recordError(m.preconditionf("%s: is in group %s, which is not declared; declare that group without it", m.ref, staysIn[m.ref]))
 		default:
-			p.newObjectPlanner(m.ref, "").requireSnapshots(m.Position, p.types[member.typeName])
+			p.newObjectPlanner(m.ref, "").requireSnapshotSupport(m.Position, p.types[member.typeName])
 			joining, s.isPending = append(joining, m.ref), s.isPending || p.pending[m.ref]
 		}
 	}
@@ -105,5 +106,5 @@ func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string)
 		s.addChange(want.keyPosition("metadata"), stagePrune, Delete, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, RemoveMetadata: c.remove},
 			"metadata %s", strings.Join(c.remove, ", "))
 	}
-	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
+	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 }

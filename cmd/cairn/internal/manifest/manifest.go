@@ -35,8 +35,9 @@ func (p Position) invalidf(format string, args ...any) error {
 	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrInvalid))
 }
 
-// rejectf returns an ErrPrecondition for a declaration that the cluster's state does not allow.
-func (p Position) rejectf(format string, args ...any) error {
+// preconditionf returns an ErrPrecondition for a declaration that the cluster's state does not
+// allow.
+func (p Position) preconditionf(format string, args ...any) error {
 	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrPrecondition))
 }
 
@@ -67,7 +68,8 @@ type project struct {
 	quota  quota
 	shares []*share // file shares and volumes
 	groups []*group
-	// lists has the position of each list that is present. Only these kinds are pruned.
+	// lists has the file position of each list (shares, volumes, groups) that the project declares.
+	// Undeclared objects are deleted only for these kinds.
 	lists map[cairn.Kind]Position
 	// hidesBackups is set if the caller may not read backup schedules.
 	hidesBackups bool
@@ -166,9 +168,9 @@ func (l limit) initialValue() int64 {
 	return cairn.Unlimited
 }
 
-// normalize maps the limit's default value to unsetLimit, because the API does not distinguish the
-// two.
-func (l limit) normalize(n int64) int64 {
+// defaultToUnset maps the limit's default value to unsetLimit, because the API does not distinguish
+// the two.
+func (l limit) defaultToUnset(n int64) int64 {
 	if l.defaultValue != 0 && n == l.defaultValue {
 		return unsetLimit
 	}

@@ -55,7 +55,7 @@ func testListing() Listing {
 	}
 }
 
-func parseAndCompare(text string, l Listing, o Options) (*Plan, error) {
+func planFromManifestText(text string, l Listing, o Options) (*Plan, error) {
 	want, err := Parse(Scope{Default: "web"}, File{"f.yaml", []byte(text)})
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func TestGolden(t *testing.T) {
 			if d.HasArg("member") {
 				l.Backups, l.HidesBackups = nil, true
 			}
-			plan, err := parseAndCompare(d.Input, l, Options{Prune: d.HasArg("prune"), Types: d.HasArg("types")})
+			plan, err := planFromManifestText(d.Input, l, Options{Prune: d.HasArg("prune"), Types: d.HasArg("types")})
 			if err != nil {
 				return "error: " + err.Error()
 			}
@@ -106,7 +106,7 @@ func exportYAML(t rapid.TB, l Listing) string {
 
 func expectNoChanges(t rapid.TB, text string, l Listing) {
 	t.Helper()
-	plan, err := parseAndCompare(text, l, Options{Prune: true, Types: true})
+	plan, err := planFromManifestText(text, l, Options{Prune: true, Types: true})
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
@@ -169,7 +169,7 @@ func TestTruncatedExportIsRejected(t *testing.T) {
 	}
 }
 
-func TestRejectedInput(t *testing.T) {
+func TestInvalidManifestsAreRejected(t *testing.T) {
 	explosion := "shares:\n- name: a\n  metadata:\n    <<:\n    - &m0 {k: v}\n"
 	for i := range 7 {
 		explosion += fmt.Sprintf("    - &m%d {<<: [%s]}\n", i+1, strings.Repeat(fmt.Sprintf("*m%d, ", i), 30))
@@ -202,7 +202,7 @@ func FuzzPlan(f *testing.F) {
 	f.Add(exportYAML(f, testListing()))
 	f.Add("shares: [&a {name: a, size: 1G}, {<<: *a, name: b}]\ngroups: [{name: g, members: [a]}]")
 	f.Fuzz(func(t *testing.T, text string) {
-		if _, err := parseAndCompare(text, testListing(), Options{Prune: true, Types: true}); err != nil && !strings.HasPrefix(err.Error(), "f.yaml:") {
+		if _, err := planFromManifestText(text, testListing(), Options{Prune: true, Types: true}); err != nil && !strings.HasPrefix(err.Error(), "f.yaml:") {
 			t.Errorf("the error names no file: %v", err)
 		}
 	})

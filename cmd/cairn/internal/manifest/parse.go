@@ -17,8 +17,8 @@ import (
 
 // Scope restricts which projects the files may declare.
 type Scope struct {
-	// Default is the project of a document that names none. AllProjects requires every document to
-	// name its project.
+	// Default is the project for documents without a project key. If it is AllProjects, every
+	// document must have that key.
 	Default string
 	// IsExclusive rejects documents for any project other than Default.
 	IsExclusive bool
@@ -51,9 +51,9 @@ func Parse(scope Scope, files ...File) (*Manifest, error) {
 	return &p.manifest, nil
 }
 
-// declare records the declaration of an object and rejects a duplicate. The within parameter names
-// the object's project or owner.
-func (p *parser) declare(at Position, within, what string) {
+// recordUniqueDeclaration records the declaration of an object and rejects a duplicate. The within
+// parameter names the object's project or owner.
+func (p *parser) recordUniqueDeclaration(at Position, within, what string) {
 	key := within + "\x00" + what
 	if first, ok := p.declared[key]; ok {
 		p.failf(at, "%s: is already declared at %s:%d; remove one", what, first.File, first.Line)
@@ -102,16 +102,16 @@ func (p *parser) mergeProject(doc source, part *project) {
 		}
 	}
 	if part.quota.limits != nil {
-		p.declare(doc.keyPosition("quota"), name, "quota")
+		p.recordUniqueDeclaration(doc.keyPosition("quota"), name, "quota")
 		into.quota = part.quota
 	}
 	for _, s := range part.shares {
-		p.declare(s.Position, name, s.ref())
+		p.recordUniqueDeclaration(s.Position, name, s.ref())
 	}
 	for _, g := range part.groups {
-		p.declare(g.Position, name, g.ref())
+		p.recordUniqueDeclaration(g.Position, name, g.ref())
 		for _, m := range g.members {
-			p.declare(m.Position, name, "group member "+m.ref)
+			p.recordUniqueDeclaration(m.Position, name, "group member "+m.ref)
 		}
 	}
 	into.shares, into.groups = append(into.shares, part.shares...), append(into.groups, part.groups...)
@@ -130,7 +130,7 @@ func (p *parser) parseShareType(n *yaml.Node) {
 	if slices.ContainsFunc(p.manifest.types, t.equal) {
 		return
 	}
-	p.declare(t.Position, "", "type/"+t.name)
+	p.recordUniqueDeclaration(t.Position, "", "type/"+t.name)
 	p.manifest.types = append(p.manifest.types, t)
 }
 
@@ -147,7 +147,7 @@ func (t *shareType) equal(other *shareType) bool {
 func (p *parser) parseQuota(n *yaml.Node) quota {
 	q, fields := quota{limits: map[string]int64{}}, map[string]field{}
 	for _, l := range quotaLimits() {
-		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.normalize(p.parseLimit(n, l)) }
+		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.defaultToUnset(p.parseLimit(n, l)) }
 	}
 	q.source = p.decodeObject(n, "quota", fields)
 	return q
@@ -282,7 +282,7 @@ func (p *parser) parseGroup(n *yaml.Node) *group {
 		"snapshots":   p.snapshotScheduleField(&g.snapshots, false),
 		"members": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) {
-				g.members = append(g.members, member{p.positionOf(n), qualifyName(p.decodeText(n))})
+				g.members = append(g.members, member{p.positionOf(n), addDefaultKindPrefix(p.decodeText(n))})
 			})
 		},
 	}, "name")

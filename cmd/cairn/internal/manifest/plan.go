@@ -21,15 +21,15 @@ type Stage int
 
 // Deletions come late, so that a failed apply leaves extra objects rather than missing ones.
 const (
-	stagePrepare  Stage = iota // create types and raise limits
-	stageCreate                // create and retype shares, and remove members from groups
-	stageResize                // resize after a retype, because both lock the share
+	stagePrepare  Stage = iota // create share types and raise quota limits
+	stageCreate                // create shares, change their types, and remove members from groups
+	stageResize                // resize shares; separate from type changes, because both lock the share
 	stageSettings              // changes that need an available share
 	stagePrune                 // delete undeclared objects, groups before their members
-	stageFinish                // delete unused types and lower limits
+	stageFinish                // delete unused share types and lower quota limits
 )
 
-// Action is the sign of a change in a diff.
+// Action is the symbol that marks a change in a diff as a creation, update or deletion.
 type Action string
 
 // Kinds of change in a diff.
@@ -66,8 +66,8 @@ func (c Change) Object() string {
 	return c.Project + " " + c.Ref
 }
 
-// IsExpectedError reports whether earlier changes of the plan may resolve err, an error from a dry
-// run of this change.
+// MayBeResolvedByEarlierChange reports whether err, from a dry run of this change, may disappear
+// once the plan's earlier changes are applied.
 func (c Change) IsExpectedError(err error) bool {
 	return slices.ContainsFunc(c.dependsOn, func(target error) bool { return errors.Is(err, target) })
 }
@@ -87,7 +87,7 @@ type Plan struct {
 	Changes []Change
 	// Busy lists declared shares with a task in progress, such as one from an interrupted apply.
 	Busy []*pb.Share
-	// Retained counts the deletions that Options.Prune would add.
+	// Retained counts the undeclared objects that are kept because Options.Prune is not set.
 	Retained int
 }
 
@@ -101,8 +101,8 @@ type planner struct {
 	err          error
 }
 
-// Compare plans the changes that turn have into want. It returns an error for the first declaration
-// that is impossible or would lose data.
+// Compare plans the changes that turn the current state (have) into the declared state (want). It
+// returns an error for the first declaration that is impossible or would lose data.
 func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	p := &planner{Options: o, pendingTypes: map[string]bool{}, typesAt: want.typesAt}
 	p.planTypes(want, have)
@@ -127,8 +127,8 @@ type objectPlanner struct {
 	// target identifies the object in requests. It is the ID if the object exists, so that a
 	// request cannot affect another object that has taken the name.
 	target string
-	// isPending is set if earlier changes or running tasks create or modify the object's
-	// prerequisites.
+	// isPending is set if the object, or something that it needs, is still to be created or changed
+	// by an earlier change or a running task.
 	isPending bool
 	// needsQuota is set if the plan first raises a quota limit of the project.
 	needsQuota bool
@@ -191,11 +191,11 @@ func (p *planner) planType(want, have *shareType) {
 	}
 	next.format, next.description = cmp.Or(want.format, next.format), cmp.Or(want.description, next.description)
 	if want.specs != nil {
-		next.specs = normalizeSpecs(want.specs)
+		next.specs = normalizeExtraSpecs(want.specs)
 	}
-	if key := typeDifference(&next, have); key != "" {
+	if key := firstDifferingTypeKey(&next, have); key != "" {
 		if !p.Prune {
-			p.recordError(want.keyPosition(key).rejectf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
+			p.recordError(want.keyPosition(key).preconditionf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
 		}
 		s.addChange(want.keyPosition(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
 		s.isPending, have = true, nil
@@ -207,13 +207,13 @@ func (p *planner) planType(want, have *shareType) {
 	}
 	p.types[want.name] = &next
 	if want.snapshots.when != "" {
-		s.requireSnapshots(want.keyPosition("snapshots"), &next)
+		s.requireSnapshotSupport(want.keyPosition("snapshots"), &next)
 	}
-	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
+	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
 }
 
-// typeDifference returns the key in which a type differs from the existing one, or "".
-func typeDifference(want, have *shareType) string {
+// firstDifferingTypeKey returns the key in which a type differs from the existing one, or "".
+func firstDifferingTypeKey(want, have *shareType) string {
 	switch {
 	case have == nil:
 	case want.format != have.format:
@@ -226,13 +226,13 @@ func typeDifference(want, have *shareType) string {
 	return ""
 }
 
-func (s *objectPlanner) requireSnapshots(at Position, t *shareType) {
+func (s *objectPlanner) requireSnapshotSupport(at Position, t *shareType) {
 	if t != nil && t.specs["snapshot_support"] != "true" {
-		s.recordError(at.rejectf("%s: needs snapshots, but type %s does not have snapshot_support; use a type that has it", s.ref, t.name))
+		s.recordError(at.preconditionf("%s: needs snapshots, but type %s does not have snapshot_support; use a type that has it", s.ref, t.name))
 	}
 }
 
-func (s *objectPlanner) planSnapshots(at Position, want, have scheduleSpec) {
+func (s *objectPlanner) planSnapshotSchedule(at Position, want, have scheduleSpec) {
 	s.planSchedule(at, "snapshots", want, have, &pb.SetScheduleRequest{Target: s.target, Project: s.project, When: want.when, Keep: want.keep})
 }
 
@@ -248,7 +248,8 @@ func (s *objectPlanner) planSchedule(at Position, what string, want, have schedu
 	default:
 		s.addChange(at, stageSettings, Update, request, "schedule of %s (%s) -> (%s)", what, have, want)
 	}
-	// A schedule that an older version accepted stays valid as long as it is unchanged.
+	// Validate only a changed schedule, because an older version may have accepted one that is
+	// invalid today.
 	if want != have && want.keep != "" {
 		if err := schedule.Check(cairn.Schedule{When: want.when, Keep: want.keep}); err != nil {
 			s.recordError(at.Wrap(err))
@@ -267,8 +268,9 @@ func (p scheduleSpec) String() string {
 	return text
 }
 
-// planQuota raises limits first and lowers them last, so that the manifest's own shares fit
-// whenever they fit either quota. It reports whether a limit rises.
+// planQuota plans a project's quota changes and reports whether any limit rises. Limits are raised
+// in the first stage and lowered in the last, so that the quota does not block the changes in
+// between.
 func (p *planner) planQuota(name string, want, have quota) bool {
 	s := &objectPlanner{planner: p, project: name, ref: "quota"}
 	requests := map[Stage]*pb.SetQuotaRequest{stagePrepare: {Project: name}, stageFinish: {Project: name}}
@@ -283,8 +285,9 @@ func (p *planner) planQuota(name string, want, have quota) bool {
 		}
 		stage := stagePrepare
 		if l.effectiveValue(next) < l.effectiveValue(have.limits) && (from != unsetLimit || l.shared == "" || l.effectiveValue(have.limits) == math.MaxInt64) {
-			// Lower limits in the last stage. The exception is a volume limit that is set for the
-			// first time: volumes then stop counting against the share limit, which frees quota.
+			// Defer a lower limit to the last stage, unless it is a volume limit that is set for
+			// the first time. Setting that limit frees quota, because volumes then stop counting
+			// against the share limit.
 			stage = stageFinish
 		}
 		*l.field(requests[stage]) = &to
@@ -303,7 +306,8 @@ func (l limit) valueIn(quota map[string]int64) int64 {
 	return l.initialValue()
 }
 
-// effectiveValue returns the limit's numeric value, resolving unlimited, shared and default.
+// effectiveValue returns the number that this limit enforces: math.MaxInt64 if it is unlimited, and
+// the fallback limit or the default if it is unset.
 func (l limit) effectiveValue(quota map[string]int64) int64 {
 	switch n := l.valueIn(quota); {
 	case n == cairn.Unlimited:

@@ -32,20 +32,20 @@ func (p *planner) planProject(want, have *project) {
 	declared := indexBy(want.shares, (*share).ref)
 	var pruned []*share
 	for _, s := range have.shares {
-		if declared[s.ref()] == nil && pp.listsKind(s.kind) && p.shouldPrune() {
+		if declared[s.ref()] == nil && pp.manifestHasListOfKind(s.kind) && p.shouldPrune() {
 			pruned = append(pruned, s)
 			delete(pp.shares, s.ref())
 		} else if t := pp.shares[s.ref()].typeName; p.types[t] == nil && p.Prune && p.Types {
-			p.recordError(p.typesAt.rejectf("type/%s: is not declared, but %s in project %s has it; declare it", t, s.ref(), want.name))
+			p.recordError(p.typesAt.preconditionf("type/%s: is not declared, but %s in project %s has it; declare it", t, s.ref(), want.name))
 		}
 	}
 	pp.planGroups()
 	for _, s := range pruned {
-		pp.pruneShare(s)
+		pp.planShareDeletion(s)
 	}
 }
 
-func (p *projectPlanner) listsKind(kind cairn.Kind) bool {
+func (p *projectPlanner) manifestHasListOfKind(kind cairn.Kind) bool {
 	_, ok := p.want.lists[kind]
 	return ok
 }
@@ -54,10 +54,10 @@ func (p *projectPlanner) newObjectPlanner(ref, target string) *objectPlanner {
 	return &objectPlanner{planner: p.planner, project: p.want.name, ref: ref, target: target, isPending: p.pending[ref], needsQuota: p.needsQuota}
 }
 
-func (p *projectPlanner) pruneShare(have *share) {
+func (p *projectPlanner) planShareDeletion(have *share) {
 	s, at := p.newObjectPlanner(have.ref(), have.live.GetId()), p.want.lists[have.kind]
 	if *have.protected {
-		p.recordError(at.rejectf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
+		p.recordError(at.preconditionf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
 	}
 	s.addChange(at, stagePrune, Delete, &pb.DeleteShareRequest{Share: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete (%s)", formatExactSize(have.size))
 }
@@ -65,15 +65,15 @@ func (p *projectPlanner) pruneShare(have *share) {
 func (p *projectPlanner) planShare(want, have *share) {
 	s, before := p.newObjectPlanner(want.ref(), want.ref()), len(p.Changes)
 	if have == nil {
-		have = p.createShare(s, want)
+		have = p.planShareCreation(s, want)
 	} else {
 		s.target = have.live.GetId()
-		s.isPending = isBusy(have.live, want.typeName)
+		s.isPending = isShareBusy(have.live, want.typeName)
 	}
 	wasBusy := s.isPending && have.live != nil
 	next := *have
 	next.typeName = cmp.Or(want.typeName, have.typeName)
-	p.checkShare(s, want, have, next.typeName)
+	p.validateShareDeclaration(s, want, have, next.typeName)
 	if next.typeName != have.typeName {
 		s.isPending = s.isPending || p.pendingTypes[next.typeName]
 		s.addChange(want.keyPosition("type"), stageCreate, Update, &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName},
@@ -85,9 +85,9 @@ func (p *projectPlanner) planShare(want, have *share) {
 		s.addChange(want.keyPosition("size"), stageResize, Update, &pb.ResizeShareRequest{Share: s.target, Project: s.project, Size: want.size, Shrink: want.size < have.size},
 			"size %s -> %s", formatExactSize(have.size), formatExactSize(want.size))
 	}
-	s.planSettings(want, have)
-	s.planRules(want, have)
-	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
+	s.planShareSettings(want, have)
+	s.planAccessRules(want, have)
+	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 	s.planSchedule(want.keyPosition("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
 		Share: s.target, Project: s.project, When: want.backups.when, Keep: want.backups.keep, Repository: want.backups.repository,
 	})
@@ -96,15 +96,16 @@ func (p *projectPlanner) planShare(want, have *share) {
 	}
 }
 
-// isBusy reports whether a share is not available or has a running task. A move counts only if it
-// may be changing the share to its declared type.
-func isBusy(live *pb.Share, typeName string) bool {
+// isShareBusy reports whether a share is unavailable or has a running task. A move to another pool
+// counts only if the share's type differs from typeName, because the move may then be changing the
+// type.
+func isShareBusy(live *pb.Share, typeName string) bool {
 	isRetyped := isRunning(live.GetMove()) && typeName != "" && typeName != live.GetType()
 	return live.GetStatus() != string(cairn.StatusAvailable) || isRunning(live.GetTask()) || isRetyped
 }
 
-// createShare plans the creation of a share and returns the share as it will be created.
-func (p *projectPlanner) createShare(s *objectPlanner, want *share) *share {
+// planShareCreation plans the creation of a share and returns the share as it will be created.
+func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share {
 	have := &share{
 		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size,
 		replicas: max(1, want.replicas), labels: labels{cmp.Or(want.description, new("")), want.metadata},
@@ -125,32 +126,33 @@ func (p *projectPlanner) createShare(s *objectPlanner, want *share) *share {
 	return have
 }
 
-// checkShare rejects changes that no request can make, and errors that a dry run cannot detect
-// because the share or type does not exist yet.
-func (p *projectPlanner) checkShare(s *objectPlanner, want, have *share, typeName string) {
+// validateShareDeclaration rejects changes to a share that the API cannot make. It also finds
+// errors that a dry run would miss because the share or its type does not exist yet.
+func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
 	t := p.types[typeName]
 	switch {
 	case t == nil:
-		p.recordError(want.keyPosition("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
+		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
 	case t.format != string(formatForKind(want.kind)):
-		p.recordError(want.keyPosition("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
+		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
 	case want.protocol != "" && want.protocol != have.protocol:
-		p.recordError(want.keyPosition("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
+		p.recordError(want.keyPosition("protocol").preconditionf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
 		p.recordError(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
 			s.ref, formatExactSize(have.size), cairn.ErrDataLoss)))
 	case want.replicas != 0 && want.replicas < have.replicas:
-		p.recordError(want.keyPosition("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
+		p.recordError(want.keyPosition("replicas").preconditionf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
 	case want.replicas > 1 && t.specs["replication_type"] == "":
-		p.recordError(want.keyPosition("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
+		p.recordError(want.keyPosition("replicas").preconditionf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
 	case want.backups.when != "" && p.have.hidesBackups:
 		p.recordError(want.keyPosition("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
 	case want.snapshots.when != "" && want.snapshots != have.snapshots:
-		s.requireSnapshots(want.keyPosition("snapshots"), t)
+		s.requireSnapshotSupport(want.keyPosition("snapshots"), t)
 	}
 }
 
-// valueIfChanged returns want if it is declared and differs from have, else nil.
+// valueIfChanged returns the declared value (want) if it is set and differs from the current value
+// (have). Otherwise it returns nil.
 func valueIfChanged[T comparable](want, have *T) *T {
 	if want == nil || *want == *have {
 		return nil
@@ -158,12 +160,12 @@ func valueIfChanged[T comparable](want, have *T) *T {
 	return want
 }
 
-// labelChanges is the difference between two sets of description and metadata.
+// labelChanges lists the changes to an object's description and metadata.
 type labelChanges struct {
 	description *string
 	set         map[string]string
 	remove      []string
-	texts       []string // diff text for the description and set changes
+	texts       []string // diff text for the changed description and the metadata keys to set
 }
 
 func (s *objectPlanner) compareLabels(want, have labels) labelChanges {
@@ -185,7 +187,7 @@ func (s *objectPlanner) compareLabels(want, have labels) labelChanges {
 	return c
 }
 
-func (s *objectPlanner) planSettings(want, have *share) {
+func (s *objectPlanner) planShareSettings(want, have *share) {
 	c := s.compareLabels(want.labels, have.labels)
 	update := &pb.UpdateShareRequest{
 		Share: s.target, Project: s.project, Description: c.description, SetMetadata: c.set,
@@ -213,9 +215,9 @@ func (s *objectPlanner) planSettings(want, have *share) {
 	}
 }
 
-// planRules changes access rules one by one, so that it never overwrites a rule that was added
-// concurrently.
-func (s *objectPlanner) planRules(want, have *share) {
+// planAccessRules changes access rules one by one, so that it never overwrites a rule that was
+// added concurrently.
+func (s *objectPlanner) planAccessRules(want, have *share) {
 	target := &pb.AccessTarget{Share: s.target, Project: s.project}
 	current := indexBy(have.rules, rule.clientKey)
 	for _, r := range want.rules {

@@ -17,13 +17,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Normalize fixes PATH, HOME, TMPDIR and the umask for any command. It keeps every setting that is
-// usable.
+// NormalizeEnvironment corrects unusable values of PATH, HOME, TMPDIR and the umask. It keeps every
+// setting that is usable.
 func Normalize() {
 	// Setenv and Unsetenv fail only for NUL bytes and malformed names.
 	_ = os.Setenv("PATH", normalizeSearchPath(os.Getenv("PATH")))
 	if os.Getenv("HOME") == "" {
-		// A user without an account has no home directory; commands that need one report that.
+		// If the lookup fails, HOME stays unset, and commands that need it report the error.
 		if account, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil {
 			_ = os.Setenv("HOME", account.HomeDir)
 		}
@@ -52,14 +52,14 @@ func normalizeSearchPath(inherited string) string {
 // PrepareServer gives every server the same process settings, however it was started. It sets
 // time.Local, so call it before starting goroutines that use the time package.
 func PrepareServer() error {
-	// The umask determines the modes of users' files, and must let Samba read the files that it
-	// creates.
+	// Set a fixed umask. It determines the modes of users' files, and Samba must be able to read
+	// the files that it creates.
 	syscall.Umask(0o022)
 	time.Local = time.UTC
 	// A write to a closed stderr pipe kills a Go process unless it handles SIGPIPE. Ignoring the
 	// signal is not an option, because children would inherit that.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	if err := os.Chdir("/"); err != nil { // The inherited directory may be on a disk that is unmounted later.
+	if err := os.Chdir("/"); err != nil { // Leave the inherited working directory, whose disk may be unmounted later.
 		return fmt.Errorf("working directory: %w", err)
 	}
 	// Go raises the soft open file limit only for its own process. After an explicit Setrlimit,
