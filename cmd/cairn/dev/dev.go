@@ -72,7 +72,7 @@ func (c *cluster) start(ctx context.Context) error {
 		return err
 	}
 	c.processes = make([]*tool.Process, len(c.members))
-	if err := c.bootstrap(c.members[0]); err != nil {
+	if err := c.initClusterIfNew(c.members[0]); err != nil {
 		return fmt.Errorf("node %s: %w", c.members[0].name, err)
 	}
 	for i := range c.members {
@@ -104,8 +104,8 @@ func (c *cluster) start(ctx context.Context) error {
 	return c.waitUntil(ctx, c.members[last], c.processes[last], "cluster has too few voters to survive the loss of a node", minVotersCondition(min(len(c.members), 3)))
 }
 
-// bootstrap initializes the cluster, unless an earlier run did.
-func (c *cluster) bootstrap(first member) error {
+// initClusterIfNew initializes the cluster, unless an earlier run did.
+func (c *cluster) initClusterIfNew(first member) error {
 	joined, err := node.Joined(first.config)
 	if err != nil {
 		return err

@@ -59,8 +59,8 @@ func prepareMembers(cfg Config) ([]member, error) {
 // outgoing connection could take the port of a stopped server.
 const firstPort, lastPort = 20000, 32767
 
-// findFreePorts finds unused loopback ports. Each member has its own range, because no member is
-// listening yet.
+// findFreePorts finds unused loopback ports for one server. Each server picks from its own range,
+// because ports chosen for the others are not bound yet and would look free.
 func findFreePorts(member int) (ports [4]int, err error) {
 	const each = (lastPort - firstPort + 1) / MaxNodes
 	for i := range ports {
@@ -139,8 +139,8 @@ func nodeUpCondition(name string) func(context.Context, *client.Client) (bool, e
 	}
 }
 
-// healthyCondition returns a condition that queries the node's own /healthz. The node's row in the
-// cluster state is not enough: it may still list the pools and protocols of an earlier run.
+// healthyCondition returns a condition that queries the node's own /healthz. The node's record in
+// the replicated state is not enough: it may still list the pools and protocols of an earlier run.
 func (c *cluster) healthyCondition(m member) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, _ *client.Client) (bool, error) {
 		cfg, err := client.LoadConfig(c.admin)

@@ -76,9 +76,9 @@ func problemFinding(format string, args ...any) Finding {
 	return Finding{Level: Problem, Text: fmt.Sprintf(format, args...)}
 }
 
-// trimSentinel returns the text of err without a trailing sentinel error, which adds no
+// errorTextWithoutSentinel returns the text of err without a trailing sentinel error, which adds no
 // information.
-func trimSentinel(err error) string {
+func errorTextWithoutSentinel(err error) string {
 	text := err.Error()
 	for _, kind := range cairn.Sentinels() {
 		text = strings.TrimSuffix(text, ": "+kind.Error())

@@ -102,7 +102,8 @@ func compareMTU(one Node, conn *net.TCPConn) Finding {
 		headers += 20
 	}
 	localMTU, peerMTU := interfaceMTU(local.IP), int(info.Snd_mss)+headers
-	if localMTU > peerMTU+8 && localMTU < 65536 { // The loopback MTU exceeds the maximum size of an IP packet.
+	// Skip the loopback interface, whose MTU exceeds the maximum size of an IP packet.
+	if localMTU > peerMTU+8 && localMTU < 65536 {
 		return adviceFinding("%s accepts packets of %d bytes, but this machine has an MTU of %d; set the same MTU on both", one.Name, peerMTU, localMTU)
 	}
 	return okFinding("%d bytes", localMTU)
@@ -126,7 +127,7 @@ func interfaceMTU(ip net.IP) int {
 	return 0
 }
 
-// maxSkew is larger than the offset between any two synchronized clocks.
+// maxSkew is the largest tolerated clock offset between nodes. Synchronized clocks differ by less.
 const maxSkew = time.Second
 
 func checkClockSkew(one Node) Finding {

@@ -50,8 +50,9 @@ func TestNetworkChecks(t *testing.T) {
 	}
 }
 
-// TestLargePacketsTimeout checks that a timeout of the large request is reported as an MTU problem.
-func TestLargePacketsTimeout(t *testing.T) {
+// TestLargeRequestTimeoutIsReportedAsMTUProblem checks that a timeout of the large request is
+// reported as an MTU problem.
+func TestLargeRequestTimeoutIsReportedAsMTUProblem(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
 	defer server.Close()
 	roots := x509.NewCertPool()

@@ -79,10 +79,10 @@ func checkSMBServer(ctx context.Context) Finding {
 	}
 	config := samba.DefaultConfig()
 	if _, err := tool.Find(config.Binary); err != nil { // checkToolVersion reports the missing binary.
-		return adviceFinding("not checked: %s", trimSentinel(err))
+		return adviceFinding("not checked: %s", errorTextWithoutSentinel(err))
 	}
 	if err := config.CheckInstalled(ctx); err != nil {
-		return problemFinding("smb: %s", trimSentinel(err))
+		return problemFinding("smb: %s", errorTextWithoutSentinel(err))
 	}
 	return okFinding("its modules are installed")
 }

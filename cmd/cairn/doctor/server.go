@@ -106,7 +106,7 @@ func checkToolVersion(ctx context.Context, one version.Tool) Finding {
 	case errors.Is(err, cairn.ErrNotSupported):
 		return problemFinding("%s: %s does not start, or does not print its version; install it", one.Name, one.Ask)
 	case err != nil:
-		return problemFinding("%s", trimSentinel(err))
+		return problemFinding("%s", errorTextWithoutSentinel(err))
 	case one.Note(found) != "":
 		return adviceFinding("%s", one.Note(found))
 	}
@@ -117,7 +117,7 @@ func checkToolVersion(ctx context.Context, one version.Tool) Finding {
 func checkInstalled(name, pkg string) Finding {
 	path, err := tool.Find(name)
 	if err != nil {
-		return problemFinding("%s; install the package %s", trimSentinel(err), pkg)
+		return problemFinding("%s; install the package %s", errorTextWithoutSentinel(err), pkg)
 	}
 	return okFinding("%s", path)
 }
@@ -134,10 +134,10 @@ func checkPool(ctx context.Context, config node.Config, pool node.PoolConfig) Fi
 		return checkPoolDirectory(config, pool)
 	}
 	if _, err := tool.Find(query.Name); err != nil {
-		return adviceFinding("not checked: %s", trimSentinel(err))
+		return adviceFinding("not checked: %s", errorTextWithoutSentinel(err))
 	}
 	if _, err := tool.NewMachine().Run(ctx, query); err != nil {
-		return problemFinding("pool %q: %s", pool.Name, trimSentinel(err))
+		return problemFinding("pool %q: %s", pool.Name, errorTextWithoutSentinel(err))
 	}
 	return okFinding("%s", query.Args[len(query.Args)-1])
 }
@@ -179,7 +179,7 @@ func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
 	if id, err := cluster.LoadIdentity(config.DataDir); err == nil {
 		err := pooldir.Check(pool.Path, cairn.MakePoolID(id.Node, pool.Name))
 		if err != nil && (used || !errors.Is(err, pooldir.ErrNoMark)) {
-			return problemFinding("pool %q: %s: %s", pool.Name, pool.Path, trimSentinel(err))
+			return problemFinding("pool %q: %s: %s", pool.Name, pool.Path, errorTextWithoutSentinel(err))
 		}
 	}
 	return okFinding("%s, %s free", pool.Path, cairn.FormatSize(int64(space.Bavail)*space.Bsize))
@@ -187,7 +187,7 @@ func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
 
 func checkNFSServer(ctx context.Context) Finding {
 	if err := nfs.Running(ctx); err != nil {
-		return problemFinding("%s", trimSentinel(err))
+		return problemFinding("%s", errorTextWithoutSentinel(err))
 	}
 	return okFinding("runs")
 }
@@ -205,7 +205,7 @@ func checkPasswordFile(backup node.BackupConfig) Finding {
 
 func checkWebhookSecret(name string, hook node.WebhookConfig) Finding {
 	if _, err := hook.Secret(); err != nil {
-		return problemFinding("webhook.%s: %s", name, trimSentinel(err))
+		return problemFinding("webhook.%s: %s", name, errorTextWithoutSentinel(err))
 	}
 	return okFinding("%s", hook.SecretFile)
 }

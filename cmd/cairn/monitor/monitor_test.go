@@ -63,7 +63,7 @@ func (s *testState) reportShareReady(name string) {
 	}})
 }
 
-func (s *testState) monitorNode() Node {
+func (s *testState) newFakeMetricsSource() Node {
 	return Node{
 		ID: "id-1", State: s, Leads: func() bool { return true }, Free: func() map[cairn.PoolID]int64 { return map[cairn.PoolID]int64{"id-1/data": 7} },
 		Usage: func(_ cairn.PoolID, at usage.Place) (usage.Reading, bool) {
@@ -120,17 +120,17 @@ func TestConditionMetrics(t *testing.T) {
 	s := newTestState(t)
 	s.createShare("docs")
 	s.reportShareReady("docs")
-	expectMetrics(t, NewConditions(s.monitorNode()), "")
+	expectMetrics(t, NewConditions(s.newFakeMetricsSource()), "")
 	s.mustApply(&fsm.ReportLoops{Node: "id-1", Failing: []cairn.LoopFailure{
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s-docs"}, Owner: "s-docs", Message: "unplugged"},
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "one"}, Owner: "id-1", Message: "410"},
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "two"}, Owner: "id-1", Message: "500"},
 	}})
-	expectMetrics(t, NewConditions(s.monitorNode()), `
+	expectMetrics(t, NewConditions(s.newFakeMetricsSource()), `
 health_condition at_risk default backup_failing share/docs: 1
 health_condition degraded  webhook_failing node/n1: 1
 `)
-	follower := s.monitorNode()
+	follower := s.newFakeMetricsSource()
 	follower.Leads = func() bool { return false }
 	expectMetrics(t, NewConditions(follower), "")
 }
@@ -138,7 +138,7 @@ health_condition degraded  webhook_failing node/n1: 1
 func TestPoolMetrics(t *testing.T) {
 	s := newTestState(t)
 	s.createShare("docs")
-	expectMetrics(t, NewPools(s.monitorNode()), `
+	expectMetrics(t, NewPools(s.newFakeMetricsSource()), `
 driver_call_duration_seconds ok n1/data create: 3 in 1s
 pool_free_bytes n1/data: 7
 pool_healthy n1/data: 1
@@ -153,7 +153,7 @@ pool_size_bytes n1/data: 1.099511627776e+12
 func TestShareMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestState(t)
-		c := NewShares(s.monitorNode())
+		c := NewShares(s.newFakeMetricsSource())
 		for _, name := range []string{"docs", "new", "old"} {
 			s.createShare(name)
 			s.reportShareReady(name)
@@ -185,8 +185,9 @@ share_used_bytes default share/docs: 1000
 	})
 }
 
-// TestSeriesAreBounded checks that only the fullest shares get series when there are too many.
-func TestSeriesAreBounded(t *testing.T) {
+// TestNumberOfShareMetricSeriesIsBounded checks that only the fullest shares get series when there
+// are too many.
+func TestNumberOfShareMetricSeriesIsBounded(t *testing.T) {
 	all := make([]reading, maxShares+2)
 	for i := range all {
 		all[i].value = float64(i)

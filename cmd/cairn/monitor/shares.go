@@ -70,7 +70,7 @@ func topReadings(all []reading, rank func(reading) float64) []reading {
 // Collect implements prometheus.Collector.
 func (s *Shares) Collect(out chan<- prometheus.Metric) {
 	v := s.node.State.View()
-	used, lags := s.localReadings(v)
+	used, lags := s.localUsageAndLag(v)
 	for _, r := range topReadings(used, func(r reading) float64 { return r.value / float64(r.share.Size) }) {
 		emitGauge(out, s.size, float64(r.share.Size), shareLabels(r.share)...)
 		if r.value >= 0 {
@@ -92,8 +92,9 @@ func shareLabels(share *cairn.Share) []string {
 	return []string{string(share.Project), share.Ref().String()}
 }
 
-// localReadings returns the used bytes of this node's active replicas and the lag of its standbys.
-func (s *Shares) localReadings(v *fsm.View) (used, lags []reading) {
+// localUsageAndLag returns the used bytes of this node's active replicas and the lag of its
+// standbys.
+func (s *Shares) localUsageAndLag(v *fsm.View) (used, lags []reading) {
 	lagByReplica := s.node.Lags()
 	for r := range v.ReplicasOn(s.node.ID) {
 		share := v.Share(r.Share)
@@ -125,7 +126,7 @@ func (s *Shares) collectLeaderMetrics(v *fsm.View, out chan<- prometheus.Metric)
 		if sent >= maxShares {
 			break
 		}
-		if share.Bin.At != 0 { // A share in the recycle bin may have the same name as another share.
+		if share.Bin.At != 0 { // Skip shares in the recycle bin, whose names may duplicate those of other shares.
 			continue
 		}
 		if !share.Fault.Healthy() {
@@ -135,7 +136,9 @@ func (s *Shares) collectLeaderMetrics(v *fsm.View, out chan<- prometheus.Metric)
 		task := v.Task(share.ID)
 		var since time.Time
 		switch {
-		case share.Status == cairn.StatusDeleting: // The state does not record when a deletion started.
+		case share.Status == cairn.StatusDeleting:
+			// Use the time at which this node first saw the deletion, because the replicated state
+			// does not record its start.
 			if since = s.deleting[share.ID]; since.IsZero() {
 				since = now
 			}

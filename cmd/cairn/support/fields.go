@@ -29,7 +29,7 @@ var allowedFields = map[protoreflect.FullName]string{
 	"cairn.v1.Event":   "seq index at kind project resource id message",
 }
 
-// Lines encodes messages as JSON lines, with only the allowed fields that are set.
+// RedactedJSONLines encodes messages as JSON lines, with only the allowed fields that are set.
 func Lines[M proto.Message](messages []M) ([]byte, error) {
 	var out bytes.Buffer
 	for _, message := range messages {
@@ -52,7 +52,8 @@ func clearDisallowedFields(m protoreflect.Message) {
 	m.SetUnknown(nil)
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
-		case field.IsMap() || !slices.Contains(listed, string(field.Name())): // Maps contain user-entered text.
+		case field.IsMap() || !slices.Contains(listed, string(field.Name())):
+			// Drop all map fields too, because they contain user-entered text.
 			m.Clear(field)
 		case field.Message() == nil:
 		case field.IsList():

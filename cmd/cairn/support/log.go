@@ -29,8 +29,8 @@ var safeErrorPrefixes = []string{
 	"pool is missing", "raft: ", "tgtd has ended",
 }
 
-// Log reads the end of a server's log and returns its records as text, with only the allowed
-// attributes. It omits lines that are not Cairn log records.
+// ReadRedactedLog reads the end of a server's log and returns its records as text, with only the
+// allowed attributes. It omits lines that are not Cairn log records.
 func Log(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
