@@ -24,9 +24,9 @@ type settings struct {
 	rules []grant
 	// maxUserLevel is the highest level that any password rule grants.
 	maxUserLevel level
-	// ledger is nil unless the exporter enforces the size.
-	ledger *ledger
-	locks  *lockTable
+	// usage is nil unless the exporter enforces the size.
+	usage *spaceTracker
+	locks *lockTable
 }
 
 // grant is an access rule in parsed form.
@@ -138,7 +138,7 @@ func (t *settings) identifyClient(r *http.Request) identity {
 	return client
 }
 
-func (i identity) holder() holder {
+func (i identity) asLockHolder() holder {
 	switch {
 	case i.user != "":
 		return holder{cairn.AccessUser, i.user}
@@ -148,8 +148,8 @@ func (i identity) holder() holder {
 	return holder{cairn.AccessIP, i.address.String()}
 }
 
-// isHolder reports whether the client's credentials match the lock holder h.
-func (i identity) isHolder(h holder) bool {
+// matchesLockHolder reports whether the client's credentials match the lock holder h.
+func (i identity) matchesLockHolder(h holder) bool {
 	switch h.Kind {
 	case cairn.AccessUser:
 		return i.user == h.Name

@@ -189,9 +189,9 @@ func TestMissingPasswordGetsBasicAuthChallenge(t *testing.T) {
 	f.expectStatus(201, "PUT", "/new", "x", "Test-User: alice:secret")
 }
 
-// TestClientCertificate checks with a real TLS handshake that only a verified certificate with the
-// rule's name grants access.
-func TestClientCertificate(t *testing.T) {
+// TestOnlyMatchingClientCertGrantsAccess checks with a real TLS handshake that only a verified
+// certificate with the rule's name grants access.
+func TestOnlyMatchingClientCertGrantsAccess(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("file", "content")
 	f.spec.Rules = []cairn.AccessRule{newRule(cairn.AccessCert, "backup", cairn.AccessRW)}

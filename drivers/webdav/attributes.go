@@ -54,7 +54,7 @@ func readExtendedAttributes(file *os.File) (map[string]string, error) {
 	if size, err := unix.Flistxattr(fd, nil); size == 0 || errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
 	}
-	buffer := make([]byte, 64<<10) // the kernel's limit, for the list and for each value
+	buffer := make([]byte, 64<<10) // the kernel's size limit for the list of extended attributes and for each value
 	size, err := unix.Flistxattr(fd, buffer)
 	if err != nil {
 		return nil, err
@@ -147,10 +147,10 @@ func (en entry) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), en.name), nil
 }
 
-// passAttributesTo copies the entry's attributes to file, which is about to replace the entry. It
+// copyAttributesTo copies the entry's attributes to file, which is about to replace the entry. It
 // does so only if both are regular files or both are directories. It returns the entry's version
 // and whether file's attributes changed.
-func (en entry) passAttributesTo(file *os.File) (old version, changed bool, err error) {
+func (en entry) copyAttributesTo(file *os.File) (old version, changed bool, err error) {
 	found, err := en.lstat()
 	if err != nil || !found.exists {
 		return version{}, false, err
@@ -197,7 +197,7 @@ func (x *export) preserveAttributes(src, dst entry) error {
 		return err
 	}
 	defer file.Close()
-	if _, changed, err := dst.passAttributesTo(file); err != nil || !changed {
+	if _, changed, err := dst.copyAttributesTo(file); err != nil || !changed {
 		return err
 	}
 	return x.owner.disk.sync(file)

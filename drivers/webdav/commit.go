@@ -153,7 +153,7 @@ func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func
 	trash := q.x.newStagingEntry()
 	var trashed bool
 	err = q.commitChange(func() error {
-		if err := q.x.inheritAttributes(src, dst, space.ledger); err != nil {
+		if err := q.x.inheritAttributes(src, dst, space.tracker); err != nil {
 			return err
 		}
 		if replaced, trashed, err = q.x.renameIntoPlace(src, dst, trash, space, checkOld); err != nil {
@@ -167,15 +167,15 @@ func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func
 	})
 	// failpoint: published
 	if err == nil && trashed {
-		q.x.emptyTrash(trash.name, space.ledger)
+		q.x.emptyTrash(trash.name, space.tracker)
 	}
 	return replaced, err
 }
 
-// inheritAttributes calls preserveAttributes and updates the ledger. An entry that a client moves
-// is already counted, so its inherited properties are charged here. They need no free space,
-// because their previous owner is being replaced.
-func (x *export) inheritAttributes(src, dst entry, l *ledger) error {
+// inheritAttributes copies the attributes of dst to src, which replaces it, and updates the share's
+// usage. A staged src is accounted for elsewhere; for a moved src, the inherited properties are
+// added here. They need no free space, because dst and its properties are being removed.
+func (x *export) inheritAttributes(src, dst entry, l *spaceTracker) error {
 	if src.dir == x.stagingDir {
 		return x.preserveAttributes(src, dst)
 	}
@@ -196,19 +196,19 @@ func (x *export) inheritAttributes(src, dst entry, l *ledger) error {
 func (x *export) spaceNeededToReplace(src, dst entry, space *reservation, old status, trashed bool) (d demand, err error) {
 	d.bytes = space.bytes
 	if src.dir == x.stagingDir {
-		if d.overhead, err = src.overhead(space.ledger); err != nil {
+		if d.overhead, err = src.overhead(space.tracker); err != nil {
 			return demand{}, err
 		}
 		d.overhead += space.overhead - space.top
 	}
 	if !trashed {
 		d.credit = old.bytes
-		d.overheadCredit, err = dst.overhead(space.ledger)
+		d.overheadCredit, err = dst.overhead(space.tracker)
 	}
 	return d, err
 }
 
-// renameIntoPlace renames src to dst and updates the ledger. A file replaces a file in one rename.
+// renameIntoPlace renames src to dst and updates the usage. A file replaces a file in one rename.
 //
 // If either is a directory, a staged entry is atomically exchanged with the old one, which then
 // moves to trash. After a crash the destination thus holds either the old or the new entry.
@@ -236,7 +236,7 @@ func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, chec
 	trashed = old.exists && (old.dir || source.dir)
 	needed, err := x.spaceNeededToReplace(src, dst, space, old, trashed)
 	if err == nil {
-		err = space.setDemand(needed)
+		err = space.resize(needed)
 	}
 	if err != nil {
 		return false, false, err
@@ -294,21 +294,21 @@ func (q *request) deleteEntry(en entry) error {
 		return q.x.syncParent(en)
 	})
 	if err == nil {
-		q.x.emptyTrash(trash.name, q.settings.ledger)
+		q.x.emptyTrash(trash.name, q.settings.usage)
 	}
 	return err
 }
 
-// emptyTrash removes a replaced or deleted entry from the staging directory and frees its space in
-// the ledger.
-func (x *export) emptyTrash(trash string, l *ledger) {
+// emptyTrash removes a replaced or deleted entry from the staging directory and subtracts its size
+// from the share's usage.
+func (x *export) emptyTrash(trash string, l *spaceTracker) {
 	// failpoint: emptying
-	x.removeOrRetry(leftover{name: trash, committed: true, ledger: l})
+	x.removeGarbageOrQueue(garbageEntry{name: trash, committed: true, usage: l})
 }
 
 // discardStaged removes a staged entry that was not published. A published entry has been renamed,
 // so it is not affected.
-func (x *export) discardStaged(en entry) { x.removeOrRetry(leftover{name: en.name}) }
+func (x *export) discardStaged(en entry) { x.removeGarbageOrQueue(garbageEntry{name: en.name}) }
 
 // createEmptyFile creates the empty file for a LOCK request on a path that does not exist.
 func (q *request) createEmptyFile() error {
@@ -319,7 +319,7 @@ func (q *request) createEmptyFile() error {
 	defer en.close()
 	return q.commitChange(func() error {
 		var file *os.File
-		err := q.settings.ledger.changeOverhead(0, nameCost, func() (err error) {
+		err := q.settings.usage.withOverheadReserved(0, nameCost, func() (err error) {
 			file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 			return err
 		})
@@ -338,11 +338,11 @@ func (q *request) createDir(en entry) error {
 		if old, err := en.lstat(); err != nil {
 			return err
 		} else if old.exists {
-			// Report an existing name even in a full share, because clients create the parents of
-			// every upload.
+			// Report "already exists" rather than "no space" in a full share, because clients send
+			// MKCOL for the parents of every upload.
 			return errExists
 		}
-		err := q.settings.ledger.changeOverhead(0, dirCost, func() error {
+		err := q.settings.usage.withOverheadReserved(0, dirCost, func() error {
 			if err := unix.Mkdirat(int(en.dir.Fd()), en.name, 0o777); err != nil {
 				return fmt.Errorf("create directory %s: %w", en.name, err)
 			}

@@ -36,10 +36,10 @@ func newMutationFixture(t *testing.T) *fixture {
 	return f
 }
 
-// TestPermissionRevokedBeforeCommit revokes a request's write permission in several ways after the
-// request has started. Quiescing the export stops the request between its first check and its
-// second.
-func TestPermissionRevokedBeforeCommit(t *testing.T) {
+// TestCommitFailsAfterPermissionIsRevoked revokes a request's write permission in several ways
+// after the request has started. Quiescing the export pauses the request between its initial
+// permission check and the check at commit.
+func TestCommitFailsAfterPermissionIsRevoked(t *testing.T) {
 	reexport := func(change func(*drivers.ExportSpec)) func(*fixture) {
 		return func(f *fixture) { change(&f.spec); f.mustExport() }
 	}
@@ -54,7 +54,9 @@ func TestPermissionRevokedBeforeCommit(t *testing.T) {
 			f.guard.setCheck(func(cairn.ReplicaID, uint64) error { return cairn.ErrStale })
 		}, 503},
 		"fenced": {func(f *fixture) {
-			f.e.mu.Lock() // Fence would block on the gate that the test holds.
+			// Set the fence directly, because Fence would wait for the writes that the test has
+			// blocked.
+			f.e.mu.Lock()
 			defer f.e.mu.Unlock()
 			f.e.fences[f.spec.ID.Replica] = 6
 		}, 503},
@@ -165,7 +167,7 @@ func TestStoppingWritesWaitsForCommit(t *testing.T) {
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 6))
 }
 
-func TestGuardErrorsMapToHTTPStatus(t *testing.T) {
+func TestLeaseAndEpochErrorsMapToHTTPStatus(t *testing.T) {
 	f := newMutationFixture(t)
 	f.guard.setCheck(func(id cairn.ReplicaID, epoch uint64) error {
 		if id != "replica-1" || epoch != 5 {
@@ -199,7 +201,7 @@ func TestFenceOutlivesTheExport(t *testing.T) {
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 3)) // A lower epoch does not lower the fence.
 	f.expectStatus(200, "GET", "/file", "")
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
-	f.expectStaleExport()
+	f.expectExportFailsAsStale()
 	f.spec.Epoch = 6
 	f.mustExport()
 	f.expectStatus(204, "PUT", "/file", "new")
@@ -208,11 +210,11 @@ func TestFenceOutlivesTheExport(t *testing.T) {
 func TestExportRejectsOlderEpoch(t *testing.T) {
 	f := newMutationFixture(t)
 	f.spec.Epoch = 4
-	f.expectStaleExport()
+	f.expectExportFailsAsStale()
 	f.expectStatus(204, "PUT", "/file", "of epoch 5")
 }
 
-func (f *fixture) expectStaleExport() {
+func (f *fixture) expectExportFailsAsStale() {
 	f.Helper()
 	if _, err := f.e.Export(f.ctx, f.spec); !errors.Is(err, cairn.ErrStale) {
 		f.Errorf("Export of epoch %d: %v; want cairn.ErrStale", f.spec.Epoch, err)
@@ -282,7 +284,7 @@ func TestUnexportHonorsContext(t *testing.T) {
 	f.expectStatus(204, "PUT", "/file", "new")
 }
 
-func TestExportEmptiesItsStaging(t *testing.T) {
+func TestExportRemovesOnlyItsOwnStagingEntries(t *testing.T) {
 	f := newFixture(t)
 	ours, tree := stagingPrefix("replica-1")+"X", stagingPrefix("replica-1")+"Y"
 	f.must(os.WriteFile(filepath.Join(f.spec.Staging, ours), []byte("half"), 0o644))
@@ -310,9 +312,9 @@ func TestExportEmptiesItsStaging(t *testing.T) {
 	f.expectFileContent("file", "first, second")
 }
 
-// TestWritableReplicaServesSharedPath checks that the writable replica serves the path when a node
-// exports two replicas of one share.
-func TestWritableReplicaServesSharedPath(t *testing.T) {
+// TestWritableReplicaIsPreferredForShareURL checks that the writable replica serves the path when a
+// node exports two replicas of one share.
+func TestWritableReplicaIsPreferredForShareURL(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("who", "standby")
 	f.spec.ReadOnly = true
@@ -347,10 +349,10 @@ func TestRootDirIsReopenedAfterReplacement(t *testing.T) {
 	if got := f.expectStatus(200, "GET", "/file", "").body; got != "after" {
 		t.Errorf("served %q", got)
 	}
-	f.checkLedger()
+	f.checkTrackedUsage()
 }
 
-func TestGateBlocksCallersWhileHeld(t *testing.T) {
+func TestCloseAndDrainBlocksNewOperations(t *testing.T) {
 	var g gate
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -371,7 +373,8 @@ func TestGateBlocksCallersWhileHeld(t *testing.T) {
 	g.leave()
 	first, err := g.closeAndDrain(ctx)
 	must(err)
-	second, err := g.closeAndDrain(ctx) // Holders do not exclude each other.
+	// A second closeAndDrain succeeds while the first is still in effect.
+	second, err := g.closeAndDrain(ctx)
 	must(err)
 	first()
 	first() // A second release has no effect.

@@ -53,7 +53,8 @@ func (q *request) prefillFromExisting(dst entry, file *os.File, space *reservati
 	if p.start > size {
 		return newHTTPError(http.StatusRequestedRangeNotSatisfiable, fmt.Sprintf("the file has only %d bytes; send what follows them, or the whole file", size))
 	}
-	if err := space.grow(max(size, p.end+1) - q.ContentLength); err != nil { // The request body is already reserved.
+	// Reserve space for the rest of the file; the request body's space is already reserved.
+	if err := space.grow(max(size, p.end+1) - q.ContentLength); err != nil {
 		return err
 	}
 	if old != nil {

@@ -24,6 +24,6 @@ func TestPutWithContentRange(t *testing.T) {
 	}
 	f.expectStatus(507, "PUT", "/file", strings.Repeat("y", 11), "Content-Range: bytes 10-20/21")
 	f.expectFileContent("file", "01xx456789")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectEmptyStaging()
 }

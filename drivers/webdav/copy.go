@@ -101,9 +101,10 @@ func (c *copier) pushDirAttributes(dir *tree.Dir) error {
 	if err != nil {
 		return err
 	}
-	attrs.mode |= 0o700 // The server must be able to remove the copy.
+	// Give the owner full access, so that the server can remove the copied directory.
+	attrs.mode |= 0o700
 	c.dirAttrs = append(c.dirAttrs, attrs)
-	return c.space.addEntry(dirCost + propertiesCost(len(attrs.extended[propertiesAttribute])))
+	return c.space.reserveEntryOverhead(dirCost + propertiesOverhead(len(attrs.extended[propertiesAttribute])))
 }
 
 // popDirAttributes applies the saved attributes to the current directory of the copy.
@@ -134,7 +135,7 @@ func (c *copier) copyNonDir(from int, name string, to int, as string, st *unix.S
 	if strings.HasPrefix(name, lockNamePrefix) && strings.HasPrefix(target, lockTargetPrefix) {
 		return nil // Locks are not copied.
 	}
-	if err := c.space.addEntry(dirCost); err != nil {
+	if err := c.space.reserveEntryOverhead(dirCost); err != nil {
 		return err
 	}
 	if err := unix.Symlinkat(target, to, as); err != nil {
@@ -165,7 +166,7 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 	if err := c.space.grow(info.Size()); err != nil {
 		return err
 	}
-	if err := c.space.addEntry(nameCost + blockPadding(info.Size()) + propertiesCost(len(attrs.extended[propertiesAttribute]))); err != nil {
+	if err := c.space.reserveEntryOverhead(nameCost + blockPadding(info.Size()) + propertiesOverhead(len(attrs.extended[propertiesAttribute]))); err != nil {
 		return err
 	}
 	out, err := tree.OpenFile(to, as, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -192,7 +193,7 @@ func (c *copier) finishCopy(en, dest entry) (version, error) {
 		return version{}, err
 	}
 	defer file.Close()
-	old, _, err := dest.passAttributesTo(file)
+	old, _, err := dest.copyAttributesTo(file)
 	if err != nil {
 		return version{}, err
 	}

@@ -27,9 +27,9 @@ type export struct {
 	// stagingDir.
 	staging    *os.Root
 	stagingDir *os.File
-	leftovers  leftoverQueue
+	garbage    garbageQueue
 	settings   atomic.Pointer[settings]
-	memoryUsed int64 // part of the owner's memory budget, whose mutex guards it
+	memoryUsed int64 // this export's usage of the Exporter's memory budget; guarded by the budget's mutex
 
 	requests gate       // tracks every request in progress, so that Unexport can drain them
 	writes   gate       // tracks every commit in progress, so that writes can be blocked
@@ -77,7 +77,7 @@ func (x *export) openDirs(ctx context.Context, spec drivers.ExportSpec) (err err
 	if err := checkSameDevice(x.root, x.staging); err != nil {
 		return err
 	}
-	return x.emptyStaging(ctx, stagingPrefix(spec.ID.Replica))
+	return x.clearStagingDir(ctx, stagingPrefix(spec.ID.Replica))
 }
 
 // checkSameDevice returns an error if a and b are on different file systems, which would make every
@@ -107,9 +107,9 @@ func (x *export) newStagingName() string {
 	return stagingPrefix(x.settings.Load().spec.ID.Replica) + rand.Text()
 }
 
-// emptyStaging removes the staging entries left by a crash. They are unacknowledged uploads or
+// clearStagingDir removes the staging entries left by a crash. They are unacknowledged uploads or
 // deleted files.
-func (x *export) emptyStaging(ctx context.Context, prefix string) error {
+func (x *export) clearStagingDir(ctx context.Context, prefix string) error {
 	// failpoint: opening
 	entries, err := fs.ReadDir(x.staging.FS(), ".")
 	if err != nil {
@@ -144,9 +144,9 @@ func (x *export) canReuseFor(spec drivers.ExportSpec) bool {
 	return err == nil && os.SameFile(opened, named)
 }
 
-// applySettings switches the export to next while no commit is in progress, so that no later commit
-// uses the old settings. It counts the used bytes and loads the locks unless they are already
-// known, because other writers may have changed the replica while the export was read-only.
+// applySettings installs new settings while no commit is in progress, so that no later commit uses
+// the old ones. When the export becomes writable, it counts the used bytes and loads the locks,
+// because other writers may have changed the replica in the meantime.
 func (x *export) applySettings(ctx context.Context, next *settings) error {
 	release, err := x.writes.closeAndDrain(ctx)
 	if err != nil {
@@ -154,12 +154,12 @@ func (x *export) applySettings(ctx context.Context, next *settings) error {
 	}
 	defer release()
 	if next.spec.EnforceSize && !next.isReadOnly() {
-		if current := x.settings.Load(); current != nil && current.ledger != nil {
-			next.ledger = current.ledger
-		} else if next.ledger, err = measureUsage(ctx, x.root); err != nil {
+		if current := x.settings.Load(); current != nil && current.usage != nil {
+			next.usage = current.usage
+		} else if next.usage, err = measureUsage(ctx, x.root); err != nil {
 			return fmt.Errorf("count used bytes: %w", err)
 		}
-		next.ledger.resize(next.spec.Size)
+		next.usage.resize(next.spec.Size)
 	}
 	switch current := x.settings.Load(); {
 	case next.isReadOnly():
@@ -175,8 +175,8 @@ func (x *export) applySettings(ctx context.Context, next *settings) error {
 	return nil
 }
 
-// measureUsage walks root and returns a ledger with its current usage.
-func measureUsage(ctx context.Context, root *os.Root) (*ledger, error) {
+// measureUsage walks root and returns a spaceTracker with its current usage.
+func measureUsage(ctx context.Context, root *os.Root) (*spaceTracker, error) {
 	top, err := root.Open(".")
 	if err != nil {
 		return nil, err
@@ -187,7 +187,7 @@ func measureUsage(ctx context.Context, root *os.Root) (*ledger, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &ledger{used: size.Used}
+	l := &spaceTracker{used: size.Used}
 	own, err := en.overhead(l)
 	l.overhead = own + below
 	return l, err

@@ -49,7 +49,7 @@ func (x *export) requestPath(u *url.URL, base string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if isLock, err := x.isLock(name); err != nil {
+	if isLock, err := x.isLockLink(name); err != nil {
 		return "", err
 	} else if isLock {
 		return "", newReservedLockNameError()
@@ -61,8 +61,8 @@ func newReservedLockNameError() error {
 	return newHTTPError(http.StatusForbidden, "this name is reserved for a lock of the share")
 }
 
-// rootRelative converts a path within the export to a relative name for os.Root.
-func rootRelative(name string) string {
+// rootRelativePath converts a path within the export to a relative name for os.Root.
+func rootRelativePath(name string) string {
 	if name = strings.TrimPrefix(path.Clean("/"+name), "/"); name == "" {
 		return "."
 	}
@@ -72,7 +72,7 @@ func rootRelative(name string) string {
 // openForReading opens a regular file or directory. It uses O_NONBLOCK so that a FIFO in the share
 // cannot block the request.
 func openForReading(root *os.Root, name string) (*os.File, fs.FileInfo, error) {
-	file, err := root.OpenFile(rootRelative(name), os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	file, err := root.OpenFile(rootRelativePath(name), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if errors.Is(err, syscall.ENXIO) {
 		return nil, nil, errNotAFile()
 	} else if err != nil {
@@ -102,7 +102,7 @@ func entityTag(info fs.FileInfo) string {
 
 // statIfExists returns the file info of name, or nil if it does not exist.
 func (x *export) statIfExists(name string) (fs.FileInfo, error) {
-	info, err := x.root.Stat(rootRelative(name))
+	info, err := x.root.Stat(rootRelativePath(name))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil, nil
 	}
@@ -138,9 +138,9 @@ type requestFS struct {
 	listings     []listing // open listings, from the top of the walk to its current directory
 }
 
-// recordError saves the first error and returns err for the library. PROPFIND silently skips
-// entries that fail with an *fs.PathError, which would make the file look deleted. So an
-// unrecognized error is wrapped, which aborts the listing.
+// recordError saves the request's first error and returns the error to pass to x/net/webdav. The
+// library's PROPFIND silently skips entries that fail with an *fs.PathError, so they would look
+// deleted. recordError therefore wraps unrecognized errors, which aborts the listing.
 func (f *requestFS) recordError(err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -160,7 +160,7 @@ func (f *requestFS) Stat(ctx context.Context, name string) (os.FileInfo, error) 
 	if err := ctx.Err(); err != nil {
 		return nil, f.recordError(err)
 	}
-	info, err := f.request.x.root.Stat(rootRelative(name))
+	info, err := f.request.x.root.Stat(rootRelativePath(name))
 	if err != nil {
 		return nil, f.recordError(err)
 	}

@@ -48,7 +48,8 @@ func TestSymlinksCannotEscapeShare(t *testing.T) {
 	}
 	f.expectStatus(403, "COPY", "/dir", "", "Destination: /stolen")
 	f.expectStatus(403, "PUT", "/file", "mine")
-	f.expectStatus(204, "DELETE", "/dir", "") // This removes only the link.
+	// Deleting a symbolic link removes only the link, not its target.
+	f.expectStatus(204, "DELETE", "/dir", "")
 	if got, err := os.ReadFile(filepath.Join(outside, "secret")); err != nil || string(got) != "secret" {
 		t.Errorf("outside of the share: %q, %v", got, err)
 	}

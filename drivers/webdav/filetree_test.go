@@ -31,7 +31,7 @@ func TestPathsLongerThanPathMax(t *testing.T) {
 	f.expectStatus(201, "COPY", name, "", "Destination: /copy")
 	f.expectStatus(201, "MOVE", "/copy", "", "Destination: "+path+"/moved")
 	f.expectStatus(200, "GET", path+"/moved"+strings.TrimPrefix(path, name)+"/file", "")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectStatus(204, "DELETE", name, "")
 	f.expectEmptyStaging()
 	if got := f.usedBytes(); got != 0 {
@@ -101,5 +101,5 @@ func TestCopyPreservesHoles(t *testing.T) {
 	if blocks := info.Sys().(*syscall.Stat_t).Blocks; info.Size() != 64<<20 || blocks*512 > 1<<20 {
 		t.Errorf("the copy has %d bytes and takes %d", info.Size(), blocks*512)
 	}
-	f.checkLedger()
+	f.checkTrackedUsage()
 }

@@ -135,7 +135,8 @@ type watchedBody struct {
 }
 
 func (b *watchedBody) Read(p []byte) (int, error) {
-	if b.read >= b.upload.first { // The exporter reads again, so it has stored the first part.
+	// A Read call after the first part of the body shows that the exporter has stored that part.
+	if b.read >= b.upload.first {
 		select {
 		case <-b.upload.seen:
 		default:
@@ -305,10 +306,10 @@ func (f *fixture) writeFile(name, data string) {
 	f.must(os.WriteFile(path, []byte(data), 0o644))
 }
 
-// usedBytes returns the used bytes in the exporter's ledger.
+// usedBytes returns the used bytes that the exporter has tracked for the share.
 func (f *fixture) usedBytes() int64 {
 	x, _ := f.e.lookupExport(f.spec.ID)
-	l := x.settings.Load().ledger
+	l := x.settings.Load().usage
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reserved != 0 {
@@ -317,8 +318,8 @@ func (f *fixture) usedBytes() int64 {
 	return l.used
 }
 
-// checkLedger compares the exporter's ledger with a fresh walk of the directory.
-func (f *fixture) checkLedger() {
+// checkTrackedUsage compares the exporter's space accounting with a fresh walk of the directory.
+func (f *fixture) checkTrackedUsage() {
 	f.Helper()
 	size, err := tree.SizeOf(f.ctx, unix.AT_FDCWD, f.spec.Root)
 	f.must(err)
@@ -328,7 +329,7 @@ func (f *fixture) checkLedger() {
 	x, _ := f.e.lookupExport(f.spec.ID)
 	fresh, err := measureUsage(f.ctx, x.root)
 	f.must(err)
-	l := x.settings.Load().ledger
+	l := x.settings.Load().usage
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.overhead != fresh.overhead || l.reservedTotal != 0 {

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// gate admits any number of callers concurrently. A holder blocks new callers and waits until all
-// admitted ones have left. Unlike a sync.RWMutex, a gate honors contexts, and holders do not
-// exclude each other. The zero value is an open gate.
+// gate tracks operations in progress, any number of which may run concurrently. closeAndDrain
+// blocks new operations and waits for the running ones. Unlike a sync.RWMutex, a gate honors
+// contexts, and several callers may keep it closed at once. The zero value is an open gate.
 type gate struct {
 	mu      sync.Mutex
 	inside  int
@@ -16,7 +16,8 @@ type gate struct {
 	changed chan struct{} // closed at the next state change; nil if no goroutine is waiting
 }
 
-// enter waits until the gate has no holders. The caller must call leave after a successful enter.
+// enter waits until no closeAndDrain call blocks new operations, and then registers one. After
+// success, the caller must call leave.
 func (g *gate) enter(ctx context.Context) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -30,7 +31,8 @@ func (g *gate) enter(ctx context.Context) error {
 	return nil
 }
 
-// tryEnter enters the gate and returns true, unless the gate is held.
+// tryEnter registers an operation and returns true, unless closeAndDrain has blocked new
+// operations.
 func (g *gate) tryEnter() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -41,8 +43,8 @@ func (g *gate) tryEnter() bool {
 	return true
 }
 
-// isOccupied reports whether any caller has entered the gate and not yet left.
-func (g *gate) isOccupied() bool {
+// hasActiveOperations reports whether any operation has called enter and has not yet called leave.
+func (g *gate) hasActiveOperations() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.inside > 0
@@ -55,8 +57,9 @@ func (g *gate) leave() {
 	g.wakeWaiters()
 }
 
-// closeAndDrain holds the gate: it blocks new callers immediately and returns when all admitted
-// ones have left. release may be called more than once. If ctx is done first, the gate is not held.
+// closeAndDrain blocks new operations until release is called, and returns when all running ones
+// have finished. release may be called more than once. If ctx is done first, it unblocks new
+// operations again.
 func (g *gate) closeAndDrain(ctx context.Context) (release func(), err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

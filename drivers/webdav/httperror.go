@@ -37,8 +37,8 @@ const (
 	Epoch   = "Cairn-Epoch"
 )
 
-// Point is the response header that names the sync point from which a standby served a read.
-// Responses with the same value are mutually consistent.
+// Point is the response header that names the replicated snapshot (sync point) from which a standby
+// served a read. Responses with the same value are mutually consistent.
 const Point = "Cairn-Point"
 
 func (r *httpError) Error() string { return fmt.Sprintf("%s (%d)", r.message, r.status) }

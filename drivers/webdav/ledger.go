@@ -7,10 +7,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ledger enforces a replica's size limit. used is the total size of its regular files in bytes,
-// including holes and counting hard-linked files once. The pool's Usage reports the same number.
-// overhead covers directories, names, partial blocks and properties. The ledger maintains two
-// invariants:
+// spaceTracker enforces a replica's size limit. used is the total size of its regular files in
+// bytes, including holes and counting hard-linked files once. The pool's Usage reports the same
+// number. overhead covers directories, names, partial blocks and properties. The tracker maintains
+// two invariants:
 //
 //	used <= size
 //	used + overhead <= size + overheadAllowance(size)
@@ -19,35 +19,37 @@ import (
 // invariant. A replica that is already over a limit accepts every change that does not increase the
 // excess.
 //
-// A nil ledger enforces no limit.
-type ledger struct {
+// A nil spaceTracker enforces no limit.
+type spaceTracker struct {
 	mu            sync.Mutex
 	size          int64
 	used          int64
 	overhead      int64
-	reserved      int64 // bytes reserved against the limit on used
-	reservedTotal int64 // bytes reserved against the limit on used + overhead
+	reserved      int64 // file content bytes that writes in progress have reserved
+	reservedTotal int64 // content and metadata bytes that writes in progress have reserved
 }
 
 // quota returns the free and the used bytes as clients see them.
-func (l *ledger) quota() (available, used int64) {
+func (l *spaceTracker) quota() (available, used int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return max(0, min(l.size-l.used-l.reserved, l.totalFree())), l.used + l.chargedOverhead()
+	return max(0, min(l.size-l.used-l.reserved, l.freeBytesWithOverhead())), l.used + l.overheadBeyondAllowance()
 }
 
-func (l *ledger) totalFree() int64 {
+func (l *spaceTracker) freeBytesWithOverhead() int64 {
 	return l.size + overheadAllowance(l.size) - l.used - l.overhead - l.reservedTotal
 }
 
-func (l *ledger) chargedOverhead() int64 { return max(0, l.overhead-overheadAllowance(l.size)) }
+func (l *spaceTracker) overheadBeyondAllowance() int64 {
+	return max(0, l.overhead-overheadAllowance(l.size))
+}
 
-// changeOverhead runs do, which changes an entry's overhead from before to after, if the share has
-// enough free space.
-func (l *ledger) changeOverhead(before, after int64, do func() error) error {
-	space := l.reserve(0)
+// withOverheadReserved calls the do function if the share has room for its effect: changing an
+// entry's metadata overhead from the before value to the after value.
+func (l *spaceTracker) withOverheadReserved(before, after int64, do func() error) error {
+	space := l.newReservation(0)
 	defer space.cancel()
-	if err := space.setDemand(demand{overhead: after, overheadCredit: before}); err != nil {
+	if err := space.resize(demand{overhead: after, overheadCredit: before}); err != nil {
 		return err
 	}
 	if err := do(); err != nil {
@@ -59,7 +61,7 @@ func (l *ledger) changeOverhead(before, after int64, do func() error) error {
 
 // resize changes the size limit. If the new limit is below the usage, only writes that need no
 // additional space succeed.
-func (l *ledger) resize(size int64) {
+func (l *spaceTracker) resize(size int64) {
 	if l == nil {
 		return
 	}
@@ -69,7 +71,7 @@ func (l *ledger) resize(size int64) {
 }
 
 // subtractUsage subtracts the bytes and overhead of removed entries from the usage.
-func (l *ledger) subtractUsage(bytes, overhead int64) {
+func (l *spaceTracker) subtractUsage(bytes, overhead int64) {
 	if l == nil {
 		return
 	}
@@ -79,52 +81,54 @@ func (l *ledger) subtractUsage(bytes, overhead int64) {
 	l.overhead -= overhead
 }
 
-// demand is the space that a write adds, and the credit for the entry that it replaces.
+// demand is the space that a write adds, and the space that it frees (its credit) by replacing an
+// entry.
 type demand struct {
 	bytes, credit            int64
 	overhead, overheadCredit int64
 }
 
-// requiredSpace returns the space that the demand needs in file contents alone, and including
-// overhead.
+// requiredSpace returns the additional bytes that the write needs: for file contents alone, and
+// including metadata overhead.
 func (d demand) requiredSpace() (bytes, total int64) {
 	return max(0, d.bytes-d.credit), max(0, d.bytes-d.credit+d.overhead-d.overheadCredit)
 }
 
 // reservation is the space reserved by one write in progress.
 type reservation struct {
-	ledger *ledger
+	tracker *spaceTracker
 	demand
-	// top is the estimated overhead of the top entry, excluding the entries below it. The commit
-	// replaces it with the exact value.
+	// top is the estimated metadata overhead of the written tree's root, excluding the entries
+	// below it. The commit replaces it with the exact value.
 	top int64
 }
 
-// reserve starts an empty reservation with credit for the bytes that the write will replace.
-func (l *ledger) reserve(credit int64) *reservation {
-	return &reservation{ledger: l, demand: demand{credit: credit}}
+// newReservation returns an empty reservation for a write. credit is the number of bytes that the
+// write will free by replacing a file.
+func (l *spaceTracker) newReservation(credit int64) *reservation {
+	return &reservation{tracker: l, demand: demand{credit: credit}}
 }
 
 // grow reserves n bytes more, or returns cairn.ErrNoSpace and leaves the reservation as it is.
 func (r *reservation) grow(n int64) error {
 	next := r.demand
 	next.bytes += n
-	return r.setDemand(next)
+	return r.resize(next)
 }
 
-// addEntry reserves the overhead of one entry. The first call must be for the top entry of the
-// written tree.
-func (r *reservation) addEntry(overhead int64) error {
+// reserveEntryOverhead reserves the metadata space of one file or directory. The first call must be
+// for the root of the written tree.
+func (r *reservation) reserveEntryOverhead(overhead int64) error {
 	if r.overhead == 0 {
 		r.top = overhead
 	}
 	next := r.demand
 	next.overhead += overhead
-	return r.setDemand(next)
+	return r.resize(next)
 }
 
-func (r *reservation) setDemand(next demand) error {
-	l := r.ledger
+func (r *reservation) resize(next demand) error {
+	l := r.tracker
 	if l == nil {
 		return nil
 	}
@@ -136,9 +140,9 @@ func (r *reservation) setDemand(next demand) error {
 		return fmt.Errorf("share is full: %s used of %s and %s being written, this needs %s more; delete files or extend the share: %w",
 			cairn.FormatSize(l.used), cairn.FormatSize(l.size), cairn.FormatSize(l.reserved), cairn.FormatSize(more), cairn.ErrNoSpace)
 	}
-	if more := nextTotal - total; more > 0 && more > l.totalFree() {
+	if more := nextTotal - total; more > 0 && more > l.freeBytesWithOverhead() {
 		return fmt.Errorf("share is full: of its %s, file contents use %s, and folders, partial blocks and properties use %s; delete files or extend the share: %w",
-			cairn.FormatSize(l.size), cairn.FormatSize(l.used), cairn.FormatSize(l.chargedOverhead()), cairn.ErrNoSpace)
+			cairn.FormatSize(l.size), cairn.FormatSize(l.used), cairn.FormatSize(l.overheadBeyondAllowance()), cairn.ErrNoSpace)
 	}
 	l.reserved += nextBytes - bytes
 	l.reservedTotal += nextTotal - total
@@ -147,13 +151,13 @@ func (r *reservation) setDemand(next demand) error {
 }
 
 // commit converts the reservation into used space, minus the credit for the replaced entry.
-func (r *reservation) commit() { r.finish(r.bytes-r.credit, r.overhead-r.overheadCredit) }
+func (r *reservation) commit() { r.releaseAndAddUsage(r.bytes-r.credit, r.overhead-r.overheadCredit) }
 
 // cancel releases the reservation. It does nothing after commit.
-func (r *reservation) cancel() { r.finish(0, 0) }
+func (r *reservation) cancel() { r.releaseAndAddUsage(0, 0) }
 
-func (r *reservation) finish(used, overhead int64) {
-	l := r.ledger
+func (r *reservation) releaseAndAddUsage(used, overhead int64) {
+	l := r.tracker
 	if l == nil {
 		return
 	}

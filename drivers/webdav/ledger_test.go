@@ -17,15 +17,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-func newSizedFixture(t *testing.T, size int64) *fixture {
+func newFixtureWithSizeLimit(t *testing.T, size int64) *fixture {
 	f := newFixture(t)
 	f.spec.Size, f.spec.EnforceSize = size, true
 	return f
 }
 
-func TestSizeIsEnforced(t *testing.T) {
+func TestShareSizeLimitIsEnforced(t *testing.T) {
 	const kib = 1024
-	f := newSizedFixture(t, 100*kib)
+	f := newFixtureWithSizeLimit(t, 100*kib)
 	f.writeFile("dir/before", strings.Repeat("b", 30*kib))
 	f.must(os.Symlink("before", filepath.Join(f.spec.Root, "dir/link"))) // A symbolic link adds no used bytes.
 	f.mustExport()
@@ -45,21 +45,21 @@ func TestSizeIsEnforced(t *testing.T) {
 	f.expectStatus(204, "COPY", "/b", "", "Destination: /a") // The copy is smaller than the file that it replaces.
 	f.expectStatus(201, "MOVE", "/a", "", "Destination: /dir/a")
 	f.expectStatus(204, "MOVE", "/dir/a", "", "Destination: /b")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectStatus(201, "COPY", "/dir", "", "Destination: /copy")
 	f.expectStatus(204, "MOVE", "/b", "", "Destination: /copy")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectStatus(204, "DELETE", "/dir", "")
 	f.expectStatus(204, "DELETE", "/copy", "")
 	if used := f.usedBytes(); used != 0 {
 		t.Errorf("%d bytes are counted in an empty share", used)
 	}
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectEmptyStaging()
 }
 
 func TestChunkedUploadIsLimitedBySize(t *testing.T) {
-	f := newSizedFixture(t, 1000)
+	f := newFixtureWithSizeLimit(t, 1000)
 	f.writeFile("file", strings.Repeat("o", 600))
 	f.mustExport()
 	for path, c := range map[string]struct {
@@ -78,13 +78,13 @@ func TestChunkedUploadIsLimitedBySize(t *testing.T) {
 			t.Errorf("%s: %d %q %v, want %d", path, res.status, res.body, res.err, c.status)
 		}
 	}
-	f.checkLedger()
+	f.checkTrackedUsage()
 }
 
 // TestConcurrentUploadsCannotExceedSize runs uploads that each fit in the share, but do not all fit
 // together.
 func TestConcurrentUploadsCannotExceedSize(t *testing.T) {
-	f := newSizedFixture(t, 10_000)
+	f := newFixtureWithSizeLimit(t, 10_000)
 	f.mustExport()
 	var stored, refused atomic.Int64
 	var workers sync.WaitGroup
@@ -104,7 +104,7 @@ func TestConcurrentUploadsCannotExceedSize(t *testing.T) {
 	if stored.Load() != 3 || refused.Load() != parallel-3 {
 		t.Errorf("%d uploads of 3000 bytes were stored in 10000, %d refused", stored.Load(), refused.Load())
 	}
-	f.checkLedger()
+	f.checkTrackedUsage()
 	// An upload in progress has already reserved its space, and releases it when interrupted.
 	f.expectStatus(204, "DELETE", "/"+f.firstFileName(), "")
 	w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/slow"), strings.Repeat("s", 4000))
@@ -113,7 +113,7 @@ func TestConcurrentUploadsCannotExceedSize(t *testing.T) {
 	_ = w.CloseWithError(errors.New("the client died"))
 	<-response
 	f.waitFor("the space is released", func() bool { return f.sendRequest("PUT", "/late", strings.Repeat("l", 4000)).status == 201 })
-	f.checkLedger()
+	f.checkTrackedUsage()
 }
 
 func (f *fixture) firstFileName() string {
@@ -126,7 +126,7 @@ func (f *fixture) firstFileName() string {
 // TestRepeatedExportDoesNotRecountUsage adds a file behind the exporter's back to detect whether
 // Export walks the directory again.
 func TestRepeatedExportDoesNotRecountUsage(t *testing.T) {
-	f := newSizedFixture(t, 1000)
+	f := newFixtureWithSizeLimit(t, 1000)
 	f.writeFile("file", "12345")
 	f.mustExport()
 	f.writeFile("from-outside", "1234567890")
@@ -149,12 +149,12 @@ func TestRepeatedExportDoesNotRecountUsage(t *testing.T) {
 	f.mustExport()
 	f.spec.ReadOnly = false
 	f.mustExport()
-	f.checkLedger()
+	f.checkTrackedUsage()
 }
 
 func TestReservationNeverOverflows(t *testing.T) {
-	l := &ledger{size: cairn.MaxSize, used: 10}
-	a, b := l.reserve(0), l.reserve(0)
+	l := &spaceTracker{size: cairn.MaxSize, used: 10}
+	a, b := l.newReservation(0), l.newReservation(0)
 	if err := a.grow(cairn.MaxSize - 20); err != nil {
 		t.Fatal(err)
 	}
@@ -174,11 +174,11 @@ func TestReservationNeverOverflows(t *testing.T) {
 	}
 }
 
-// TestLedgerMatchesDiskAfterRandomWrites runs random, colliding changes from many clients and then
-// compares the ledger with the directory.
-func TestLedgerMatchesDiskAfterRandomWrites(t *testing.T) {
+// TestTrackedUsageMatchesDiskAfterRandomWrites runs random, colliding changes from many clients and
+// then compares the space accounting with the directory.
+func TestTrackedUsageMatchesDiskAfterRandomWrites(t *testing.T) {
 	seed := testseed.Get(t)
-	f := newSizedFixture(t, 50_000)
+	f := newFixtureWithSizeLimit(t, 50_000)
 	f.mustExport()
 	paths := []string{"/a", "/b", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"}
 	var workers sync.WaitGroup
@@ -209,7 +209,7 @@ func TestLedgerMatchesDiskAfterRandomWrites(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectEmptyStaging()
 	if log := f.log.String(); log != "" {
 		t.Errorf("seed %d: logged:\n%s", seed, log)

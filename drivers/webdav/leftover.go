@@ -9,31 +9,31 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// leftover is an entry in the staging directory that is waiting to be removed.
-type leftover struct {
+// garbageEntry is an entry in the staging directory that is waiting to be removed.
+type garbageEntry struct {
 	name string
-	// committed is true for a replaced or deleted entry, whose bytes count until it is removed. It
-	// is false for an interrupted upload, which no longer counts.
+	// committed is true for a replaced or deleted entry, whose bytes count against the share's size
+	// until it is removed. It is false for an interrupted upload, which no longer counts.
 	committed bool
-	ledger    *ledger
+	usage     *spaceTracker
 	counted   bool
 	bytes     int64
 	overhead  int64
 }
 
-// cleanupInterval is the delay between attempts to remove leftovers after a disk error.
+// cleanupInterval is the delay between attempts to remove staging entries after a disk error.
 const cleanupInterval = 5 * time.Second
 
-// leftoverQueue holds the leftovers whose removal failed.
-type leftoverQueue struct {
+// garbageQueue holds the staging entries whose removal failed.
+type garbageQueue struct {
 	mu        sync.Mutex
-	all       []leftover
+	all       []garbageEntry
 	scheduled bool // whether a retry is scheduled
 }
 
-// takeAll empties the queue and returns its contents. The caller must remove each leftover or add
-// it again.
-func (l *leftoverQueue) takeAll() []leftover {
+// takeAll empties the queue and returns its contents. The caller must delete each entry from disk
+// or queue it again.
+func (l *garbageQueue) takeAll() []garbageEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all := l.all
@@ -41,9 +41,9 @@ func (l *leftoverQueue) takeAll() []leftover {
 	return all
 }
 
-// add queues a leftover and schedules retry after cleanupInterval, unless a retry is already
-// scheduled.
-func (l *leftoverQueue) add(e leftover, retry func()) {
+// add queues an entry whose removal failed. It schedules a call of the retry function after
+// cleanupInterval, unless one is already scheduled.
+func (l *garbageQueue) add(e garbageEntry, retry func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = append(l.all, e)
@@ -53,14 +53,17 @@ func (l *leftoverQueue) add(e leftover, retry func()) {
 	}
 }
 
-// removeOrRetry removes a leftover, or queues it for a retry. A failure is not reported to the
-// client, because the entry was either never acknowledged or is already deleted from the share.
-func (x *export) removeOrRetry(e leftover) {
-	err := x.removeLeftover(&e)
+// removeGarbageOrQueue removes a staging entry, or queues it for a retry. A failure is not reported
+// to the client, because the entry was either never acknowledged or is already deleted from the
+// share.
+func (x *export) removeGarbageOrQueue(e garbageEntry) {
+	err := x.removeGarbage(&e)
 	if err == nil || errors.Is(err, context.Canceled) {
-		return // If the export was withdrawn, the next Export empties the directory.
+		// Cancellation means that the share was unexported. The next Export empties the staging
+		// directory.
+		return
 	}
-	x.leftovers.add(e, x.retryLeftovers)
+	x.garbage.add(e, x.retryGarbageRemoval)
 	message := "webdav: an interrupted upload is still in the staging directory; Cairn tries again to remove it"
 	if e.committed {
 		message = "webdav: deleted files are still in the staging directory; Cairn tries again to remove them"
@@ -68,22 +71,22 @@ func (x *export) removeOrRetry(e leftover) {
 	x.owner.config.Logger.Warn(message, "export", x.path, "entry", e.name, "err", err)
 }
 
-// removeLeftover removes e and frees its space in the ledger. It measures e once, before the first
-// attempt, because a failed attempt may remove part of it.
-func (x *export) removeLeftover(e *leftover) error {
+// removeGarbage removes the staging entry e and subtracts its size from the share's usage. It
+// measures e once, before the first attempt, because a failed attempt may remove part of it.
+func (x *export) removeGarbage(e *garbageEntry) error {
 	dir, err := x.staging.Open(".")
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
 	staging := int(dir.Fd())
-	if e.committed && e.ledger != nil && !e.counted {
+	if e.committed && e.usage != nil && !e.counted {
 		en := entry{dir: dir, name: e.name}
 		size, below, err := en.measureTree(x.ctx)
 		if err != nil {
 			return err
 		}
-		own, err := en.overhead(e.ledger)
+		own, err := en.overhead(e.usage)
 		if err != nil {
 			return err
 		}
@@ -93,21 +96,22 @@ func (x *export) removeLeftover(e *leftover) error {
 		return err
 	}
 	if e.committed {
-		e.ledger.subtractUsage(e.bytes, e.overhead)
+		e.usage.subtractUsage(e.bytes, e.overhead)
 	}
 	return nil
 }
 
-// retryLeftovers retries the removal of all queued leftovers. It does nothing if the export was
-// withdrawn, because the next Export empties the directory.
-func (x *export) retryLeftovers() {
+// retryGarbageRemoval retries the removal of all queued staging entries. It does nothing after
+// Unexport, because the next Export empties the staging directory.
+func (x *export) retryGarbageRemoval() {
 	if x.requests.enter(x.ctx) != nil {
 		return
 	}
 	defer x.requests.leave()
-	for _, e := range x.leftovers.takeAll() {
-		if err := x.removeLeftover(&e); err != nil {
-			x.leftovers.add(e, x.retryLeftovers) // The first failure was already logged.
+	for _, e := range x.garbage.takeAll() {
+		if err := x.removeGarbage(&e); err != nil {
+			// Requeue the entry silently: its first failed removal was already logged.
+			x.garbage.add(e, x.retryGarbageRemoval)
 		}
 	}
 }

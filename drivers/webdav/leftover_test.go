@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// TestLeftoverRemovalIsRetried checks that staging entries that a failing disk cannot remove still
-// count as used, and are removed once the disk recovers.
-func TestLeftoverRemovalIsRetried(t *testing.T) {
+// TestFailedStagingCleanupIsRetried checks that staging entries that a failing disk cannot remove
+// still count as used, and are removed once the disk recovers.
+func TestFailedStagingCleanupIsRetried(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("file", "precious")
 	f.writeFile("tree/a", "aaaa")
@@ -33,7 +33,7 @@ func TestLeftoverRemovalIsRetried(t *testing.T) {
 	f.expectStatus(204, "DELETE", "/tree", "")
 	f.must(os.WriteFile(filepath.Join(f.spec.Staging, "webdav-upload"), []byte("half"), 0o600))
 	x.discardStaged(entry{dir: x.stagingDir, name: "webdav-upload"})
-	x.retryLeftovers()
+	x.retryGarbageRemoval()
 	if left, err := os.ReadDir(f.spec.Staging); err != nil || len(left) != 3 {
 		t.Fatalf("left while the disk fails: %v (%v)", left, err)
 	}
@@ -42,16 +42,16 @@ func TestLeftoverRemovalIsRetried(t *testing.T) {
 	}
 
 	setStaging(healthy)
-	x.retryLeftovers()
+	x.retryGarbageRemoval()
 	f.expectEmptyStaging()
-	f.checkLedger()
+	f.checkTrackedUsage()
 }
 
-// TestLeftoverRetrySchedule checks that one retry covers all leftovers, and that retries continue
-// until none remain.
-func TestLeftoverRetrySchedule(t *testing.T) {
+// TestGarbageRemovalRetriesUntilDone checks that one retry covers all undeleted staging entries,
+// and that retries continue until none remain.
+func TestGarbageRemovalRetriesUntilDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var left leftoverQueue
+		var left garbageQueue
 		var attempts []time.Duration
 		start := time.Now()
 		var retry func()
@@ -64,8 +64,8 @@ func TestLeftoverRetrySchedule(t *testing.T) {
 				}
 			}
 		}
-		left.add(leftover{name: "a"}, retry)
-		left.add(leftover{name: "b"}, retry)
+		left.add(garbageEntry{name: "a"}, retry)
+		left.add(garbageEntry{name: "b"}, retry)
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if want := []time.Duration{cleanupInterval, 2 * cleanupInterval, 3 * cleanupInterval}; !slices.Equal(attempts, want) {

@@ -123,15 +123,15 @@ func TestRangeCountAndPathDepthAreLimited(t *testing.T) {
 	f.expectStatus(414, "COPY", "/file", "", "Destination: "+deep)
 }
 
-// newFastFixture returns a fixture that enforces a size and skips fsync.
-func newFastFixture(t *testing.T, size int64) *fixture {
-	f := newSizedFixture(t, size)
+// newFixtureWithoutFsync returns a fixture that enforces a size and skips fsync.
+func newFixtureWithoutFsync(t *testing.T, size int64) *fixture {
+	f := newFixtureWithSizeLimit(t, size)
 	f.e.disk = disk{sync: func(*os.File) error { return nil }, syncAll: func(*os.File) error { return nil }}
 	return f
 }
 
 func TestLocksAreBounded(t *testing.T) {
-	f := newFastFixture(t, 1<<20)
+	f := newFixtureWithoutFsync(t, 1<<20)
 	f.mustExport()
 	body := strings.Replace(sharedLock, "</D:lockinfo>", "<D:owner>"+strings.Repeat("o", 32<<10)+"</D:owner></D:lockinfo>", 1)
 	before, token := liveHeapBytes(), ""
@@ -145,7 +145,7 @@ func TestLocksAreBounded(t *testing.T) {
 	f.expectAbsent("more")
 	f.expectStatus(204, "UNLOCK", fmt.Sprintf("/%d", lockLimit(f.spec.Size)-1), "", "Lock-Token: "+token)
 	f.expectStatus(201, "LOCK", "/more", lockBody)
-	f.checkLedger()
+	f.checkTrackedUsage()
 
 	f.spec.Size = 1 << 30
 	f.mustExport()
@@ -155,9 +155,9 @@ func TestLocksAreBounded(t *testing.T) {
 	f.expectStatus(507, "LOCK", "/0", sharedLock)
 }
 
-// TestOverheadCountsAgainstTheSize fills a share with small entries and compares its size with the
-// blocks that the file system really uses.
-func TestOverheadCountsAgainstTheSize(t *testing.T) {
+// TestMetadataCountsAgainstShareSize fills a share with small entries and compares its size with
+// the blocks that the file system really uses.
+func TestMetadataCountsAgainstShareSize(t *testing.T) {
 	const size = 256 << 10
 	for name, add := range map[string]func(f *fixture, path string) result{
 		"folders":     func(f *fixture, path string) result { return f.sendRequest("MKCOL", path, "") },
@@ -172,7 +172,7 @@ func TestOverheadCountsAgainstTheSize(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFastFixture(t, size)
+			f := newFixtureWithoutFsync(t, size)
 			f.mustExport()
 			f.expectStatus(201, "MKCOL", "/top", "")
 			for i := 0; add(f, fmt.Sprintf("/top/%d", i)).status != http.StatusInsufficientStorage; i++ {
@@ -190,18 +190,19 @@ func TestOverheadCountsAgainstTheSize(t *testing.T) {
 			if onDisk > size+overheadAllowance(size) {
 				t.Errorf("the share takes %d KiB", onDisk>>10)
 			}
-			f.checkLedger()
+			f.checkTrackedUsage()
 			f.expectEmptyStaging()
 			f.expectStatus(204, "DELETE", "/top", "")
 			f.expectStatus(201, "PUT", "/all", strings.Repeat("x", size))
-			f.checkLedger()
+			f.checkTrackedUsage()
 		})
 	}
 }
 
-// TestShareOverItsSizeStaysUsable covers shares filled by releases that did not count overhead.
+// TestShareOverItsSizeStaysUsable covers shares that exceed their size because older releases did
+// not count metadata overhead.
 func TestShareOverItsSizeStaysUsable(t *testing.T) {
-	f := newFastFixture(t, 64<<10)
+	f := newFixtureWithoutFsync(t, 64<<10)
 	for i := range 100 {
 		f.writeFile(fmt.Sprintf("old/%d/file", i), "text")
 	}
@@ -218,10 +219,10 @@ func TestShareOverItsSizeStaysUsable(t *testing.T) {
 	f.expectStatus(200, "LOCK", "/old/2/file", lockBody)
 	f.expectStatus(201, "MOVE", "/old/3", "", "Destination: /moved")
 	f.expectStatus(204, "MOVE", "/old/4", "", "Destination: /moved")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	for i := 10; i < 100; i++ {
 		f.expectStatus(204, "DELETE", fmt.Sprintf("/old/%d", i), "")
 	}
 	f.expectStatus(201, "MKCOL", "/new", "")
-	f.checkLedger()
+	f.checkTrackedUsage()
 }

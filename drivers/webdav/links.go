@@ -39,7 +39,7 @@ func (x *export) resolvePath(name string, allowBadLink bool) (resolvedPath, erro
 		return resolvedPath{}, err
 	}
 	found := resolvedPath{path: name, name: path.Join(dir, path.Base(name))}
-	if isLock, err := x.isLock(found.name); err != nil {
+	if isLock, err := x.isLockLink(found.name); err != nil {
 		return resolvedPath{}, err
 	} else if isLock {
 		return resolvedPath{}, newReservedLockNameError()
@@ -52,8 +52,8 @@ func (x *export) resolvePath(name string, allowBadLink bool) (resolvedPath, erro
 	return found, err
 }
 
-// lockPath returns the link-free path under which locks on name are stored.
-func (q *request) lockPath(name string) string {
+// resolveLockPath resolves the symbolic links in name. Locks are stored under the resolved path.
+func (q *request) resolveLockPath(name string) string {
 	name = path.Clean("/" + name)
 	for _, p := range []resolvedPath{q.resolved, q.dest} {
 		if p.path == name {
@@ -163,14 +163,16 @@ func (q *request) moveLink(source, dest entry, checkOld func(old status) error) 
 	if err := unix.Symlinkat(text, int(from.dir.Fd()), from.name); err != nil {
 		return 0, fmt.Errorf("create symbolic link: %w", err)
 	}
-	space := q.settings.ledger.reserve(0)
+	space := q.settings.usage.newReservation(0)
 	defer space.cancel()
 	replaced, err := q.publishEntry(from, dest, space, checkOld)
 	if err != nil {
 		q.x.discardStaged(from)
 		return 0, err
 	}
-	return successStatus(replaced), q.deleteEntry(source) // A crash before the deletion leaves both links.
+	// Delete the source last, so that a crash leaves both the old and the new link instead of
+	// neither.
+	return successStatus(replaced), q.deleteEntry(source)
 }
 
 func errLinkEscapes() *httpError {

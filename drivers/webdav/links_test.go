@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// describePath returns "" for a missing path, "-> target" for a symbolic link, "dir" for a
+// describeFileOnDisk returns "" for a missing path, "-> target" for a symbolic link, "dir" for a
 // directory, and otherwise the file's mode and contents.
-func (f *fixture) describePath(name string) string {
+func (f *fixture) describeFileOnDisk(name string) string {
 	f.Helper()
 	path := filepath.Join(f.spec.Root, name)
 	info, err := os.Lstat(path)
@@ -33,13 +33,13 @@ func (f *fixture) describePath(name string) string {
 	return fmt.Sprintf("%o %s", info.Mode().Perm(), text)
 }
 
-// TestMethodsOnLinks checks that methods modify the link target that GET reads, and that only
-// DELETE and MOVE act on the link itself.
-func TestMethodsOnLinks(t *testing.T) {
+// TestOnlyDeleteAndMoveActOnSymlinkItself checks that methods modify the link target that GET
+// reads, and that only DELETE and MOVE act on the link itself.
+func TestOnlyDeleteAndMoveActOnSymlinkItself(t *testing.T) {
 	for name, c := range map[string]struct {
 		request string // method, path, and destination
 		status  int
-		want    map[string]string // expected result of describePath, by path
+		want    map[string]string // expected result of describeFileOnDisk, by path
 	}{
 		"PUT":                                {"PUT /link", 204, map[string]string{"link": "-> private", "private": "600 new"}},
 		"PUT, chain":                         {"PUT /d/chain", 204, map[string]string{"d/chain": "-> ../link", "link": "-> private", "private": "600 new"}},
@@ -97,7 +97,7 @@ func TestMethodsOnLinks(t *testing.T) {
 			body := map[string]string{"PUT": "new", "LOCK": lockBody, "PROPPATCH": proppatchBody}[method]
 			f.expectStatus(c.status, method, path, body, "Destination: "+to)
 			for name, want := range c.want {
-				if got := f.describePath(name); got != want {
+				if got := f.describeFileOnDisk(name); got != want {
 					t.Errorf("%s is %q, want %q", name, got, want)
 				}
 			}
@@ -105,8 +105,8 @@ func TestMethodsOnLinks(t *testing.T) {
 				t.Error("GET does not show what was PUT")
 			}
 			f.expectEmptyStaging()
-			f.checkLedger()
-			if outside := f.describePath("../outside"); outside != "600 outside" {
+			f.checkTrackedUsage()
+			if outside := f.describeFileOnDisk("../outside"); outside != "600 outside" {
 				t.Errorf("outside of the share: %q", outside)
 			}
 		})
@@ -160,9 +160,9 @@ func TestLockAppliesThroughEverySymlink(t *testing.T) {
 	}
 }
 
-// TestSymlinkCreatedDuringUpload checks that an upload neither replaces nor follows a link that
+// TestUploadNeverFollowsNewSymlink checks that an upload neither replaces nor follows a link that
 // appears while it runs.
-func TestSymlinkCreatedDuringUpload(t *testing.T) {
+func TestUploadNeverFollowsNewSymlink(t *testing.T) {
 	for name, c := range map[string]struct {
 		replaced string
 		status   int
@@ -184,7 +184,7 @@ func TestSymlinkCreatedDuringUpload(t *testing.T) {
 				t.Errorf("%d %q %v, want %d", res.status, res.body, res.err, c.status)
 			}
 			for name, want := range map[string]string{c.replaced: "-> ..", c.file: c.state, "file": "644 file"} {
-				if got := f.describePath(name); got != want {
+				if got := f.describeFileOnDisk(name); got != want {
 					t.Errorf("%s is %q, want %q", name, got, want)
 				}
 			}

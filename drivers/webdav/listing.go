@@ -71,7 +71,7 @@ func (f *requestFS) readNames(into *listing) error {
 		memory := int64(len(into.path))
 		for _, name := range names {
 			if into.path == "/" {
-				if isLock, err := q.x.isLock("/" + name); err != nil {
+				if isLock, err := q.x.isLockLink("/" + name); err != nil {
 					return err
 				} else if isLock {
 					continue

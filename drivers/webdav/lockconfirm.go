@@ -45,7 +45,7 @@ func (r *requestLocks) Confirm(now time.Time, tagged, destination string, condit
 // findOwnLock returns the lock with the given token if the client holds it and it covers name, and
 // otherwise nil.
 func (r *requestLocks) findOwnLock(token, name string) *lock {
-	if l := r.find(token); l != nil && r.client.isHolder(l.Holder) && l.covers(r.lockPath(name)) {
+	if l := r.find(token); l != nil && r.client.matchesLockHolder(l.Holder) && l.covers(r.lockPath(name)) {
 		return l
 	}
 	return nil
@@ -86,8 +86,8 @@ func (r *requestLocks) lockPaths(now time.Time, names []string) (release func(),
 	return release, nil
 }
 
-// findSubmittedLock returns the inner token of a lock that covers name and whose token the client
-// sent, or "".
+// findSubmittedLock finds a lock that covers name and whose token the client sent. It returns that
+// lock's token in the x/net/webdav lock system, or "".
 func (r *requestLocks) findSubmittedLock(name string) string {
 	for _, token := range tokenPattern.FindAllStringSubmatch(r.ifHeader, -1) {
 		if l := r.findOwnLock(token[1], name); l != nil {
@@ -106,7 +106,7 @@ func (r *requestLocks) hasForeignLocksInside(name string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, l := range r.held {
-		if isInside(l.Path, r.lockPath(name)) && !r.client.isHolder(l.Holder) {
+		if isInside(l.Path, r.lockPath(name)) && !r.client.matchesLockHolder(l.Holder) {
 			return true
 		}
 	}

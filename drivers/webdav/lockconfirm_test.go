@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestIfHeader checks that each condition applies to its tagged path, and that a token applies to
-// everything that its lock covers.
-func TestIfHeader(t *testing.T) {
+// TestIfHeaderConditionsApplyToTaggedPaths checks that each condition applies to its tagged path,
+// and that a token applies to everything that its lock covers.
+func TestIfHeaderConditionsApplyToTaggedPaths(t *testing.T) {
 	for name, test := range map[string]struct {
 		// Placeholders: TOKEN locks /dir/locked, OTHER locks /other, TAG is the ETag of /free, URL
 		// is the share's URL.

@@ -34,12 +34,12 @@ func (q *request) lockDiscoveryXML(name string) string {
 	}
 	var b strings.Builder
 	now := time.Now()
-	for _, l := range q.settings.locks.locksCovering(q.lockPath(name), now) {
+	for _, l := range q.settings.locks.locksCovering(q.resolveLockPath(name), now) {
 		depth, token := "0", ""
 		if l.Deep {
 			depth = "infinity"
 		}
-		if q.client.isHolder(l.Holder) {
+		if q.client.matchesLockHolder(l.Holder) {
 			token = "<D:locktoken><D:href>" + l.token + "</D:href></D:locktoken>"
 		}
 		root := (&url.URL{Path: q.base + l.Path}).EscapedPath()

@@ -26,8 +26,8 @@ import (
 // target is the lock record. It does not count against the share's size, and clients cannot access
 // it.
 const (
-	lockNamePrefix   = ".cairn-lock-" // followed by the UUID of the token
-	lockTargetPrefix = ".cairn-lock/" // followed by the record as JSON
+	lockNamePrefix   = ".cairn-lock-" // a lock link's name is this prefix and the token's UUID
+	lockTargetPrefix = ".cairn-lock/" // a lock link's target is this prefix and the lockRecord as JSON
 	tokenURN         = "urn:uuid:"
 )
 
@@ -52,7 +52,8 @@ func (q *request) persistLockChange(locks *requestLocks) error {
 	if l == nil || l.expires.Unix() < l.Until {
 		return nil // The record on disk already outlasts the new expiry.
 	}
-	isNew := l.Until == 0 // The client has not received the token yet.
+	// A lock that was never stored is new, so the client has not received its token yet.
+	isNew := l.Until == 0
 	err := q.commitChange(func() error {
 		if err := q.x.removeLockLinks(locks.lockTable, locks.takeExpired()...); err != nil {
 			return err
@@ -121,8 +122,8 @@ func (x *export) writeLockLink(t *lockTable, token string, dir *os.File) (until 
 
 func (l *lock) linkName() string { return lockNamePrefix + strings.TrimPrefix(l.token, tokenURN) }
 
-// removeLockLinks removes the links of released locks. It does not fsync, because a lock that
-// reappears after a power failure expires on its own.
+// removeLockLinks removes the symbolic links that store the released locks. It does not fsync,
+// because a lock that reappears after a power failure expires on its own.
 func (x *export) removeLockLinks(t *lockTable, ended ...*lock) error {
 	t.recording.Lock()
 	defer t.recording.Unlock()
@@ -134,8 +135,8 @@ func (x *export) removeLockLinks(t *lockTable, ended ...*lock) error {
 	return nil
 }
 
-// releaseLocksUnder releases the locks of a deleted or moved file or directory. If their links
-// cannot be removed, the next export cleans them up.
+// releaseLocksUnder releases the locks of a deleted or moved file or directory. If their on-disk
+// records cannot be removed, the next export cleans them up.
 func (q *request) releaseLocksUnder(name string) {
 	q.settings.locks.expireSubtree(name)
 	ended := q.settings.locks.takeExpired()
@@ -147,8 +148,8 @@ func (q *request) releaseLocksUnder(name string) {
 	}
 }
 
-// readLocks returns the lock records in the root directory, keyed by link name.
-func readLocks(root *os.Root) (map[string]string, error) {
+// readLockRecords returns the lock records in the root directory, keyed by link name.
+func readLockRecords(root *os.Root) (map[string]string, error) {
 	dir, err := root.Open(".")
 	if err != nil {
 		return nil, err
@@ -160,7 +161,7 @@ func readLocks(root *os.Root) (map[string]string, error) {
 	}
 	records := make(map[string]string)
 	for _, en := range entries {
-		if text, ok, err := readLock(root, en.Name(), en.Type()); err != nil {
+		if text, ok, err := readLockRecord(root, en.Name(), en.Type()); err != nil {
 			return nil, err
 		} else if ok {
 			records[en.Name()] = text
@@ -169,9 +170,9 @@ func readLocks(root *os.Root) (map[string]string, error) {
 	return records, nil
 }
 
-// readLock returns the record stored under name. ok is false if name is not a lock link, for
+// readLockRecord returns the record stored under name. ok is false if name is not a lock link, for
 // example a client's file.
-func readLock(root *os.Root, name string, kind fs.FileMode) (text string, ok bool, err error) {
+func readLockRecord(root *os.Root, name string, kind fs.FileMode) (text string, ok bool, err error) {
 	if kind.Type() != fs.ModeSymlink || !strings.HasPrefix(name, lockNamePrefix) {
 		return "", false, nil
 	}
@@ -183,25 +184,25 @@ func readLock(root *os.Root, name string, kind fs.FileMode) (text string, ok boo
 	return text, ok, err
 }
 
-// isLock reports whether name is the path of a lock link.
-func (x *export) isLock(name string) (bool, error) {
+// isLockLink reports whether name is the path of a symbolic link that stores a WebDAV lock.
+func (x *export) isLockLink(name string) (bool, error) {
 	if !strings.HasPrefix(name, "/"+lockNamePrefix) || path.Dir(name) != "/" {
 		return false, nil
 	}
-	info, err := x.root.Lstat(rootRelative(name))
+	info, err := x.root.Lstat(rootRelativePath(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	} else if err != nil {
 		return false, err
 	}
-	_, ok, err := readLock(x.root, info.Name(), info.Mode())
+	_, ok, err := readLockRecord(x.root, info.Name(), info.Mode())
 	return ok, err
 }
 
 // loadLocks reads the share's valid locks from disk and removes the stale ones. No writes may be in
 // progress.
 func (x *export) loadLocks(share cairn.ShareID) (*lockTable, error) {
-	records, err := readLocks(x.root)
+	records, err := readLockRecords(x.root)
 	if err != nil {
 		return nil, fmt.Errorf("read locks: %w", err)
 	}
@@ -216,7 +217,7 @@ func (x *export) loadLocks(share cairn.ShareID) (*lockTable, error) {
 		l.expires = time.Unix(l.Until, 0)
 		fileExists := true
 		if l.Share == share && now.Before(l.expires) {
-			if _, err := x.root.Lstat(rootRelative(l.Path)); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+			if _, err := x.root.Lstat(rootRelativePath(l.Path)); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 				fileExists = false
 			} else if err != nil {
 				return nil, fmt.Errorf("locked file: %w", err)
@@ -266,7 +267,7 @@ func (e *Exporter) EndLocks(ctx context.Context, dir string) error {
 		return fmt.Errorf("end locks: %w", err)
 	}
 	defer root.Close()
-	records, err := readLocks(root)
+	records, err := readLockRecords(root)
 	if err != nil || len(records) == 0 {
 		return err
 	}

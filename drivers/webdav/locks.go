@@ -56,10 +56,10 @@ type lockTable struct {
 	mu      sync.Mutex
 	held    map[string]*lock    // active locks by token
 	paths   map[string][]string // lock tokens by path
-	expired []*lock             // expired locks whose links may still be on disk
-	// creating makes the limit check and the creation of a lock atomic.
+	expired []*lock             // expired locks whose symbolic links (their on-disk records) may still exist
+	// The creating mutex makes the limit check and the creation of a WebDAV lock atomic.
 	creating sync.Mutex
-	// recording makes reading a lock and writing it to disk atomic.
+	// The recording mutex makes reading a WebDAV lock and writing it to disk atomic.
 	recording sync.Mutex
 }
 
@@ -74,8 +74,8 @@ func (t *lockTable) add(l *lock) {
 	t.paths[l.Path] = append(t.paths[l.Path], l.token)
 }
 
-// checkLimit returns an error if another lock on name would exceed a limit.
-func (t *lockTable) checkLimit(name string, limit int) error {
+// checkLockLimits returns an error if another lock on name would exceed a limit.
+func (t *lockTable) checkLockLimits(name string, limit int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -218,7 +218,7 @@ type requestLocks struct {
 	client   identity
 	// tag returns the entity tag of a path, or "" if the path does not exist.
 	tag func(path string) (string, error)
-	// lockPath returns the link-free path under which locks are stored.
+	// lockPath resolves the symbolic links in path. Locks are stored under the resolved path.
 	lockPath  func(path string) string
 	shared    bool  // whether the request asks for a shared lock
 	blocked   bool  // whether a conflicting lock, rather than a failed condition, rejected the request
@@ -246,11 +246,11 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 	}
 	r.creating.Lock()
 	defer r.creating.Unlock()
-	if r.overLimit = r.checkLimit(details.Root, lockLimit(r.size)); r.overLimit != nil {
+	if r.overLimit = r.checkLockLimits(details.Root, lockLimit(r.size)); r.overLimit != nil {
 		return "", r.overLimit
 	}
 	// A lock outlives its request, so it must not refer to the request's headers or body.
-	holder := r.client.holder()
+	holder := r.client.asLockHolder()
 	holder.Name = strings.Clone(holder.Name)
 	details.Root, details.OwnerXML = strings.Clone(details.Root), sanitizeOwner(details.OwnerXML, holder)
 	inner, err := r.acquire(now, details, r.shared)
@@ -268,7 +268,7 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 // Refresh extends a lock's timeout. It works even while a request is using the lock.
 func (r *requestLocks) Refresh(now time.Time, token string, duration time.Duration) (dav.LockDetails, error) {
 	r.releaseExpired(now)
-	if l := r.find(token); l == nil || !r.client.isHolder(l.Holder) {
+	if l := r.find(token); l == nil || !r.client.matchesLockHolder(l.Holder) {
 		return dav.LockDetails{}, dav.ErrNoSuchLock
 	}
 	l := r.update(token, func(l *lock) { l.expires = now.Add(duration) })
@@ -287,7 +287,7 @@ func (r *requestLocks) Unlock(now time.Time, token string) error {
 		return dav.ErrNoSuchLock
 	case l == nil:
 		return r.system.Unlock(now, token)
-	case !r.client.isHolder(l.Holder):
+	case !r.client.matchesLockHolder(l.Holder):
 		return dav.ErrForbidden
 	}
 	if err := r.release(now, l); err != nil {

@@ -68,7 +68,7 @@ func TestLocksSurviveRestart(t *testing.T) {
 	f.expectStatus(200, "LOCK", "/dir/file", "", "If: ("+file+")")
 	f.expectStatus(204, "UNLOCK", "/dir/file", "", "Lock-Token: "+file)
 	f.expectStatus(204, "DELETE", "/tree", "", "If: ("+tree+")")
-	f.checkLedger()
+	f.checkTrackedUsage()
 	if left := f.lockPathsOnDisk(); len(left) > 0 {
 		t.Errorf("released locks are still on disk: %q", left)
 	}
@@ -130,7 +130,9 @@ func TestLockExpiry(t *testing.T) {
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
 	client := identity{user: "alice"}
 	for name, c := range map[string]struct {
-		refresh, release int // times in seconds; the lock is acquired at 0 for 60, and a request uses it from 10
+		// Seconds at which the lock is refreshed (0 for never) and at which the request that uses
+		// it ends. The lock is acquired at 0 s with a 60 s timeout, and the request starts at 10 s.
+		refresh, release int
 		free             map[int]bool
 	}{
 		"expires during the request":  {0, 100, map[int]bool{59: false, 61: false, 99: false, 101: true}},
@@ -278,7 +280,8 @@ func TestLockLinksAreHiddenFromClients(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("file", "old")
 	f.writeFile(lockNamePrefix+"of-a-user", "old")
-	// This is how a lock looks to releases that do not know lock links.
+	// Create a link with a lock's target but an ordinary name. Releases that predate stored locks
+	// treat every lock as such a link.
 	f.must(os.Symlink(lockTargetPrefix+"record", filepath.Join(f.spec.Root, "unknown")))
 	f.mustExport()
 	token := f.acquireLock("/file")
@@ -322,7 +325,7 @@ func TestExportDropsStaleLockRecords(t *testing.T) {
 	}{
 		"held":    {func(*lockRecord) {}, 423},
 		"expired": {func(r *lockRecord) { r.Until = time.Now().Unix() - 1 }, 204},
-		// as in a share cloned from share-0
+		// A share cloned from share-0 would contain this lock record.
 		"lock of another share":  {func(r *lockRecord) { r.Share = "share-0" }, 204},
 		"lock of a deleted file": {func(r *lockRecord) { r.Path = "/gone" }, 204},
 	} {

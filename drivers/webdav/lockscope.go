@@ -10,7 +10,8 @@ import (
 // x/net/webdav rejects shared locks. A request for one is therefore rewritten to ask for an
 // exclusive lock, and only the lock table records that it is shared.
 
-// supportedLocks is the property of RFC 4918, section 15.10.
+// supportedLocks is the value of the supportedlock property (RFC 4918, section 15.10): exclusive
+// and shared write locks.
 const supportedLocks = `<D:lockentry xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>` +
 	`<D:lockentry xmlns:D="DAV:"><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>`
 

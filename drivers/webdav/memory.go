@@ -12,8 +12,8 @@ const (
 	unbudgetedMemory = 128 << 10
 	exportMemory     = 96 << 20
 	nodeMemory       = 256 << 20
-	// soleRequestMemory is the limit for a request while no other one exceeds unbudgetedMemory. It
-	// keeps huge directories listable.
+	// soleRequestMemory is the higher limit for a request that is the only one using the memory
+	// budget. It keeps huge directories listable.
 	soleRequestMemory = 1 << 30
 )
 

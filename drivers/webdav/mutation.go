@@ -31,7 +31,7 @@ type mutationFS struct {
 	err    error
 }
 
-func (u *mutationFS) runOnce() error {
+func (u *mutationFS) runMutationOnce() error {
 	if u.ran {
 		return errChanged
 	}
@@ -42,17 +42,19 @@ func (u *mutationFS) runOnce() error {
 	return errChanged
 }
 
-func (u *mutationFS) Mkdir(context.Context, string, os.FileMode) error { return u.runOnce() }
+func (u *mutationFS) Mkdir(context.Context, string, os.FileMode) error { return u.runMutationOnce() }
 
 func (u *mutationFS) OpenFile(context.Context, string, int, os.FileMode) (dav.File, error) {
-	return nil, u.runOnce()
+	return nil, u.runMutationOnce()
 }
 
-func (u *mutationFS) RemoveAll(context.Context, string) error { return u.runOnce() }
+func (u *mutationFS) RemoveAll(context.Context, string) error { return u.runMutationOnce() }
 
-func (u *mutationFS) Rename(context.Context, string, string) error { return u.runOnce() }
+func (u *mutationFS) Rename(context.Context, string, string) error { return u.runMutationOnce() }
 
-func (u *mutationFS) Stat(context.Context, string) (os.FileInfo, error) { return nil, u.runOnce() }
+func (u *mutationFS) Stat(context.Context, string) (os.FileInfo, error) {
+	return nil, u.runMutationOnce()
+}
 
 // serveMutation serves PUT, DELETE, MKCOL, COPY and MOVE.
 func (q *request) serveMutation() error {
@@ -120,7 +122,7 @@ func (q *request) servePut() (int, error) {
 	if err := checkPutTarget(old); err != nil {
 		return 0, err
 	}
-	space, err := q.reserveReplacement(to, old)
+	space, err := q.reserveSpaceToReplace(to, old)
 	if err != nil {
 		return 0, err
 	}
@@ -138,10 +140,11 @@ func (q *request) servePut() (int, error) {
 	return successStatus(replaced), nil
 }
 
-// reserveReplacement starts a space reservation for a write that replaces dst, whose status is old.
-func (q *request) reserveReplacement(dst entry, old status) (space *reservation, err error) {
-	space = q.settings.ledger.reserve(old.bytes)
-	space.overheadCredit, err = dst.overhead(space.ledger)
+// reserveSpaceToReplace starts a space reservation for a write that replaces dst, whose status is
+// old.
+func (q *request) reserveSpaceToReplace(dst entry, old status) (space *reservation, err error) {
+	space = q.settings.usage.newReservation(old.bytes)
+	space.overheadCredit, err = dst.overhead(space.tracker)
 	return space, err
 }
 
@@ -217,10 +220,11 @@ func (q *request) stageBody(dst entry, space *reservation, part contentRange) (e
 		return entry{}, "", err
 	}
 	overhead := int64(nameCost)
-	if q.ContentLength > 0 && !part.isPartial { // In other cases the size is known only at commit time.
+	// The padding of the last block is known in advance only for a complete upload of known length.
+	if q.ContentLength > 0 && !part.isPartial {
 		overhead += blockPadding(q.ContentLength)
 	}
-	if err := space.addEntry(overhead); err != nil {
+	if err := space.reserveEntryOverhead(overhead); err != nil {
 		return entry{}, "", err
 	}
 	en, file, err := q.x.createStagedFile(dst)
@@ -239,7 +243,7 @@ func (q *request) stageBody(dst entry, space *reservation, part contentRange) (e
 	}
 	// failpoint: received
 	if err == nil {
-		en.attributesFrom, _, err = dst.passAttributesTo(file)
+		en.attributesFrom, _, err = dst.copyAttributesTo(file)
 	}
 	if err == nil {
 		err = setModTime(file, q.modTime())
@@ -374,7 +378,7 @@ func (q *request) serveCopyOrMove() (int, error) {
 	case q.resolved.name != q.resolved.target && path.Dir(q.resolved.name) != path.Dir(q.dest.target):
 		return q.moveLink(source, dest, checkOld)
 	}
-	space := q.settings.ledger.reserve(0)
+	space := q.settings.usage.newReservation(0)
 	defer space.cancel()
 	replaced, err := q.publishEntry(source, dest, space, checkOld)
 	return successStatus(replaced), err
@@ -383,7 +387,7 @@ func (q *request) serveCopyOrMove() (int, error) {
 // serveCopy stages the complete copy before it publishes it, so the destination may be inside the
 // source.
 func (q *request) serveCopy(source, dest entry, old status, checkOld func(old status) error) (int, error) {
-	space, err := q.reserveReplacement(dest, old)
+	space, err := q.reserveSpaceToReplace(dest, old)
 	if err != nil {
 		return 0, err
 	}

@@ -135,9 +135,9 @@ func TestInterruptedUploadKeepsOldContent(t *testing.T) {
 	f.expectAbsent("new")
 }
 
-// TestSyncOrder checks that contents are synced before they become visible, and the directory
-// before the response is sent.
-func TestSyncOrder(t *testing.T) {
+// TestFsyncPrecedesRenameAndResponse checks that contents are synced before they become visible,
+// and the directory before the response is sent.
+func TestFsyncPrecedesRenameAndResponse(t *testing.T) {
 	for name, c := range map[string]struct {
 		method, path, to string
 		changed          func(root string) bool
@@ -310,7 +310,7 @@ func TestParallelUploads(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	f.checkLedger()
+	f.checkTrackedUsage()
 	f.expectEmptyStaging()
 	if c := f.e.Counters(); c.Requests != 1+2*parallel*files || c.Refused != 0 || c.BytesIn == 0 || c.BytesIn != c.BytesOut {
 		t.Errorf("counters: %+v", c)

@@ -16,7 +16,7 @@ import (
 const (
 	blockSize = 4 << 10
 	nameCost  = 512                  // the inode and the directory entry
-	dirCost   = nameCost + blockSize // also the cost of a symbolic link
+	dirCost   = nameCost + blockSize // overhead of a directory or a symbolic link
 )
 
 // overheadAllowance returns the metadata overhead that does not count against a share's size, so
@@ -26,7 +26,7 @@ func overheadAllowance(size int64) int64 { return 256<<10 + size/256 }
 // blockPadding returns the unused bytes in the last block of a file of the given size.
 func blockPadding(bytes int64) int64 { return -bytes & (blockSize - 1) }
 
-func propertiesCost(bytes int) int64 { return int64(bytes) + blockPadding(int64(bytes)) }
+func propertiesOverhead(bytes int) int64 { return int64(bytes) + blockPadding(int64(bytes)) }
 
 // entryOverhead returns the overhead of one name in dir, without that of the entries below it.
 func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
@@ -45,7 +45,7 @@ func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	size, err := unix.Lgetxattr(fmt.Sprintf("/proc/self/fd/%d/%s", dir, name), propertiesAttribute, nil)
 	switch {
 	case err == nil:
-		return cost + propertiesCost(size), nil
+		return cost + propertiesOverhead(size), nil
 	case errors.Is(err, unix.ENODATA), errors.Is(err, unix.ENOTSUP), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EACCES):
 		return cost, nil // The entry has no properties that a client could have stored.
 	}
@@ -53,7 +53,7 @@ func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 }
 
 // overhead returns the entry's own overhead. It returns 0 if the entry does not exist or l is nil.
-func (en entry) overhead(l *ledger) (int64, error) {
+func (en entry) overhead(l *spaceTracker) (int64, error) {
 	if l == nil {
 		return 0, nil
 	}
@@ -69,7 +69,8 @@ func (en entry) overhead(l *ledger) (int64, error) {
 // measureTree returns the size of an entry and the overhead of the entries below it.
 func (en entry) measureTree(ctx context.Context) (size tree.Size, below int64, err error) {
 	err = tree.Visit(ctx, int(en.dir.Fd()), en.name, func(n *tree.Node) error {
-		if n.Dir != nil { // Dir is nil for the top entry.
+		// Skip the root of the tree, whose Dir is nil.
+		if n.Dir != nil {
 			cost, err := entryOverhead(n.Dir.FD(), n.Name, &n.Stat)
 			if err != nil {
 				return err

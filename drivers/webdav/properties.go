@@ -68,7 +68,7 @@ func loadProperties(file *os.File) (map[xml.Name]dav.Property, error) {
 
 // storeProperties replaces the file's client-defined properties, if the share has enough free
 // space.
-func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger) error {
+func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *spaceTracker) error {
 	records := make([]propertyLayout, 0, len(stored))
 	for name, p := range stored {
 		records = append(records, propertyLayout{name.Space, name.Local, p.Lang, string(p.InnerXML)})
@@ -87,7 +87,7 @@ func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger)
 	} else if err != nil {
 		return err
 	}
-	return l.changeOverhead(propertiesCost(before), propertiesCost(len(data)), func() error {
+	return l.withOverheadReserved(propertiesOverhead(before), propertiesOverhead(len(data)), func() error {
 		switch {
 		case len(data) > 0:
 			return unix.Fsetxattr(int(file.Fd()), propertiesAttribute, data, 0)
@@ -104,11 +104,11 @@ type propfindQuery struct {
 	names map[xml.Name]bool
 }
 
-func (q propfindQuery) wants(name xml.Name) bool { return q.all || q.names[name] }
+func (q propfindQuery) includesProperty(name xml.Name) bool { return q.all || q.names[name] }
 
-// wantsStored reports whether the query includes stored properties. If it does not, a listing need
-// not open every file.
-func (q propfindQuery) wantsStored() bool {
+// needsStoredProperties reports whether the query includes properties that clients have stored. If
+// it does not, a listing need not open every file.
+func (q propfindQuery) needsStoredProperties() bool {
 	for name := range q.names {
 		if name.Space != nsDAV {
 			return true
@@ -154,7 +154,7 @@ func (q *request) parsePropfind() error {
 func (d propfindNode) DeadProps() (map[xml.Name]dav.Property, error) {
 	q := d.files.request
 	found := make(map[xml.Name]dav.Property)
-	if plain := d.info.IsDir() || d.info.Mode().IsRegular(); plain && q.query.wantsStored() {
+	if plain := d.info.IsDir() || d.info.Mode().IsRegular(); plain && q.query.needsStoredProperties() {
 		stored, err := d.readStoredProperties()
 		if err == nil {
 			found = stored
@@ -165,13 +165,13 @@ func (d propfindNode) DeadProps() (map[xml.Name]dav.Property, error) {
 	add := func(name xml.Name, value string) {
 		found[name] = dav.Property{XMLName: name, InnerXML: []byte(value)}
 	}
-	if q.query.wants(lockDiscovery) {
+	if q.query.includesProperty(lockDiscovery) {
 		add(lockDiscovery, q.lockDiscoveryXML(d.name))
 	}
-	if q.query.wants(davName("creationdate")) {
+	if q.query.includesProperty(davName("creationdate")) {
 		add(davName("creationdate"), d.creationTime(found).UTC().Format(time.RFC3339))
 	}
-	if name := (xml.Name{Space: nsApache, Local: "executable"}); q.query.wants(name) && !d.info.IsDir() {
+	if name := (xml.Name{Space: nsApache, Local: "executable"}); q.query.includesProperty(name) && !d.info.IsDir() {
 		add(name, map[bool]string{true: "T", false: "F"}[d.info.Mode()&0o100 != 0])
 	}
 	if name := (xml.Name{Space: nsMicrosoft, Local: "Win32LastModifiedTime"}); q.query.names[name] {
@@ -228,7 +228,7 @@ func (q *request) availableAndUsedBytes() ([2]int64, error) {
 		return [2]int64{}, fmt.Errorf("free space: %w", err)
 	}
 	free := int64(disk.Bavail) * disk.Frsize
-	if l := q.settings.ledger; l != nil {
+	if l := q.settings.usage; l != nil {
 		available, used := l.quota()
 		return [2]int64{min(free, available), used}, nil
 	}
@@ -255,7 +255,7 @@ func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 			return err
 		}
 		defer file.Close()
-		if err := applyPatches(file, patches, q.settings.ledger); err != nil {
+		if err := applyPatches(file, patches, q.settings.usage); err != nil {
 			return err
 		}
 		return q.x.owner.disk.sync(file)
@@ -271,7 +271,7 @@ func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 	return []dav.Propstat{response}, nil
 }
 
-func applyPatches(file *os.File, patches []dav.Proppatch, l *ledger) error {
+func applyPatches(file *os.File, patches []dav.Proppatch, l *spaceTracker) error {
 	stored, err := loadProperties(file)
 	if err != nil {
 		return err

@@ -58,9 +58,9 @@ func TestPropertiesStayWithFile(t *testing.T) {
 	f.expectStatus(400, "PROPFIND", "/copy", `<D:propfind xmlns:D="DAV:"><D:prop><Q:x xmlns:Q=""/></D:prop></D:propfind>`)
 }
 
-// TestAttributesAsProperties checks that the date and executable properties map to the file's real
-// attributes in both directions.
-func TestAttributesAsProperties(t *testing.T) {
+// TestPropertiesMapToFileAttributes checks that the date and executable properties map to the
+// file's real attributes in both directions.
+func TestPropertiesMapToFileAttributes(t *testing.T) {
 	f := newFixture(t)
 	f.spec.EnforceSize, f.spec.Size = true, 1<<20
 	f.mustExport()

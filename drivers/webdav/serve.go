@@ -53,7 +53,9 @@ func (e *Exporter) serve(out *requestStream, r *http.Request) error {
 	}
 	defer x.requests.leave()
 	if x.ctx.Err() != nil {
-		return errNotServed() // Respond while the connection is still usable.
+		// The export is shutting down. Reject the request now, before the shutdown aborts its
+		// connection.
+		return errNotServed()
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -136,7 +138,7 @@ func (q *request) serveRead(do func() error) error {
 	if err := q.settings.authorize(q.Request, levelRead); err != nil {
 		return err
 	}
-	if err := q.checkGuard(); err != nil {
+	if err := q.checkLeaseAndEpoch(); err != nil {
 		return err
 	}
 	if spec := q.settings.spec; spec.Standby {
@@ -155,7 +157,7 @@ func (q *request) serveWrite(do func() error) (err error) {
 	return do()
 }
 
-func (q *request) checkGuard() error {
+func (q *request) checkLeaseAndEpoch() error {
 	return q.x.owner.config.Guard.Check(q.settings.spec.ID.Replica, q.settings.spec.Epoch)
 }
 
@@ -169,12 +171,12 @@ func (q *request) checkWritable() error {
 	switch spec := q.settings.spec; {
 	case current.isReadOnly():
 		return newHTTPError(http.StatusForbidden, "this is a snapshot or a standby, which is read-only")
-	case current.spec.Epoch != spec.Epoch || current.ledger != q.settings.ledger || current.locks != q.settings.locks:
+	case current.spec.Epoch != spec.Epoch || current.usage != q.settings.usage || current.locks != q.settings.locks:
 		return errRoleChanged()
 	case q.x.owner.fenceEpoch(spec.ID.Replica) > spec.Epoch:
 		return errRoleChanged()
 	}
-	return q.checkGuard()
+	return q.checkLeaseAndEpoch()
 }
 
 func errRoleChanged() error {
@@ -198,7 +200,9 @@ func (q *request) serveGet() error {
 	header.Set("Content-Security-Policy", "sandbox")
 	header.Set("X-Content-Type-Options", "nosniff")
 	if strings.Count(q.Header.Get("Range"), ",") >= maxRanges {
-		q.Header.Del("Range") // RFC 9110, section 14.2: the complete file is a valid response
+		// Ignore excessive ranges: RFC 9110, section 14.2, allows responding with the complete
+		// file.
+		q.Header.Del("Range")
 	}
 	http.ServeContent(q.out, q.Request, q.path, info.ModTime(), file)
 	return nil
@@ -261,7 +265,7 @@ func (q *request) serveLockOrProppatch() error {
 
 func (q *request) newLockSystem() *requestLocks {
 	return &requestLocks{
-		lockTable: q.settings.locks, method: q.Method, path: q.path, ifHeader: q.Header.Get("If"), client: q.client, tag: q.x.entityTagAt, lockPath: q.lockPath,
+		lockTable: q.settings.locks, method: q.Method, path: q.path, ifHeader: q.Header.Get("If"), client: q.client, tag: q.x.entityTagAt, lockPath: q.resolveLockPath,
 		size: q.settings.spec.Size,
 	}
 }

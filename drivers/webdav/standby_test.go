@@ -31,9 +31,9 @@ func (f *fixture) expectInUse(id drivers.ExportID, want bool) {
 	}
 }
 
-// TestStandbySwitchesSyncPointWithoutGap checks that new requests read the next sync point, while a
-// running download finishes from the previous one.
-func TestStandbySwitchesSyncPointWithoutGap(t *testing.T) {
+// TestStandbySwitchesSnapshotWithoutDowntime checks that new requests read the next sync point,
+// while a running download finishes from the previous one.
+func TestStandbySwitchesSnapshotWithoutDowntime(t *testing.T) {
 	f := newFixture(t)
 	big := make([]byte, 64<<20) // larger than the socket buffers
 	first, second := f.newSyncPointSpec("sync-1", string(big)), f.newSyncPointSpec("sync-2", "two")

@@ -139,8 +139,8 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	if err == nil {
 		return n, nil
 	}
-	// After the body, the server keeps reading to detect a disconnect. An expired deadline would
-	// look like one.
+	// Clear the read deadline at the end of the body. net/http keeps reading to detect a
+	// disconnect, and would mistake an expired deadline for one.
 	w.setDeadline(w.control.SetReadDeadline, time.Time{})
 	switch {
 	case errors.Is(err, io.EOF):

@@ -35,9 +35,9 @@ func TestStalledUploadTimesOut(t *testing.T) {
 	f.expectFileContent("file", "old")
 }
 
-// TestWaitingDoesNotTriggerStallTimeout checks that a fully received request may wait for a
+// TestQuiescedRequestDoesNotTimeOut checks that a fully received request may wait for a
 // snapshot indefinitely, and that an idle connection stays usable.
-func TestWaitingDoesNotTriggerStallTimeout(t *testing.T) {
+func TestQuiescedRequestDoesNotTimeOut(t *testing.T) {
 	f := newFixture(t)
 	f.e.stall = 20 * time.Millisecond
 	f.writeFile("other", "content")
@@ -45,7 +45,8 @@ func TestWaitingDoesNotTriggerStallTimeout(t *testing.T) {
 	resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 	f.must(err)
 	response := make(chan result, 1)
-	// Without a body, the server watches for a disconnect from the start.
+	// For a request without a body, net/http starts its background read for disconnects at once, so
+	// no read deadline may expire during the wait.
 	go func() { response <- f.sendRequest("PUT", "/file", "") }()
 	f.waitForBlockedCommits(1)
 	f.sleepFor(5 * f.e.stall)

@@ -96,8 +96,8 @@ func New(config Config) *Exporter {
 }
 
 // Export starts serving spec, or updates the settings of an existing export. When it opens the
-// directory, it removes the replica's leftovers from Staging, counts the used bytes and loads the
-// locks. A repeated export of the same directory skips these steps.
+// directory, it removes the replica's stale entries from the staging directory, counts the used
+// bytes and loads the locks. A repeated export of the same directory skips these steps.
 //
 // It returns cairn.ErrInvalid for a spec that cannot be served, cairn.ErrNotFound if Root certainly
 // does not exist, and cairn.ErrStale for an epoch below the exported or fenced one.
@@ -249,7 +249,7 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 // InUse reports whether a request is in progress on the export.
 func (e *Exporter) InUse(_ context.Context, id drivers.ExportID) (bool, error) {
 	x, _ := e.lookupExport(id)
-	return x != nil && x.requests.isOccupied(), nil
+	return x != nil && x.requests.hasActiveOperations(), nil
 }
 
 // fenceEpoch returns the lowest epoch that may write to the replica.

@@ -25,7 +25,9 @@ const (
 
 // Estimates of the memory that x/net/webdav needs for a request.
 const (
-	memoryPerXMLByte    = 32 // A quote expands to &#34; and then to \u0026#34;, in buffers that grow by doubling.
+	// In the worst case, a quote character is escaped twice (to &#34;, then to \u0026#34;) in
+	// buffers that grow by doubling.
+	memoryPerXMLByte    = 32
 	memoryPerXMLElement = 1 << 10
 )
 
@@ -47,7 +49,7 @@ func (q *request) readXML() ([]byte, error) {
 			break
 		}
 	}
-	memory, err := checkXML(body.Bytes())
+	memory, err := checkXMLLimits(body.Bytes())
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +64,7 @@ func CheckPropfind(w http.ResponseWriter, r *http.Request) bool {
 	if err != nil {
 		err = newHTTPError(http.StatusBadRequest, "the request's XML is larger than 16 KiB, or incomplete")
 	} else {
-		_, err = checkXML(body)
+		_, err = checkXMLLimits(body)
 	}
 	if err != nil {
 		response, _ := toHTTPError(err)
@@ -73,9 +75,10 @@ func CheckPropfind(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// checkXML applies the limits to the root element, which is all that x/net/webdav reads. It
-// returns the memory that the elements need beyond their bytes.
-func checkXML(body []byte) (memory int64, err error) {
+// checkXMLLimits checks the size and complexity of the body's root element, which is all that
+// x/net/webdav reads. It returns the memory that the parsed elements need in addition to their
+// text.
+func checkXMLLimits(body []byte) (memory int64, err error) {
 	// The decoder returns all attributes of an element at once, so they are counted beforehand.
 	if bytes.Count(body, []byte("=")) > maxXMLAttributes {
 		return 0, errXMLLimit(maxXMLAttributes, "attributes")
