@@ -102,7 +102,7 @@ func (k kernel) checkMountVisible(ctx context.Context, path string, device mount
 	return nil
 }
 
-func (k kernel) readTable(ctx context.Context, root string) (table, error) {
+func (k kernel) readExportTable(ctx context.Context, root string) (table, error) {
 	result, err := k.run.Run(ctx, tool.Cmd{Name: "exportfs", Args: []string{"-s"}})
 	if err != nil {
 		return nil, err
@@ -110,11 +110,11 @@ func (k kernel) readTable(ctx context.Context, root string) (table, error) {
 	return parseExportfs(result.Stdout, root)
 }
 
-// applyTable makes the kernel's export table below root match want. It verifies the result by
+// applyExportTable makes the kernel's export table below root match want. It verifies the result by
 // reading the table back, because exportfs exits with 0 after some failures, and with 1 after
 // removing an entry that was already gone.
-func (k kernel) applyTable(ctx context.Context, root string, want table) (changed bool, err error) {
-	have, err := k.readTable(ctx, root)
+func (k kernel) applyExportTable(ctx context.Context, root string, want table) (changed bool, err error) {
+	have, err := k.readExportTable(ctx, root)
 	if err != nil {
 		return false, err
 	}
@@ -134,7 +134,7 @@ func (k kernel) applyTable(ctx context.Context, root string, want table) (change
 		}
 		failures = append(failures, err)
 	}
-	if have, err = k.readTable(ctx, root); err != nil {
+	if have, err = k.readExportTable(ctx, root); err != nil {
 		return true, err
 	}
 	if len(diffTables(have, want)) > 0 {
@@ -160,10 +160,10 @@ func (k kernel) flushCaches(ctx context.Context) error {
 	})
 }
 
-// canFlushNow reports whether a flush would free cache entries immediately. Flushed entries are
-// never used again, but the kernel assigns each flush its own second and frees the entries only
-// when that second arrives. After many flushes in a row, mounts stay busy for as many seconds, and
-// another flush would only extend the wait.
+// canFlushNow reports whether a flush would free cache entries immediately. The kernel stamps each
+// flush with a distinct second, in the future if necessary, and frees the flushed entries only at
+// that time. Until then they are unused but keep mounts busy, so another flush would only extend
+// the wait.
 func (k kernel) canFlushNow() (bool, error) {
 	for _, cache := range caches {
 		text, err := os.ReadFile(filepath.Join("/proc/net/rpc", cache, "flush"))
@@ -176,7 +176,9 @@ func (k kernel) canFlushNow() (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("%s: time of the last flush: %w", cache, err)
 		}
-		if time.Now().Unix() < last+2 { // Both times are rounded down to seconds.
+		// Allow an extra second, because the current time and the last flush time are both rounded
+		// down.
+		if time.Now().Unix() < last+2 {
 			return false, nil
 		}
 	}

@@ -17,7 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/nfstest"
 )
 
-// TestLabLVM resizes, snapshots and seals a share on LVM while an NFS client keeps writing to it.
+// TestLabLVM resizes and snapshots a share on LVM, and then makes it read-only, while an NFS client
+// keeps writing to it.
 func TestLabLVM(t *testing.T) {
 	l := newLab(t)
 	for _, kind := range []string{"xfs", "ext4"} {

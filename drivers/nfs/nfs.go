@@ -94,8 +94,8 @@ type Exporter struct {
 	// it differs.
 	record  *record.Record
 	written []byte // last known contents of the exports file
-	// changes counts the changes that the server's caches may not reflect yet. confirmed is the
-	// count up to which they certainly do.
+	// changes counts the changes to exports and mounts. confirmed is how many of them the kernel's
+	// caches are known to reflect.
 	changes, confirmed uint64
 	// suspended holds the names that are not exported while their mount changes.
 	suspended map[string]bool
@@ -196,7 +196,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if err := e.updateRecord(ctx, func(r *record.Record) error { return r.Put(spec) }); err != nil {
 		return err
 	}
-	return e.reconcile(ctx, name)
+	return e.reconcileMount(ctx, name)
 }
 
 func validateSpec(spec drivers.ExportSpec, name string) error {
@@ -240,7 +240,7 @@ func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error 
 	}
 	defer unlock()
 	withdrawErr := e.updateRecord(ctx, func(r *record.Record) error { r.Withdraw(id); return nil })
-	if err := errors.Join(withdrawErr, e.reconcile(ctx, name)); err != nil {
+	if err := errors.Join(withdrawErr, e.reconcileMount(ctx, name)); err != nil {
 		return err
 	}
 	return e.updateRecord(ctx, func(r *record.Record) error { r.Remove(id); return nil })

@@ -34,7 +34,9 @@ func (k kernel) triggerMountdQuery(ctx context.Context, addresses []netip.Addr) 
 			}
 			failures = append(failures, err)
 		}
-		if sleepContext(ctx, pause) != nil { // The server closes connections from clients that it cannot look up yet.
+		// Retry after a pause, because the server closes connections from clients that it cannot
+		// look up yet.
+		if sleepContext(ctx, pause) != nil {
 			return fmt.Errorf("the NFS server or rpc.mountd does not answer: %w: %w: %w", cairn.ErrTimeout, context.Cause(ctx), errors.Join(failures...))
 		}
 	}

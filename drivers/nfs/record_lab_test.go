@@ -26,7 +26,7 @@ func TestLabRecordTools(t *testing.T) {
 	}
 	recorder := &transcript.Recorder{Tools: machine, Names: &transcript.Names{Order: sim.Order}, Header: strings.Split(strings.ReplaceAll(strings.TrimSpace(string(version.Stdout)), "\t", " "), "\n")}
 	var busy *os.File
-	exerciseTools(t, recorder, func() {
+	runAllToolCommands(t, recorder, func() {
 		if busy, err = os.Create(filepath.Join(sharePath, "busy")); err != nil {
 			t.Fatal(err)
 		}

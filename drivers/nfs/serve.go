@@ -14,8 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// updateRecord modifies the record and updates the exports file and the kernel's table to match.
-// The old rules may still apply to clients until reconcile has returned.
+// updateRecord modifies the recorded exports and fences, and updates the exports file and the
+// kernel's table to match. The old rules may still apply to clients until reconcileMount has
+// returned.
 func (e *Exporter) updateRecord(ctx context.Context, mutate func(*record.Record) error) error {
 	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
@@ -25,7 +26,7 @@ func (e *Exporter) updateRecord(ctx context.Context, mutate func(*record.Record)
 	if err := mutate(e.record); err != nil {
 		return err
 	}
-	saveErr, err := e.applyRecord(ctx)
+	saveErr, err := e.applyRecordedExports(ctx)
 	return errors.Join(saveErr, err)
 }
 
@@ -42,16 +43,16 @@ func (e *Exporter) lookupEntry(ctx context.Context, id drivers.ExportID) (*recor
 	return nil, nil
 }
 
-// applyRecord makes the exports file and the kernel's table match the record, which also reverts
-// external changes. It updates the table even if writing the file fails with saveErr, because a
-// fence must not depend on a disk. The caller must hold stateMu.
-func (e *Exporter) applyRecord(ctx context.Context) (saveErr, err error) {
+// applyRecordedExports makes the exports file and the kernel's table match e.record, which also
+// reverts external changes. It updates the table even if writing the file fails with saveErr,
+// because a fence must not depend on a disk. The caller must hold stateMu.
+func (e *Exporter) applyRecordedExports(ctx context.Context) (saveErr, err error) {
 	want, err := desiredTable(e.record.Served(), e.suspended, e.config.Root, e.config.Squash)
 	if err != nil {
 		return nil, err
 	}
 	saveErr = e.writeExportsFile(renderExportsFile(e.record, want))
-	changed, err := e.kernel.applyTable(ctx, e.config.Root, want)
+	changed, err := e.kernel.applyExportTable(ctx, e.config.Root, want)
 	if changed {
 		e.changes++
 	}
@@ -73,9 +74,9 @@ func (e *Exporter) writeExportsFile(text []byte) error {
 	return nil
 }
 
-// reconcile makes the mount for name match the record, and returns once the server applies only the
-// recorded rules. The caller must hold the name's lock.
-func (e *Exporter) reconcile(ctx context.Context, name string) error {
+// reconcileMount makes the named export's mount match e.record, and returns once the server applies
+// only the recorded rules. The caller must hold the name's lock.
+func (e *Exporter) reconcileMount(ctx context.Context, name string) error {
 	entry, serve, err := e.lookupServedEntry(ctx, name)
 	if err != nil {
 		return err
@@ -113,7 +114,7 @@ func (e *Exporter) reconcile(ctx context.Context, name string) error {
 	if err := e.setSuspended(ctx, name, false); err != nil {
 		return err
 	}
-	return e.confirmCaches(ctx)
+	return e.syncKernelCaches(ctx)
 }
 
 // deviceToExport returns the device of the file system to export. It reuses the existing bind mount
@@ -164,11 +165,13 @@ func (e *Exporter) mount(ctx context.Context, name, root string) error {
 		return err
 	}
 	defer unlock()
-	e.changes++ // The server may have cached that nothing was mounted.
+	// Force a cache flush, because the server may have cached that nothing was mounted here.
+	e.changes++
 	return nil
 }
 
-// setSuspended removes a name from the kernel's table while its mount changes, or restores it.
+// setSuspended removes the named export from the kernel's export table while its mount changes, or
+// restores it.
 func (e *Exporter) setSuspended(ctx context.Context, name string, suspend bool) error {
 	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
@@ -183,20 +186,24 @@ func (e *Exporter) setSuspended(ctx context.Context, name string, suspend bool) 
 	} else {
 		delete(e.suspended, name)
 	}
-	_, err = e.applyRecord(ctx) // The preceding or following updateRecord reports a failure to save the file.
+	// Ignore a failure to save the exports file: the preceding or following updateRecord call
+	// reports it.
+	_, err = e.applyRecordedExports(ctx)
 	return err
 }
 
-// confirmCaches returns once the server's caches match the table. rpc.mountd may have computed a
-// response from the old table, and that response may arrive after exportfs has flushed the caches.
-// The daemon responds in order, so after its response to a new query no stale one can follow. A
-// second flush then drops the earlier ones.
-func (e *Exporter) confirmCaches(ctx context.Context) error {
+// syncKernelCaches returns once the kernel's caches match the export table. A stale rpc.mountd
+// response, computed from the old table, may arrive after exportfs has flushed the caches. So
+// syncKernelCaches triggers a new query and waits for it; rpc.mountd responds in order, so no stale
+// response can follow. It then flushes the caches again.
+func (e *Exporter) syncKernelCaches(ctx context.Context) error {
 	changes, confirmed, err := e.readChangeCounts(ctx)
 	if err != nil || confirmed == changes {
 		return err
 	}
-	if confirmed == 0 { // The previous process may have exited before it flushed.
+	// On the first call, flush once more, because the previous process may have exited before it
+	// flushed the caches.
+	if confirmed == 0 {
 		if err := e.kernel.flushCaches(ctx); err != nil {
 			return err
 		}
@@ -247,7 +254,7 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	defer unlock()
 	down := e.kernel.checkRunning(ctx)
 	if down == nil {
-		if saveErr, err := e.applyRecord(ctx); saveErr != nil || err != nil {
+		if saveErr, err := e.applyRecordedExports(ctx); saveErr != nil || err != nil {
 			return nil, fmt.Errorf("exports: %w", errors.Join(saveErr, err))
 		}
 	}

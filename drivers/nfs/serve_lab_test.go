@@ -32,11 +32,11 @@ func TestLabServe(t *testing.T) {
 		{"unexport frees the dataset", testUnexportFreesDataset},
 		{"fence while writing", testFenceWhileWriting},
 		{"verified load", testChecksummedLoad},
-		{"snapshots", testAutomountedSnapshots},
+		{"snapshots", testSnapshotSurvivesZFSAutoUnmount},
 		{"ipv6", testIPv6Clients},
 		{"root moves", testRootChangeKeepsPath},
 		{"refuses", testRejectsInvalidSpecs},
-		{"others", testExternalChanges},
+		{"others", testRecoveryFromExternalChanges},
 		{"fence without disk", testFenceWithUnwritableFile},
 		{"unexport without server", testUnexportWithoutServer},
 		{"unexport waits", testUnexportWaitsForBusyMount},
@@ -182,9 +182,9 @@ func sumLogSizes(t *testing.T, root string) (total int64, files int) {
 	return total, len(names)
 }
 
-// testAutomountedSnapshots checks that a ZFS snapshot stays exported after ZFS unmounts it, and can
-// be destroyed after Unexport.
-func testAutomountedSnapshots(l *lab) {
+// testSnapshotSurvivesZFSAutoUnmount checks that a ZFS snapshot stays exported after ZFS unmounts
+// it, and can be destroyed after Unexport.
+func testSnapshotSurvivesZFSAutoUnmount(l *lab) {
 	t := l.T
 	root := l.createZpool("frozen")
 	l.mustRun("zfs", "snapshot", "frozen/share@yesterday")
@@ -203,7 +203,8 @@ func testAutomountedSnapshots(l *lab) {
 			t.Errorf("v%s: write to a snapshot: %v; want cairn.ErrDenied", version, err)
 		}
 	}
-	// Simulate a snapshot mount that propagated below the bind mount before that was made private.
+	// Simulate a snapshot mount that propagated into the export's bind mount before the bind mount
+	// was made private.
 	below := filepath.Join(root, "below")
 	l.requireNoError(os.Mkdir(below, 0o755))
 	_, path, _ := strings.Cut(now.URL, ":")
@@ -312,9 +313,9 @@ func testRejectsInvalidSpecs(l *lab) {
 	}
 }
 
-// testExternalChanges checks that exports recover when the server is restarted or stopped, the
-// exports file or table is edited, or another program runs exportfs.
-func testExternalChanges(l *lab) {
+// testRecoveryFromExternalChanges checks that exports recover when the server is restarted or
+// stopped, the exports file or table is edited, or another program runs exportfs.
+func testRecoveryFromExternalChanges(l *lab) {
 	t := l.T
 	config := l.newConfig(allowAllGuard{})
 	e := l.newExporter(config)
@@ -421,7 +422,7 @@ func testFenceWithUnwritableFile(l *lab) {
 	c := nfstest.New(t, l.net.Nodes[0], "4.2")
 	l.requireNoError(c.Write(t.Context(), at, "before", []byte("x")))
 	l.requireNoError(os.Remove(config.ExportsFile))
-	// A rename cannot replace a non-empty directory.
+	// Make the exports file unwritable: a rename cannot replace a non-empty directory.
 	l.requireNoError(os.MkdirAll(filepath.Join(config.ExportsFile, "taken"), 0o700))
 	if err := e.Fence(t.Context(), replicaID, 5); err == nil || !strings.Contains(err.Error(), "exports file") {
 		t.Errorf("Fence: %v; want an error about the exports file", err)

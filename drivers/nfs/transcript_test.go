@@ -22,17 +22,18 @@ func TestReplayToolTranscript(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	exerciseTools(t, transcript.NewPlayer(t, recorded, nil), func() {}, func() {})
+	runAllToolCommands(t, transcript.NewPlayer(t, recorded, nil), func() {}, func() {})
 }
 
-// exerciseTools runs every command that the exporter uses, and some that fail. The lab records the
-// output. hold keeps the mount busy until release is called.
-func exerciseTools(t *testing.T, run tool.Runner, hold, release func()) {
+// runAllToolCommands runs every command that the exporter uses, and some that fail. The lab records
+// the output. hold keeps the mount busy until release is called.
+func runAllToolCommands(t *testing.T, run tool.Runner, hold, release func()) {
 	k := kernel{run: run}
 	other := grant{"/srv/cairn/" + string(snapshotID), "10.0.0.0/8"}
 	ro, rw := grantOptions(string(shareID), cairn.AccessRO, SquashNone.exportOptions()), grantOptions(string(shareID), cairn.AccessRW, SquashNone.exportOptions())
 	frozen := grantOptions(string(snapshotID), cairn.AccessRO, SquashAll.exportOptions())
-	// Use the largest IDs, and unassigned addresses that remain when a network is split.
+	// Test edge cases: the largest user and group IDs, and the all-zero addresses that can result
+	// from splitting a network.
 	squashed := grantOptions(string(shareID), cairn.AccessRO, squashOptions(cairn.Squash{Mode: cairn.SquashAll, UID: math.MaxUint32 - 1, GID: 1 << 31}, SquashNone))
 	everybody := table{
 		{sharePath, "0.0.0.0/1"}: rw, {sharePath, "128.0.0.0/1"}: rw, {sharePath, "::/1"}: ro, {sharePath, "8000::/1"}: squashed,
@@ -46,13 +47,13 @@ func exerciseTools(t *testing.T, run tool.Runner, hold, release func()) {
 		{other: grantOptions(string(snapshotID), cairn.AccessRO, SquashRoot.exportOptions())},
 		{},
 	} {
-		if _, err := k.applyTable(t.Context(), "/srv/cairn", want); err != nil {
+		if _, err := k.applyExportTable(t.Context(), "/srv/cairn", want); err != nil {
 			t.Errorf("table %d: %v", i, err)
 		}
 	}
 
 	// For an unresolvable host, exportfs exits with 0 and does nothing.
-	_, err := k.applyTable(t.Context(), "/srv/cairn", table{{sharePath, "no-such-host.invalid"}: rw})
+	_, err := k.applyExportTable(t.Context(), "/srv/cairn", table{{sharePath, "no-such-host.invalid"}: rw})
 	if !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "Failed to resolve") {
 		t.Errorf("applyTable(unresolvable host) = %v; want cairn.ErrUnavailable with exportfs's message", err)
 	}
