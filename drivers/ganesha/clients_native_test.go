@@ -44,9 +44,9 @@ func (n *nativeFixture) accessLevel(host string) cairn.AccessLevel {
 	return cairn.AccessRO
 }
 
-// TestNativeClientNetworks checks that Ganesha interprets every kind of client network as Cairn
-// does.
-func TestNativeClientNetworks(t *testing.T) {
+// TestNativeIPRulesMatchClientNetworks checks that Ganesha interprets every kind of client network
+// as Cairn does.
+func TestNativeIPRulesMatchClientNetworks(t *testing.T) {
 	n := newNativeFixture(t)
 	for _, tt := range []struct {
 		rules  string
@@ -99,7 +99,8 @@ func TestNativeRejectedChangeKeepsOldRules(t *testing.T) {
 		}
 		t.Log(first)
 		kept := n.spec
-		kept.Rules = kept.Rules[:1] // The second rule is no longer granted.
+		// The rejected update also revoked the second rule, so only the first stays in force.
+		kept.Rules = kept.Rules[:1]
 		if list := n.listExports(); !reflect.DeepEqual(list, []drivers.ExportSpec{kept}) {
 			t.Errorf("Exports after squash %q was rejected: %+v", mode, list)
 		}
@@ -116,10 +117,10 @@ func TestNativeRejectedChangeKeepsOldRules(t *testing.T) {
 	}
 }
 
-// TestNativeExternalSIGHUP checks that Ganesha has its own process group, so that a SIGHUP to
-// Cairn's group does not reach it. It also checks that a reload triggered by another sender does
-// not keep a rule change from taking effect.
-func TestNativeExternalSIGHUP(t *testing.T) {
+// TestNativeRuleChangeSurvivesExternalSIGHUP checks that Ganesha has its own process group, so that
+// a SIGHUP to Cairn's group does not reach it. It also checks that a reload triggered by another
+// sender does not keep a rule change from taking effect.
+func TestNativeRuleChangeSurvivesExternalSIGHUP(t *testing.T) {
 	n := newNativeFixture(t)
 	n.mustExport(n.spec)
 	group, err := syscall.Getpgid(n.e.PID())
@@ -132,8 +133,8 @@ func TestNativeExternalSIGHUP(t *testing.T) {
 		spec := n.spec
 		spec.Rules = parseRules(string(want) + " 127.0.0.1")
 		n.mustExport(spec)
-		// A reload that started just before the file was written may be mistaken for the exporter's
-		// reload, which follows immediately.
+		// Poll, because Export may mistake the external reload for its own and return just before
+		// its own reload finishes.
 		for deadline := time.Now().Add(5 * time.Second); n.accessLevel("127.0.0.1") != want; {
 			if time.Now().After(deadline) {
 				t.Fatalf("round %d: level %q after Export, want %q", i, n.accessLevel("127.0.0.1"), want)

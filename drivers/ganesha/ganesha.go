@@ -94,9 +94,9 @@ type Exporter struct {
 
 var _ drivers.Exporter = (*Exporter)(nil)
 
-// New returns an exporter that serves nothing and keeps the fences of its predecessor. The caller
-// must close it. New returns cairn.ErrInvalid for an invalid config, or an error from the state
-// directory.
+// New returns an exporter that serves nothing but still rejects the epochs that an earlier process
+// fenced. The caller must close it. New returns cairn.ErrInvalid for an invalid config, or an error
+// from the state directory.
 func New(config Config) (*Exporter, error) {
 	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("ganesha: %w", err)
@@ -165,21 +165,21 @@ func (e *Exporter) validateAndExport(ctx context.Context, spec drivers.ExportSpe
 	if err := e.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 		return err
 	}
-	if err := calls.RunWithContext(ctx, func() error { return checkRoot(spec.Root) }); err != nil {
+	if err := calls.RunWithContext(ctx, func() error { return checkExportRoot(spec.Root) }); err != nil {
 		return err
 	}
-	return e.applyOrRollBack(ctx, spec)
+	return e.applySpecOrRollBack(ctx, spec)
 }
 
-// applyOrRollBack makes Ganesha serve spec. If Ganesha rejects the new rules, the previous ones
+// applySpecOrRollBack makes Ganesha serve spec. If Ganesha rejects the new rules, the previous ones
 // stay in force.
-func (e *Exporter) applyOrRollBack(ctx context.Context, spec drivers.ExportSpec) error {
+func (e *Exporter) applySpecOrRollBack(ctx context.Context, spec drivers.ExportSpec) error {
 	if err := e.lockState(ctx); err != nil {
 		return err
 	}
 	defer e.state.Release(1)
 	before, served := e.record.Entry(spec.ID)
-	served = served && !before.Withdrawn && before.Spec.Root == spec.Root && e.server.checkServed(before.Number) == nil
+	served = served && !before.Withdrawn && before.Spec.Root == spec.Root && e.server.checkExportListed(before.Number) == nil
 	if why := e.rejected[spec.ID]; served && why.appliesTo(spec, e.server.pid()) {
 		return why.err
 	}
@@ -206,16 +206,17 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 	}
 	now := e.record.Served()[name]
 	if was && before.Number != now.Number {
-		if err := e.applyRecord(ctx, name); err != nil {
+		if err := e.applyRecordedExports(ctx, name); err != nil {
 			return err
 		}
-		if err := e.server.waitDrained(ctx, before.Number); err != nil {
+		if err := e.server.waitForExportDrained(ctx, before.Number); err != nil {
 			return err
 		}
 	}
-	// Reload, because a rejected export may be acceptable now.
-	e.stale = e.stale || e.server.checkServed(now.Number) != nil
-	if err := e.applyRecord(ctx, ""); err != nil {
+	// Force a reload if Ganesha does not serve this export, because it may accept an export that it
+	// rejected earlier.
+	e.stale = e.stale || e.server.checkExportListed(now.Number) != nil
+	if err := e.applyRecordedExports(ctx, ""); err != nil {
 		return err
 	}
 	e.start.Do(func() {
@@ -225,7 +226,7 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 	if err := e.server.waitReady(ctx); err != nil {
 		return err
 	}
-	return e.server.checkServed(now.Number)
+	return e.server.checkExportListed(now.Number)
 }
 
 func (e *Exporter) validateSpec(spec drivers.ExportSpec) error {
@@ -243,7 +244,7 @@ func (e *Exporter) validateSpec(spec drivers.ExportSpec) error {
 	return err
 }
 
-func checkRoot(root string) error {
+func checkExportRoot(root string) error {
 	info, err := os.Stat(root)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -276,7 +277,7 @@ func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error 
 	if err != nil || !known {
 		return err
 	}
-	if err := e.server.waitDrained(ctx, entry.Number); err != nil {
+	if err := e.server.waitForExportDrained(ctx, entry.Number); err != nil {
 		return err
 	}
 	return e.updateRecord(ctx, func() { e.record.Remove(id) })
@@ -311,20 +312,20 @@ func (e *Exporter) tryFence(ctx context.Context, id cairn.ReplicaID, below uint6
 	return err
 }
 
-// updateRecord modifies the record and reloads Ganesha if it is running.
+// updateRecord modifies the recorded exports and fences, and reloads Ganesha if it is running.
 func (e *Exporter) updateRecord(ctx context.Context, mutate func()) error {
 	if err := e.lockState(ctx); err != nil {
 		return err
 	}
 	defer e.state.Release(1)
 	mutate()
-	return e.applyRecord(ctx, "")
+	return e.applyRecordedExports(ctx, "")
 }
 
-// applyRecord makes the file and a running Ganesha match the record, except for the export named
-// omit. A stopped Ganesha serves nothing and reads the file when it starts. The caller must hold
-// e.state.
-func (e *Exporter) applyRecord(ctx context.Context, omit string) error {
+// applyRecordedExports makes the configuration file and a running Ganesha match the recorded
+// exports, except for the one named by the omit parameter. A stopped Ganesha serves nothing and
+// reads the file when it starts. The caller must hold e.state.
+func (e *Exporter) applyRecordedExports(ctx context.Context, omit string) error {
 	text, wanted, err := e.renderConfig(omit)
 	if err != nil {
 		return err
@@ -350,7 +351,9 @@ func (e *Exporter) renderConfig(omit string) (text []byte, wanted []uint16, err 
 	tracing := omit != ""
 	delete(served, omit)
 	for _, entry := range e.record.Entries() {
-		if entry.Withdrawn { // Ganesha rejects duplicate names.
+		// While an export is being removed, omit any export of the same name, because Ganesha
+		// rejects duplicate names.
+		if entry.Withdrawn {
 			tracing = true
 			delete(served, record.Name(entry.Spec))
 		}
@@ -380,7 +383,7 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	if e.file.wasEditedExternally() {
 		e.config.Logger.Warn("ganesha: configuration was changed by hand; the changes are undone", "file", e.file.path)
 	}
-	if err := e.applyRecord(ctx, ""); err != nil {
+	if err := e.applyRecordedExports(ctx, ""); err != nil {
 		return nil, fmt.Errorf("exports: %w", err)
 	}
 	var list []drivers.ExportSpec
@@ -388,7 +391,7 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	for _, entry := range e.record.Entries() {
 		// active is this entry, or the entry that takes precedence for the same name.
 		active := served[record.Name(entry.Spec)]
-		if entry.Withdrawn || e.server.checkServed(active.Number) != nil {
+		if entry.Withdrawn || e.server.checkExportListed(active.Number) != nil {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)

@@ -28,7 +28,8 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 			return
 		case <-ticker.C:
 		}
-		if !s.isReady() { // Startup has its own deadline.
+		// Skip health checks while Ganesha starts; startTimeout covers that phase.
+		if !s.isReady() {
 			continue
 		}
 		pingCtx, cancel := context.WithTimeout(ctx, s.silence/checksPerTimeout)
@@ -41,7 +42,8 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 	}
 	s.logger.Error("ganesha: killed because it does not respond", "silence", s.silence)
 	s.updateState(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
-	_ = process.Kill() // runOnce reports the exit.
+	// runProcess reports the resulting exit.
+	_ = process.Kill()
 }
 
 func (s *server) isReady() bool {

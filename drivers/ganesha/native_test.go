@@ -326,7 +326,8 @@ func TestNativeFenceWithUnwritableConfig(t *testing.T) {
 	n.expectFileContent(at, "hello", "world")
 	path := filepath.Join(n.config.StateDir, "ganesha.conf")
 	n.requireNoError(os.Remove(path))
-	n.requireNoError(os.MkdirAll(filepath.Join(path, "taken"), 0o700)) // A rename cannot replace a non-empty directory.
+	// Make the configuration unwritable: a rename cannot replace a non-empty directory.
+	n.requireNoError(os.MkdirAll(filepath.Join(path, "taken"), 0o700))
 	if err := n.e.Fence(n.ctx, replicaID, 5); err == nil {
 		t.Error("Fence succeeded although nothing could be written")
 	}
@@ -346,8 +347,8 @@ func TestNativeFenceWithUnwritableConfig(t *testing.T) {
 	n.expectFileContent(at, "hello", "world")
 }
 
-// TestNativeNotInstalled checks that Export reports a missing Ganesha binary clearly.
-func TestNativeNotInstalled(t *testing.T) {
+// TestNativeExportReportsMissingBinary checks that Export reports a missing Ganesha binary clearly.
+func TestNativeExportReportsMissingBinary(t *testing.T) {
 	n := newNativeFixture(t)
 	n.config.Binary = "cairn-no-such-ganesha"
 	n.openExporter()

@@ -73,7 +73,8 @@ func (c *client) openFile(file string, reclaim bool) (state []byte, status compo
 	}
 	result, status := c.mustCall(append(compound.Walk(path...), open)...)
 	if status == statusGrace || status == statusNoGrace || status == statusReclaimBad {
-		c.serial++ // These failures still consume a sequence number.
+		// An OPEN that fails with a grace or reclaim error still consumes a sequence number.
+		c.serial++
 	}
 	if status != compound.OK {
 		return nil, status
@@ -160,7 +161,7 @@ func TestNativeReclaimAfterRestart(t *testing.T) {
 		t.Errorf("OPEN that reclaims a file the client never opened: status %d", status)
 	}
 
-	// Without the records nothing can be reclaimed.
+	// Without Ganesha's recovery records, a client can reclaim nothing.
 	n.requireNoError(n.e.Close())
 	recovery := filepath.Join(n.config.StateDir, "recovery")
 	if records, err := filepath.Glob(filepath.Join(recovery, "*", "*", "*")); err != nil || len(records) == 0 {

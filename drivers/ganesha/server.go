@@ -31,8 +31,8 @@ type server struct {
 	logger      *slog.Logger
 	// prepare writes the configuration and returns the IDs of its exports.
 	prepare func() ([]uint16, error)
-	// ping returns nil once Ganesha replies, or an error when ctx is done. Ganesha is killed after
-	// failing pings for the duration of silence.
+	// ping returns nil once Ganesha replies, or an error when ctx is done. Ganesha is killed if all
+	// pings fail for the period s.silence.
 	ping    func(ctx context.Context) error
 	silence time.Duration
 
@@ -69,13 +69,13 @@ func (r reloadState) isComplete(allListed bool) bool {
 
 // supervise keeps Ganesha running until ctx is done.
 func (s *server) supervise(ctx context.Context) {
-	tool.Supervise(ctx, time.Second, s.runOnce, func(err error, pause time.Duration) {
+	tool.Supervise(ctx, time.Second, s.runProcess, func(err error, pause time.Duration) {
 		s.logger.Error("ganesha: exited; its shares are not served until it restarts", "error", err, "restart_in", pause)
 	})
 }
 
-// runOnce runs Ganesha until it exits, and returns the reason.
-func (s *server) runOnce(ctx context.Context) error {
+// runProcess runs Ganesha until it exits, and returns the reason.
+func (s *server) runProcess(ctx context.Context) error {
 	wanted, err := s.prepare()
 	if err != nil {
 		return s.recordExit(err)
@@ -116,7 +116,8 @@ func (s *server) runOnce(ctx context.Context) error {
 
 func (s *server) killIfNotReady(process *tool.Process) {
 	if !s.isReady() {
-		_ = process.Kill() // runOnce reports the exit.
+		// runProcess reports the resulting exit.
+		_ = process.Kill()
 	}
 }
 
@@ -148,7 +149,8 @@ func (s *server) handleLogLine(text string) {
 
 func (s *server) applyLogEntry(l logEntry) {
 	parseFailed := l.function == "reread_config" && strings.HasPrefix(l.text, "Error while parsing new configuration file")
-	// These functions log a summary after the actual cause.
+	// Ganesha's config_errs_to_log and reread_config functions log only a summary, after the actual
+	// cause.
 	summary := l.function == "config_errs_to_log" || l.function == "reread_config"
 	if l.isSevere() && !parseFailed && (!summary || len(s.errorLines) == 0) {
 		s.errorLines = append(s.errorLines, l.text)
@@ -162,10 +164,12 @@ func (s *server) applyLogEntry(l logEntry) {
 	case l.text == "Reread exports complete":
 		s.lastReload.read = true
 		s.listing = make(map[uint16]bool)
-	case parseFailed: // The causes follow in later lines.
+	case parseFailed:
+		// Ganesha logs the causes of a parse failure in later lines.
 		s.lastReload.parseFailed = true
 	case l.function == "config_errs_to_log", summary && l.isSevere():
-		// Since Ganesha 6, either line can report the errors.
+		// Since Ganesha 6, configuration errors are reported by config_errs_to_log or by a severe
+		// reread_config line.
 		s.lastReload.errorsLogged = true
 	}
 	if n, ok := matchExportID(listedPattern, l.text); ok && l.level == "INFO" && s.listing != nil {
@@ -174,8 +178,8 @@ func (s *server) applyLogEntry(l logEntry) {
 			s.everListed[n] = true
 		}
 	}
-	// Ganesha also logs this line when it frees the parsed configuration. It refers to the real
-	// export only if the ID is no longer configured.
+	// Ganesha also logs that it freed an export when it only frees the parsed configuration. The
+	// message refers to the real export only if the ID is no longer configured.
 	if n, ok := matchExportID(freedPattern, l.text); ok && !s.wanted[n] {
 		delete(s.inUse, n)
 	}
@@ -233,7 +237,7 @@ func (s *server) waitReady(ctx context.Context) error {
 
 // reloadConfig makes Ganesha reread its configuration, which contains the wanted exports, and waits
 // for the result. A rejected export is not an error here. It is missing from Ganesha's list, so
-// checkServed reports it.
+// checkExportListed reports it.
 func (s *server) reloadConfig(ctx context.Context, wanted []uint16) error {
 	if err := s.waitReady(ctx); err != nil {
 		return err
@@ -258,13 +262,14 @@ func (s *server) reloadConfig(ctx context.Context, wanted []uint16) error {
 	parseFailed := false
 	err := s.waitUntil(ctx, "does not answer to SIGHUP", func() bool {
 		all := !slices.ContainsFunc(wanted, func(n uint16) bool { return !s.listing[n] })
-		// A reload that started earlier has read an older file.
+		// Wait for a complete reload that started after the SIGHUP. An earlier reload has read an
+		// older file.
 		if s.process == process && (s.lastReload.serial == before || !s.lastReload.isComplete(all)) {
 			return false
 		}
 		parseFailed = s.process == process && s.lastReload.parseFailed
 		s.live = s.listing
-		s.forgetRejected()
+		s.forgetRejectedExports()
 		return true
 	})
 	if err == nil && parseFailed {
@@ -280,11 +285,12 @@ func (s *server) recentErrors() string {
 	return strings.Join(s.errorLines, "; ")
 }
 
-// forgetRejected stops tracking exports that are no longer wanted and that Ganesha never listed. No
-// client uses them, and Ganesha will never log that it freed them. Ganesha lists the exports after
-// it logs that it has read a configuration, so by that line the lists of all earlier configurations
-// are complete.
-func (s *server) forgetRejected() {
+// forgetRejectedExports stops tracking exports that were removed from the configuration and that
+// Ganesha never listed. No client uses them, and Ganesha will never log that it freed them.
+//
+// This is safe once Ganesha has logged that it read a new configuration, because by then it has
+// listed the exports of all earlier ones.
+func (s *server) forgetRejectedExports() {
 	for n := range s.inUse {
 		if !s.wanted[n] && !s.everListed[n] {
 			delete(s.inUse, n)
@@ -292,8 +298,8 @@ func (s *server) forgetRejected() {
 	}
 }
 
-// checkServed returns nil if Ganesha lists the export with ID n, and otherwise the reason.
-func (s *server) checkServed(n uint16) error {
+// checkExportListed returns nil if Ganesha lists the export with ID n, and otherwise the reason.
+func (s *server) checkExportListed(n uint16) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -305,8 +311,8 @@ func (s *server) checkServed(n uint16) error {
 	return fmt.Errorf("%w: %s: %w", errRejected, strings.Join(s.errorLines, "; "), cairn.ErrUnavailable)
 }
 
-// waitDrained waits until the export has no request in progress, or Ganesha has exited.
-func (s *server) waitDrained(ctx context.Context, n uint16) error {
+// waitForExportDrained waits until the export has no request in progress, or Ganesha has exited.
+func (s *server) waitForExportDrained(ctx context.Context, n uint16) error {
 	return s.waitUntil(ctx, "requests in progress", func() bool { return s.process == nil || !s.inUse[n] })
 }
 

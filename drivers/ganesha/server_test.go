@@ -37,10 +37,10 @@ func TestErrorLinesKeepRootCause(t *testing.T) {
 	}
 }
 
-// TestOnlyUnlistedExportsAreForgotten checks that an export that Ganesha never listed counts as
+// TestExportStaysInUseOnceGaneshaListsIt checks that an export that Ganesha never listed counts as
 // rejected and unused. An export that it lists late, because errors about another export ended the
 // reload early, stays in use until Ganesha logs that it is freed.
-func TestOnlyUnlistedExportsAreForgotten(t *testing.T) {
+func TestExportStaysInUseOnceGaneshaListsIt(t *testing.T) {
 	const begin = "28/11/2026 19:10:19 : epoch 6b0b271b : vm : nfs-ganesha-4184[sigmgr] "
 	s := &server{
 		logger: slog.New(slog.DiscardHandler), wanted: map[uint16]bool{1: true, 2: true},
@@ -48,7 +48,7 @@ func TestOnlyUnlistedExportsAreForgotten(t *testing.T) {
 	}
 	reread := func() {
 		s.handleLogLine(begin + "reread_exports :CONFIG :EVENT :Reread exports complete")
-		s.forgetRejected()
+		s.forgetRejectedExports()
 	}
 	reread()
 	s.handleLogLine(begin + "log_an_export :EXPORT :INFO :Export     2 pseudo (/srv/cairn/s) with path (/p/r) and tag ((null)) perms")
