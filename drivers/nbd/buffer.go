@@ -54,8 +54,8 @@ func (b *buffers) get(length int) *buffer {
 	return created
 }
 
-// put keeps a buffer for reuse, within a limit: clients could otherwise fill one pool after
-// another.
+// put keeps a buffer for reuse, unless all buffers together exceed nodeMemory. Without that limit,
+// clients could fill the pool of every size class in turn.
 func (b *buffers) put(used *buffer) {
 	if b.allocated.Load() <= nodeMemory {
 		b.pools[sizeClass(len(used.bytes)-headroom)].Put(used)

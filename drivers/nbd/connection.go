@@ -54,7 +54,8 @@ func newConnection(ctx context.Context, negotiated session, raw net.Conn, b *buf
 // abort closes the connection without waiting for in-flight requests.
 func (c *connection) abort() {
 	c.cancel()
-	_ = c.raw.Close() // The client resends unacknowledged requests.
+	// Closing loses nothing, because the client resends unacknowledged requests.
+	_ = c.raw.Close()
 }
 
 // serve handles requests until either side closes the connection, and returns when the last request
@@ -81,7 +82,7 @@ func (c *connection) readRequests() {
 			return
 		}
 		if !c.volume.memory.tryReserve(q.maxMemory()) {
-			if c.runSerially(q) != nil {
+			if c.executeUnbudgeted(q) != nil {
 				return
 			}
 			continue
@@ -103,7 +104,7 @@ func (c *connection) readRequests() {
 			c.releaseRequest(q, payload)
 			continue
 		}
-		c.sendPending()
+		c.sendPendingReplies()
 		c.work.Go(c.readRequests)
 		if result != codeOK {
 			c.replyError(q, result)
@@ -132,7 +133,7 @@ func (c *connection) readRequest() (request, error) {
 	case !ok:
 		return q, violation("invalid request magic")
 	case q.command == cmdDisconnect:
-		c.sendPending()
+		c.sendPendingReplies()
 		return q, io.EOF
 	case q.command == cmdWrite && q.length > maxPayload:
 		return q, violation("write exceeds the maximum payload size")
@@ -140,12 +141,12 @@ func (c *connection) readRequest() (request, error) {
 	if c.budget.TryAcquire(q.budgetCost()) {
 		return q, nil
 	}
-	c.sendPending()
+	c.sendPendingReplies()
 	return q, c.budget.Acquire(c.ctx, q.budgetCost())
 }
 
-// budgetCost returns how much of the connection's budget the request uses: its payload size, with a
-// minimum that limits the number of small requests.
+// budgetCost returns how much of the connection's in-flight byte limit the request uses: its
+// payload size, with a minimum that limits the number of small requests.
 func (q request) budgetCost() int64 {
 	if q.command != cmdRead && q.command != cmdWrite {
 		return maxPayload / maxInFlight
@@ -165,14 +166,14 @@ func (c *connection) releaseRequest(q request, payload *buffer) {
 // readFull fills p from the client. It sends the pending replies first if the read may block.
 func (c *connection) readFull(p []byte) error {
 	if c.in.Buffered() < len(p) {
-		c.sendPending()
+		c.sendPendingReplies()
 	}
 	_, err := io.ReadFull(c.in, p)
 	return err
 }
 
-// sendPending sends the replies that the reader has batched.
-func (c *connection) sendPending() {
+// sendPendingReplies sends the replies that the reader has batched.
+func (c *connection) sendPendingReplies() {
 	if len(c.pending) > 0 {
 		c.sendReplies(c.pending)
 		c.pending = c.pending[:0]

@@ -75,7 +75,8 @@ func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, e
 	} else if !os.SameFile(opened, named) {
 		return 0, errReplaced
 	}
-	size, err := d.file.Seek(0, io.SeekEnd) // Nothing else uses the file offset.
+	// Seeking is safe, because no other code uses the file offset.
+	size, err := d.file.Seek(0, io.SeekEnd)
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf("size: %w", err)

@@ -71,7 +71,8 @@ func (f *fixture) checkRandomOperations(d *device, random *rand.Rand) {
 			err = d.write(part, at)
 		case 2:
 			if err = d.zeroRange(at, end-at, hole, fast); fast && errors.Is(err, errSlowZero) {
-				err = nil // The range must be unchanged.
+				// A rejected fast zero is not a failure, but must leave the range unchanged.
+				err = nil
 			} else {
 				clear(part)
 			}

@@ -68,7 +68,9 @@ func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
 	}
 	for _, mode := range modes {
 		if d.isBlock && fast && mode == unix.FALLOC_FL_ZERO_RANGE {
-			continue // The kernel may fall back to writing zeros.
+			// Skip ZERO_RANGE for a fast zero on a block device, where the kernel may fall back to
+			// writing zeros.
+			continue
 		}
 		err := ignoringEINTR(func() error { return unix.Fallocate(int(d.file.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
 		// A block device returns EINVAL for a range that is not block-aligned.
@@ -95,7 +97,8 @@ func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
 func (d *device) trim(offset, length int64) error {
 	var err error
 	if d.isBlock {
-		// Thin LVM and many disks support discard, but not write-zeroes.
+		// Use discard instead of hole punching, which needs write-zeroes: thin LVM and many disks
+		// support only discard.
 		const sector = 4096 // the largest sector size of any device
 		first, end := (offset+sector-1)/sector*sector, (offset+length)/sector*sector
 		if first >= end {

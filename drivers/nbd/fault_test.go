@@ -85,7 +85,8 @@ func newFaultFixture(t *testing.T) *faultFixture {
 	f.must(err)
 	f.Cleanup(func() { f.must(f.disk.Close()) })
 	f.must(os.WriteFile(filepath.Join(backing, "volume"), make([]byte, testSize), 0o600))
-	f.spec.Root = filepath.Join(backing, "volume") // checkOnDisk reads the backing file, which has no faults.
+	// Point checkOnDisk at the backing file, bypassing the FUSE disk that injects faults.
+	f.spec.Root = filepath.Join(backing, "volume")
 	f.server = exec.CommandContext(f.ctx, os.Args[0], "-test.run=^TestFaultyDisk$")
 	f.server.Env = append(os.Environ(), serverRootEnv+"="+filepath.Join(at, "volume"), "TMPDIR="+t.TempDir())
 	f.server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

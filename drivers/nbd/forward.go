@@ -93,7 +93,8 @@ func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) 
 	}
 }
 
-// isTransient reports whether the volume may be available elsewhere or later.
+// isTransient reports whether, after the lookup error err, the volume may still be available on
+// another node or later.
 func isTransient(err error) bool {
 	var rejected *optionError
 	if errors.As(err, &rejected) {
@@ -108,7 +109,8 @@ func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, 
 	var rejected *nbdclient.RejectedError
 	switch {
 	case errors.As(err, &rejected) && optionReply(rejected.Reply) == repErrUnsup:
-		return offer{}, errNeedsTLS // The node runs a release without forwarding.
+		// The serving node runs an older release, which cannot accept a forwarded plaintext client.
+		return offer{}, errNeedsTLS
 	case errors.As(err, &rejected):
 		return offer{}, &optionError{optionReply(rejected.Reply), rejected.Text}
 	case err != nil:
@@ -119,16 +121,16 @@ func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, 
 	return offer{upstream: &upstream{server, route.Node}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
 }
 
-// splice copies the transmission phase in both directions, until either side closes or the volume
-// moves to another node. It never acknowledges, buffers or retries a request. raw is the client's
-// transport beneath TLS.
-func (f *Forwarding) splice(ctx context.Context, negotiated session, raw net.Conn) {
+// proxyTraffic copies the transmission phase in both directions, until either side closes or the
+// volume moves to another node. It never acknowledges, buffers or retries a request. raw is the
+// client's transport beneath TLS.
+func (f *Forwarding) proxyTraffic(ctx context.Context, negotiated session, raw net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	server := negotiated.upstream.server.Conn().(*tls.Conn)
 	var copies sync.WaitGroup
 	defer copies.Wait()
-	defer negotiated.release()
+	defer negotiated.closeUpstream()
 	defer raw.Close()
 	copies.Go(func() {
 		defer cancel()
@@ -141,7 +143,8 @@ func (f *Forwarding) splice(ctx context.Context, negotiated session, raw net.Con
 		if _, err := io.Copy(server, negotiated.conn); err != nil || server.CloseWrite() != nil {
 			return
 		}
-		select { // The client may still be reading replies.
+		// The client has stopped sending. Give it time to read the remaining replies.
+		select {
 		case <-ctx.Done():
 		case <-time.After(drainTimeout):
 		}

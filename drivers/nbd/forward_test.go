@@ -82,7 +82,7 @@ func (n *testNode) openVolume(secret string) (*nbdclient.Client, error) {
 	return c, err
 }
 
-func (n *testNode) wantRejection(secret string, want optionReply) {
+func (n *testNode) expectOpenRejected(secret string, want optionReply) {
 	n.Helper()
 	var rejected *nbdclient.RejectedError
 	if _, err := n.openVolume(secret); !errors.As(err, &rejected) || optionReply(rejected.Reply) != want {
@@ -90,9 +90,9 @@ func (n *testNode) wantRejection(secret string, want optionReply) {
 	}
 }
 
-func TestForwardedAccess(t *testing.T) {
+func TestForwardedClientsObeyAccessRules(t *testing.T) {
 	front, back := startNodes(t, 0)
-	front.wantRejection("wrong", repErrUnknown)
+	front.expectOpenRejected("wrong", repErrUnknown)
 	if front.dials.Load() != 0 {
 		t.Error("a client without a secret caused a connection to another node")
 	}
@@ -112,14 +112,15 @@ func TestForwardedAccess(t *testing.T) {
 		t.Error("a reader can write through another node")
 	}
 
-	back.spec.Rules = back.spec.Rules[1:] // The front node still has the old rules.
+	// Revoke the writer only on the serving node; the forwarding node still has the old rules.
+	back.spec.Rules = back.spec.Rules[1:]
 	back.mustExport()
 	if c.Write([]byte("x"), 0) == nil {
 		t.Error("a detached host can write through another node")
 	}
-	front.wantRejection(writer, repErrShut)
+	front.expectOpenRejected(writer, repErrShut)
 	back.guard.setCheck(func() error { return cairn.ErrStale })
-	front.wantRejection(reader, repErrShut)
+	front.expectOpenRejected(reader, repErrShut)
 }
 
 // TestForwardingKeepsTLSPolicy checks that the serving node decides whether its clients need TLS.
@@ -137,7 +138,7 @@ func TestForwardingHasNoLoops(t *testing.T) {
 	front, back := startNodes(t, 0)
 	back.must(back.e.Unexport(back.ctx, back.spec.ID))
 	back.routeTo(front)
-	front.wantRejection(writer, repErrShut)
+	front.expectOpenRejected(writer, repErrShut)
 	if front.dials.Load() != 1 || back.dials.Load() != 0 {
 		t.Errorf("the nodes dialed %d and %d times, want 1 and 0", front.dials.Load(), back.dials.Load())
 	}
@@ -158,9 +159,9 @@ func TestForwardingFollowsRouteChanges(t *testing.T) {
 	}
 }
 
-// TestForwardedBlockStatus checks that structured replies and base:allocation reach a forwarded
-// client.
-func TestForwardedBlockStatus(t *testing.T) {
+// TestBlockStatusReachesForwardedClient checks that structured replies and base:allocation reach a
+// forwarded client.
+func TestBlockStatusReachesForwardedClient(t *testing.T) {
 	if _, err := exec.LookPath("nbdinfo"); err != nil {
 		t.Skip("needs nbdinfo: apt-get install libnbd-bin")
 	}

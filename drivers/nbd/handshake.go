@@ -48,17 +48,17 @@ type offer struct {
 	state      nbdclient.State
 }
 
-// minBlock is the minimum block size to announce. NBD has no other way to report a sector size, and
-// clients assume 512 bytes.
-func (o offer) minBlock() uint32 {
+// minBlockSize is the minimum block size to announce. NBD has no other way to report a sector size,
+// and clients assume 512 bytes.
+func (o offer) minBlockSize() uint32 {
 	if o.sectorSize == cairn.LargeSectorSize {
 		return cairn.LargeSectorSize
 	}
 	return minBlock
 }
 
-// release closes the connection to the other node, if there is one.
-func (o offer) release() {
+// closeUpstream closes the connection to the node that serves a forwarded volume, if there is one.
+func (o offer) closeUpstream() {
 	if o.upstream != nil {
 		o.upstream.close()
 	}
@@ -115,7 +115,7 @@ type session struct {
 	credential credential
 	structured bool
 	allocation bool
-	knowsState bool // whether the client has requested infoState
+	knowsState bool // whether the client has requested Cairn's volume state (infoState)
 }
 
 // run performs the handshake. It returns errClosed if the client aborts or disconnects between
@@ -183,7 +183,7 @@ func (h *handshake) handleOption(ctx context.Context, option option, data []byte
 	case option == optStartTLS && h.tls != nil && !h.encrypted && len(data) == 0:
 		return false, h.startTLS(ctx)
 	}
-	err = h.negotiate(option, data)
+	err = h.dispatchOption(option, data)
 	var rejected *optionError
 	if errors.As(err, &rejected) {
 		return false, h.reply(option, rejected.reply, []byte(rejected.text))
@@ -191,8 +191,9 @@ func (h *handshake) handleOption(ctx context.Context, option option, data []byte
 	return option == optGo && err == nil, err
 }
 
-// negotiate handles the options that have error replies. It returns an *optionError to reject one.
-func (h *handshake) negotiate(option option, data []byte) error {
+// dispatchOption handles the handshake options that the protocol allows the server to reject with
+// an error reply. It returns an *optionError to reject one.
+func (h *handshake) dispatchOption(option option, data []byte) error {
 	switch option {
 	case optStartTLS:
 		switch {
@@ -218,7 +219,7 @@ func (h *handshake) negotiate(option option, data []byte) error {
 	case optListContexts, optSetContexts:
 		return h.handleMetaContexts(option, data)
 	case optForwarded:
-		return h.handleForwarded(data)
+		return h.handleForwardedOption(data)
 	}
 	if len(data) > 0 {
 		return errMalformed
@@ -232,9 +233,9 @@ func (h *handshake) negotiate(option option, data []byte) error {
 
 var errMalformed = &optionError{repErrInvalid, "the data of the option is malformed."}
 
-// handleForwarded records that the peer forwards a client's connection. The option only removes
-// rights, so the peer need not prove that it is a node.
-func (h *handshake) handleForwarded(data []byte) error {
+// handleForwardedOption records that the peer forwards a client's connection. The option only
+// removes rights, so the peer need not prove that it is a node.
+func (h *handshake) handleForwardedOption(data []byte) error {
 	if len(data) != 1 {
 		return errMalformed
 	}
@@ -311,7 +312,7 @@ func (h *handshake) handleInfo(option option, data []byte) error {
 		return err
 	}
 	if option == optInfo {
-		h.session.release()
+		h.session.closeUpstream()
 	}
 	response := binary.BigEndian.AppendUint16(nil, infoExport)
 	response = binary.BigEndian.AppendUint64(response, uint64(h.session.size))
@@ -327,7 +328,7 @@ func (h *handshake) handleInfo(option option, data []byte) error {
 	}
 	if wantsBlockSize {
 		response := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-		for _, size := range []uint32{h.session.minBlock(), preferredBlock, maxPayload} {
+		for _, size := range []uint32{h.session.minBlockSize(), preferredBlock, maxPayload} {
 			response = binary.BigEndian.AppendUint32(response, size)
 		}
 		if err := h.reply(option, repInfo, response); err != nil {

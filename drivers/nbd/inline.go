@@ -19,7 +19,7 @@ const (
 // them first if the buffer is full.
 func (c *connection) reserveReplySpace(length int) []byte {
 	if len(c.pending)+length > cap(c.pending) {
-		if c.sendPending(); c.pending == nil {
+		if c.sendPendingReplies(); c.pending == nil {
 			c.pending = make([]byte, 0, 4*maxInlineSize)
 		}
 	}
@@ -30,7 +30,7 @@ func (c *connection) reserveReplySpace(length int) []byte {
 // did.
 func (c *connection) tryInlineRead(q request) bool {
 	length := int(q.length)
-	if length == 0 || length > maxInlineSize || c.volume.checkGuard() != nil {
+	if length == 0 || length > maxInlineSize || c.volume.checkLeaseAndEpoch() != nil {
 		return false
 	}
 	b := c.appendDataHeader(c.reserveReplySpace(dataSize+length), q, q.offset, q.length, chunkDone)
@@ -49,7 +49,7 @@ func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
 	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < c.volume.slowUntil.Load() || !c.volume.writers.TryAcquire(1) {
 		return false
 	}
-	if c.volume.checkGuard() != nil {
+	if c.volume.checkLeaseAndEpoch() != nil {
 		c.volume.writers.Release(1)
 		c.abort()
 		return true

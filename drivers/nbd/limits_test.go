@@ -16,9 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
 )
 
-// TestIdleConnectionsDoNotBlock checks that a client can attach despite 1,000 idle connections from
-// its address, and that an attached client is not evicted.
-func TestIdleConnectionsDoNotBlock(t *testing.T) {
+// TestIdleConnectionsDoNotLockOutClients checks that a client can attach despite 1,000 idle
+// connections from its address, and that an attached client is not evicted.
+func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 	f := newFixture(t, nil)
 	address := f.serveLoopback()
 	dial := func() net.Conn {
@@ -98,9 +98,11 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 			for i := range 16 {
 				c, err := f.connectToExport(string(spec.Share) + "/" + writer)
 				f.must(err)
-				command := cmdWrite // The payload is never sent.
+				// Stall by starting a write and never sending its payload.
+				command := cmdWrite
 				if i == 1 {
-					command = cmdRead // The reply is never read.
+					// Stall by starting a read and never reading its reply.
+					command = cmdRead
 				}
 				f.must(c.sendRequest(command, 0, 0, maxPayload, ""))
 				stalled = append(stalled, c)
@@ -122,9 +124,9 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 	})
 }
 
-// TestRequestsWithoutMemory checks that requests return the same results when the memory budget is
-// exhausted.
-func TestRequestsWithoutMemory(t *testing.T) {
+// TestRequestsWorkWhenMemoryBudgetIsExhausted checks that requests return the same results when the
+// memory budget is exhausted.
+func TestRequestsWorkWhenMemoryBudgetIsExhausted(t *testing.T) {
 	f := newFixture(t, nil)
 	f.e.memory.used.Store(nodeMemory)
 	c, data := f.mustConnect(writer), strings.Repeat("0123456", 3*pieceSize/7+100)

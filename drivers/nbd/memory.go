@@ -41,15 +41,17 @@ func (q request) maxMemory() int64 {
 	if q.command == cmdRead || q.command == cmdWrite {
 		return requestOverhead + minBufferSize<<sizeClass(int(min(q.length, maxPayload)))
 	}
-	return requestOverhead + 2*pieceSize // An extent list and its reply, or a buffer of zeros, fit in two pieces.
+	// Other commands need at most 2*pieceSize bytes: for an extent list and its reply, or for a
+	// buffer of zeros.
+	return requestOverhead + 2*pieceSize
 }
 
-// runSerially runs a request for which no memory is left. The reader runs it in pieces before it
-// reads the next one, so the client is slower but gets no error. After an error the connection must
-// be closed.
-func (c *connection) runSerially(q request) error {
+// executeUnbudgeted runs a request when the memory budget is exhausted. It uses a small buffer and
+// finishes before the next request is read, so the client is slower but gets no error. After an
+// error the connection must be closed.
+func (c *connection) executeUnbudgeted(q request) error {
 	defer c.budget.Release(q.budgetCost())
-	c.sendPending()
+	c.sendPendingReplies()
 	result := c.validateRequest(q)
 	switch {
 	case result == codeOK && !c.waitForRateLimit(q):

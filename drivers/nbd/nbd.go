@@ -245,7 +245,7 @@ func (e *Exporter) findLocalVolume(cred credential) (offer, error) {
 	switch {
 	case best.volume == nil:
 		return offer{}, &optionError{repErrUnknown, "this server has no such volume for you: check its location and secret."}
-	case best.volume.checkGuard() != nil:
+	case best.volume.checkLeaseAndEpoch() != nil:
 		return offer{}, errNotServed
 	case best.volume.isFull():
 		return offer{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}

@@ -46,7 +46,7 @@ func TestSecretAuthenticatesClient(t *testing.T) {
 	}
 }
 
-func TestRulesAreReplaced(t *testing.T) {
+func TestExportReplacesAccessRules(t *testing.T) {
 	f := newFixture(t, nil)
 	w, r := f.mustConnect(writer), f.mustConnect(reader)
 	f.spec.Rules = []cairn.AccessRule{userRule("reader", reader, cairn.AccessRO), userRule("other", "other", cairn.AccessRW)}
@@ -197,9 +197,9 @@ func TestUnexportAndFence(t *testing.T) {
 	f.checkOnDisk(0, "b")
 }
 
-// TestGuardFailureClosesConnection checks that a request that the guard rejects gets no reply, so
-// that the client retries on another node.
-func TestGuardFailureClosesConnection(t *testing.T) {
+// TestLostLeaseOrEpochClosesConnection checks that a request gets no reply once this node may no
+// longer serve the volume, so that the client retries on another node.
+func TestLostLeaseOrEpochClosesConnection(t *testing.T) {
 	f := newFixture(t, nil)
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
 		f.must(f.mustConnect(writer).write(0, "yes"))

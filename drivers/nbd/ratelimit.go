@@ -7,16 +7,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// burst is how much unused rate clients can accumulate while they are idle.
+// burst is the longest idle period whose unused rate allowance clients can spend later.
 const burst = 100 * time.Millisecond
 
-// rateLimiter limits the combined request rate of a volume's clients. A request of any size starts
-// as soon as the rate covers the requests before it. Rate limiting libraries would reject a request
-// that exceeds the burst size.
+// rateLimiter limits the combined request rate of a volume's clients. A request of any size waits
+// only for the time that the earlier requests cost at the allowed rate. Rate limiting libraries
+// would reject a request that exceeds the burst size.
 type rateLimiter struct {
 	mu sync.Mutex
-	// operations and bytes are the times at which the operation rate and the byte rate cover all
-	// admitted requests.
+	// operations and bytes are the earliest times at which the IOPS limit and the bandwidth limit
+	// allow the next request.
 	operations, bytes time.Time
 }
 
@@ -24,10 +24,10 @@ type rateLimiter struct {
 func (p *rateLimiter) reserve(now time.Time, rate cairn.Rate, length int64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return max(chargeRate(&p.operations, now, 1, rate.Operations), chargeRate(&p.bytes, now, length, rate.Bytes))
+	return max(delayForRateLimit(&p.operations, now, 1, rate.Operations), delayForRateLimit(&p.bytes, now, length, rate.Bytes))
 }
 
-func chargeRate(paid *time.Time, now time.Time, amount, perSecond int64) time.Duration {
+func delayForRateLimit(paid *time.Time, now time.Time, amount, perSecond int64) time.Duration {
 	if perSecond == 0 || amount == 0 {
 		return 0
 	}
@@ -54,7 +54,7 @@ func (c *connection) waitForRateLimit(q request) bool {
 	if wait == 0 {
 		return true
 	}
-	c.sendPending()
+	c.sendPendingReplies()
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	select {

@@ -42,7 +42,7 @@ func (c *connection) withDevice(do func(*device) error) error {
 		}
 		defer threads.Release(1)
 	}
-	if v.checkGuard() != nil {
+	if v.checkLeaseAndEpoch() != nil {
 		c.abort()
 		return errClosed
 	}

@@ -95,9 +95,9 @@ func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
 		}
 		return
 	}
-	defer negotiated.release()
+	defer negotiated.closeUpstream()
 	if negotiated.upstream != nil {
-		e.config.Forwarding.splice(ctx, negotiated, conn)
+		e.config.Forwarding.proxyTraffic(ctx, negotiated, conn)
 		return
 	}
 	c := newConnection(ctx, negotiated, conn, &e.buffers)
@@ -131,7 +131,8 @@ func (s *clientSlot) acquireSlot() (err error) {
 }
 
 func (s *clientSlot) close() {
-	_ = s.conn.Close() // The socket is already closed; this unregisters it.
+	// The socket is already closed; this call only removes it from the connection limiter.
+	_ = s.conn.Close()
 	if s.release != nil {
 		s.release()
 	}
@@ -150,7 +151,7 @@ func (e *Exporter) runHandshake(ctx context.Context, conn net.Conn, slot *client
 		err = conn.SetDeadline(time.Time{})
 	}
 	if err != nil {
-		h.session.release()
+		h.session.closeUpstream()
 		return session{}, err
 	}
 	return negotiated, nil

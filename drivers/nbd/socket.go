@@ -103,7 +103,8 @@ func (s *socket) Write(p []byte) (n int, err error) {
 // waiting occupies no thread.
 func (s *socket) withPoller(do func(net.Conn) error) error {
 	var conn net.Conn
-	err := withFD(s.blocking, func(int) (err error) { // withFD keeps the file open.
+	// withFD keeps the file from being closed while FileConn duplicates its descriptor.
+	err := withFD(s.blocking, func(int) (err error) {
 		conn, err = net.FileConn(s.blocking)
 		return err
 	})

@@ -44,7 +44,7 @@ type volume struct {
 	threads, nodeThreads *semaphore.Weighted
 	limiter              rateLimiter
 	memory               memoryBudget
-	// verifier identifies this opening of the device. While it is unchanged, an acknowledged write
+	// verifier changes each time the device is opened. While it is unchanged, an acknowledged write
 	// is either retained or makes every later flush fail.
 	verifier string
 
@@ -164,8 +164,8 @@ func (v *volume) disconnectClients(ctx context.Context, match func(*connection) 
 	return nil
 }
 
-// checkGuard returns an error if this node may no longer serve the volume.
-func (v *volume) checkGuard() error {
+// checkLeaseAndEpoch returns an error if this node may no longer serve the volume.
+func (v *volume) checkLeaseAndEpoch() error {
 	spec := v.settings.Load().spec
 	return v.guard.Check(spec.ID.Replica, spec.Epoch)
 }

@@ -98,14 +98,15 @@ func Dial(ctx context.Context, address string, ca *x509.CertPool, timeout time.D
 	return dial(ctx, u.Host, strings.TrimPrefix(u.Path, "/"), secure, timeout, nil)
 }
 
-// DialFor opens an export on behalf of another client. The server does not forward the connection
+// DialOnBehalfOf opens an export for a forwarded client. The server does not forward the connection
 // again. Only Conn and Close can be used afterwards.
 func DialFor(ctx context.Context, origin Forwarded, hostPort, name string, secure *tls.Config, timeout time.Duration) (*Client, error) {
 	return dial(ctx, hostPort, name, secure, timeout, &origin)
 }
 
 func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeout time.Duration, origin *Forwarded) (*Client, error) {
-	// A forwarded client may be unable to reconnect, so it waits for a busy server.
+	// Set no TCP user timeout for a forwarded client. It may be unable to reconnect, so it must
+	// wait for a busy server.
 	return connect(ctx, hostPort, timeout, origin == nil, func(c *Client) error { return c.selectExport(ctx, name, secure, origin) })
 }
 
@@ -113,7 +114,7 @@ func connect(ctx context.Context, hostPort string, timeout time.Duration, useUse
 	// A server that has lost power sends nothing. Keepalives detect that after about 20 seconds.
 	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}}
 	if useUserTimeout {
-		dialer.Control = setUserTimeout
+		dialer.Control = setTCPUserTimeout
 	}
 	conn, err := dialer.DialContext(ctx, "tcp", hostPort)
 	if err != nil {
@@ -131,9 +132,9 @@ func connect(ctx context.Context, hostPort string, timeout time.Duration, useUse
 	return c, nil
 }
 
-// setUserTimeout makes the kernel close the connection when sent data stays unacknowledged for 20
-// seconds.
-func setUserTimeout(_, _ string, raw syscall.RawConn) (err error) {
+// setTCPUserTimeout makes the kernel close the connection when sent data stays unacknowledged for
+// 20 seconds.
+func setTCPUserTimeout(_, _ string, raw syscall.RawConn) (err error) {
 	const userTimeout = 20 * time.Second
 	failed := raw.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
@@ -155,7 +156,7 @@ func (c *Client) startTLS(ctx context.Context, secure *tls.Config) error {
 	if _, err := c.conn.Write(binary.BigEndian.AppendUint32(nil, clientFlags)); err != nil {
 		return err
 	}
-	if _, err := c.negotiate(optStartTLS, nil); err != nil {
+	if _, err := c.sendOption(optStartTLS, nil); err != nil {
 		return err
 	}
 	tlsConn := tls.Client(c.conn, secure)
@@ -177,7 +178,7 @@ func (c *Client) selectExport(ctx context.Context, name string, secure *tls.Conf
 	}
 	goRequest := binary.BigEndian.AppendUint16(appendString(nil, name), 2)
 	goRequest = binary.BigEndian.AppendUint16(goRequest, infoBlockSize)
-	infos, err := c.negotiate(optGo, binary.BigEndian.AppendUint16(goRequest, infoState))
+	infos, err := c.sendOption(optGo, binary.BigEndian.AppendUint16(goRequest, infoState))
 	if err != nil {
 		return err
 	}
@@ -202,18 +203,18 @@ func (c *Client) announceForwarding(name string, origin Forwarded) error {
 	if origin.IsPlain {
 		plain[0] = 1
 	}
-	_, err := c.negotiate(optForwarded, plain)
-	// An older server never forwards, so it need not know the option. However, it cannot apply its
-	// TLS policy to a forwarded plaintext client.
+	_, err := c.sendOption(optForwarded, plain)
+	// Tolerate an older server that rejects optForwarded, because it never forwards connections
+	// itself. For a plaintext client, fail instead: that server could not apply its TLS policy.
 	var rejected *RejectedError
 	if errors.As(err, &rejected) && rejected.Reply == repErrUnsup && !origin.IsPlain {
 		err = nil
 	}
 	if err == nil && origin.IsStructured {
-		_, err = c.negotiate(optStructuredReply, nil)
+		_, err = c.sendOption(optStructuredReply, nil)
 	}
 	if err == nil && origin.HasAllocation {
-		_, err = c.negotiate(optSetContexts, appendString(binary.BigEndian.AppendUint32(appendString(nil, name), 1), "base:allocation"))
+		_, err = c.sendOption(optSetContexts, appendString(binary.BigEndian.AppendUint32(appendString(nil, name), 1), "base:allocation"))
 	}
 	return err
 }
@@ -222,9 +223,9 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(s))), s...)
 }
 
-// negotiate sends an option and returns the data of the NBD_REP_INFO replies, keyed by information
+// sendOption sends an option and returns the data of the NBD_REP_INFO replies, keyed by information
 // type.
-func (c *Client) negotiate(option uint32, data []byte) (map[uint16][]byte, error) {
+func (c *Client) sendOption(option uint32, data []byte) (map[uint16][]byte, error) {
 	infos := make(map[uint16][]byte)
 	b := binary.BigEndian.AppendUint64(nil, magicOption)
 	b = binary.BigEndian.AppendUint32(b, option)

@@ -79,7 +79,8 @@ func (t *Tunnel) forward(ctx context.Context, local net.Conn, hostPort string, s
 	}
 	context.AfterFunc(ctx, func() { _ = server.conn.Close() })
 	if replayGreeting(local, timeout) != nil {
-		return // The local program reports the closed connection.
+		// No error is recorded: the local program itself reports that its connection closed.
+		return
 	}
 	t.running.Go(func() {
 		defer cancel()
