@@ -176,7 +176,7 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		return err
 	}
 	return e.withDiskLock(ctx, spec, func() error {
-		if err := e.checkCurrent(x, spec); err != nil {
+		if err := e.checkNotFencedOrRemoved(x, spec); err != nil {
 			return err
 		}
 		wanted := make([]TargetConfig, len(targets))
@@ -193,11 +193,11 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {
 			return err
 		}
-		return e.markApplied(x, spec)
+		return e.markSpecApplied(x, spec)
 	})
 }
 
-// registerExport checks the epoch and records spec as requested. Until markApplied succeeds,
+// registerExport checks the epoch and records spec as requested. Until markSpecApplied succeeds,
 // Exports lists the export without rules.
 func (e *Exporter) registerExport(spec drivers.ExportSpec) (*export, error) {
 	e.mu.Lock()
@@ -231,8 +231,9 @@ func (e *Exporter) minEpoch(id drivers.ExportID) uint64 {
 	return e.fences[id.Replica]
 }
 
-// checkCurrent returns cairn.ErrStale if a concurrent call has fenced or removed the export.
-func (e *Exporter) checkCurrent(x *export, spec drivers.ExportSpec) error {
+// checkNotFencedOrRemoved returns cairn.ErrStale if a concurrent call has fenced or removed the
+// export.
+func (e *Exporter) checkNotFencedOrRemoved(x *export, spec drivers.ExportSpec) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.served[spec.ID] != x || spec.Epoch < e.minEpoch(spec.ID) {
@@ -241,10 +242,10 @@ func (e *Exporter) checkCurrent(x *export, spec drivers.ExportSpec) error {
 	return nil
 }
 
-// markApplied records that the targets match spec, unless the export was fenced meanwhile. In that
-// case Fence is waiting for the disk lock and will remove the targets.
-func (e *Exporter) markApplied(x *export, spec drivers.ExportSpec) error {
-	err := e.checkCurrent(x, spec)
+// markSpecApplied records that the targets match spec, unless the export was fenced meanwhile. In
+// that case Fence is waiting for the disk lock and will remove the targets.
+func (e *Exporter) markSpecApplied(x *export, spec drivers.ExportSpec) error {
+	err := e.checkNotFencedOrRemoved(x, spec)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	x.isApplied = err == nil
@@ -421,7 +422,9 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 		return func() {}, nil
 	}
 	if err := e.withDiskLock(ctx, spec, func() error { return x.pauseTargets(ctx, e.config.Server) }); err != nil {
-		e.markUnapplied(x) // Some hosts may already be locked out.
+		// The failed pause may have locked out some hosts, so make the caller export the volume
+		// again.
+		e.markNeedsReexport(x)
 		return nil, fmt.Errorf("quiesce %s: %w", id, err)
 	}
 	reopen := sync.OnceFunc(func() {
@@ -436,19 +439,20 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 }
 
 func (e *Exporter) resumeTargets(ctx context.Context, x *export, spec drivers.ExportSpec) error {
-	if e.checkCurrent(x, spec) != nil || !x.paused {
+	if e.checkNotFencedOrRemoved(x, spec) != nil || !x.paused {
 		return nil // Another call has changed the export since the pause.
 	}
 	x.paused = false
 	err := x.openTargets(ctx, e.config.Server, slices.Clone(x.targets))
 	if err != nil {
-		e.markUnapplied(x)
+		e.markNeedsReexport(x)
 	}
 	return err
 }
 
-// markUnapplied makes Exports list the volume without rules, so that the caller exports it again.
-func (e *Exporter) markUnapplied(x *export) {
+// markNeedsReexport makes Exports list the volume without rules, so that the caller exports it
+// again.
+func (e *Exporter) markNeedsReexport(x *export) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	x.isApplied = false

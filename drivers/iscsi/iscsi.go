@@ -142,7 +142,9 @@ func hostFromRule(rule cairn.AccessRule, secrets Secrets) (Host, error) {
 		return Host{}, fmt.Errorf("access rule %s: %w", rule.ID, err)
 	}
 	secret := secrets(rule.ID)
-	if !rule.Secret.Matches(secret) { // The host was given a different password.
+	// The derived secret differs from the password that the host was given, so the host could not
+	// log in.
+	if !rule.Secret.Matches(secret) {
 		return Host{}, fmt.Errorf("access rule %s: its secret is not the one that this node derives: %w", rule.ID, cairn.ErrInvalid)
 	}
 	return Host{Initiator: rule.Initiator, CHAP: cairn.AttachmentCHAP(rule.ID, secret)}, nil

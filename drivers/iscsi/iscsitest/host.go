@@ -70,7 +70,8 @@ func startQemuIO(t *testing.T, args []string) (*host, error) {
 		}
 	}()
 	go func() {
-		_ = process.Wait() // The last output line reports any failure.
+		// Ignore the exit status: qemu-io's last output line reports any failure.
+		_ = process.Wait()
 		_ = output.Close()
 	}()
 	t.Cleanup(func() {

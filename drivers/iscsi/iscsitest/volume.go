@@ -44,8 +44,9 @@ func checkWriteStatus(t *testing.T, what string, s *Session, want byte) {
 }
 
 // CheckReservations checks that a persistent reservation keeps fencing a host through every change
-// of an exported volume. spec.Root must be a file. restart returns the exporter of a new process.
-// It is nil for a server that loses reservations on a restart and ties registrations to a session.
+// of an exported volume. spec.Root must be a file. The restart function returns the exporter of a
+// new process. Pass nil for a server that loses reservations on a restart and ties registrations to
+// a session.
 func CheckReservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, restart func() *iscsi.Exporter) {
 	const key = 7
 	holder, fenced, third := drivertest.VolumeRule("holder", cairn.AccessRW), drivertest.VolumeRule("fenced", cairn.AccessRW), drivertest.VolumeRule("third", cairn.AccessRW)
@@ -141,7 +142,8 @@ func CheckSectorSize(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) C
 	disk, err := os.Open(spec.Root)
 	must(t, err)
 	defer disk.Close()
-	// A target bypasses a device's page cache, which stays filled while udev has the device open.
+	// Drop the device's cached pages before reading it. The target's writes bypass the page cache,
+	// and udev may keep stale pages alive by holding the device open.
 	must(t, unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_DONTNEED))
 	last := make([]byte, got.SectorSize)
 	if _, err := disk.ReadAt(last, got.Size-got.SectorSize); err != nil || bytes.Count(last, []byte{fill}) != len(last) {
