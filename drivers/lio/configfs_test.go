@@ -159,7 +159,7 @@ type crashingFiles struct {
 	failFrom int // number of the first call that fails; 0 for none
 }
 
-func (d *crashingFiles) countOrFail(do func() error) error {
+func (d *crashingFiles) runUnlessCrashed(do func() error) error {
 	if d.calls++; d.failFrom > 0 && d.calls >= d.failFrom {
 		return fmt.Errorf("call %d: %w", d.calls, syscall.EIO)
 	}
@@ -167,14 +167,14 @@ func (d *crashingFiles) countOrFail(do func() error) error {
 }
 
 func (d *crashingFiles) Mkdir(dir string) error {
-	return d.countOrFail(func() error { return d.Files.Mkdir(dir) })
+	return d.runUnlessCrashed(func() error { return d.Files.Mkdir(dir) })
 }
 func (d *crashingFiles) Remove(name string) error {
-	return d.countOrFail(func() error { return d.Files.Remove(name) })
+	return d.runUnlessCrashed(func() error { return d.Files.Remove(name) })
 }
 func (d *crashingFiles) Link(to, name string) error {
-	return d.countOrFail(func() error { return d.Files.Link(to, name) })
+	return d.runUnlessCrashed(func() error { return d.Files.Link(to, name) })
 }
 func (d *crashingFiles) Write(name, text string) error {
-	return d.countOrFail(func() error { return d.Files.Write(name, text) })
+	return d.runUnlessCrashed(func() error { return d.Files.Write(name, text) })
 }

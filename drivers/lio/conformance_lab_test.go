@@ -37,15 +37,16 @@ func newExporter(t *testing.T, guard drivers.Guard) *iscsi.Exporter {
 // TestLabConformance runs the exporter conformance suite against the kernel's target, with QEMU as
 // the initiator.
 func TestLabConformance(t *testing.T) {
-	newDisk(t)
+	newBackingFile(t)
 	drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{
 		New: func(t *testing.T, guard drivers.Guard) drivers.Exporter { return newExporter(t, guard) }, Login: iscsitest.Login, Patience: 5 * time.Minute,
 	})
 }
 
-// TestLabRecoveryAfterEveryStep runs TestRecoveryAfterEveryStep against the real configfs.
-func TestLabRecoveryAfterEveryStep(t *testing.T) {
-	disk := newDisk(t)
+// TestLabRecoversIfStoppedAtAnyConfigfsCall runs TestRecoversIfStoppedAtAnyConfigfsCall against the
+// real configfs.
+func TestLabRecoversIfStoppedAtAnyConfigfsCall(t *testing.T) {
+	disk := newBackingFile(t)
 	newExporter(t, allowAllGuard{}) // The exporter's cleanup removes the targets.
 	t.Cleanup(func() {
 		mustRunShell(t, "cd %s; rmdir iscsi/iqn.2003-01.org.linux-iscsi.theirs core/fileio_0/theirs core/fileio_0", root)
@@ -56,7 +57,7 @@ func TestLabRecoveryAfterEveryStep(t *testing.T) {
 // TestLabLibiscsiSuite checks that libiscsi's tests fail no more often on a thin LVM volume than on
 // a bare LIO disk.
 func TestLabLibiscsiSuite(t *testing.T) {
-	newDisk(t)
+	newBackingFile(t)
 	device := mustRunShell(t, "losetup -f --show %s", labdisk.New(t, 512<<20))
 	t.Cleanup(func() { mustRunShell(t, "losetup -d %s", device) })
 	lvm := func(command, rest string) { mustRunShell(t, "%s --devices %s %s", command, device, rest) }

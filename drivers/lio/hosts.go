@@ -14,9 +14,8 @@ import (
 // noPassword unsets an ACL's password. The kernel then rejects every login of that host.
 const noPassword = "NULL"
 
-// lowercaseInitiators converts initiator names to lower case, as the kernel does with the name in a
-// login. Of two hosts whose names differ only in case, the one attached in lower case keeps its
-// access.
+// lowercaseInitiators converts initiator names to lower case, as the kernel does at login. If two
+// hosts' names differ only in case, it keeps the host whose name was already in lower case.
 func lowercaseInitiators(hosts []iscsi.Host) []iscsi.Host {
 	var folded []iscsi.Host
 	for _, host := range hosts {

@@ -15,7 +15,7 @@ func mustOpenTarget(t *testing.T, s *Server, cfg iscsi.TargetConfig) {
 }
 
 // TestReservationHolderKeepsACL checks that no change removes the ACL to which the kernel ties a
-// reservation. TestLabReservations checks the reservation itself.
+// reservation. TestLabReservationsSurviveExportChanges checks the reservation itself.
 func TestReservationHolderKeepsACL(t *testing.T) {
 	k := newFakeConfigfs(t)
 	s, err := newServer(t, k)

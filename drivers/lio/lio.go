@@ -63,7 +63,9 @@ func New(ctx context.Context, config Config) (*Server, error) {
 		config.Files = defaultFiles
 	}
 	s := &Server{config: config, files: config.Files, retained: make(map[string]retainedTarget)}
-	var tracker calls.Calls // Removing a target blocks while its disk hangs.
+	// Run the cleanup through calls.Do so that ctx can interrupt the wait: removing a target blocks
+	// while its disk hangs.
+	var tracker calls.Calls
 	if _, err := calls.Do(ctx, &tracker, "", func() (struct{}, error) { return struct{}{}, s.removeAllTargets(ctx, true) }); err != nil {
 		return nil, fmt.Errorf("lio: %w", err)
 	}
@@ -90,7 +92,7 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 		}
 		withdraw := s.Shut
 		if keepReserved {
-			withdraw = s.retainOrShut
+			withdraw = s.pauseOrRemoveOldTarget
 		}
 		if err := withdraw(ctx, name); err != nil {
 			return err
@@ -102,7 +104,7 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 			return err
 		}
 		for _, disk := range disks {
-			if err := s.removeIfExists("core/" + kind + hbaSuffix + "/" + disk); err != nil && !s.isRetained(disk) && disk != "hba_info" && disk != "hba_mode" {
+			if err := s.removeIfExists("core/" + kind + hbaSuffix + "/" + disk); err != nil && !s.hasRetainedTarget(disk) && disk != "hba_info" && disk != "hba_mode" {
 				return err
 			}
 		}
@@ -155,7 +157,7 @@ func (s *Server) ensureLink(to, name string) error {
 // Open implements iscsi.Server. It changes an existing target in place, because the kernel drops a
 // host's persistent reservations with the host's ACL.
 func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
-	if err := s.adoptRetained(ctx, cfg); err != nil {
+	if err := s.adoptRetainedTarget(ctx, cfg); err != nil {
 		return err
 	}
 	cfg.Hosts = lowercaseInitiators(cfg.Hosts)
@@ -189,7 +191,8 @@ func portalGroupPath(target string) string { return "iscsi/" + target + "/tpgt_1
 // createTarget creates a target. The target accepts logins only when it is complete.
 func (s *Server) createTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
 	err := s.ensureTarget(cfg)
-	if err != nil { // An incomplete target would block the next attempt.
+	// Remove the incomplete target, which would block the next attempt.
+	if err != nil {
 		err = errors.Join(err, s.Shut(ctx, cfg.Name))
 	}
 	return err
@@ -244,7 +247,8 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 	case strings.ContainsAny(cfg.Root, ",\n"):
 		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
 	case device && (cfg.SectorSize == 0 || cfg.SectorSize >= cfg.DeviceSectorSize):
-		// Smaller sectors than the device's need the page cache, and so fileio.
+		// Use iblock for a device, unless hosts need smaller sectors than it has. That requires the
+		// page cache, and so fileio.
 		kind, control = "iblock", "udev_path="+cfg.Root+",readonly=0"
 	}
 	dir := "core/" + kind + hbaSuffix + "/" + cfg.Disk.Serial
@@ -254,7 +258,8 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 	switch err := s.files.Mkdir(dir); {
 	case errors.Is(err, fs.ErrExist):
 		if err := s.checkBackingPath(dir, cfg); err != nil || device {
-			return dir, err // The kernel tracks a block device's size automatically.
+			// A block device needs no resize, because the kernel tracks its size automatically.
+			return dir, err
 		}
 		return dir, s.writeAttrs(dir, setting{"control", fmt.Sprintf("fd_dev_size=%d", cfg.Size)})
 	case err != nil:

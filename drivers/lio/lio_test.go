@@ -92,7 +92,7 @@ func TestOpenAndShutTargets(t *testing.T) {
 	}
 }
 
-func TestRecoveryAfterEveryStep(t *testing.T) {
+func TestRecoversIfStoppedAtAnyConfigfsCall(t *testing.T) {
 	sweepCrashPoints(t, func() Files { return newFakeConfigfs(t) }, newTargetConfig().Root)
 }
 

@@ -18,7 +18,7 @@ import (
 // WWID and ALUA state, and dm-multipath must continue on one path when the other fails.
 func TestLabMultipath(t *testing.T) {
 	portals := []netip.AddrPort{netip.MustParseAddrPort("127.0.1.1:3260"), netip.MustParseAddrPort("127.0.1.2:3260")}
-	disk := newDisk(t)
+	disk := newBackingFile(t)
 	server, err := New(t.Context(), Config{Listen: portals, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	if err != nil {
 		t.Fatal(err)

@@ -13,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// retainFor is how long a target of an earlier process waits to be exported again. It keeps its
-// disk open, which blocks a revert or deletion of the replica.
+// retainFor is how long an earlier process's target is kept for its persistent reservation, waiting
+// to be exported again. Meanwhile the target keeps its disk open, which blocks a revert or deletion
+// of the replica.
 const retainFor = 10 * time.Minute
 
 // retainedTarget is a paused target of an earlier process whose disk has a persistent reservation.
@@ -29,9 +30,9 @@ func diskAlias(cfg iscsi.TargetConfig) string {
 	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
 
-// retainOrShut pauses a target of an earlier process if one of its hosts holds a reservation, and
-// otherwise removes it.
-func (s *Server) retainOrShut(ctx context.Context, name string) error {
+// pauseOrRemoveOldTarget pauses a target of an earlier process if one of its hosts holds a
+// persistent reservation, and otherwise removes it.
+func (s *Server) pauseOrRemoveOldTarget(ctx context.Context, name string) error {
 	if err := s.Pause(ctx, name); err != nil {
 		return err
 	}
@@ -63,20 +64,20 @@ func (s *Server) retainOrShut(ctx context.Context, name string) error {
 	serial := path.Base(disk)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retained[serial] = retainedTarget{name: name, disk: disk, expiry: time.AfterFunc(retainFor, func() { s.expireRetained(serial) })}
+	s.retained[serial] = retainedTarget{name: name, disk: disk, expiry: time.AfterFunc(retainFor, func() { s.expireRetainedTarget(serial) })}
 	return nil
 }
 
-func (s *Server) isRetained(serial string) bool {
+func (s *Server) hasRetainedTarget(serial string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, ok := s.retained[serial]
 	return ok
 }
 
-// adoptRetained ends the retention of the disk in cfg. It keeps the retained target only if its
-// name, epoch and file match cfg.
-func (s *Server) adoptRetained(ctx context.Context, cfg iscsi.TargetConfig) error {
+// adoptRetainedTarget handles a target that was kept from an earlier process for the disk in cfg.
+// It reuses the target if its name, epoch and file match cfg, and otherwise removes it.
+func (s *Server) adoptRetainedTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, ok := s.retained[cfg.Disk.Serial]
@@ -95,8 +96,9 @@ func (s *Server) adoptRetained(ctx context.Context, cfg iscsi.TargetConfig) erro
 	return nil
 }
 
-// expireRetained removes a retained target that was not exported again.
-func (s *Server) expireRetained(serial string) {
+// expireRetainedTarget removes an earlier process's target that was not exported again within
+// retainFor.
+func (s *Server) expireRetainedTarget(serial string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, ok := s.retained[serial]
@@ -116,7 +118,8 @@ func (s *Server) dropReservation(ctx context.Context, name, reason string) error
 	return s.Shut(ctx, name)
 }
 
-// Close stops the expiry of retained targets. The kernel keeps serving the others.
+// Close stops the timers that remove an earlier process's paused targets. The kernel keeps serving
+// the open targets.
 func (s *Server) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

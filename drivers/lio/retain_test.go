@@ -35,9 +35,9 @@ func TestRestartRetainsReservation(t *testing.T) {
 				if s, err = newServer(t, k); err != nil || k.nodes[portalGroupPath(cfg.Name)+"/enable"] != "0" {
 					t.Fatalf("after the restart the target is not paused: %v", err)
 				}
-				// isRetained takes the server's lock, which also orders the reads above before the
-				// expiry.
-				if !s.isRetained(cfg.Disk.Serial) {
+				// hasRetainedTarget takes the server's lock, which also keeps the test's earlier
+				// reads of k.nodes from racing with the expiry timer.
+				if !s.hasRetainedTarget(cfg.Disk.Serial) {
 					t.Fatal("after the restart the target is not retained")
 				}
 				test.change(&cfg)

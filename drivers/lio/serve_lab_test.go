@@ -69,8 +69,8 @@ func recordConfigfsObjects(t *testing.T, disk string) string {
 	return text.String()
 }
 
-// newDisk loads the kernel's target modules and creates a backing file.
-func newDisk(t *testing.T) string {
+// newBackingFile loads the kernel's target modules and creates a backing file.
+func newBackingFile(t *testing.T) string {
 	mustRunShell(t, "modprobe -a target_core_mod target_core_file iscsi_target_mod iscsi_tcp; mountpoint -q /sys/kernel/config || mount -t configfs configfs /sys/kernel/config")
 	disk := filepath.Join(t.TempDir(), "disk")
 	mustRunShell(t, "truncate -s 64M %s", disk)
@@ -79,7 +79,7 @@ func newDisk(t *testing.T) string {
 
 // TestLabRecordObjects regenerates testdata/objects.txt.
 func TestLabRecordObjects(t *testing.T) {
-	if err := os.WriteFile(filepath.Join(os.Getenv("CAIRN_LAB_OUT"), "objects.txt"), []byte(recordConfigfsObjects(t, newDisk(t))), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(os.Getenv("CAIRN_LAB_OUT"), "objects.txt"), []byte(recordConfigfsObjects(t, newBackingFile(t))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -117,7 +117,7 @@ func setSessionOption(t *testing.T, node, name, value string) {
 
 // TestLabKernelInitiator checks that the kernel's initiator can use a volume as a disk through LIO.
 func TestLabKernelInitiator(t *testing.T) {
-	disk := newDisk(t)
+	disk := newBackingFile(t)
 	objects := recordConfigfsObjects(t, disk)
 	if known, err := os.ReadFile("testdata/objects.txt"); err != nil || string(known) != objects {
 		t.Errorf("the simulator's configfs objects differ from this kernel's (%v):\n%s", err, objects)
@@ -154,7 +154,8 @@ func TestLabKernelInitiator(t *testing.T) {
 
 	spec.Size = 128 << 20
 	mustRunShell(t, "truncate -s %d %s", spec.Size, disk)
-	export() // The mounted file system waits during the resize.
+	// Export the larger size while the file system is mounted; its I/O waits during the resize.
+	export()
 	mustRunShell(t, "echo more >/run/volume/more; sync; iscsiadm -m session --rescan; resize2fs %s", device)
 	if size := mustRunShell(t, "blockdev --getsize64 %s", device); size != fmt.Sprint(spec.Size) {
 		t.Errorf("the host sees %s bytes, want %d", size, spec.Size)

@@ -16,18 +16,20 @@ import (
 
 func newVolume(t *testing.T) drivers.ExportSpec {
 	return drivers.ExportSpec{
-		ID: drivers.ExportID{Replica: "r1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 1, Size: 64 << 20, Root: newDisk(t),
+		ID: drivers.ExportID{Replica: "r1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 1, Size: 64 << 20, Root: newBackingFile(t),
 		Rules: []cairn.AccessRule{drivertest.VolumeRule("web1", cairn.AccessRW)},
 	}
 }
 
-func TestLabReservations(t *testing.T) {
+func TestLabReservationsSurviveExportChanges(t *testing.T) {
 	spec := newVolume(t)
 	dir, err := CreateReservationDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { // TestLabLibiscsiSuite compares with a bare disk, whose second host needs no password.
+	// Remove the reservation directory, so that it cannot affect TestLabLibiscsiSuite. That test
+	// compares with a plain LIO disk, whose second host needs no password.
+	t.Cleanup(func() {
 		if err := os.RemoveAll(dir); err != nil {
 			t.Error(err)
 		}
@@ -36,7 +38,7 @@ func TestLabReservations(t *testing.T) {
 	iscsitest.CheckReservations(t, start(), spec, start)
 }
 
-func TestLabInitiatorCase(t *testing.T) {
+func TestLabInitiatorNamesIgnoreCase(t *testing.T) {
 	spec := newVolume(t)
 	iscsitest.CheckInitiatorCase(t, newExporter(t, allowAllGuard{}), spec)
 }
