@@ -11,7 +11,7 @@ import (
 )
 
 // callTimeout limits how long tgtd may take to respond. tgtd handles one request at a time, and
-// none of Cairn's requests waits for more than a disk's first response.
+// none of Cairn's requests involves lengthy disk I/O.
 const callTimeout = 10 * time.Second
 
 // mode and op are the object type and operation of a request, as numbered in tgtadm.h.

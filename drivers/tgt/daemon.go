@@ -30,7 +30,7 @@ type daemon struct {
 // target is the state of one target in tgtd.
 type target struct {
 	id     int32
-	config iscsi.TargetConfig // Hosts lists every host that may have an account
+	config iscsi.TargetConfig // config.Hosts lists every host that may have a CHAP account in tgtd
 	// hasDisk is set while the target and its disk exist.
 	hasDisk bool
 	// isServing is set if the last openTarget succeeded and no pause has followed.
@@ -69,7 +69,9 @@ func (d *daemon) waitForPortals(ctx context.Context) error {
 	err := pollUntil(ctx, "has not started", func() (bool, error) {
 		var err error
 		output, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
-		return err == nil, nil // tgtd creates the socket when it is ready.
+		// Keep polling after an error, because tgtd creates its control socket only when it is
+		// ready.
+		return err == nil, nil
 	})
 	if err != nil {
 		return err
@@ -179,7 +181,8 @@ func (d *daemon) updateTarget(ctx context.Context, t *target, cfg iscsi.TargetCo
 		t.config.Hosts, t.isDirty = nil, false
 	}
 	if t.config.Size != cfg.Size {
-		// tgtd reads the size when it opens the path, and only an offline disk can be opened again.
+		// Reopen the backing path, because tgtd reads the size only on open. Only an offline disk
+		// can be reopened.
 		if err := d.configureDisk(ctx, t, "online=0,path="+cfg.Root); err != nil {
 			return false, fmt.Errorf("%s: %w", cfg.Root, err)
 		}
@@ -200,7 +203,8 @@ func (d *daemon) createTarget(ctx context.Context, t *target) error {
 	if _, err := d.control.call(ctx, request{Mode: modeDevice, Op: opNew, Target: t.id, LUN: iscsi.LUN}, disk); err != nil {
 		return fmt.Errorf("%s: %w", t.config.Root, err)
 	}
-	// No version of tgtd discards correctly on a block device: see DESIGN.md.
+	// Enable thin provisioning only for files: no version of tgtd discards correctly on a block
+	// device (see DESIGN.md).
 	err := d.configureDisk(ctx, t, strings.Join([]string{
 		"vendor_id=" + iscsi.Vendor, "product_id=" + iscsi.Product, "product_rev=" + iscsi.Revision, "scsi_sn=" + t.config.Disk.Serial, "scsi_id=" + t.config.Disk.NAA,
 		"thin_provisioning=" + formatBool(t.config.DeviceSectorSize == 0),

@@ -103,9 +103,9 @@ type allowAllGuard struct{}
 
 func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-// TestNativeRestart checks that a killed tgtd is restarted with its targets, and that the host
-// continues without errors.
-func TestNativeRestart(t *testing.T) {
+// TestNativeTgtdRestartRestoresTargets checks that a killed tgtd is restarted with its targets, and
+// that the host continues without errors.
+func TestNativeTgtdRestartRestoresTargets(t *testing.T) {
 	requirePrograms(t, "tgtd", "qemu-io")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -133,9 +133,9 @@ func TestNativeRestart(t *testing.T) {
 	}
 }
 
-// TestNativeAddressInUse checks that Export fails if the port is in use. tgtd itself would fall
-// back to all addresses of the machine.
-func TestNativeAddressInUse(t *testing.T) {
+// TestNativeExportFailsIfPortIsInUse checks that Export fails if the port is in use. tgtd itself
+// would fall back to all addresses of the machine.
+func TestNativeExportFailsIfPortIsInUse(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()

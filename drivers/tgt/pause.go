@@ -32,7 +32,7 @@ func (d *daemon) pauseTarget(ctx context.Context, t *target) (noPendingLogins bo
 	if err := d.rejectLogins(ctx, t); err != nil {
 		return false, err
 	}
-	if noPendingLogins, err = d.awaitLogins(ctx); err != nil {
+	if noPendingLogins, err = d.waitForNoPendingLogins(ctx); err != nil {
 		return false, err
 	}
 	// Sessions are closed before the disk becomes read-only, or their hosts would get write errors.
@@ -50,9 +50,10 @@ func (d *daemon) closeSessions(ctx context.Context, t *target) error {
 	return pollUntil(ctx, "requests in progress", func() (bool, error) { return d.closeConnections(ctx, t, closed) })
 }
 
-// awaitLogins reports whether, at some moment within loginTimeout, no login was in progress. tgtd
-// does not list logins, so each connection to its portals that is not a session counts as one.
-func (d *daemon) awaitLogins(ctx context.Context) (bool, error) {
+// waitForNoPendingLogins reports whether, at some moment within loginTimeout, no login was in
+// progress. tgtd does not list logins, so each connection to its portals that is not a session
+// counts as a login.
+func (d *daemon) waitForNoPendingLogins(ctx context.Context) (bool, error) {
 	for deadline := time.Now().Add(loginTimeout); ; {
 		before, err := d.listSessions(ctx)
 		if err != nil {
@@ -66,7 +67,8 @@ func (d *daemon) awaitLogins(ctx context.Context) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		// Only a session in both lists certainly existed while the connections were counted.
+		// Trust the connection count only if the session list was the same before and after
+		// counting.
 		if slices.Equal(before, after) && connections <= len(after) {
 			return true, nil
 		}
@@ -103,7 +105,8 @@ func countConnections(portals []netip.AddrPort) (int, error) {
 	//nolint:staticcheck // reading /proc is fast enough for a check that runs only while a target pauses
 	for _, read := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, err := read()
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // A kernel without IPv6 lacks the second file.
+		// A kernel without IPv6 has no /proc/net/tcp6.
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return 0, fmt.Errorf("connections of tgtd: %w", err)
 		}
 		for _, socket := range sockets {

@@ -122,7 +122,8 @@ func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
 		return fmt.Errorf("tgtd cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
 	}
 	s.updateState(func() {
-		delete(s.wanted, cfg.Name) // Otherwise a restart of tgtd would readmit a revoked host.
+		// Forget the target's old configuration, or a restart of tgtd would readmit a revoked host.
+		delete(s.wanted, cfg.Name)
 		if !s.started {
 			s.started = true
 			s.wg.Go(s.superviseDaemon)
@@ -167,7 +168,8 @@ func (s *Server) Pause(ctx context.Context, name string) error {
 	})
 }
 
-// withdrawTarget keeps a restarted tgtd from serving the target, and calls stop if tgtd is running.
+// withdrawTarget removes the target from the set that is restored when tgtd restarts, and calls the
+// stop function if tgtd is running.
 func (s *Server) withdrawTarget(ctx context.Context, name string, stop func(*daemon) error) error {
 	s.updateState(func() { delete(s.wanted, name) })
 	daemon, err := s.waitForDaemon(ctx)
@@ -318,7 +320,7 @@ func (s *Server) restoreTargets(ctx context.Context, d *daemon) error {
 		}
 		s.mu.Unlock()
 		if err := d.openTarget(ctx, *next); err != nil {
-			// The remaining targets are still restored.
+			// Log the failure and go on to restore the remaining targets.
 			s.config.Logger.Error("cannot restore a volume's target after tgtd restarted", "target", next.Name, "error", err)
 		}
 	}
@@ -327,7 +329,8 @@ func (s *Server) restoreTargets(ctx context.Context, d *daemon) error {
 // handleLogLine logs one line of tgtd's output and adds it to the log tail.
 func (s *Server) handleLogLine(text string) {
 	if strings.Contains(text, "io error") {
-		s.config.Logger.Warn(text) // The host gets an error too.
+		// Warn about disk I/O errors, because the host receives them too.
+		s.config.Logger.Warn(text)
 	} else {
 		s.config.Logger.Debug(text)
 	}

@@ -11,13 +11,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi/iscsitest"
 )
 
-func TestNativeReservations(t *testing.T) {
+func TestNativeReservationsSurviveExportChanges(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	e, _ := newExporter(t, allowAllGuard{})
 	iscsitest.CheckReservations(t, e, newVolumeSpec(t), nil)
 }
 
-func TestNativeInitiatorCase(t *testing.T) {
+func TestNativeInitiatorNamesIgnoreCase(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	e, _ := newExporter(t, allowAllGuard{})
 	iscsitest.CheckInitiatorCase(t, e, newVolumeSpec(t))
@@ -35,9 +35,9 @@ func TestNativeSectorSize(t *testing.T) {
 	}
 }
 
-// TestNativeBlockDevice checks small sectors on a device with large ones, and that no discards are
-// offered.
-func TestNativeBlockDevice(t *testing.T) {
+// TestNativeBlockDeviceSectorsAndDiscard checks that hosts can use 512-byte sectors on a device
+// with 4 KiB sectors, and that they are offered no discards.
+func TestNativeBlockDeviceSectorsAndDiscard(t *testing.T) {
 	requirePrograms(t, "tgtd", "losetup")
 	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and loop devices")
@@ -59,9 +59,9 @@ func TestNativeBlockDevice(t *testing.T) {
 	}
 }
 
-// TestNativeSlowLogin checks that a login which started before a snapshot or a detach cannot write
-// during the snapshot or after the detach.
-func TestNativeSlowLogin(t *testing.T) {
+// TestNativeLateLoginCannotWrite checks that a login which started before a snapshot or a detach
+// cannot write during the snapshot or after the detach.
+func TestNativeLateLoginCannotWrite(t *testing.T) {
 	requirePrograms(t, "tgtd")
 	for _, change := range []string{"snapshot", "detach"} {
 		t.Run(change, func(t *testing.T) {
