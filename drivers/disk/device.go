@@ -106,8 +106,8 @@ func (d *Driver) connectDevice(volume string, size int64, sectorSize uint32, fla
 	return "", fmt.Errorf("device for volume %s: the kernel did not return a device index: %w", volume, cairn.ErrUnknownOutcome)
 }
 
-// Resume gives a device a new socket if the peer of its old socket has exited. Otherwise the kernel
-// closes the new socket.
+// Resume gives an NBD device a new socket after its previous relay has exited. If that relay is
+// still running, the kernel closes the new socket instead.
 func (d *Driver) Resume(device, volume string, size int64, socket *os.File) error {
 	return d.reconfigureDevice(device, volume, size, func(a *netlink.AttributeEncoder) { encodeSocketAttr(a, socket) })
 }

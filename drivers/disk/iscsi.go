@@ -56,7 +56,8 @@ func (l Login) Connect(ctx context.Context) (device string, err error) {
 		if device, err := Session(l.Target, l.LUN); err != nil || device != "" {
 			return device, err
 		}
-		select { // The kernel scans for LUNs after the login.
+		// Poll, because the kernel scans for LUNs only after the login.
+		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
 			return "", fmt.Errorf("%s: is logged in, but has no disk %d: %w: %w", l.Target, l.LUN, cairn.ErrTimeout, ctx.Err())
@@ -65,9 +66,10 @@ func (l Login) Connect(ctx context.Context) (device string, err error) {
 }
 
 // logoutStaleSession ends the session of an earlier attachment, which the target rejects after a
-// failover. Connect overwrites the node record that iscsid uses to log in after its own restart.
-// That would put a different disk under a file system that is still mounted, so logoutStaleSession
-// returns cairn.ErrInUse while the old device is in use.
+// failover. It returns cairn.ErrInUse while that session's device is in use.
+//
+// Otherwise Connect would overwrite the node record. After a restart, iscsid would log in with the
+// new record and put a different disk under the mounted file system.
 func (l Login) logoutStaleSession(ctx context.Context) error {
 	sessions, err := listSessionDirs(l.Target)
 	if err != nil {

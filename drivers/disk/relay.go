@@ -194,12 +194,14 @@ func (r *Relay) submitRequest(x *exchange) {
 	}
 }
 
-// isChange reports whether the request modifies the volume.
-func (x *exchange) isChange() bool { return x.Command != client.Read && x.Command != client.Flush }
+// modifiesVolume reports whether the request modifies the volume.
+func (x *exchange) modifiesVolume() bool {
+	return x.Command != client.Read && x.Command != client.Flush
+}
 
 func sendRequest(server net.Conn, x *exchange, isShared bool) error {
 	q := x.Request
-	if isShared && x.isChange() {
+	if isShared && x.modifiesVolume() {
 		q.Flags |= client.FlagFUA
 	}
 	const small = 16 << 10 // payloads up to this size are cheaper to copy than to send separately
@@ -240,7 +242,8 @@ func (r *Relay) serveConnection(server net.Conn, state client.State) {
 			}
 		}
 	}()
-	_ = r.forwardReplies(in) // After any error, the next connection takes over.
+	// Ignore the error: the relay reconnects after any failure.
+	_ = r.forwardReplies(in)
 	r.mu.Lock()
 	r.ready = false
 	r.mu.Unlock()
@@ -275,7 +278,8 @@ func (r *Relay) replayJournal(server net.Conn, in io.Reader, state client.State)
 	if !state.IsShared || len(r.journal.changes) == 0 {
 		return nil
 	}
-	// The volume has become shared. Flush the journal, so that it is never replayed.
+	// Other hosts may now write to the volume. Flush the journaled writes, so that a replay can
+	// never overwrite those hosts' data.
 	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.journal.acknowledged}
 	reply, err := roundTrip(server, in, flush)
 	if err != nil {
@@ -347,7 +351,7 @@ func (r *Relay) completeRequest(x *exchange, reply *client.Reply) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.waiting, x.Cookie)
-	if !r.isShared || !x.isChange() {
+	if !r.isShared || !x.modifiesVolume() {
 		r.journal.recordReply(x, reply)
 	}
 	r.progress.Broadcast()

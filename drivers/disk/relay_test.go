@@ -56,7 +56,8 @@ func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 func newFixture(t *testing.T, keep int64) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	m := &fixture{T: t, ctx: ctx, done: make(chan error, 1), grown: make(chan int64, 1), ca: x509.NewCertPool()}
-	certified := httptest.NewTLSServer(nil) // provides a test certificate
+	// The server is started only to obtain a test certificate.
+	certified := httptest.NewTLSServer(nil)
 	certified.Close()
 	m.ca.AddCert(certified.Certificate())
 	var err error
@@ -200,7 +201,8 @@ func TestReplayAfterPowerLoss(t *testing.T) {
 	m.mustWrite(4096, "1st of two")
 	m.mustWrite(4096, "2nd")
 	m.mustWrite(9000, "another")
-	for range 2 { // The second power loss also precedes any flush.
+	// Lose power twice without a flush in between, so the journal must be replayed twice.
+	for range 2 {
 		m.simulatePowerLoss(before)
 		m.checkRead(4096, "2nd of two")
 		m.checkRead(0, "flushed")
@@ -223,9 +225,9 @@ func (m *fixture) writeFromOtherHost(offset int64, text string) {
 	m.must(errors.Join(other.Write([]byte(text), offset), other.Close()))
 }
 
-// TestReconnectDoesNotReplay checks that the relay replays nothing to a server that has lost
-// nothing, but keeps the journal for a later power loss.
-func TestReconnectDoesNotReplay(t *testing.T) {
+// TestNoWritesReplayedIfServerLostNone checks that the relay replays nothing to a server that has
+// lost nothing, but keeps the journal for a later power loss.
+func TestNoWritesReplayedIfServerLostNone(t *testing.T) {
 	m := newFixture(t, size)
 	m.mustWrite(0, "older")
 	m.mustWrite(4096, "unflushed")
@@ -236,9 +238,9 @@ func TestReconnectDoesNotReplay(t *testing.T) {
 	m.checkRead(4096, "unflushed")
 }
 
-// TestSharedVolumeIsNeverReplayed checks that after a restart or a move the relay never overwrites
-// another host's data, even with a write from before the volume became shared.
-func TestSharedVolumeIsNeverReplayed(t *testing.T) {
+// TestReplayNeverOverwritesOtherHostsWrites checks that after a restart or a move the relay never
+// overwrites another host's data, even with a write from before the volume became multi-attached.
+func TestReplayNeverOverwritesOtherHostsWrites(t *testing.T) {
 	m := newFixture(t, size)
 	m.mustWrite(0, "older")
 	m.spec.MultiAttach = true
@@ -252,9 +254,9 @@ func TestSharedVolumeIsNeverReplayed(t *testing.T) {
 	m.checkRead(4096, "newer")
 }
 
-// TestSharedWritesAreDurable checks that changes to a shared volume, which are not journaled, are
-// sent with FUA.
-func TestSharedWritesAreDurable(t *testing.T) {
+// TestMultiAttachWritesUseFUA checks that changes to a volume with several writers, which are not
+// journaled, are sent with FUA.
+func TestMultiAttachWritesUseFUA(t *testing.T) {
 	for _, command := range []uint16{client.Write, client.Trim, client.WriteZeroes} {
 		kernel, ours := net.Pipe()
 		server, theirs := net.Pipe()

@@ -27,7 +27,8 @@ type Host struct {
 	Open func(context.Context) (*client.Client, error)
 	// Ready is called with the device's path as soon as the device is usable.
 	Ready func(device string) error
-	// Attached is called with the relay, whose Reconnect method detects a larger size.
+	// Attached receives the new relay, so that the caller can call Relay.Reconnect after the volume
+	// has grown.
 	Attached func(*Relay)
 }
 
@@ -49,7 +50,8 @@ func Serve(ctx context.Context, h Host) error {
 		return errors.Join(err, server.Close())
 	}
 	device, err := driver.attachVolume(h.Volume, server, theirs)
-	err = errors.Join(err, theirs.Close()) // The kernel holds its own reference.
+	// Close this process's copy of the kernel's socket; the kernel holds its own reference.
+	err = errors.Join(err, theirs.Close())
 	if err == nil {
 		err = h.Ready(device)
 	}
