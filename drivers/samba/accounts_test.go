@@ -49,7 +49,8 @@ func TestPasswordChangeRevokesIdleSession(t *testing.T) {
 	must(t, before())
 
 	export("new")
-	// Try repeatedly, because the old admission file rejects the session anyway until smbd reloads.
+	// Try repeatedly: until smbd reloads, it rejects every client, which would hide a missing
+	// password check.
 	for range 20 {
 		if after() == nil {
 			t.Fatal("a session with the old password opens the share")
@@ -60,7 +61,8 @@ func TestPasswordChangeRevokesIdleSession(t *testing.T) {
 	must(t, session.Logoff())
 }
 
-// Until every node is upgraded, the state may contain logins that Samba cannot distinguish.
+// Until every node is upgraded, the cluster may hold user names that Samba cannot tell apart,
+// because they differ only in case or map to one user ID.
 func TestAmbiguousLoginsAreRejected(t *testing.T) {
 	requireSamba(t)
 	for name, users := range map[string][2]string{"case": {"shop+ann", "Shop+ann"}, "user ID": {"web+u47568", "api+u1895"}} {

@@ -20,9 +20,10 @@ const (
 // AdoptACL returns a value of security.NTACL in which the users of any Cairn cluster are replaced
 // by those of the same name in this cluster. owner is the user ID of the file.
 //
-// A RID depends only on the user's name, so only the domain changes. A domain is a Cairn cluster's
-// if the list names a Cairn user in it, or the guest who owns the file; other domains stay. The
-// hashes in the value cover the file system's own permissions, not the list, and remain valid.
+// A user's relative ID (RID) depends only on the name, so only the domain part of each SID changes.
+// A domain counts as a Cairn cluster's if the ACL names a Cairn user in it, or the guest who owns
+// the file. Other domains are unchanged. The hashes in the value remain valid, because they cover
+// the file system's own permissions, not the ACL.
 func AdoptACL(acl []byte, owner uint32, cluster string) []byte {
 	var own []byte
 	sum := domainHash(cluster)

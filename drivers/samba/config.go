@@ -110,7 +110,9 @@ const configFile = "smb.conf"
 func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 	mapToGuest := "Never"
 	for _, s := range services {
-		if len(s.access.hosts) > 0 { // Clients of ip rules have no account, whichever name they send.
+		// Clients admitted by IP address have no account, so map any unknown user name to the
+		// guest.
+		if len(s.access.hosts) > 0 {
 			mapToGuest = "Bad User"
 		}
 	}
@@ -148,14 +150,18 @@ func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 	for _, name := range slices.Sorted(maps.Keys(services)) {
 		s := services[name]
 		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig())
-		if c.Encrypt && len(s.access.hosts) == 0 { // A guest session has no encryption key.
+		// Encrypt only shares without IP rules, because their guest sessions have no encryption
+		// key.
+		if c.Encrypt && len(s.access.hosts) == 0 {
 			out.WriteString("\tserver smb encrypt = desired\n")
 		}
 		fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
 		if s.quota.size > 0 {
 			fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
 		}
-		if s.fenced { // After a failover, the new server knows no open handles.
+		// Disable durable handles on shares that can fail over, because the new server would not
+		// know them.
+		if s.fenced {
 			out.WriteString("\tdurable handles = no\n")
 		}
 		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %%u\n", filepath.Join(dir, preexecFile), s.admission)

@@ -177,9 +177,9 @@ func (s *testShare) keepFileOpen(name string) {
 	}
 }
 
-// TestPreviousVersions checks that clients see exported snapshots as previous versions, and that a
-// snapshot can be unexported while a file in it is open.
-func TestPreviousVersions(t *testing.T) {
+// TestSnapshotsAppearAsPreviousVersions checks that clients see exported snapshots as previous
+// versions, and that a snapshot can be unexported while a file in it is open.
+func TestSnapshotsAppearAsPreviousVersions(t *testing.T) {
 	s := newTestShare(t)
 	must(t, os.WriteFile(filepath.Join(s.spec.Root, "plan"), []byte("new"), 0o666))
 	snapshotTime := time.Date(2026, 12, 23, 8, 0, 0, 5, time.UTC)

@@ -17,10 +17,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// applyChange runs mutate on the recorded exports and applies the result to the named service. When
-// it returns, no client is served under revoked settings. A hung disk blocks no other service.
-func (e *Exporter) applyChange(ctx context.Context, name string, mutate func() error) error {
-	if err := e.mutateAndRevoke(name, mutate); err != nil {
+// updateExports runs mutate on the recorded exports and applies the result to the named smb.conf
+// share. When it returns, no client is served under revoked settings. A hung disk blocks no other
+// share.
+func (e *Exporter) updateExports(ctx context.Context, name string, mutate func() error) error {
+	if err := e.updateRecordAndRevoke(name, mutate); err != nil {
 		return err
 	}
 	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileService(ctx, name) })
@@ -30,10 +31,10 @@ func (e *Exporter) applyChange(ctx context.Context, name string, mutate func() e
 	return err
 }
 
-// mutateAndRevoke runs mutate, and removes the service's admission file if a client loses access.
-// From then on no client can connect under the old settings, and all that did are recorded in
-// sessionsDir.
-func (e *Exporter) mutateAndRevoke(name string, mutate func() error) error {
+// updateRecordAndRevoke runs mutate on the recorded exports. If a client loses access, it removes
+// the share's admission file, which Samba checks on every connect. From then on no client can
+// connect under the old settings, and all that did are recorded in sessionsDir.
+func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err := mutate(); err != nil {
@@ -43,7 +44,7 @@ func (e *Exporter) mutateAndRevoke(name string, mutate func() error) error {
 	if next, wanted := e.desiredSettings(name); !served || wanted && old.allowsLiveUpdate(next) {
 		return nil
 	}
-	if err := os.Remove(e.admissionPath(old.admission)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(e.admissionFilePath(old.admission)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	e.draining[old.admission] = name
@@ -51,7 +52,7 @@ func (e *Exporter) mutateAndRevoke(name string, mutate func() error) error {
 	return nil
 }
 
-func (e *Exporter) admissionPath(name string) string {
+func (e *Exporter) admissionFilePath(name string) string {
 	return filepath.Join(e.server.dir, admissionDir, name)
 }
 
@@ -65,7 +66,7 @@ func (e *Exporter) desiredSettings(name string) (settings, bool) {
 // reconcileService disconnects the service's revoked clients, and then updates its mounts and
 // smbd's configuration to match the desired settings.
 func (e *Exporter) reconcileService(ctx context.Context, name string) error {
-	if err := e.reconcileVersionMount(ctx, name); err != nil {
+	if err := e.reconcileSnapshotMount(ctx, name); err != nil {
 		return err
 	}
 	if err := e.drainRevokedClients(ctx, name); err != nil {
@@ -94,10 +95,10 @@ func (e *Exporter) reconcileService(ctx context.Context, name string) error {
 	if err := e.publishService(name, next.bindMount); err != nil {
 		return err
 	}
-	return e.awaitRevocations(ctx)
+	return e.waitForRevocationTick(ctx)
 }
 
-// drainRevokedClients terminates the service's sessions whose admission file was removed.
+// drainRevokedClients terminates the share's sessions that connected under revoked settings.
 func (e *Exporter) drainRevokedClients(ctx context.Context, name string) error {
 	e.mu.Lock()
 	leaving := maps.Clone(e.draining)
@@ -118,9 +119,9 @@ func (e *Exporter) drainRevokedClients(ctx context.Context, name string) error {
 	return nil
 }
 
-// publishService writes the service's desired settings to smbd's configuration and reloads it. If
-// the desired mount has changed since the caller mounted at, it returns cairn.ErrStale, and the
-// later call publishes instead.
+// publishService writes the share's desired settings to smb.conf and reloads smbd. The at parameter
+// is the mount that the caller has set up. If a concurrent call now needs a different mount,
+// publishService returns cairn.ErrStale and leaves the update to that call.
 func (e *Exporter) publishService(name string, at bindMount) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -133,7 +134,7 @@ func (e *Exporter) publishService(name string, at bindMount) error {
 		if !served {
 			e.lastAdmissionID++
 			current.admission = strconv.Itoa(e.lastAdmissionID)
-			if err := os.WriteFile(e.admissionPath(current.admission), nil, 0o600); err != nil {
+			if err := os.WriteFile(e.admissionFilePath(current.admission), nil, 0o600); err != nil {
 				return err
 			}
 		}

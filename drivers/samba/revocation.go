@@ -16,7 +16,8 @@ import (
 // before the user's account was replaced, and kills that process.
 
 const (
-	// revokedFile has a line for each replaced account: its name, and the tick of the replacement.
+	// revokedFile has a line for each replaced account: its name, and the time of the replacement
+	// in clock ticks since boot.
 	revokedFile = "revoked"
 	// allAccounts is the wildcard name in revokedFile.
 	allAccounts = "/"
@@ -29,7 +30,7 @@ const (
 // revocations tracks the accounts that sessions may have logged in with.
 type revocations struct {
 	published map[uint32]Account // the last account with each user ID
-	revoked   map[string]int64   // by name: processes that started before this tick are rejected
+	revoked   map[string]int64   // by account name: smbd processes started before this clock tick are rejected
 	newest    int64
 }
 
@@ -61,8 +62,9 @@ func (r *revocations) recordAccounts(accounts []Account) ([]byte, error) {
 	return text.Bytes(), nil
 }
 
-// awaitRevocations waits, for one tick at most, until new processes are no longer rejected.
-func (e *Exporter) awaitRevocations(ctx context.Context) error {
+// waitForRevocationTick waits until the clock tick of the latest account revocation has passed, at
+// most 10 ms. smbd processes that start earlier would be rejected.
+func (e *Exporter) waitForRevocationTick(ctx context.Context) error {
 	e.mu.Lock()
 	until := time.Duration(e.revocations.newest) * tick
 	e.mu.Unlock()

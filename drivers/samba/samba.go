@@ -48,16 +48,16 @@ type Exporter struct {
 
 // exportState holds the requested exports and how far smbd has applied them.
 type exportState struct {
-	mu              sync.Mutex // never held while waiting
+	mu              sync.Mutex // guards the fields below; never held while waiting for smbd or clients
 	record          *record.Record
 	settings        map[drivers.ExportID]settings
 	accounts        map[string]Account // the latest account for each name
 	services        map[string]service
-	draining        map[string]string    // removed admission file -> service whose clients may remain
+	draining        map[string]string    // revoked admission ID -> smb.conf share whose old clients may remain
 	mounts          map[string]bindMount // each service's mount, recorded before it is created
 	versions        map[string]version   // mounted snapshots by export name
 	lastAdmissionID int
-	space           map[string]string // the content of each service's space file
+	space           map[string]string // contents of each smb.conf share's free-space file
 
 	revocations revocations
 }
@@ -143,7 +143,8 @@ func (e *Exporter) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
 	if err := removeRunDir(ctx, e.server.dir); err != nil {
-		return fmt.Errorf("samba: %w", err) // The next exporter retries the removal.
+		// The next exporter retries the removal of the runtime directory.
+		return fmt.Errorf("samba: %w", err)
 	}
 	return os.Remove(filepath.Join(e.config.StateDir, "run"))
 }
@@ -195,7 +196,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if err != nil {
 		return err
 	}
-	err = e.applyChange(ctx, record.Name(spec), func() error {
+	err = e.updateExports(ctx, record.Name(spec), func() error {
 		if err := e.record.Put(spec); err != nil {
 			return err
 		}
@@ -262,12 +263,13 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	if !known {
 		return nil
 	}
-	if err := e.applyChange(ctx, record.Name(entry.Spec), func() error { e.record.Withdraw(id); return nil }); err != nil {
+	if err := e.updateExports(ctx, record.Name(entry.Spec), func() error { e.record.Withdraw(id); return nil }); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if entry, _ := e.record.Entry(id); entry.Withdrawn { // No concurrent call has exported it again.
+	// Forget the export only if no concurrent call has exported it again.
+	if entry, _ := e.record.Entry(id); entry.Withdrawn {
 		e.record.Remove(id)
 		delete(e.settings, id)
 	}
@@ -296,7 +298,7 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 // cause.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	smbd, group := e.server.pids()
-	// Listing the sessions removes the records of exited processes.
+	// Call listSessionPIDs for its side effect: it removes the session records of exited processes.
 	if _, err := listSessionPIDs(e.server.dir, "", group); err != nil && group != 0 {
 		return nil, fmt.Errorf("exports: %w", err)
 	}

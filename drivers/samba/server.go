@@ -82,15 +82,16 @@ func (s *server) runProcess(ctx context.Context) error {
 	starting, started := context.WithTimeout(ctx, startTimeout)
 	defer started()
 	if err := s.waitUntilListening(starting, process); err != nil {
-		_ = process.Kill() // Wait reports the failure.
+		// The process.Wait call below reports the failed start.
+		_ = process.Kill()
 	}
 	err = process.Wait()
 	if err == nil {
 		err = errors.New("exit 0")
 	}
 	err = s.recordExit(err)
-	// A process that is blocked on a disk could still write after another node has taken over, so
-	// the group is tracked until it is empty. Close retries the kill.
+	// Keep the process group ID until all its processes have exited: one that is blocked on a disk
+	// could still write after another node has taken over. Close retries the kill.
 	if killSambaProcesses(ctx, s.dir, process.Pid()) == nil {
 		s.updateState(func() { s.group = 0 })
 	}

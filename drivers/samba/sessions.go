@@ -51,8 +51,9 @@ const (
 	pollInterval    = 5 * time.Millisecond
 )
 
-// listSessionPIDs returns the live processes of the group that have admitted a client with the
-// given admission file, or with any if it is "". It removes the records of exited processes.
+// listSessionPIDs returns the group's live smbd processes that admitted a client under the given
+// admission file (one per version of a share's settings), or under any if it is "". It removes the
+// records of exited processes.
 func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
 	notes, err := os.ReadDir(filepath.Join(dir, sessionsDir))
 	if err != nil {
@@ -82,8 +83,8 @@ func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
 	return pids, nil
 }
 
-// terminateSessions terminates the processes that have admitted clients with a removed admission
-// file, and waits until they have exited.
+// terminateSessions terminates the smbd processes that admitted clients under revoked settings,
+// identified by their admission file, and waits until they have exited.
 func terminateSessions(ctx context.Context, dir, admission string, group int) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -146,7 +147,9 @@ func hasOpenFilesUnder(pid, group int, dir string) (bool, error) {
 	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, link := range append(links, fmt.Sprintf("/proc/%d/cwd", pid)) {
 		at, err := os.Readlink(link)
-		if errors.Is(err, fs.ErrPermission) { // A process that has just exited also causes this error.
+		// Reading the /proc links of a process that has just exited also fails with a permission
+		// error.
+		if errors.Is(err, fs.ErrPermission) {
 			if alive, failed := isAliveInGroup(pid, group); !alive {
 				return false, failed
 			}
@@ -183,7 +186,8 @@ func killSambaProcesses(ctx context.Context, dir string, group int) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
-		left, err := listGroupProcesses(group, "") // empty if the group is unknown
+		// The list is empty if the process group ID is unknown (0).
+		left, err := listGroupProcesses(group, "")
 		if err != nil {
 			return err
 		}
@@ -214,7 +218,8 @@ func listProcessesUsingConfig(dir string) (pids []int, err error) {
 		return nil, err
 	}
 	for _, path := range commands {
-		command, err := os.ReadFile(path) // empty for a process that has exited
+		// The command line is empty for a process that has exited.
+		command, err := os.ReadFile(path)
 		if err != nil || !strings.Contains(string(command), "="+filepath.Join(dir, configFile)) {
 			continue
 		}

@@ -35,8 +35,8 @@ set -- $(stat -f -c '%a %S' "$root")
 echo "$total" $((free > 0 ? free : 1)) 1024
 `
 
-// quota is the size of an export whose file system reports a larger size, as btrfs does. It is zero
-// if the file system's figures are correct.
+// quota is the size to report to clients when an export's file system reports a larger one, as
+// btrfs does. It is zero if the file system's figures are correct.
 type quota struct {
 	id   drivers.ExportID
 	size int64

@@ -29,8 +29,8 @@ func mountTmpfs(t *testing.T, options string) string {
 	return dir
 }
 
-// awaitSpace waits until a client sees the given size and free space, in KiB.
-func (s *testShare) awaitSpace(size, free int) {
+// waitForReportedSpace waits until a client sees the given size and free space, in KiB.
+func (s *testShare) waitForReportedSpace(size, free int) {
 	s.Helper()
 	ticker := time.NewTicker(200 * time.Millisecond)
 	defer ticker.Stop()
@@ -48,8 +48,9 @@ func (s *testShare) awaitSpace(size, free int) {
 	}
 }
 
-// TestFreeSpace checks that clients see the share's size and free space instead of the pool's.
-func TestFreeSpace(t *testing.T) {
+// TestClientsSeeShareSizeAndFreeSpace checks that clients see the share's size and free space
+// instead of the pool's.
+func TestClientsSeeShareSizeAndFreeSpace(t *testing.T) {
 	requireSamba(t)
 	const mib = 1024
 	pool := mountTmpfs(t, "size=100m")
@@ -57,25 +58,25 @@ func TestFreeSpace(t *testing.T) {
 	s := newTestShare(t, func(c *samba.Config) { c.Used = func(drivers.ExportID) int64 { return used.Load() } })
 	s.spec.Root, s.spec.Size = pool, 20<<20
 	s.mustExport(s.spec)
-	s.awaitSpace(20*mib, 20*mib)
+	s.waitForReportedSpace(20*mib, 20*mib)
 	used.Store(15 << 20)
-	s.awaitSpace(20*mib, 5*mib)
+	s.waitForReportedSpace(20*mib, 5*mib)
 	used.Store(21 << 20)
-	s.awaitSpace(20*mib, 1)
+	s.waitForReportedSpace(20*mib, 1)
 
 	s.spec.Size = 40 << 20
 	s.mustExport(s.spec)
-	s.awaitSpace(40*mib, 19*mib)
+	s.waitForReportedSpace(40*mib, 19*mib)
 
 	other, err := unix.Open(pool, unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
 	must(t, err)
 	defer unix.Close(other)
 	must(t, unix.Fallocate(other, 0, 0, 97<<20)) // Simulate other shares filling the pool.
-	s.awaitSpace(40*mib, 3*mib)
+	s.waitForReportedSpace(40*mib, 3*mib)
 
 	s.spec.Size = 100 << 20 // The share is as large as the file system.
 	s.mustExport(s.spec)
-	s.awaitSpace(100*mib, 3*mib)
+	s.waitForReportedSpace(100*mib, 3*mib)
 }
 
 // listenWithReusePort binds a port with SO_REUSEPORT, as a default smbd does, which lets several

@@ -12,8 +12,8 @@ import (
 // version is a snapshot that clients see under Previous Versions. It is mounted at point.
 type version struct{ root, point string }
 
-// reconcileVersionMount mounts or unmounts the named snapshot as a previous version of its share.
-func (e *Exporter) reconcileVersionMount(ctx context.Context, name string) error {
+// reconcileSnapshotMount mounts or unmounts the named snapshot as a previous version of its share.
+func (e *Exporter) reconcileSnapshotMount(ctx context.Context, name string) error {
 	e.mu.Lock()
 	entry := e.record.Served()[name]
 	old, mounted := e.versions[name]
@@ -32,7 +32,7 @@ func (e *Exporter) reconcileVersionMount(ctx context.Context, name string) error
 	if !wanted || mounted {
 		return nil
 	}
-	next := e.allocateVersion(name, entry.Spec)
+	next := e.allocateSnapshotMountPoint(name, entry.Spec)
 	err := ensureBindMount(next.root, next.point, true)
 	if err != nil { // Forget the mount, so that the next call retries it.
 		e.mu.Lock()
@@ -42,9 +42,9 @@ func (e *Exporter) reconcileVersionMount(ctx context.Context, name string) error
 	return err
 }
 
-// allocateVersion reserves a unique mount point for a snapshot. Names have a resolution of one
-// second, so it advances the time on a collision.
-func (e *Exporter) allocateVersion(name string, spec drivers.ExportSpec) version {
+// allocateSnapshotMountPoint reserves a unique mount point for a snapshot. Names have a resolution
+// of one second, so it advances the time on a collision.
+func (e *Exporter) allocateSnapshotMountPoint(name string, spec drivers.ExportSpec) version {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	taken := make(map[string]bool)
@@ -52,16 +52,16 @@ func (e *Exporter) allocateVersion(name string, spec drivers.ExportSpec) version
 		taken[other.point] = true
 	}
 	at := time.Unix(0, spec.Version).UTC()
-	for taken[e.versionPath(spec.Share, at)] {
+	for taken[e.snapshotMountPath(spec.Share, at)] {
 		at = at.Add(time.Second)
 	}
-	next := version{spec.Root, e.versionPath(spec.Share, at)}
+	next := version{spec.Root, e.snapshotMountPath(spec.Share, at)}
 	e.versions[name] = next
 	return next
 }
 
-// versionPath returns the path at which vfs_shadow_copy2(8) expects the share's snapshot from the
-// given time.
-func (e *Exporter) versionPath(share cairn.ShareID, at time.Time) string {
+// snapshotMountPath returns the path at which vfs_shadow_copy2(8) expects the share's snapshot from
+// the given time.
+func (e *Exporter) snapshotMountPath(share cairn.ShareID, at time.Time) string {
 	return filepath.Join(e.server.dir, versionsDir, string(share), at.Format("@GMT-2006.01.02-15.04.05"))
 }
