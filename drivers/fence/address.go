@@ -43,8 +43,9 @@ type assignment struct {
 // be lost, and the previous owner may reply in between.
 const announcements = 10
 
-// AddOrRenew adds the address or extends its lifetime, unless wanted returns false under the lock.
-// It returns cairn.ErrExists if the address is configured outside of Cairn.
+// AddOrRenew adds the address or extends its lifetime. It does nothing if the wanted callback,
+// which runs under a.mu, returns false. It returns cairn.ErrExists if the address is configured
+// outside of Cairn.
 func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -10,28 +10,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Export implements drivers.Exporter. An export that needs fencing is served only behind the gate.
-// For such an export it returns cairn.ErrNotSupported if this machine cannot create a gate, and
-// cairn.ErrUnavailable if the gate must be created while the node has no lease.
+// Export implements drivers.Exporter. An export that needs fencing is served only behind the gate
+// (the packet filter). For such an export it returns cairn.ErrNotSupported if this machine cannot
+// create a gate, and cairn.ErrUnavailable if the gate must be created while the node has no lease.
 func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	if !needsFencing(spec) {
 		locations, err := k.config.Exporter.Export(ctx, spec)
 		if err == nil {
-			k.untrackExport(ctx, spec.ID) // The export may have needed fencing before.
+			// Stop tracking the export as fenced, in case its previous spec needed fencing.
+			k.untrackExport(ctx, spec.ID)
 		}
 		return locations, err
 	}
 	if cause := k.SupportError(); cause != nil {
-		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, newNoGateError(cause))
+		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, newFencingUnsupportedError(cause))
 	}
-	k.beginExport(spec)
-	defer k.endExport(spec.ID)
+	k.trackPendingExport(spec)
+	defer k.clearPendingExport(spec.ID)
 	if err := k.ensureGate(ctx); err != nil {
 		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, err)
 	}
 	locations, err := k.config.Exporter.Export(ctx, spec)
 	if err == nil {
-		k.setAddress(ctx, spec.ID, spec.Address)
+		k.setServiceAddress(ctx, spec.ID, spec.Address)
 	}
 	return locations, err
 }
@@ -40,7 +41,7 @@ func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([
 // response retries and finds the next server, whereas a client that is told that the share is gone
 // gives up.
 func (k *FencedExporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	k.setAddress(ctx, id, netip.Prefix{})
+	k.setServiceAddress(ctx, id, netip.Prefix{})
 	if err := k.config.Exporter.Unexport(ctx, id); err != nil {
 		return err
 	}
@@ -66,8 +67,8 @@ func (k *FencedExporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// Close closes the wrapped exporter. It leaves the gate and the addresses to expire, which also
-// fences a server that Cairn cannot stop.
+// Close closes the wrapped exporter. It lets the packet filter gate and the service addresses
+// expire, which also fences a server that Cairn cannot stop.
 func (k *FencedExporter) Close() error {
 	if closer, ok := k.config.Exporter.(io.Closer); ok {
 		return closer.Close()
@@ -75,8 +76,9 @@ func (k *FencedExporter) Close() error {
 	return nil
 }
 
-// beginExport records that spec may be reachable from now on.
-func (k *FencedExporter) beginExport(spec drivers.ExportSpec) {
+// trackPendingExport records that clients may reach the export from now on, although Export has not
+// finished.
+func (k *FencedExporter) trackPendingExport(spec drivers.ExportSpec) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.pending[spec.ID] = spec
@@ -85,14 +87,14 @@ func (k *FencedExporter) beginExport(spec drivers.ExportSpec) {
 	}
 }
 
-func (k *FencedExporter) endExport(id drivers.ExportID) {
+func (k *FencedExporter) clearPendingExport(id drivers.ExportID) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.pending, id)
 }
 
 func (k *FencedExporter) untrackExport(ctx context.Context, id drivers.ExportID) {
-	k.setAddress(ctx, id, netip.Prefix{})
+	k.setServiceAddress(ctx, id, netip.Prefix{})
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if _, entering := k.pending[id]; !entering {
@@ -100,9 +102,9 @@ func (k *FencedExporter) untrackExport(ctx context.Context, id drivers.ExportID)
 	}
 }
 
-// setAddress records the service address of a fenced export and removes its previous one. A failed
-// removal is only logged, because the address expires anyway.
-func (k *FencedExporter) setAddress(ctx context.Context, id drivers.ExportID, address netip.Prefix) {
+// setServiceAddress records the service address of a fenced export and removes its previous one. A
+// failed removal is only logged, because the address expires anyway.
+func (k *FencedExporter) setServiceAddress(ctx context.Context, id drivers.ExportID, address netip.Prefix) {
 	k.mu.Lock()
 	old, known := k.fenced[id]
 	if known {
@@ -130,8 +132,8 @@ func (k *FencedExporter) desiredAddresses() map[netip.Prefix]bool {
 	return all
 }
 
-// isIdle reports whether no known export needs fencing.
-func (k *FencedExporter) isIdle() bool {
+// hasNoFencedExports reports whether no known export needs fencing.
+func (k *FencedExporter) hasNoFencedExports() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return len(k.fenced) == 0 && len(k.pending) == 0

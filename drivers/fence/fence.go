@@ -29,7 +29,7 @@ type Lease func() time.Duration
 type Config struct {
 	// Protocol names the clients' protocol in messages.
 	Protocol cairn.Protocol
-	// Exporter is the wrapped exporter, whose server is behind the gate.
+	// Exporter is the wrapped exporter, whose server's traffic Gate filters.
 	Exporter drivers.Exporter
 	Guard    drivers.Guard
 	Gate     *Gate
@@ -39,22 +39,24 @@ type Config struct {
 	// Settle is a read barrier: it returns once this node has applied everything that the cluster
 	// committed before the call.
 	Settle func(ctx context.Context) error
-	// Foreign returns an error if the process that listens behind the gate is not the exporter's
-	// server. It is nil for a server that Cairn does not start.
+	// Foreign returns an error if the process that listens on the filtered port is not the
+	// exporter's server. It is nil for a server that Cairn does not start.
 	Foreign func() error
 	Logger  *slog.Logger
 	// Every is the interval between lease checks. The default is 100 ms.
 	Every time.Duration
 }
 
-// callTimeout limits each nft or ip call. If a call takes longer, the gate has already expired.
+// callTimeout limits each nft or ip call. If a call takes longer, the packet filter has already
+// timed out and blocks clients.
 const callTimeout = 10 * time.Second
 
 // needsFencing reports whether an export must be unreachable without a lease. Snapshots are
 // immutable, so they never need fencing.
 func needsFencing(spec drivers.ExportSpec) bool { return spec.Fenced && spec.ID.Snapshot == "" }
 
-// newNoGateError returns the error for a machine that cannot create the packet filter gate.
-func newNoGateError(cause error) error {
+// newFencingUnsupportedError returns the error for a machine that cannot create the packet filter
+// gate.
+func newFencingUnsupportedError(cause error) error {
 	return fmt.Errorf("automatic failover needs a gate in the packet filter, which this node cannot create: %w: %w", cause, cairn.ErrNotSupported)
 }

@@ -38,11 +38,11 @@ type Gate struct {
 
 	mu     sync.Mutex
 	ticket uint16
-	shape  string // the table's normalized listing after Create
+	shape  string // the nftables table's normalized listing after Create
 }
 
-// errGateLost means that the table or a set element was missing, for example because the gate had
-// closed. The command has changed nothing.
+// errGateLost means that the nftables table or a set element was missing, for example because the
+// element had expired. The command has changed nothing.
 var errGateLost = errors.New("the gate has closed")
 
 // safetyMargin is subtracted from every timeout to allow for the resolution of the kernel's clock.
@@ -52,11 +52,12 @@ const safetyMargin = 20 * time.Millisecond
 // cairn.ErrNotSupported if nft is not installed or the server listens on a port that the gate does
 // not cover, and nft's error if the process may not change the packet filter.
 func (g *Gate) Check(ctx context.Context) error {
-	// The server may start later. Its ports are checked again before the gate opens.
+	// Tolerate a server that has not started yet. Its ports are checked again before traffic is let
+	// through.
 	if err := g.CheckPorts(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	_, err := g.runNft(ctx, g.tableScript(true), "-c")
+	_, err := g.runNft(ctx, g.renderTableScript(true), "-c")
 	return err
 }
 
@@ -65,7 +66,7 @@ func (g *Gate) Check(ctx context.Context) error {
 func (g *Gate) Create(ctx context.Context, open bool) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, err := g.runNft(ctx, g.tableScript(open)); err != nil {
+	if _, err := g.runNft(ctx, g.renderTableScript(open)); err != nil {
 		return fmt.Errorf("gate: %w", err)
 	}
 	shape, _, err := g.inspectTable(ctx)
@@ -76,7 +77,7 @@ func (g *Gate) Create(ctx context.Context, open bool) error {
 	return nil
 }
 
-func (g *Gate) tableScript(open bool) string {
+func (g *Gate) renderTableScript(open bool) string {
 	elements := ""
 	if open {
 		elements = fmt.Sprintf(" elements = { %d };", g.Port)
@@ -121,7 +122,7 @@ func (g *Gate) Remove(ctx context.Context) error {
 	return nil
 }
 
-// Shut closes the gate immediately.
+// Shut blocks the port's traffic immediately.
 func (g *Gate) Shut(ctx context.Context) error {
 	if _, err := g.runNft(ctx, fmt.Sprintf("flush set inet %s open\n", g.Table)); err != nil {
 		return fmt.Errorf("gate: shut: %w", err)
@@ -129,15 +130,15 @@ func (g *Gate) Shut(ctx context.Context) error {
 	return nil
 }
 
-// Renew extends an open gate until shortly before the lease expires, and returns the new timeout.
-// It returns errGateLost if the gate has already closed.
+// Renew keeps traffic passing until shortly before the lease expires, and returns the new timeout.
+// It returns errGateLost if traffic is already blocked.
 func (g *Gate) Renew(ctx context.Context, lease Lease) (time.Duration, error) {
 	return g.openWithTicket(ctx, lease, "delete element inet %[1]s open { %[2]d }\n", func(context.Context) error { return nil })
 }
 
-// Open opens the gate and returns its timeout. It first checks that the lease is valid, and then
-// calls verify, which must succeed. It returns errGateLost if that took so long that the result may
-// be stale.
+// Open lets the port's traffic pass and returns how long it will. It first checks that the lease is
+// valid, and then calls verify, which must succeed. It returns errGateLost if these checks took so
+// long that their result may be stale.
 func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Context) error) (time.Duration, error) {
 	return g.openWithTicket(ctx, lease, "flush set inet %[1]s open\n", verify)
 }
@@ -160,7 +161,9 @@ func (g *Gate) openWithTicket(ctx context.Context, lease Lease, before string, v
 	if quarter <= safetyMargin {
 		return 0, fmt.Errorf("gate: this node holds no lease: %w", cairn.ErrUnavailable)
 	}
-	g.ticket = g.ticket%65535 + 1 // Tickets are unique, so an abandoned command cannot use a later one.
+	// Use a new ticket (an expiring set element) each time, so that an abandoned nft command cannot
+	// consume a later ticket.
+	g.ticket = g.ticket%65535 + 1
 	if _, err := g.runNft(ctx, fmt.Sprintf("add element inet %s ticket { %d timeout %dms }\n", g.Table, g.ticket, quarter.Milliseconds())); err != nil {
 		return 0, fmt.Errorf("gate: %w", err)
 	}
@@ -223,7 +226,8 @@ func (g *Gate) inspectTable(ctx context.Context) (shape string, open bool, err e
 			}
 			delete(fields, "elem")
 			delete(fields, "handle")
-			line, err := json.Marshal(fields) // Marshal sorts the keys.
+			// json.Marshal sorts the keys, which makes the listing deterministic.
+			line, err := json.Marshal(fields)
 			if err != nil {
 				return "", false, fmt.Errorf("nft list table: %w", err)
 			}

@@ -12,10 +12,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// CheckPortOwner returns cairn.ErrInUse if a process other than own() listens on the TCP port. own
-// returns 0 if Cairn's server is not running. Cairn does not control what such a process serves,
-// and the gate would let clients reach it. Any other error means that the listener could not be
-// identified.
+// CheckPortOwner returns cairn.ErrInUse if a process other than Cairn's server listens on the TCP
+// port. The own function returns that server's PID, or 0 if it is not running. Cairn does not
+// control what another process serves, and the packet filter would let clients reach it. Any other
+// error means that the listener could not be identified.
 func CheckPortOwner(port uint16, own func() int) error {
 	listening, err := listeningSocketInodes(port)
 	if err != nil {
@@ -53,7 +53,8 @@ func Listens(port uint16, pid int) (bool, error) {
 func listeningSocketInodes(port uint16) (listening []string, err error) {
 	for _, table := range []string{"/proc/self/net/tcp", "/proc/self/net/tcp6"} {
 		text, err := os.ReadFile(table)
-		if errors.Is(err, fs.ErrNotExist) { // A kernel without IPv6 lacks the second file.
+		// A kernel without IPv6 has no /proc/self/net/tcp6.
+		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {
 			return nil, fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)

@@ -33,9 +33,9 @@ func TestCheckPortOwner(t *testing.T) {
 	}
 }
 
-// TestForeignListenerClosesGate checks that the gate does not open, or closes, while another server
-// listens on the port, and reopens once Cairn's server is back.
-func TestForeignListenerClosesGate(t *testing.T) {
+// TestOtherServerOnPortBlocksTraffic checks that the packet filter blocks clients while another
+// server listens on the port, and admits them again once Cairn's server is back.
+func TestOtherServerOnPortBlocksTraffic(t *testing.T) {
 	w := newFakeNode(t)
 	w.setActiveEpoch("r1", 1)
 	w.leaseExpiry = time.Now().Add(time.Hour)
@@ -50,7 +50,8 @@ func TestForeignListenerClosesGate(t *testing.T) {
 		t.Fatalf("%v", err)
 	}
 	foreign = cairn.ErrInUse
-	w.exporter.renewAt, w.exporter.checkAt = time.Time{}, time.Time{} // Make the renewal and the check due.
+	// Force the next reconcile to renew the packet filter and check the listener.
+	w.exporter.renewAt, w.exporter.checkAt = time.Time{}, time.Time{}
 	w.exporter.reconcile(t.Context())
 	if w.filter.passesTraffic() {
 		t.Error("the gate is open although a foreign server listens")

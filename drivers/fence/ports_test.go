@@ -16,7 +16,7 @@ import (
 func TestCheckPorts(t *testing.T) {
 	for name, tt := range map[string]struct {
 		ports   string
-		wantErr string // expected error text; "" if the gate covers all ports
+		wantErr string // expected error text; "" if the packet filter covers all ports
 	}{
 		"gate port on IPv4 and IPv6": {"tcp 2049\ntcp 2049\n", ""},
 		"gate port on TCP and UDP":   {"udp 2049\ntcp 2049\n", ""},
@@ -47,8 +47,9 @@ func TestCheckPorts(t *testing.T) {
 	}
 }
 
-// Export must fail if the server has started to listen on an uncovered port since the node started.
-func TestUncoveredPortRejectsExport(t *testing.T) {
+// Export must fail if the server has started to listen on a port that the packet filter does not
+// cover.
+func TestExportFailsWithUnfilteredPort(t *testing.T) {
 	w := newFakeNode(t)
 	w.setActiveEpoch("r1", 1)
 	w.leaseExpiry = time.Now().Add(time.Hour)
@@ -69,9 +70,9 @@ func TestUncoveredPortRejectsExport(t *testing.T) {
 	}
 }
 
-// If the server starts to listen on an uncovered port while the gate is open, only the fenced
+// If the server starts to listen on a port that the packet filter does not cover, only the fenced
 // exports are removed, with retries if necessary. They can be exported again once the port is gone.
-func TestUncoveredPortRemovesFencedExports(t *testing.T) {
+func TestUnfilteredPortRemovesFencedExports(t *testing.T) {
 	w := newFakeNode(t)
 	w.setActiveEpoch("r1", 1)
 	w.leaseExpiry = time.Now().Add(time.Hour)

@@ -31,7 +31,7 @@ import (
 
 const (
 	namespaceEnv     = "CAIRN_FENCE_NAMESPACE" // name of the test that the child process runs
-	helperProcessEnv = "CAIRN_FENCE_KEEPER"    // set in the child process that renews a gate
+	helperProcessEnv = "CAIRN_FENCE_KEEPER"    // set in the child process that renews the packet filter
 	testTimeout      = 60 * time.Second
 )
 
@@ -270,8 +270,8 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 	})
 }
 
-// Neither an expired ticket nor the renewal of a closed gate may open the gate, however late the
-// command is.
+// A delayed nft command must not let traffic through: neither an Open whose ticket (its deadline)
+// has expired, nor a Renew after traffic was blocked.
 func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		g := n.gate
@@ -309,8 +309,8 @@ func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 	})
 }
 
-// A reply that the server sends while the gate is closed must not be delivered when it opens. The
-// connection is reset instead.
+// A reply that the server sends while the packet filter blocks traffic must not be delivered later.
+// The connection is reset instead.
 func TestRootClosedGateResetsLateReply(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		listener, err := net.Listen("tcp", "10.0.0.1:2049")

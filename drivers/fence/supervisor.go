@@ -25,22 +25,23 @@ import (
 // expired, so no export can have been taken over.
 type FencedExporter struct {
 	config    Config
-	supported chan struct{} // closed once this machine can create a gate
+	supported chan struct{} // closed once this machine can create the packet filter gate
 
-	// gateMu serializes changes to the gate and guards the following four fields.
+	// gateMu serializes changes to the packet filter and guards the following four fields.
 	gateMu     sync.Mutex
 	state      state
 	renewAt    time.Time
-	checkAt    time.Time // time of the next check of the table
+	checkAt    time.Time // time of the next check of the nftables table
 	lastLogged string    // the error that was logged last
 
 	mu         sync.Mutex
-	supportErr error // why this machine cannot create a gate, as of the last check
+	supportErr error // why this machine cannot create the packet filter gate, as of the last check
 	lastErr    error // result of the last reconcileGate
 	pending    map[drivers.ExportID]drivers.ExportSpec
 	// fenced maps each export that needs fencing and may be reachable to its service address.
 	fenced map[drivers.ExportID]netip.Prefix
-	// withholdTables holds the names of the tables that Withhold is using.
+	// withholdTables holds the names of the nftables tables that Withhold is using to pause
+	// clients.
 	withholdTables map[string]bool
 }
 
@@ -57,8 +58,8 @@ var _ drivers.Exporter = (*FencedExporter)(nil)
 const checkInterval = 5 * time.Second
 
 // NewFencedExporter returns an exporter that takes over the exports of an earlier process. When it
-// returns, those that need fencing are behind a closed gate, or have been removed if this machine
-// cannot create one.
+// returns, the packet filter blocks the exports that need fencing. If this machine cannot filter
+// packets, those exports have been removed instead.
 func NewFencedExporter(ctx context.Context, config Config) (*FencedExporter, error) {
 	if config.Every <= 0 {
 		config.Every = 100 * time.Millisecond
@@ -104,7 +105,7 @@ func (k *FencedExporter) SupportError() error {
 // Supported returns a channel that is closed once this node can fence exports.
 func (k *FencedExporter) Supported() <-chan struct{} { return k.supported }
 
-// Run maintains the gate and the service addresses until ctx is done.
+// Run maintains the packet filter gate and the service addresses until ctx is done.
 func (k *FencedExporter) Run(ctx context.Context) {
 	ticker := time.NewTicker(k.config.Every)
 	defer ticker.Stop()
@@ -118,11 +119,11 @@ func (k *FencedExporter) Run(ctx context.Context) {
 	}
 }
 
-// reconcile updates the gate, and renews the service addresses whenever it has opened or renewed
-// the gate.
+// reconcile updates the packet filter gate, and renews the service addresses whenever it has opened
+// or renewed the gate.
 func (k *FencedExporter) reconcile(ctx context.Context) {
 	if k.SupportError() != nil {
-		k.recheckSupport(ctx)
+		k.recheckFencingSupport(ctx)
 		return
 	}
 	if timeout := k.reconcileGate(ctx); timeout > 0 {
@@ -134,9 +135,9 @@ func (k *FencedExporter) reconcile(ctx context.Context) {
 	}
 }
 
-// recheckSupport periodically checks whether this machine can create a gate after all. nft may have
-// failed or timed out only temporarily at startup.
-func (k *FencedExporter) recheckSupport(ctx context.Context) {
+// recheckFencingSupport periodically checks whether this machine can create the packet filter gate.
+// nft may have failed or timed out only temporarily at startup.
+func (k *FencedExporter) recheckFencingSupport(ctx context.Context) {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	now := time.Now()
@@ -146,7 +147,8 @@ func (k *FencedExporter) recheckSupport(ctx context.Context) {
 	k.checkAt = now.Add(checkInterval)
 	err := k.config.Gate.Check(ctx)
 	if err == nil {
-		err = k.config.Gate.Remove(ctx) // Remove an earlier process's table; no export needs fencing.
+		// Remove any nftables table of an earlier process, because no export needs fencing yet.
+		err = k.config.Gate.Remove(ctx)
 	}
 	k.mu.Lock()
 	k.supportErr = err
@@ -157,19 +159,19 @@ func (k *FencedExporter) recheckSupport(ctx context.Context) {
 	}
 }
 
-// reconcileGate performs the state change or renewal that is due. It returns the gate's new
-// timeout, or 0 if it has neither opened nor renewed the gate.
+// reconcileGate opens, renews, closes or removes the packet filter gate as needed. It returns the
+// gate's new timeout, or 0 if it has neither opened nor renewed the gate.
 func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	var timeout time.Duration
 	var err error
-	switch bypassErr := k.checkGateBypass(); {
+	switch bypassErr := k.checkUnfilteredPorts(); {
 	case k.state == absent:
-	case k.isIdle():
+	case k.hasNoFencedExports():
 		err = k.removeGateIfUnused(ctx)
 	case bypassErr != nil:
-		err = k.unexportFenced(ctx, bypassErr)
+		err = k.removeFencedExports(ctx, bypassErr)
 	case k.state == open && k.config.Lease() <= 0:
 		err = k.closeGate(ctx)
 	case k.state == open:
@@ -177,15 +179,15 @@ func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 	case k.config.Lease() > 0:
 		timeout, err = k.reopenGate(ctx)
 	}
-	k.recordResult(ctx, err)
+	k.recordGateError(ctx, err)
 	if err != nil {
 		return 0
 	}
 	return timeout
 }
 
-// recordResult stores err for Err, and logs it unless it repeats the previous error.
-func (k *FencedExporter) recordResult(ctx context.Context, err error) {
+// recordGateError stores err for the Err method, and logs it unless it repeats the previous error.
+func (k *FencedExporter) recordGateError(ctx context.Context, err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -199,15 +201,15 @@ func (k *FencedExporter) recordResult(ctx context.Context, err error) {
 	k.lastErr = err
 }
 
-// Err returns why the last attempt to open, renew or close the gate failed, or nil.
+// Err returns why the last attempt to open, renew or close the packet filter gate failed, or nil.
 func (k *FencedExporter) Err() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lastErr
 }
 
-// closeGate closes the gate and removes the service addresses after the lease has expired. The
-// kernel has already closed the gate, or is about to.
+// closeGate blocks client traffic and removes the service addresses after the lease has expired.
+// The kernel's own timeout has already blocked the traffic, or is about to.
 func (k *FencedExporter) closeGate(ctx context.Context) error {
 	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
 		return err
@@ -228,9 +230,9 @@ func (k *FencedExporter) countFencedExports() int {
 	return len(k.fenced)
 }
 
-// checkGateBypass returns an error if the server has started to listen on a port that the gate does
-// not cover.
-func (k *FencedExporter) checkGateBypass() error {
+// checkUnfilteredPorts returns an error if the server has started to listen on a port that the
+// packet filter does not cover.
+func (k *FencedExporter) checkUnfilteredPorts() error {
 	if k.state == absent {
 		return nil
 	}
@@ -240,9 +242,9 @@ func (k *FencedExporter) checkGateBypass() error {
 	return nil
 }
 
-// unexportFenced closes the gate and removes the exports that need fencing, because clients can
-// bypass the gate. It is repeated until no such export is left or the bypass is gone.
-func (k *FencedExporter) unexportFenced(ctx context.Context, cause error) error {
+// removeFencedExports closes the packet filter gate and removes the exports that need fencing. It
+// is called while the server listens on an unfiltered port, until no such export is left.
+func (k *FencedExporter) removeFencedExports(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
@@ -256,8 +258,9 @@ func (k *FencedExporter) unexportFenced(ctx context.Context, cause error) error 
 	return errors.Join(fmt.Errorf("gate: shares that must be fenced are no longer served: %w", cause), err)
 }
 
-// renewGate extends an open gate when that is due. If the gate has closed anyway, because the
-// renewal was late or the table was modified, the state becomes closed, and reopenGate takes over.
+// renewGate extends the timeout of the open packet filter gate when a renewal is due. If a late
+// renewal or a modified nftables table has closed the gate, it records that, and reopenGate runs
+// next.
 func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	now := time.Now()
 	if now.Before(k.renewAt) {
@@ -286,15 +289,16 @@ func (k *FencedExporter) checkGateIntegrity(ctx context.Context, now time.Time) 
 		k.state = closed
 		return fmt.Errorf("table inet %s of the packet filter was changed or removed; Cairn creates it again: %w", k.config.Gate.Table, cairn.ErrUnavailable)
 	}
-	if err := k.checkListener(); err != nil {
+	if err := k.checkPortOwner(); err != nil {
 		k.state = closed
 		return errors.Join(fmt.Errorf("gate: %w", err), k.config.Gate.Shut(ctx))
 	}
 	return nil
 }
 
-// checkListener returns an error if the server behind the gate is not the exporter's own.
-func (k *FencedExporter) checkListener() error {
+// checkPortOwner returns an error if a process other than the exporter's server listens on the
+// filtered port.
+func (k *FencedExporter) checkPortOwner() error {
 	if k.config.Foreign == nil {
 		return nil
 	}
@@ -311,7 +315,8 @@ func (k *FencedExporter) scheduleRenewal(timeout time.Duration, err error) (time
 	return timeout, nil
 }
 
-// reopenGate opens a closed gate if this node may still serve all the exports behind it.
+// reopenGate lets client traffic through the packet filter again if this node may still serve all
+// fenced exports.
 func (k *FencedExporter) reopenGate(ctx context.Context) (time.Duration, error) {
 	if intact, err := k.config.Gate.IsIntact(ctx); err != nil {
 		return 0, err
@@ -320,7 +325,7 @@ func (k *FencedExporter) reopenGate(ctx context.Context) (time.Duration, error) 
 			return 0, err
 		}
 	}
-	timeout, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyExports))
+	timeout, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
 	if err != nil {
 		return 0, err
 	}
@@ -329,12 +334,12 @@ func (k *FencedExporter) reopenGate(ctx context.Context) (time.Duration, error) 
 	return timeout, nil
 }
 
-// verifyExports returns nil if the gate covers the server and this node may serve every export that
-// needs fencing. The gate's ticket limits how long that result is valid.
-func (k *FencedExporter) verifyExports(ctx context.Context) error {
+// verifyMayServeExports returns nil if the packet filter covers the server's ports and this node
+// may serve every export that needs fencing. Gate.Open limits how long that result is valid.
+func (k *FencedExporter) verifyMayServeExports(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if err := errors.Join(k.config.Gate.CheckPorts(), k.checkListener()); err != nil {
+	if err := errors.Join(k.config.Gate.CheckPorts(), k.checkPortOwner()); err != nil {
 		return fmt.Errorf("gate: %w", err)
 	}
 	if err := k.config.Settle(ctx); err != nil {
@@ -352,18 +357,18 @@ func (k *FencedExporter) verifyExports(ctx context.Context) error {
 	return nil
 }
 
-// ensureGate creates the gate for the first export that needs it. The gate starts open, so that
-// clients of other shares are not interrupted.
+// ensureGate creates the packet filter gate for the first export that needs it. The gate starts
+// open, so that clients of other shares are not interrupted.
 func (k *FencedExporter) ensureGate(ctx context.Context) error {
 	k.gateMu.Lock()
 	defer k.gateMu.Unlock()
 	if k.state != absent {
-		return k.checkGateBypass()
+		return k.checkUnfilteredPorts()
 	}
 	if err := k.config.Gate.Create(ctx, true); err != nil {
 		return err
 	}
-	_, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyExports))
+	_, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
 	if err != nil {
 		return errors.Join(err, k.config.Gate.Remove(ctx))
 	}
@@ -371,7 +376,7 @@ func (k *FencedExporter) ensureGate(ctx context.Context) error {
 	return nil
 }
 
-// removeGateIfUnused removes the gate once no export needs it.
+// removeGateIfUnused removes the packet filter gate once no export needs it.
 func (k *FencedExporter) removeGateIfUnused(ctx context.Context) error {
 	specs, err := k.listFencedExports(ctx)
 	if err != nil {

@@ -123,8 +123,9 @@ func (w *fakeNode) Exports(context.Context) ([]drivers.ExportSpec, error) {
 
 func (w *fakeNode) Fence(context.Context, cairn.ReplicaID, uint64) error { return nil }
 
-// unexportRejected removes the exports that the guard rejects, as the actors would.
-func (w *fakeNode) unexportRejected() {
+// removeStaleExports removes the fenced exports that this node may no longer serve, as the replica
+// actors do in production.
+func (w *fakeNode) removeStaleExports() {
 	specs, _ := w.Exports(w.t.Context())
 	for _, spec := range specs {
 		if spec.Fenced && w.Check(spec.ID.Replica, spec.Epoch) != nil {
@@ -170,7 +171,7 @@ func (w *fakeNode) reconcileTimes(n int) {
 	}
 }
 
-func TestGateLifecycle(t *testing.T) {
+func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 	for name, scenario := range map[string]func(*testing.T, *fakeNode){
 		"unfenced export needs no gate": func(t *testing.T, w *fakeNode) {
 			w.startProcess()
@@ -230,7 +231,7 @@ func TestGateLifecycle(t *testing.T) {
 			if w.filter.passesTraffic() {
 				t.Error("the gate is open although an export has a stale epoch")
 			}
-			w.unexportRejected()
+			w.removeStaleExports()
 			w.reconcileTimes(1)
 			if w.exporter.state != absent || !w.filter.passesTraffic() {
 				t.Errorf("gate state = %d although no export needs fencing", w.exporter.state)
@@ -290,8 +291,9 @@ func TestGateLifecycle(t *testing.T) {
 	}
 }
 
-// A command that reaches the kernel late, because this process was paused, must not open the gate.
-func TestLateCommandDoesNotOpenGate(t *testing.T) {
+// An nft command that reaches the kernel late, because this process was paused, must not let
+// traffic through.
+func TestDelayedNftCommandDoesNotUnblockTraffic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNode(t)
 		w.startProcess()
@@ -330,7 +332,7 @@ func TestLateCommandDoesNotOpenGate(t *testing.T) {
 
 // In random histories of leases, failovers, pauses, restarts and calls, a fenced export must never
 // be reachable without a lease or in a stale epoch.
-func TestNeverReachableWithoutALease(t *testing.T) {
+func TestExportIsNeverReachableWithoutLease(t *testing.T) {
 	seed := testseed.Get(t)
 	for round := range uint64(50) {
 		synctest.Test(t, func(t *testing.T) { runRandomHistory(t, rand.New(rand.NewPCG(seed, round))) })
@@ -370,11 +372,11 @@ func runRandomHistory(t *testing.T, random *rand.Rand) {
 		case 5, 6:
 			id := ids[random.IntN(len(ids))]
 			w.mu.Lock()
-			epoch := w.known[id] // possibly stale
+			epoch := w.known[id] // this node's view of the epoch, which may be stale
 			w.mu.Unlock()
 			_, _ = w.exporter.Export(t.Context(), newFencedSpec(id, epoch))
 		case 7:
-			w.unexportRejected()
+			w.removeStaleExports()
 		case 8:
 			w.failUnexport = random.IntN(2) == 0
 		default:

@@ -46,12 +46,13 @@ table inet %[1]s {
 `, table, g.Port, limit.Milliseconds())); err != nil {
 		return nil, errors.Join(fmt.Errorf("pause clients of %s: %w", k.config.Protocol, err), remove())
 	}
-	// When ctx is done, remove the table. Its set is empty by then.
+	// When ctx is done, remove the nftables table. The rule that pauses clients has expired by
+	// then.
 	stop := context.AfterFunc(ctx, func() { _ = remove() })
 	return func(ctx context.Context) error {
 		stop()
-		// The deletion succeeds only if the element has not expired, which proves that no packet
-		// has passed.
+		// Deleting the port's set element succeeds only if it has not expired, which proves that
+		// the filter dropped every packet until now.
 		_, err := g.runNft(ctx, fmt.Sprintf("delete element inet %[1]s held { %[2]d }\ndelete table inet %[1]s\n", table, g.Port))
 		if err == nil {
 			unreserve()
