@@ -25,9 +25,9 @@ const grace = 250 * time.Millisecond
 
 // Limits are the limits of one port. All of them must be positive.
 type Limits struct {
-	Idle      int // connections that are not acquired
-	Active    int // concurrent acquisitions
-	PerClient int // concurrent acquisitions of one client
+	Idle      int // maximum number of connections without an Acquire in effect
+	Active    int // maximum number of unreleased Acquire calls
+	PerClient int // maximum number of unreleased Acquire calls of one client
 }
 
 // capToFileLimit lowers the limits so that one port cannot use up the process's file descriptors.
@@ -52,7 +52,7 @@ type Listener struct {
 	activeOf map[string]int
 }
 
-// Listen applies limits to inner.
+// Listen wraps a listener so that it enforces the connection limits.
 func Listen(inner net.Listener, limits Limits) *Listener {
 	var files unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
@@ -145,7 +145,8 @@ type Conn struct {
 	isClosed  bool
 }
 
-// Close implements net.Conn. Acquisitions count until they are released.
+// Close implements net.Conn. Earlier Acquire calls still count against the limits until they are
+// released.
 func (c *Conn) Close() error {
 	c.listener.mu.Lock()
 	c.listener.removeConn(c)

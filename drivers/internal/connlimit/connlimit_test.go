@@ -81,7 +81,7 @@ func TestNewConnectionHasTimeForItsHandshake(t *testing.T) {
 	})
 }
 
-func TestAcquisitionsAreLimited(t *testing.T) {
+func TestAcquireEnforcesTotalAndPerClientLimits(t *testing.T) {
 	l := Listen(&fakeListener{}, Limits{Idle: 1, Active: 3, PerClient: 2})
 	c := acceptFrom(t, l, "127.0.0.1")
 	var releases []func()
