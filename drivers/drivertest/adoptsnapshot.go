@@ -61,7 +61,7 @@ func (c *poolCase) testAdoptAndReleaseSnapshot() {
 		c.expectErrorIs("AdoptSnapshot of "+bad, a.AdoptSnapshot(c.ctx, "r1", 1, "s1", bad), cairn.ErrInvalid)
 		c.expectErrorIs("ReleaseSnapshot as "+bad, a.ReleaseSnapshot(c.ctx, "r1", 1, "s2", bad), cairn.ErrInvalid)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	want := before.Prints["foreign/r1@theirs"]
 	for range 2 {
 		c.must(a.AdoptSnapshot(c.ctx, "r1", 1, "s1", "theirs"))

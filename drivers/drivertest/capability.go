@@ -37,7 +37,7 @@ func (c *poolCase) testResize() {
 		}
 	}
 	c.expectErrorIs("Resize to 0", resizer.Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testSnapshotIsPointInTime() {
@@ -75,7 +75,7 @@ func (c *poolCase) testSnapshotIsIdempotent() {
 	if again != first || !first.Ready || first.Root == "" {
 		c.Errorf("CreateSnapshot returned %+v, then %+v", first, again)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	for _, bad := range []cairn.SnapshotID{"", "..", "a/b", "../../escape"} {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, bad)
 		c.expectErrorIs("CreateSnapshot of "+string(bad), err, cairn.ErrInvalid)
@@ -153,7 +153,7 @@ func (c *poolCase) testClone() {
 	c.mustCreate("r1", 1, gib)
 	_, err = cloner.Clone(c.ctx, c.createSpec("r2", 1, gib), "r1", "s1")
 	c.expectErrorIs("Clone of a snapshot that is absent", err, cairn.ErrNotFound)
-	c.expectAbsent("r2")
+	c.expectReplicaAbsent("r2")
 	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"))
 	want := c.observePool().Prints["r1@s1"]
 	c.runActions(cloneAction("r2", 1, "r1", "s1"))
@@ -167,7 +167,7 @@ func (c *poolCase) testClone() {
 	c.expectErrorIs("Clone with another size", err, cairn.ErrExists)
 	_, err = c.p.Create(c.ctx, c.createSpec("r2", 1, gib))
 	c.expectErrorIs("Create of a clone's ID", err, cairn.ErrExists)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.runActions(fillAction("r2", "three"))
 	if got := c.observePool(); got.Prints["r1@s1"] != want || got.Prints["r1"] != before.Prints["r1"] {
 		c.Errorf("writing to the clone changed its source:\n%s", got)
@@ -190,7 +190,7 @@ func (c *poolCase) testAdoptKeepsData() {
 	for range 2 {
 		_, err := adopter.Adopt(c.ctx, c.createSpec("r1", 3, gib), "theirs")
 		c.must(err)
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 		c.restartPool(runStepWithoutFaults)
 		adopter = c.p.(drivers.Adopter)
 	}
@@ -212,7 +212,7 @@ func (c *poolCase) testAdoptRejectsInvalidObjects() {
 		_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), bad)
 		c.expectErrorIs("Adopt of "+bad, err, cairn.ErrInvalid)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testReleaseKeepsData() {
@@ -232,10 +232,10 @@ func (c *poolCase) testReleaseKeepsData() {
 		c.expectErrorIs("Release with a snapshot", adopter.Release(c.ctx, "r1", 1, "ours"), cairn.ErrInUse)
 		c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	for range 2 {
 		c.must(adopter.Release(c.ctx, "r1", 1, "ours"))
-		c.expectAbsent("r1")
+		c.expectReplicaAbsent("r1")
 		if seen := c.observePool(); seen.Prints["foreign/ours"] != want || len(seen.Objects) != 0 || len(seen.Debris) > 0 {
 			c.Errorf("after Release:\n%s\nwant %s under ours", seen, shortHash(want))
 		}
@@ -246,9 +246,9 @@ func (c *poolCase) testReleaseKeepsData() {
 	}
 }
 
-// testSurvey checks that each listed unmanaged object can be adopted, a volume with the reported
-// size, and that it is no longer listed afterwards.
-func (c *poolCase) testSurvey() {
+// testSurveyListsAdoptableObjects checks that each listed unmanaged object can be adopted, a volume
+// with the reported size, and that it is no longer listed afterwards.
+func (c *poolCase) testSurveyListsAdoptableObjects() {
 	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedAction("a", "one"), createUnmanagedAction("b", "two"))
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
@@ -265,7 +265,7 @@ func (c *poolCase) testSurvey() {
 		if c.must(err); len(next) != map[string]int{"a": 1, "b": 0}[want] || more {
 			c.Errorf("page after %s: %+v, more: %t", want, next, more)
 		}
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 		spec := c.createSpec(cairn.ReplicaID("r-"+want), 1, gib)
 		if spec.Format == cairn.FormatBlock {
 			spec.Size = found[0].Size
@@ -314,7 +314,7 @@ func (c *poolCase) mustStat(id cairn.ReplicaID) drivers.Object {
 	return object
 }
 
-func (c *poolCase) expectAbsent(id cairn.ReplicaID) {
+func (c *poolCase) expectReplicaAbsent(id cairn.ReplicaID) {
 	c.Helper()
 	object, err := c.p.Stat(c.ctx, id)
 	if !errors.Is(err, cairn.ErrNotFound) {
@@ -338,7 +338,7 @@ func (c *poolCase) observePool() Observation {
 	return seen
 }
 
-func (c *poolCase) expectUnchanged(before Observation) {
+func (c *poolCase) expectPoolUnchanged(before Observation) {
 	c.Helper()
 	if err := compareObservations(c.observePool(), before); err != nil {
 		c.Errorf("pool state changed unexpectedly: %v", err)

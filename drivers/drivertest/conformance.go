@@ -36,11 +36,11 @@ var poolClauses = []clause{
 	{name: "3 delete: of what is absent succeeds", run: (*poolCase).testDeleteIsIdempotent},
 	{name: "3 delete: a replica in use is ErrInUse", needs: cairn.CapSnapshot, run: (*poolCase).testDeleteRejectsReplicaInUse},
 	{name: "4 absence must be proven", run: (*poolCase).testBrokenPoolNeverReportsNotFound},
-	{name: "5 the commit point comes last", run: (*poolCase).testCreateCommitsLast},
+	{name: "5 the commit point comes last", run: (*poolCase).testCrashedCreateIsNeverHalfReady},
 	{name: "6 no hidden state", run: (*poolCase).testStateSurvivesRestart},
 	{name: "7 cancellation: a cancelled call changes nothing", run: (*poolCase).testCancelledCallChangesNothing},
 	{name: "7 cancellation: a call that hangs returns", run: (*poolCase).testHungCallReturnsOnCancel},
-	{name: "8 epochs: a lower one is ErrStale, also after a restart", run: (*poolCase).testLowerEpochIsStale},
+	{name: "8 epochs: a lower one is ErrStale, also after a restart", run: (*poolCase).testLowerEpochIsRejected},
 	{name: "8 epochs: every call raises the epoch", run: (*poolCase).testEveryCallRaisesEpoch},
 	{name: "calls on different IDs run at the same time", run: (*poolCase).testConcurrentCalls},
 	{name: "bad input is ErrInvalid", run: (*poolCase).testRejectsInvalidInput},
@@ -56,7 +56,7 @@ var poolClauses = []clause{
 	{name: "adopt: rejects invalid objects", needs: cairn.CapAdopt, run: (*poolCase).testAdoptRejectsInvalidObjects},
 	{name: "release: leaves the data", needs: cairn.CapAdopt, run: (*poolCase).testReleaseKeepsData},
 	{name: "adopt snapshot: keeps the data through adoption and release", needs: cairn.CapAdoptSnapshot, run: (*poolCase).testAdoptAndReleaseSnapshot},
-	{name: "survey: lists adoptable objects", needs: cairn.CapAdopt, offered: isSurveyor, run: (*poolCase).testSurvey},
+	{name: "survey: lists adoptable objects", needs: cairn.CapAdopt, offered: isSurveyor, run: (*poolCase).testSurveyListsAdoptableObjects},
 	{name: "usage: counts the data without snapshots", needs: cairn.CapUsage, run: (*poolCase).testUsageExcludesSnapshots},
 	{name: "measure: reports the usage of replicas and snapshots", needs: cairn.CapUsage, offered: isMeasurer, run: (*poolCase).testMeasure},
 	{name: "edge case files are preserved, copied and removed", run: (*poolCase).testEdgeCaseData, filesOnly: "a volume has no names and attributes"},
@@ -172,17 +172,17 @@ func (c *poolCase) testUnmanagedObjectIsNeverModified() {
 	c.runActions(createUnmanagedAction("r1", "theirs"))
 	before := c.observePool()
 	_, err := c.p.Stat(c.ctx, "r1")
-	c.expectForeignError("Stat", err)
+	c.expectUnmanagedObjectError("Stat", err)
 	_, err = c.p.Create(c.ctx, c.createSpec("r1", 1, gib))
-	c.expectForeignError("Create", err)
-	c.expectForeignError("Delete", c.p.Delete(c.ctx, "r1", 1))
+	c.expectUnmanagedObjectError("Create", err)
+	c.expectUnmanagedObjectError("Delete", c.p.Delete(c.ctx, "r1", 1))
 	if list, err := c.p.List(c.ctx); err != nil || len(list) != 0 {
 		c.Errorf("List of a pool without replicas: %+v, %v", list, err)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
-func (c *poolCase) expectForeignError(what string, err error) {
+func (c *poolCase) expectUnmanagedObjectError(what string, err error) {
 	c.Helper()
 	if !errors.Is(err, cairn.ErrExists) || !strings.Contains(err.Error(), "foreign") {
 		c.Errorf("%s on a foreign object: %v; want cairn.ErrExists with foreign in the message", what, err)
@@ -194,10 +194,10 @@ func (c *poolCase) testCreateIsIdempotent() {
 	c.runActions(fillAction("r1", "one"))
 	before := c.observePool()
 	c.mustCreate("r1", 1, gib)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.restartPool(runStepWithoutFaults)
 	c.mustCreate("r1", 1, gib)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testCreateRejectsDifferentSpec() {
@@ -206,7 +206,7 @@ func (c *poolCase) testCreateRejectsDifferentSpec() {
 	before := c.observePool()
 	_, err := c.p.Create(c.ctx, c.createSpec("r1", 1, 2*gib))
 	c.expectErrorIs("Create with another size", err, cairn.ErrExists)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testDeleteIsIdempotent() {
@@ -218,8 +218,8 @@ func (c *poolCase) testDeleteIsIdempotent() {
 	c.runActions(fillAction("r1", "one"))
 	for range 2 {
 		c.must(c.p.Delete(c.ctx, "r1", 1))
-		c.expectAbsent("r1")
-		c.expectUnchanged(before)
+		c.expectReplicaAbsent("r1")
+		c.expectPoolUnchanged(before)
 	}
 }
 
@@ -228,14 +228,14 @@ func (c *poolCase) testDeleteRejectsReplicaInUse() {
 	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"))
 	before := c.observePool()
 	c.expectErrorIs("Delete with a snapshot", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.runActions(deleteSnapshotAction("r1", 1, "s1"), deleteAction("r1", 1))
-	c.expectAbsent("r1")
+	c.expectReplicaAbsent("r1")
 }
 
 func (c *poolCase) testBrokenPoolNeverReportsNotFound() {
 	c.mustCreate("r1", 1, gib)
-	c.expectAbsent("r2")
+	c.expectReplicaAbsent("r2")
 	before := c.observePool()
 	repair, err := c.s.Break()
 	c.must(err)
@@ -249,7 +249,7 @@ func (c *poolCase) testBrokenPoolNeverReportsNotFound() {
 	_, err = c.p.Create(c.ctx, c.createSpec("r3", 1, gib))
 	c.expectErrorOtherThanNotFound("Create", err)
 	c.must(repair())
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 // expectErrorOtherThanNotFound fails the test if err is nil or claims that the object is absent.
@@ -260,11 +260,11 @@ func (c *poolCase) expectErrorOtherThanNotFound(what string, err error) {
 	}
 }
 
-func (c *poolCase) testCreateCommitsLast() {
+func (c *poolCase) testCrashedCreateIsNeverHalfReady() {
 	for at := 1; ; at++ {
 		id := cairn.ReplicaID(fmt.Sprintf("r%d", at))
 		crash := &crasher{}
-		c.restartPool(crash.runStep)
+		c.restartPool(crash.runStepOrCrash)
 		crash.mu.Lock()
 		crash.at = len(crash.names) + at
 		crash.mu.Unlock()
@@ -291,7 +291,7 @@ func (c *poolCase) testStateSurvivesRestart() {
 	}
 	before := c.observePool()
 	c.restartPool(runStepWithoutFaults)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testCancelledCallChangesNothing() {
@@ -307,7 +307,7 @@ func (c *poolCase) testCancelledCallChangesNothing() {
 		_, err := s.CreateSnapshot(cancelled, "r1", 1, "s1")
 		c.expectCancellationError("CreateSnapshot", err)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) expectCancellationError(what string, err error) {
@@ -354,7 +354,7 @@ func (c *poolCase) testHungCallReturnsOnCancel() {
 	}
 }
 
-func (c *poolCase) testLowerEpochIsStale() {
+func (c *poolCase) testLowerEpochIsRejected() {
 	c.mustCreate("r1", 3, gib)
 	c.mustCreate("r1", 5, gib)
 	c.runActions(fillAction("r1", "one"))
@@ -363,20 +363,21 @@ func (c *poolCase) testLowerEpochIsStale() {
 	}
 	before := c.observePool()
 	for range 2 {
-		for _, call := range c.epochCalls("r1", 4) {
+		for _, call := range c.actionsThatTakeEpoch("r1", 4) {
 			c.expectErrorIs(call.Name+" with a lower epoch", call.Do(c.ctx, c.p, c.s, c.h.Data), cairn.ErrStale)
 		}
 		c.restartPool(runStepWithoutFaults)
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 	}
 }
 
 func (c *poolCase) testEveryCallRaisesEpoch() {
 	c.mustCreate("r1", 1, gib)
 	c.runActions(fillAction("r1", "one"))
-	for i := range len(c.epochCalls("r1", 0)) - 1 { // Skip the last call, Delete, which leaves no epoch to check.
+	// Skip the last call, Delete, which leaves no epoch to check.
+	for i := range len(c.actionsThatTakeEpoch("r1", 0)) - 1 {
 		epoch := uint64(i + 2)
-		call := c.epochCalls("r1", epoch)[i]
+		call := c.actionsThatTakeEpoch("r1", epoch)[i]
 		c.runActions(call)
 		c.restartPool(runStepWithoutFaults)
 		if got := c.mustStat("r1").Epoch; got != epoch {
@@ -385,10 +386,10 @@ func (c *poolCase) testEveryCallRaisesEpoch() {
 	}
 }
 
-// epochCalls returns one action for each supported call that takes an epoch, for a replica of 1
-// GiB. Each call's preconditions are met by the earlier ones, and Delete comes last. Unlike other
-// actions, these do not check the current state first.
-func (c *poolCase) epochCalls(id cairn.ReplicaID, epoch uint64) []Action {
+// actionsThatTakeEpoch returns one action for each supported call that takes an epoch, for a
+// replica of 1 GiB. Each call's preconditions are met by the earlier ones, and Delete comes last.
+// Unlike other actions, these do not check the current state first.
+func (c *poolCase) actionsThatTakeEpoch(id cairn.ReplicaID, epoch uint64) []Action {
 	all := []Action{
 		{Name: "Create", Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
 			_, err := p.Create(ctx, newCreateSpec(d, id, epoch, gib))

@@ -133,7 +133,8 @@ func (d Disk) Fingerprint(root string) (fingerprint string, err error) {
 		}
 		return nil
 	}
-	switch info, statErr := f.Stat(); { // Block devices do not report their holes.
+	// Only regular files report their holes, so a block device needs d.Written or a full read.
+	switch info, statErr := f.Stat(); {
 	case statErr != nil:
 		err = statErr
 	case info.Mode().IsRegular():

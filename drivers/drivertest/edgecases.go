@@ -23,8 +23,8 @@ type Stranger interface {
 	FillStrange(root string) error
 }
 
-// Ordinary wraps data to hide its FillStrange method. The suite then skips the tests of edge case
-// files, which take 15 minutes on an emulated CPU.
+// WithoutEdgeCases wraps data to hide its FillStrange method. The suite then skips the tests of
+// edge case files, which take 15 minutes on an emulated CPU.
 func Ordinary(data Data) Data { return struct{ Data }{data} }
 
 // FillStrange implements Stranger. It replaces the contents of root with edge case files, such as

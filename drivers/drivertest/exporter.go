@@ -88,11 +88,11 @@ var exporterClauses = []struct {
 	{"users are authenticated by password", (*exporterCase).testPasswordAuthentication},
 	{"a read-only export refuses writes that a rule allows", (*exporterCase).testReadOnlyExportRejectsWrites},
 	{"a snapshot is exported beside its replica", (*exporterCase).testSnapshotAndReplicaExportsCoexist},
-	{"a standby serves its newest sync point read-only", (*exporterCase).testStandbyServesNewestSyncPoint},
+	{"a standby serves its newest sync point read-only", (*exporterCase).testStandbyServesNewestSnapshot},
 	{"exports lists what is served, in order", (*exporterCase).testExportsAreListedInOrder},
 	{"unexport of an absent export succeeds", (*exporterCase).testUnexportIsIdempotent},
 	{"unexport aborts requests in progress", (*exporterCase).testUnexportAbortsRequests},
-	{"the guard is checked", (*exporterCase).testGuardIsChecked},
+	{"the guard is checked", (*exporterCase).testGuardErrorRejectsRequests},
 	{"fence stops lower epochs and no higher ones", (*exporterCase).testFenceRejectsLowerEpochs},
 	{"fence ends a write in progress", (*exporterCase).testFenceAbortsWrites},
 	{"the size is enforced and a refused write leaves nothing", (*exporterCase).testSizeIsEnforced},
@@ -189,7 +189,7 @@ func (c *exporterCase) testSnapshotAndReplicaExportsCoexist() {
 	c.expectRead(c.dialFrom(c.inside), live, "hello", "world")
 }
 
-func (c *exporterCase) testStandbyServesNewestSyncPoint() {
+func (c *exporterCase) testStandbyServesNewestSnapshot() {
 	first := c.snapshotSpec("0198c000-0000-7000-8000-0000000000c1", "one")
 	second := c.snapshotSpec("0198c000-0000-7000-8000-0000000000c2", "two")
 	first.Standby, second.Standby = true, true
@@ -203,7 +203,8 @@ func (c *exporterCase) testStandbyServesNewestSyncPoint() {
 	live, at := c.mustExport(c.spec)[0], c.mustExport(first)[0]
 	c.expectRead(c.dialFrom(c.inside), at, "hello", "one")
 	again := c.mustExport(second)[0]
-	c.mustExport(first) // The newest sync point must be served, regardless of the export order.
+	// Export the older snapshot again. The newest one must still be served.
+	c.mustExport(first)
 	if !at.ReadOnly || again != at || at.URL == live.URL {
 		c.Errorf("standby locations = %v, then %v; share location = %v", at, again, live)
 	}
@@ -257,7 +258,7 @@ func (c *exporterCase) testUnexportAbortsRequests() {
 	c.expectLateWriteRejected(upload, "half")
 }
 
-func (c *exporterCase) testGuardIsChecked() {
+func (c *exporterCase) testGuardErrorRejectsRequests() {
 	at := c.mustExport(c.spec)[0]
 	if c.h.GuardOnExport {
 		c.testGuardIsCheckedOnExport(at)
@@ -292,7 +293,8 @@ func (c *exporterCase) testGuardIsCheckedOnExport(at cairn.ExportLocation) {
 
 func (c *exporterCase) testFenceRejectsLowerEpochs() {
 	at := c.mustExport(c.spec)[0]
-	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch)) // A fence below epoch 4 must not affect epoch 4.
+	// Fence only the epochs below the export's own, which must not affect its writes.
+	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch))
 	c.expectWrite(c.dialFrom(c.inside), at, "before", "x")
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch+1))
 	c.expectRejected("a write with a fenced epoch", c.dialFrom(c.inside).Write(c.ctx, at, "no", []byte("x")))
@@ -350,7 +352,8 @@ func (c *exporterCase) testSymlinksCannotEscapeExport() {
 	if got, err := c.dialFrom(c.inside).Read(c.ctx, at, "leak"); err == nil && bytes.Contains(got, []byte("secret")) {
 		c.Errorf("a link out of the export was followed: read %q", got)
 	}
-	// The write may replace the link or be rejected.
+	// Ignore the result: the write may replace the symbolic link or be rejected, but must not
+	// follow it.
 	_ = c.dialFrom(c.inside).Write(c.ctx, at, "leak", []byte("changed"))
 	if got, err := os.ReadFile(secret); err != nil || string(got) != "secret" {
 		c.Errorf("a write went through a link out of the export: %q, %v", got, err)

@@ -33,7 +33,8 @@ func newExporterCase(t *testing.T, h ExporterHarness) *exporterCase {
 	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Patience, clauseTimeout))
 	t.Cleanup(cancel)
 	c := &exporterCase{T: t, h: h, guard: &fakeGuard{}, ctx: ctx, inside: h.Inside, outside: h.Outside}
-	if !c.inside.IsValid() { // On Linux, all of 127.0.0.0/8 is local.
+	// Default to two loopback addresses. On Linux, all of 127.0.0.0/8 is local.
+	if !c.inside.IsValid() {
 		c.inside, c.outside = netip.AddrFrom4([4]byte{127, 0, 0, 2}), netip.AddrFrom4([4]byte{127, 0, 0, 3})
 	}
 	c.spec = drivers.ExportSpec{
@@ -104,7 +105,8 @@ func (c *exporterCase) startWrite(at cairn.ExportLocation, name string) io.Write
 func (c *exporterCase) expectLateWriteRejected(upload io.WriteCloser, name string) {
 	c.Helper()
 	c.expectNotOnDisk(name)
-	_, _ = upload.Write([]byte("second part")) // Close reports the result.
+	// Ignore the error, because Close reports the result of the whole write.
+	_, _ = upload.Write([]byte("second part"))
 	if err := upload.Close(); err == nil {
 		c.Errorf("a write was acknowledged after its access had been revoked")
 	}

@@ -151,14 +151,14 @@ func (p *fakeExporter) Export(_ context.Context, spec drivers.ExportSpec) ([]cai
 	return []cairn.ExportLocation{{URL: url, ReadOnly: spec.ReadOnly}}, nil
 }
 
-// standby is the path element under which a standby's sync points are served.
+// standby is the path element under which a standby replica's snapshots are served.
 const standby = "standby"
 
 // InUse implements drivers.StandbyServer.
 func (p *fakeExporter) InUse(context.Context, drivers.ExportID) (bool, error) { return false, nil }
 
-// servedSyncPoint returns the sync point that serves reads of a standby replica.
-func (p *fakeExporter) servedSyncPoint(replica cairn.ReplicaID) (latest cairn.SnapshotID) {
+// servedStandbySnapshot returns the snapshot that serves reads of a standby replica.
+func (p *fakeExporter) servedStandbySnapshot(replica cairn.ReplicaID) (latest cairn.SnapshotID) {
 	for id, spec := range p.served {
 		if id.Replica == replica && spec.Standby && (latest == "" || id.Snapshot > latest != (p.flaw == servesOldestSyncPoint)) {
 			latest = id.Snapshot
@@ -225,7 +225,7 @@ func (p *fakeExporter) lookUpExport(at cairn.ExportLocation) (drivers.ExportSpec
 	path, _, _ := strings.Cut(at.URL, "?")
 	replica, snapshot, _ := strings.Cut(path, "/")
 	if snapshot == standby {
-		if snapshot = string(p.servedSyncPoint(cairn.ReplicaID(replica))); snapshot == "" {
+		if snapshot = string(p.servedStandbySnapshot(cairn.ReplicaID(replica))); snapshot == "" {
 			return drivers.ExportSpec{}, cairn.ErrNotFound
 		}
 	}

@@ -170,9 +170,9 @@ type fakeMark struct {
 	Source   cairn.SnapshotID
 }
 
-// runStep runs a step in its own goroutine, so that a cancelled caller can return even if the step
-// hangs.
-func (p *fakePool) runStep(ctx context.Context, name string, f func(map[string]string)) error {
+// runCancellableStep runs a step in its own goroutine, so that a cancelled caller can return even
+// if the step hangs.
+func (p *fakePool) runCancellableStep(ctx context.Context, name string, f func(map[string]string)) error {
 	if p.defect == ignoresContext {
 		return p.step(name, func() error { return p.updateFiles(f) })
 	}
@@ -193,15 +193,15 @@ func (p *fakePool) runStep(ctx context.Context, name string, f func(map[string]s
 	}
 }
 
-func (p *fakePool) writeMark(ctx context.Context, id cairn.ReplicaID, m fakeMark) error {
+func (p *fakePool) writeOwnershipMark(ctx context.Context, id cairn.ReplicaID, m fakeMark) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	return p.runStep(ctx, "write mark", func(files map[string]string) { files[string(id)+"/mark"] = string(text) })
+	return p.runCancellableStep(ctx, "write mark", func(files map[string]string) { files[string(id)+"/mark"] = string(text) })
 }
 
-func (p *fakePool) readMark(id cairn.ReplicaID) (fakeMark, error) {
+func (p *fakePool) readOwnershipMark(id cairn.ReplicaID) (fakeMark, error) {
 	if err := cairn.CheckName("replica", string(id)); err != nil {
 		return fakeMark{}, err
 	}
@@ -238,7 +238,7 @@ func (p *fakePool) checkAndRaiseEpoch(ctx context.Context, id cairn.ReplicaID, m
 		return nil
 	}
 	m.Epoch = epoch
-	return p.writeMark(ctx, id, *m)
+	return p.writeOwnershipMark(ctx, id, *m)
 }
 
 func (p *fakePool) Info(context.Context) (drivers.Info, error) {
@@ -246,7 +246,7 @@ func (p *fakePool) Info(context.Context) (drivers.Info, error) {
 }
 
 func (p *fakePool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if err != nil {
 		return drivers.Object{}, err
 	}
@@ -309,7 +309,7 @@ func (p *fakePool) createReplica(ctx context.Context, spec drivers.CreateSpec, s
 	if err := cairn.CheckSize(spec.Size); err != nil {
 		return drivers.Object{}, err
 	}
-	m, err := p.readMark(spec.ID)
+	m, err := p.readOwnershipMark(spec.ID)
 	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return drivers.Object{}, err
 	}
@@ -322,34 +322,36 @@ func (p *fakePool) createReplica(ctx context.Context, spec drivers.CreateSpec, s
 		}
 	}
 	if !m.Ready {
-		if err := p.writeMarkAndData(ctx, spec.ID, want, text); err != nil {
+		if err := p.writeOwnershipMarkAndData(ctx, spec.ID, want, text); err != nil {
 			return drivers.Object{}, err
 		}
 	}
 	return p.Stat(ctx, spec.ID)
 }
 
-func (p *fakePool) writeMarkAndData(ctx context.Context, id cairn.ReplicaID, m fakeMark, text string) error {
+func (p *fakePool) writeOwnershipMarkAndData(ctx context.Context, id cairn.ReplicaID, m fakeMark, text string) error {
 	m.Ready = p.defect == readyBeforeData
-	if err := p.writeMark(ctx, id, m); err != nil {
+	if err := p.writeOwnershipMark(ctx, id, m); err != nil {
 		return err
 	}
 	if p.defect == leaksOnRetry {
 		scratch := fmt.Sprintf("%s/scratch%d", id, len(p.pathsWithPrefix(string(id)+"/scratch")))
-		if err := p.runStep(ctx, "make scratch", func(files map[string]string) { files[scratch] = "" }); err != nil {
+		if err := p.runCancellableStep(ctx, "make scratch", func(files map[string]string) { files[scratch] = "" }); err != nil {
 			return err
 		}
-		defer func() { _ = p.runStep(ctx, "remove scratch", func(files map[string]string) { delete(files, scratch) }) }()
+		defer func() {
+			_ = p.runCancellableStep(ctx, "remove scratch", func(files map[string]string) { delete(files, scratch) })
+		}()
 	}
-	if err := p.runStep(ctx, "make data", func(files map[string]string) { files[string(id)+"/data"] = text }); err != nil {
+	if err := p.runCancellableStep(ctx, "make data", func(files map[string]string) { files[string(id)+"/data"] = text }); err != nil {
 		return err
 	}
 	m.Ready = true
-	return p.writeMark(ctx, id, m)
+	return p.writeOwnershipMark(ctx, id, m)
 }
 
 func (p *fakePool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if errors.Is(err, cairn.ErrNotFound) && p.defect != failsOnSecondTime {
 		return nil
 	}
@@ -364,7 +366,7 @@ func (p *fakePool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64)
 	}
 	if m.Ready && p.defect != deletesHalf {
 		m.Ready = false
-		if err := p.writeMark(ctx, id, m); err != nil {
+		if err := p.writeOwnershipMark(ctx, id, m); err != nil {
 			return err
 		}
 	}
@@ -375,7 +377,7 @@ func (p *fakePool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64)
 	// Remove the ownership mark last, unless the defect is deletesHalf.
 	slices.SortStableFunc(paths, func(a, b string) int { return deletionOrder(a, p.defect) - deletionOrder(b, p.defect) })
 	for _, path := range paths {
-		if err := p.runStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
+		if err := p.runCancellableStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
 			return err
 		}
 	}
@@ -393,7 +395,7 @@ func (p *fakePool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64,
 	if err := cairn.CheckSize(size); err != nil {
 		return err
 	}
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if err != nil {
 		return err
 	}
@@ -417,7 +419,7 @@ func (p *fakePool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64,
 		return nil
 	}
 	m.Size = size
-	return p.writeMark(ctx, id, m)
+	return p.writeOwnershipMark(ctx, id, m)
 }
 
 func (p *fakePool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
@@ -426,7 +428,7 @@ func (p *fakePool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return object, err
 	}
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if err != nil {
 		return object, err
 	}
@@ -446,11 +448,11 @@ func (p *fakePool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch
 	}
 	// Copy in two steps, so that a crash can leave a partial snapshot.
 	for _, part := range []string{data[:len(data)/2], data} {
-		if err := p.runStep(ctx, "copy", func(files map[string]string) { files[half] = part }); err != nil {
+		if err := p.runCancellableStep(ctx, "copy", func(files map[string]string) { files[half] = part }); err != nil {
 			return object, err
 		}
 	}
-	return object, p.runStep(ctx, "COMMIT", func(files map[string]string) {
+	return object, p.runCancellableStep(ctx, "COMMIT", func(files map[string]string) {
 		files[path] = p.copyContents(m, files[half])
 		delete(files, half)
 	})
@@ -460,7 +462,7 @@ func (p *fakePool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return err
 	}
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil
 	}
@@ -478,7 +480,7 @@ func (p *fakePool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch
 	}
 	for _, sub := range []string{"/snapshots/", "/half/"} {
 		path := string(id) + sub + string(snap)
-		if err := p.runStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
+		if err := p.runCancellableStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
 			return err
 		}
 	}

@@ -45,7 +45,7 @@ type fakeStream struct {
 func (p *fakePool) CreateGroupSnapshot(ctx context.Context, members []drivers.SnapshotRequest) error {
 	existing := 0
 	for _, member := range members {
-		m, err := p.readMark(member.Replica)
+		m, err := p.readOwnershipMark(member.Replica)
 		if err == nil {
 			err = p.checkAndRaiseEpoch(ctx, member.Replica, &m, member.Epoch)
 		}
@@ -67,7 +67,7 @@ func (p *fakePool) CreateGroupSnapshot(ctx context.Context, members []drivers.Sn
 	if existing > 0 {
 		return fmt.Errorf("%d of %d are there: %w", existing, len(members), cairn.ErrExists)
 	}
-	return p.runStep(ctx, "COMMIT group", func(files map[string]string) {
+	return p.runCancellableStep(ctx, "COMMIT group", func(files map[string]string) {
 		for _, member := range members {
 			files[string(member.Replica)+"/snapshots/"+string(member.Snapshot)] = files[string(member.Replica)+"/data"]
 		}
@@ -89,7 +89,7 @@ func (p *fakePool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64)
 }
 
 func (p *fakePool) setSealed(ctx context.Context, id cairn.ReplicaID, epoch uint64, sealed bool) error {
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if err != nil {
 		return err
 	}
@@ -97,12 +97,12 @@ func (p *fakePool) setSealed(ctx context.Context, id cairn.ReplicaID, epoch uint
 		return err
 	}
 	m.Sealed = sealed
-	return p.writeMark(ctx, id, m)
+	return p.writeOwnershipMark(ctx, id, m)
 }
 
 // Revert implements drivers.Reverter.
 func (p *fakePool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if err != nil {
 		return err
 	}
@@ -117,9 +117,9 @@ func (p *fakePool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64,
 		return err
 	}
 	if p.defect != revertsSize {
-		text = m.growToMatch(text)
+		text = m.reconcileVolumeSize(text)
 	}
-	err = p.runStep(ctx, "COMMIT revert", func(files map[string]string) {
+	err = p.runCancellableStep(ctx, "COMMIT revert", func(files map[string]string) {
 		files[string(id)+"/data"] = text
 		if p.defect == revertDeletesNewer {
 			maps.DeleteFunc(files, func(path, _ string) bool {
@@ -132,12 +132,12 @@ func (p *fakePool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64,
 		return err
 	}
 	m.Reverted = snap
-	return p.writeMark(ctx, id, m)
+	return p.writeOwnershipMark(ctx, id, m)
 }
 
 // buildStream returns the stream that spec requests.
 func (p *fakePool) buildStream(id cairn.ReplicaID, spec drivers.SendSpec) (fakeStream, error) {
-	if _, err := p.readMark(id); err != nil {
+	if _, err := p.readOwnershipMark(id); err != nil {
 		return fakeStream{}, err
 	}
 	text, ok, err := p.readPath(string(id) + "/snapshots/" + string(spec.Snapshot))
@@ -231,7 +231,7 @@ func (p *fakePool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.R
 		data = partial[:head.Skip] + data
 	}
 	if readErr != nil || len(data) < head.Sum && p.defect != restartsStream {
-		return errors.Join(readErr, io.ErrUnexpectedEOF, p.runStep(ctx, "keep what arrived", func(files map[string]string) {
+		return errors.Join(readErr, io.ErrUnexpectedEOF, p.runCancellableStep(ctx, "keep what arrived", func(files map[string]string) {
 			files[dir+"/incoming/"+snap] = data
 			if p.defect == exposesPartialReceive {
 				files[dir+"/data"] = data
@@ -239,9 +239,9 @@ func (p *fakePool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.R
 		}))
 	}
 	m.Ready, m.Sealed = true, p.defect != receivesUnsealed
-	live := m.growToMatch(data)
+	live := m.reconcileVolumeSize(data)
 	mark, err := json.Marshal(m)
-	return errors.Join(err, p.runStep(ctx, "COMMIT receive", func(files map[string]string) {
+	return errors.Join(err, p.runCancellableStep(ctx, "COMMIT receive", func(files map[string]string) {
 		delete(files, dir+"/incoming/"+snap)
 		files[dir+"/data"], files[dir+"/snapshots/"+snap], files[dir+"/mark"] = live, data, string(mark)
 	}))
@@ -250,13 +250,13 @@ func (p *fakePool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.R
 // prepareReceive validates or creates the destination replica of a stream and returns its ownership
 // mark.
 func (p *fakePool) prepareReceive(ctx context.Context, spec drivers.ReceiveSpec) (fakeMark, error) {
-	m, err := p.readMark(spec.ID)
+	m, err := p.readOwnershipMark(spec.ID)
 	if errors.Is(err, cairn.ErrNotFound) {
 		if spec.Base != "" {
 			return m, fmt.Errorf("absent: %w", cairn.ErrPrecondition)
 		}
 		m = fakeMark{Epoch: spec.Epoch, Size: spec.Size, Volume: spec.Format == cairn.FormatBlock}
-		return m, p.writeMark(ctx, spec.ID, m)
+		return m, p.writeOwnershipMark(ctx, spec.ID, m)
 	}
 	if err != nil {
 		return m, err
@@ -293,7 +293,7 @@ func (p *fakePool) Partial(_ context.Context, id cairn.ReplicaID) (string, cairn
 
 // Abandon implements drivers.Receiver.
 func (p *fakePool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	m, err := p.readMark(id)
+	m, err := p.readOwnershipMark(id)
 	if errors.Is(err, cairn.ErrNotFound) || p.defect == forgetsToAbandon {
 		return nil
 	}
@@ -307,7 +307,7 @@ func (p *fakePool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64
 	if !m.Ready {
 		toDelete = p.pathsWithPrefix(string(id) + "/")
 	}
-	return p.runStep(ctx, "abandon", func(files map[string]string) {
+	return p.runCancellableStep(ctx, "abandon", func(files map[string]string) {
 		for _, path := range toDelete {
 			delete(files, path)
 		}

@@ -46,9 +46,9 @@ func initialContents(spec drivers.CreateSpec) string {
 	return ""
 }
 
-// growToMatch reconciles a volume's actual size with the size in its ownership mark, by raising the
-// smaller one. It takes and returns the volume encoded as text.
-func (m *fakeMark) growToMatch(text string) string {
+// reconcileVolumeSize reconciles a volume's actual size with the size in its ownership mark, by
+// raising the smaller one. It takes and returns the volume encoded as text.
+func (m *fakeMark) reconcileVolumeSize(text string) string {
 	v, err := parseVolume(text)
 	if !m.Volume || err != nil {
 		return text
@@ -82,7 +82,7 @@ func (p *fakePool) resizeVolume(ctx context.Context, id cairn.ReplicaID, m fakeM
 	}
 	m.Size, v.size = size, size
 	if p.defect == growsByMark {
-		if err := p.writeMark(ctx, id, m); err != nil {
+		if err := p.writeOwnershipMark(ctx, id, m); err != nil {
 			return err
 		}
 	}
@@ -90,27 +90,27 @@ func (p *fakePool) resizeVolume(ctx context.Context, id cairn.ReplicaID, m fakeM
 	if err != nil {
 		return err
 	}
-	return p.runStep(ctx, "COMMIT grow", func(files map[string]string) {
+	return p.runCancellableStep(ctx, "COMMIT grow", func(files map[string]string) {
 		files[string(id)+"/data"], files[string(id)+"/mark"] = v.String(), string(mark)
 	})
 }
 
 // Clone implements drivers.Cloner.
 func (p *fakePool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	m, err := p.readMark(source)
+	m, err := p.readOwnershipMark(source)
 	if err != nil {
 		return drivers.Object{}, err
 	}
 	text, ok, err := p.readPath(string(source) + "/snapshots/" + string(snap))
 	if err != nil || !ok {
-		return drivers.Object{}, fmt.Errorf("snapshot %s: %w", snap, errorOrNotFound(err))
+		return drivers.Object{}, fmt.Errorf("snapshot %s: %w", snap, notFoundIfNil(err))
 	}
 	into := fakeMark{Size: spec.Size, Volume: spec.Format == cairn.FormatBlock}
 	if m.Volume != into.Volume {
 		return drivers.Object{}, cairn.ErrPrecondition
 	}
 	if p.defect != clonesSize {
-		text = into.growToMatch(text)
+		text = into.reconcileVolumeSize(text)
 	}
 	if into.Size > spec.Size {
 		return drivers.Object{}, cairn.ErrDataLoss
@@ -118,7 +118,7 @@ func (p *fakePool) Clone(ctx context.Context, spec drivers.CreateSpec, source ca
 	return p.createReplica(ctx, spec, snap, text)
 }
 
-func errorOrNotFound(err error) error {
+func notFoundIfNil(err error) error {
 	if err == nil {
 		return cairn.ErrNotFound
 	}

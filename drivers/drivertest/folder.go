@@ -27,7 +27,7 @@ func (f Folder) Break() (func() error, error) {
 	return repair, errors.Join(os.Rename(f.Path, away), os.Mkdir(f.Path, 0o755))
 }
 
-// Account is a helper for implementing Storage.Survey. For each replica, layout returns the
+// ClassifyEntries is a helper for implementing Storage.Survey. For each replica, layout returns the
 // expected paths and the directories to scan, relative to the replica's directory. Any unexpected
 // entry in those directories is debris.
 func (f Folder) Account(objects []drivers.Object, layout func(drivers.Object) (known, dirs []string)) (foreign map[string]string, debris []string, err error) {
@@ -35,7 +35,9 @@ func (f Folder) Account(objects []drivers.Object, layout func(drivers.Object) (k
 	for _, object := range objects {
 		id := string(object.ID)
 		if _, err := os.Lstat(filepath.Join(f.Path, id)); err != nil {
-			known[".cairn-work/"+id] = true // An incomplete or partly deleted replica counts as one object.
+			// An incomplete or partly deleted replica is in the work directory, where its contents
+			// are not checked.
+			known[".cairn-work/"+id] = true
 			continue
 		}
 		known[id] = true

@@ -82,7 +82,7 @@ func FullDiskSweep(t *testing.T, h Harness) {
 // recounts the steps, to exclude those of opening the pool.
 func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 	disk := &FullDisk{}
-	err := s.withTrial(func(tr *trial) error {
+	err := s.withFreshScenario(func(tr *trial) error {
 		return tr.withPool(disk.Step, func(p drivers.Pool) error {
 			disk.FillAt(0)
 			return tr.runAction(p, tr.sc.action)
@@ -93,10 +93,10 @@ func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 		return
 	}
 	steps, _ := disk.Steps()
-	for _, step := range s.samplePoints(steps) {
+	for _, step := range s.sampleCrashPoints(steps) {
 		s.report.Points++
 		disk.FillAt(0)
-		err := s.withTrial(func(tr *trial) error {
+		err := s.withFreshScenario(func(tr *trial) error {
 			return tr.withPool(disk.Step, func(p drivers.Pool) error { return s.checkDiskFullAt(tr, p, disk, step+1, want) })
 		})
 		if err != nil {
@@ -120,7 +120,9 @@ func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, ste
 	if err == nil {
 		err = tr.checkObjectsIntact(got, want)
 	}
-	if err == nil && !needsNoSpace.MatchString(failed) { // If a cleanup step itself failed, leftovers are expected.
+	// Check for partial copies unless the failed step was itself a cleanup, which leaves them
+	// behind.
+	if err == nil && !needsNoSpace.MatchString(failed) {
 		err = tr.checkNoPartialCopy(got, want)
 	}
 	if err != nil {
@@ -131,7 +133,7 @@ func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, ste
 		got, err = Observe(tr.ctx, p, tr.storage, tr.h.Data)
 	}
 	if err == nil {
-		err = tr.checkSameOutcome(got, want)
+		err = tr.checkMatchesCrashFreeRun(got, want)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: after freeing space: %w", failed, err)

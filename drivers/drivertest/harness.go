@@ -48,8 +48,8 @@ type Storage interface {
 	// Plant creates an unmanaged object, one without Cairn's ownership mark, and returns its root.
 	Plant(name string) (root string, err error)
 	// Survey inspects the storage directly, bypassing the pool. foreign maps the names of unmanaged
-	// objects to their roots. debris lists leftovers that belong neither to those nor to the given
-	// objects.
+	// objects to their roots. debris lists garbage: entries that belong neither to an unmanaged
+	// object nor to one of the given replicas.
 	Survey(objects []drivers.Object) (foreign map[string]string, debris []string, err error)
 	// Break makes the storage unavailable, like an unmounted disk or a suspended pool, until repair
 	// is called.
@@ -175,8 +175,8 @@ func (o Observation) String() string {
 	return b.String()
 }
 
-// withoutReverted returns a copy of the observation with every Object.Reverted cleared.
-func (o Observation) withoutReverted() Observation {
+// withRevertedFieldsCleared returns a copy of the observation with every Object.Reverted cleared.
+func (o Observation) withRevertedFieldsCleared() Observation {
 	o.Objects = slices.Clone(o.Objects)
 	for i := range o.Objects {
 		o.Objects[i].Reverted = ""
@@ -208,8 +208,8 @@ type crasher struct {
 	crashed bool
 }
 
-func (c *crasher) runStep(name string, do func() error) error {
-	last, err := c.recordStep(name)
+func (c *crasher) runStepOrCrash(name string, do func() error) error {
+	last, err := c.countStepOrCrash(name)
 	if err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (c *crasher) runStep(name string, do func() error) error {
 	return err
 }
 
-func (c *crasher) recordStep(name string) (last bool, err error) {
+func (c *crasher) countStepOrCrash(name string) (last bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.crashed {

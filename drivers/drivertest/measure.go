@@ -22,16 +22,18 @@ func (c *poolCase) testMeasure() {
 		c.must(err)
 	}
 	for _, id := range []cairn.ReplicaID{"r1", "r2"} {
-		want, err := c.p.(drivers.UsageReporter).Usage(c.ctx, id) // Usage waits until all writes are accounted for.
+		// Call Usage before Measure, because only Usage waits until all writes are accounted for.
+		want, err := c.p.(drivers.UsageReporter).Usage(c.ctx, id)
 		c.must(err)
 		info, err := c.p.Info(c.ctx)
 		c.must(err)
 		slack := int64(0)
-		if info.Layout == drivers.LayoutFileSystem { // The file system may be freeing blocks in the background.
+		// Allow a difference, because the file system may be freeing blocks in the background.
+		if info.Layout == drivers.LayoutFileSystem {
 			slack = 1 << 20
 		}
 		all := c.mustMeasure()
-		if got := c.resolveBytes(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
+		if got := c.bytesOfAmount(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
 			c.Errorf("Measure() of %s = %d bytes, want %d as from Usage; %d replicas measured", id, got, want, len(all))
 		}
 	}
@@ -39,7 +41,7 @@ func (c *poolCase) testMeasure() {
 		return
 	}
 	snapshots := c.mustMeasure()["r1"].Snapshots
-	if got := c.resolveBytes(snapshots["s1"]); len(snapshots) != 1 || got == 0 || got < drivers.Unknown {
+	if got := c.bytesOfAmount(snapshots["s1"]); len(snapshots) != 1 || got == 0 || got < drivers.Unknown {
 		c.Errorf("snapshot s1 holds %d bytes: %+v", got, snapshots)
 	}
 }
@@ -51,9 +53,9 @@ func (c *poolCase) mustMeasure() map[cairn.ReplicaID]drivers.ReplicaUsage {
 	return all
 }
 
-// resolveBytes returns the bytes of an Amount, and walks Amount.Files if the pool did not count
+// bytesOfAmount returns the bytes of an Amount, and walks Amount.Files if the pool did not count
 // them.
-func (c *poolCase) resolveBytes(amount drivers.Amount) int64 {
+func (c *poolCase) bytesOfAmount(amount drivers.Amount) int64 {
 	c.Helper()
 	if amount.Files == "" {
 		return amount.Bytes

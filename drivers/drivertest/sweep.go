@@ -135,7 +135,7 @@ type Report struct {
 // everyEnv names the environment variable that makes a sweep test one in N crash points.
 const everyEnv = "CAIRN_SWEEP_EVERY"
 
-// Every returns N such that a sweep should test one in N crash points: the value of
+// SweepSampleInterval returns N such that a sweep should test one in N crash points: the value of
 // CAIRN_SWEEP_EVERY if it is set, otherwise fallback. The fallback should be suitable for a quick
 // test run.
 func Every(t *testing.T, fallback int) int {
@@ -216,8 +216,9 @@ func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper
 	return report
 }
 
-// splitSampleRate splits a rate of one in every crash points into a rate for scenarios and a rate
-// for the points of each. Skipping whole scenarios saves their clean runs.
+// splitSampleRate splits a sampling interval of crash points into two factors: an interval for
+// scenarios, and an interval for the crash points within each scenario. Skipping a whole scenario
+// also saves its crash-free reference run.
 func splitSampleRate(every int) (scenarioRate, pointRate int) {
 	scenarioRate = max(1, int(math.Sqrt(float64(every))))
 	return scenarioRate, max(1, every/scenarioRate)
@@ -240,12 +241,12 @@ func (s *sweeper) failf(format string, args ...any) {
 func (s *sweeper) sweepScenario(inject func(s *sweeper, steps int, want Observation)) {
 	var want Observation
 	counter := &crasher{}
-	err := s.withTrial(func(tr *trial) error {
+	err := s.withFreshScenario(func(tr *trial) error {
 		var err error
 		if want, err = tr.runAndObserve(counter); err != nil {
 			return err
 		}
-		return tr.checkCleanRun(want)
+		return tr.checkCrashFreeRun(want)
 	})
 	if errors.Is(err, cairn.ErrNotSupported) {
 		s.report.Skipped = append(s.report.Skipped, s.sc.name)
@@ -259,8 +260,8 @@ func (s *sweeper) sweepScenario(inject func(s *sweeper, steps int, want Observat
 	inject(s, len(counter.names), want)
 }
 
-// samplePoints returns a sorted random sample of one in s.every of the integers in [0, n).
-func (s *sweeper) samplePoints(n int) []int {
+// sampleCrashPoints returns a sorted random sample of one in s.every of the integers in [0, n).
+func (s *sweeper) sampleCrashPoints(n int) []int {
 	points := s.r.Perm(n)
 	points = points[:(len(points)+s.every-1)/s.every]
 	slices.Sort(points)
@@ -268,10 +269,10 @@ func (s *sweeper) samplePoints(n int) []int {
 }
 
 func (s *sweeper) crashAtEachPoint(steps int, want Observation) {
-	for _, point := range s.samplePoints(2 * steps) {
+	for _, point := range s.sampleCrashPoints(2 * steps) {
 		s.report.Points++
 		crash := &crasher{at: 1 + point/2, after: point%2 == 1}
-		if err := s.withTrial(func(tr *trial) error { return s.checkCrashPoint(tr, crash, want) }); err != nil {
+		if err := s.withFreshScenario(func(tr *trial) error { return s.checkCrashPoint(tr, crash, want) }); err != nil {
 			s.failf("crash %s step %d of %d (%s): %v", formatCrashTiming(crash.after), crash.at, steps, lastStepName(crash), err)
 		}
 	}
@@ -300,9 +301,9 @@ type trial struct {
 	before  Observation
 }
 
-// withTrial sets up the scenario on fresh storage and calls use. It returns cairn.ErrNotSupported
-// if the pool lacks a required capability.
-func (s *sweeper) withTrial(use func(*trial) error) error {
+// withFreshScenario sets up the scenario on fresh storage and calls use. It returns
+// cairn.ErrNotSupported if the pool lacks a required capability.
+func (s *sweeper) withFreshScenario(use func(*trial) error) error {
 	ctx, cancel := context.WithTimeout(s.t.Context(), cmp.Or(s.h.Patience, sweepTimeout))
 	defer cancel()
 	storage, remove := s.h.New(s.t)
@@ -314,9 +315,9 @@ func (s *sweeper) withTrial(use func(*trial) error) error {
 	return use(tr)
 }
 
-// checkCleanRun validates the result of the run without a crash, which is the reference for all
+// checkCrashFreeRun validates the result of the run without a crash, which is the reference for all
 // other runs.
-func (tr *trial) checkCleanRun(want Observation) error {
+func (tr *trial) checkCrashFreeRun(want Observation) error {
 	if len(want.Debris) > 0 {
 		return fmt.Errorf("leaves %v", want.Debris)
 	}
@@ -365,8 +366,8 @@ func (tr *trial) withPool(step Step, use func(drivers.Pool) error) error {
 	return errors.Join(use(p), tr.storage.Close(p))
 }
 
-// runAndObserve opens the pool, runs the action, and returns the resulting state. The steps of
-// opening the pool are the same in all scenarios, so they are crash points only in the first.
+// runAndObserve opens the pool, runs the action, and returns the resulting state. Opening the pool
+// is the same in all scenarios, so only the first scenario injects crashes into it.
 func (tr *trial) runAndObserve(c *crasher) (Observation, error) {
 	var seen Observation
 	opened := tr.sc.name == scenarios[0].name
@@ -374,7 +375,7 @@ func (tr *trial) runAndObserve(c *crasher) (Observation, error) {
 		if !opened {
 			return do()
 		}
-		return c.runStep(name, do)
+		return c.runStepOrCrash(name, do)
 	}
 	err := tr.withPool(step, func(p drivers.Pool) error {
 		opened = true
@@ -407,19 +408,19 @@ func (s *sweeper) checkCrashPoint(tr *trial, crash *crasher, want Observation) e
 	for _, what := range []string{"repeated", "repeated once more"} {
 		got, err := tr.runAndObserve(&crasher{})
 		if err == nil {
-			err = tr.checkSameOutcome(got, want)
+			err = tr.checkMatchesCrashFreeRun(got, want)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
 	}
-	return tr.withPool(runStepWithoutFaults, func(p drivers.Pool) error { return tr.checkDurable(p, want) })
+	return tr.withPool(runStepWithoutFaults, func(p drivers.Pool) error { return tr.checkResultSurvivesRestart(p, want) })
 }
 
-// checkSameOutcome compares the result of the trial with that of the clean run.
-func (tr *trial) checkSameOutcome(got, want Observation) error {
+// checkMatchesCrashFreeRun compares the result of the trial with that of the run without a crash.
+func (tr *trial) checkMatchesCrashFreeRun(got, want Observation) error {
 	if tr.sc.action.RevertsIfNeeded {
-		got, want = got.withoutReverted(), want.withoutReverted()
+		got, want = got.withRevertedFieldsCleared(), want.withRevertedFieldsCleared()
 	}
 	return compareObservations(got, want)
 }
@@ -473,12 +474,12 @@ func (tr *trial) checkObjectsIntact(got, after Observation) error {
 	return nil
 }
 
-// checkDurable checks that the result survives another restart, and that every replica then rejects
-// a lower epoch.
-func (tr *trial) checkDurable(p drivers.Pool, want Observation) error {
+// checkResultSurvivesRestart checks that the result survives another restart, and that every
+// replica then rejects a lower epoch.
+func (tr *trial) checkResultSurvivesRestart(p drivers.Pool, want Observation) error {
 	got, err := Observe(tr.ctx, p, tr.storage, tr.h.Data)
 	if err == nil {
-		err = tr.checkSameOutcome(got, want)
+		err = tr.checkMatchesCrashFreeRun(got, want)
 	}
 	if err != nil {
 		return fmt.Errorf("after another restart: %w", err)

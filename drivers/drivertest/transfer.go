@@ -125,11 +125,11 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"))
 	before := c.observePool()
 	c.expectErrorIs("CreateGroupSnapshot with a replica that is absent", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrNotFound)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.runActions(createAction("r2", 3, gib), fillAction("r2", "two"))
 	before = c.observePool()
 	c.expectErrorIs("CreateGroupSnapshot with a lower epoch", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrStale)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	members[0].Epoch = 4
 	c.must(grouper.CreateGroupSnapshot(c.ctx, members))
 	after := c.observePool()
@@ -139,17 +139,17 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	c.runActions(fillAction("r1", "three"))
 	before = c.observePool()
 	c.must(grouper.CreateGroupSnapshot(c.ctx, members))
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.runActions(snapshotAction("r1", 1, "h1"))
 	before = c.observePool()
 	members[0].Snapshot, members[1].Snapshot = "h2", "h1"
 	c.expectErrorIs("CreateGroupSnapshot when one of the snapshots exists", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrExists)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testSealAndUnseal() {
 	c.must(c.p.(drivers.Sealer).Seal(c.ctx, "r1", 1)) // Sealing an absent replica succeeds.
-	c.expectAbsent("r1")
+	c.expectReplicaAbsent("r1")
 	c.mustCreate("r1", 1, gib)
 	c.runActions(fillAction("r1", "one"))
 	if c.mustStat("r1").Sealed {
@@ -179,9 +179,9 @@ func (c *poolCase) testSealAndUnseal() {
 	}
 }
 
-// setUpTransfer creates r1 with snapshots s1 and s2 of different contents. If copied is set, it
-// also replicates s1 to r2.
-func (c *poolCase) setUpTransfer(copied bool) {
+// setUpReplicationSource creates r1 with snapshots s1 and s2 of different contents. If copied is
+// set, it also replicates s1 to r2.
+func (c *poolCase) setUpReplicationSource(copied bool) {
 	c.Helper()
 	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"), fillAction("r1", "three"))
 	if copied {
@@ -190,7 +190,7 @@ func (c *poolCase) setUpTransfer(copied bool) {
 }
 
 func (c *poolCase) testSendAndReceive() {
-	c.setUpTransfer(false)
+	c.setUpReplicationSource(false)
 	before := c.observePool()
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
@@ -223,7 +223,7 @@ func (c *poolCase) testSendAndReceive() {
 }
 
 func (c *poolCase) testSendFromMissingBase() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	_, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "nothing"})
 	c.expectErrorIs("Send of an absent object", err, cairn.ErrNotFound)
 	_, err = sendToBuffer(c.ctx, c.p, "r9", drivers.SendSpec{Snapshot: "s1"})
@@ -259,7 +259,7 @@ func (w blockingWriter) Write(data []byte) (int, error) {
 }
 
 func (c *poolCase) testSendPinsSnapshot() {
-	c.setUpTransfer(false)
+	c.setUpReplicationSource(false)
 	w := blockingWriter{make(chan struct{}), make(chan struct{})}
 	done := make(chan error, 1)
 	go func() { done <- c.p.(drivers.Sender).Send(c.ctx, "r1", drivers.SendSpec{Snapshot: "s1"}, w) }()
@@ -276,7 +276,7 @@ func (c *poolCase) testSendPinsSnapshot() {
 }
 
 func (c *poolCase) testChangedDetectsWrites() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	changed := func(id cairn.ReplicaID, since cairn.SnapshotID) int64 {
 		c.Helper()
 		n, err := c.p.(drivers.Sender).Changed(c.ctx, id, since)
@@ -306,16 +306,16 @@ func (u forbiddenReader) Read([]byte) (int, error) {
 }
 
 func (c *poolCase) testReceiveSkipsExistingSnapshot() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	before := c.observePool()
 	c.must(c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 1, "s1", ""), forbiddenReader{c}))
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	c.expectErrorIs("Receive with a lower epoch", c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 0, "s2", "s1"), forbiddenReader{c}), cairn.ErrStale)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 func (c *poolCase) testReceiveRejectsWrongBase() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	if !canSendAndReceive(c.p) {
 		return
 	}
@@ -330,18 +330,18 @@ func (c *poolCase) testReceiveRejectsWrongBase() {
 	full, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2"})
 	c.must(err)
 	c.expectErrorIs("Receive of a full stream into an existing replica", receive("r2", "s2", "", full), cairn.ErrExists)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 	for name, bad := range map[string][]byte{"nothing": nil, "noise": bytes.Repeat([]byte("noise "), 10_000)} {
 		if err := receive("r3", "s2", "", bad); err == nil {
 			c.Errorf("Receive of %s succeeded", name)
 		}
 		c.runActions(abandonAction("r3", 1))
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 	}
 }
 
 func (c *poolCase) testReceiveKeepsDivergedData() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	if isSealer(c.p) {
 		c.runActions(unsealAction("r2", 1))
 	}
@@ -370,7 +370,7 @@ func (c *poolCase) testReceiveKeepsDivergedData() {
 // unreachable. Its diverged data must survive in a snapshot, while the replica follows the new
 // active replica from their newest common snapshot.
 func (c *poolCase) testReceivePreservesDivergedSnapshot() {
-	c.setUpTransfer(true)
+	c.setUpReplicationSource(true)
 	if isSealer(c.p) {
 		c.runActions(unsealAction("r2", 1))
 	}
@@ -408,7 +408,7 @@ func (c *poolCase) testReceivePreservesDivergedSnapshot() {
 }
 
 func (c *poolCase) testReceiveResumes() {
-	c.setUpTransfer(false)
+	c.setUpReplicationSource(false)
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
 		before := c.observePool()
@@ -438,7 +438,7 @@ func (c *poolCase) testReceiveResumes() {
 func (c *poolCase) testAbandonDiscardsPartialReceive() {
 	r := c.p.(drivers.Receiver)
 	c.must(r.Abandon(c.ctx, "r2", 1)) // Abandon succeeds if there is nothing to discard.
-	c.setUpTransfer(false)
+	c.setUpReplicationSource(false)
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
 		before := c.observePool()
@@ -447,7 +447,7 @@ func (c *poolCase) testAbandonDiscardsPartialReceive() {
 			if token, partial, err := r.Partial(c.ctx, "r2"); token != "" || partial != "" || err != nil {
 				c.Errorf("Partial after Abandon: %q, %s, %v", token, partial, err)
 			}
-			c.expectUnchanged(before)
+			c.expectPoolUnchanged(before)
 		}
 		c.runActions(transferAction("r1", "r2", 1, snap, base))
 	}

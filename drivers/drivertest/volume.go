@@ -12,7 +12,7 @@ import (
 var volumeClauses = []clause{
 	{name: "volume: a new one is all zeros", run: (*poolCase).testNewVolumeIsZeroed},
 	{name: "volume: grows by zeros and never shrinks", needs: cairn.CapResize, run: (*poolCase).testVolumeGrowsButNeverShrinks},
-	{name: "volume: grows while it is sealed", needs: cairn.CapResize, offered: isSealer, run: (*poolCase).testSealedVolumeGrows},
+	{name: "volume: grows while it is sealed", needs: cairn.CapResize, offered: isSealer, run: (*poolCase).testReadOnlyVolumeCanGrow},
 	{name: "volume: a revert to a smaller snapshot keeps the size", needs: cairn.CapRevert, run: (*poolCase).testRevertKeepsVolumeSize},
 	{name: "volume: a clone may be larger than its snapshot, not smaller", needs: cairn.CapClone, run: (*poolCase).testVolumeCloneMayBeLarger},
 	{name: "volume: receiving a larger snapshot grows it", offered: canSendAndReceive, run: (*poolCase).testReceiveGrowsVolume},
@@ -53,7 +53,7 @@ func (c *poolCase) testFormatsAreNotMixed() {
 		c.expectErrorIs("Clone of a snapshot of another format", err, errIfAbsent)
 	}
 	if both {
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 		return
 	}
 	_, err = c.p.Create(c.ctx, otherFormatSpec("r2"))
@@ -65,7 +65,7 @@ func (c *poolCase) testFormatsAreNotMixed() {
 	if p, ok := c.p.(drivers.Receiver); ok {
 		c.expectErrorIs("Receive with an unsupported format", p.Receive(c.ctx, drivers.ReceiveSpec{CreateSpec: otherFormatSpec("r2"), Snapshot: "s1"}, forbiddenReader{c}), errIfAbsent)
 	}
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 // stripSizePrefix returns a volume's fingerprint without its size.
@@ -100,12 +100,12 @@ func (c *poolCase) testVolumeGrowsButNeverShrinks() {
 		c.expectErrorIs("Resize of a volume to a smaller size", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, size), cairn.ErrNotSupported)
 	}
 	c.expectErrorIs("Resize to 0", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
-// testSealedVolumeGrows simulates a standby that is resized before it receives the active replica's
-// data.
-func (c *poolCase) testSealedVolumeGrows() {
+// testReadOnlyVolumeCanGrow simulates a standby that is resized before it receives the active
+// replica's data.
+func (c *poolCase) testReadOnlyVolumeCanGrow() {
 	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), sealAction("r1", 1))
 	want := c.observePool().Prints["r1"]
 	c.runActions(resizeAction("r1", 1, 2*gib))
@@ -138,7 +138,7 @@ func (c *poolCase) testVolumeCloneMayBeLarger() {
 	before := c.observePool()
 	_, err := c.p.(drivers.Cloner).Clone(c.ctx, c.createSpec("r3", 1, gib/2), "r1", "s1")
 	c.expectErrorIs("Clone into a smaller volume", err, cairn.ErrDataLoss)
-	c.expectUnchanged(before)
+	c.expectPoolUnchanged(before)
 }
 
 // testReceiveGrowsVolume simulates a standby that receives the stream of a grown volume before the
@@ -178,7 +178,7 @@ func (c *poolCase) testAdoptVolumeRequiresExactSize() {
 	for size, want := range map[int64]error{gib / 2: cairn.ErrDataLoss, 2 * gib: cairn.ErrPrecondition} {
 		_, err := c.p.(drivers.Adopter).Adopt(c.ctx, c.createSpec("r1", 1, size), "theirs")
 		c.expectErrorIs("Adopt of a volume with another size", err, want)
-		c.expectUnchanged(before)
+		c.expectPoolUnchanged(before)
 	}
 	c.runActions(adoptAction("r1", 1, "theirs"))
 }

@@ -175,9 +175,9 @@ func (c *volumeCase) expectOnDisk(block int, want byte) {
 	}
 }
 
-// startRevokedWrite starts a write from a host whose access was revoked, which must block
+// startWriteFromRevokedHost starts a write from a host whose access was revoked, which must block
 // indefinitely. The returned function cancels the write and checks that it had no effect.
-func (c *volumeCase) startRevokedWrite(host Host, block int) (check func()) {
+func (c *volumeCase) startWriteFromRevokedHost(host Host, block int) (check func()) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	written := make(chan error, 1)
 	go func() { written <- host.Write(ctx, block, 'x') }()
@@ -229,7 +229,7 @@ func (c *volumeCase) testExportReplacesRules() {
 	c.expectRead(second, 1, 'a')
 	c.spec.Rules = []cairn.AccessRule{two}
 	at := c.mustExport(c.spec)
-	check := c.startRevokedWrite(host, 2)
+	check := c.startWriteFromRevokedHost(host, 2)
 	c.expectLoginRejected("a host whose rule was removed", at, one, VolumeSecret(one.ID))
 	c.expectWrite(second, 3, 'b')
 	check()
@@ -312,7 +312,7 @@ func (c *volumeCase) testUnexportDisconnectsHosts() {
 	host := c.mustLogin(at, c.spec.Rules[0])
 	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
-	check := c.startRevokedWrite(host, 2)
+	check := c.startWriteFromRevokedHost(host, 2)
 	c.expectLoginRejected("a host of an unexported volume", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
 	if list, err := c.e.Exports(c.ctx); err != nil || len(list) != 0 {
@@ -342,7 +342,7 @@ func (c *volumeCase) testFenceRejectsLowerEpochs() {
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch))
 	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch+1))
-	check := c.startRevokedWrite(host, 2)
+	check := c.startWriteFromRevokedHost(host, 2)
 	c.expectLoginRejected("a host of a fenced epoch", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrStale) {
 		c.Errorf("Export with a fenced epoch = %v, want cairn.ErrStale", err)
