@@ -20,7 +20,7 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 		if err := o.checkExternalName(name); err != nil {
 			return drivers.Object{}, err
 		}
-		w, err := o.parseSpec(spec)
+		w, err := o.parseCreateSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
@@ -34,7 +34,7 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 				return drivers.Object{}, err
 			}
 			if f.isReady() {
-				return o.statIfSpecMatches(f, spec, provenance{adopted: name})
+				return o.statReplicaIfSpecMatches(f, spec, provenance{adopted: name})
 			}
 			if f.state != stateAdopting || f.adopted != name {
 				if err := o.removeReplica(f); err != nil {
@@ -58,12 +58,12 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 			err = o.checkAdoptableDiskFile(r, spec.Size)
 		}
 		if err == nil {
-			err = o.checkEncrypted(w, r)
+			err = o.checkEncryptionMatches(w, r)
 		}
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		err = o.runZFS(slices.Concat([]string{"set"}, optionValues(tagOptions(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.name})...)
+		err = o.runZFS(slices.Concat([]string{"set"}, optionValues(replicaTagOptions(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.name})...)
 		if err != nil {
 			return drivers.Object{}, err
 		}
@@ -88,7 +88,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	if err := o.applyTuning(target, tuning{requested: w.requested}); err != nil {
 		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
-	// Setting readonly also remounts the dataset.
+	// Mark the replica ready. Setting readonly=off in the same command also remounts the dataset.
 	if err := o.runZFS("set", "cairn:state="+string(stateReady), "readonly=off", target); err != nil {
 		return drivers.Object{}, err
 	}
@@ -123,7 +123,7 @@ func (o *op) undoAdoption(id cairn.ReplicaID, err error) error {
 // checkAdoptable verifies that a dataset is an untagged file system without children. If size is
 // positive, the data must also fit in size bytes.
 func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
-	rows, err := o.listRows("-d", "1", "-t", "filesystem,volume", dataset)
+	rows, err := o.runZFSList("-d", "1", "-t", "filesystem,volume", dataset)
 	if errors.Is(err, errNoDataset) {
 		if _, err := o.readPoolDataset(); err != nil {
 			return nil, wrapMissingAsUnavailable(err)
@@ -232,7 +232,7 @@ func (o *op) checkExternalName(name string) error {
 // create.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
 	all, err := runQuery(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
-		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+		rows, err := o.runZFSList("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
 			return nil, wrapMissingAsUnavailable(err)
 		}

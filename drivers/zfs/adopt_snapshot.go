@@ -50,7 +50,7 @@ func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint
 		if err != nil {
 			return err
 		}
-		if err := f.checkSnapshot(snap); !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, drivers.ErrForeign) {
+		if err := f.checkManagedSnapshotExists(snap); !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, drivers.ErrForeign) {
 			return err
 		}
 		s, ok := f.findAdoptedSnapshot(snap)
@@ -101,7 +101,7 @@ func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		s, ok := f.findAdoptedSnapshot(snap)
 		switch {
 		case r == nil && !ok:
-			if err := f.checkSnapshot(snap); !errors.Is(err, cairn.ErrNotFound) {
+			if err := f.checkManagedSnapshotExists(snap); !errors.Is(err, cairn.ErrNotFound) {
 				return err
 			}
 			return nil

@@ -28,7 +28,8 @@ func testAdoptAndRelease(f *fixture) {
 	write("tuesday")
 	f.runZFS("snapshot", unmanaged+"@daily-2")
 	write("today")
-	localProperties := func(name string) string { // Limits are omitted, because they remain set.
+	// localProperties omits quotas and reservations, because they remain set after Release.
+	localProperties := func(name string) string {
 		return f.runZFS("get", "-Hp", "-s", "local", "-o", "property,value",
 			"compression,org.example:backup,org.example:keep,cairn:id,cairn:epoch,cairn:state,cairn:size,cairn:adopted,cairn:released,cairn:reverted,cairn:snapshot,cairn:was",
 			f.s.dataset+"/"+name)

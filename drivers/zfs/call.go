@@ -84,24 +84,25 @@ func (r row) snapshotName() string {
 	return name
 }
 
-// listRows runs "zfs list" and returns all columns.
-func (o *op) listRows(args ...string) ([]row, error) { return o.listColumns(nil, args...) }
+// runZFSList runs "zfs list" and returns all columns.
+func (o *op) runZFSList(args ...string) ([]row, error) { return o.runZFSListColumns(nil, args...) }
 
-// listColumns is like listRows but retains only the wanted columns. Nil selects all columns.
-func (o *op) listColumns(wanted []string, args ...string) ([]row, error) {
+// runZFSListColumns is like runZFSList but retains only the wanted columns. Nil selects all
+// columns.
+func (o *op) runZFSListColumns(wanted []string, args ...string) ([]row, error) {
 	out, err := o.runTool("zfs", append([]string{"list", "-Hp", "-o", strings.Join(columns, ",")}, args...)...)
 	if err != nil {
 		return nil, err
 	}
-	rows, err := parseRows(out, wanted...)
+	rows, err := parseZFSList(out, wanted...)
 	if err == nil && len(rows) == 0 {
 		err = errors.New("zfs list: succeeded with empty output")
 	}
 	return rows, err
 }
 
-// parseRows parses "zfs list" output and retains the wanted columns, or all if none are given.
-func parseRows(out string, wanted ...string) ([]row, error) {
+// parseZFSList parses "zfs list" output and retains the wanted columns, or all if none are given.
+func parseZFSList(out string, wanted ...string) ([]row, error) {
 	keep := make([]bool, len(columns))
 	for i, column := range columns {
 		keep[i] = len(wanted) == 0 || slices.Contains(wanted, column)

@@ -57,9 +57,9 @@ func (f *fixture) mustSnapshotAtEpoch(id cairn.ReplicaID, epoch uint64, snap cai
 	must(f.T, err)
 }
 
-// TestTruncatedClonesColumn checks that the driver finds all clones when the "clones" column is
-// truncated in the middle of a name.
-func TestTruncatedClonesColumn(t *testing.T) {
+// TestClonesAreFoundDespiteTruncatedColumn checks that the driver finds all clones when the
+// "clones" column is truncated in the middle of a name.
+func TestClonesAreFoundDespiteTruncatedColumn(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := newFixture(t, m, nil)
 	f.createWithSnapshots("r1", nil)
@@ -69,7 +69,8 @@ func TestTruncatedClonesColumn(t *testing.T) {
 	if list := f.runZFS("list", "-Hp", "-o", "clones", f.s.dataset+"/r1@s1"); len(list) != 4095 {
 		t.Fatalf("the list has %d bytes and is not truncated, so the test checks nothing", len(list))
 	}
-	// The unmanaged clones come first, so r1's sibling datasets are in the truncated part.
+	// The unmanaged clones fill the "clones" column, so the datasets that this revert creates are
+	// cut off from it.
 	must(t, f.p.Revert(t.Context(), "r1", 1, "s1"))
 	f.expectContent(f.mustStat("r1").Root, "one")
 	if n := len(f.mustStat("r1").Snapshots); n != 2 {
@@ -77,7 +78,7 @@ func TestTruncatedClonesColumn(t *testing.T) {
 	}
 	f.expectError("DeleteSnapshot of a snapshot with clones", f.p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), cairn.ErrInUse)
 	must(t, f.p.DeleteSnapshot(t.Context(), "r1", 1, "s2"))
-	f.expectNoSiblings("r1")
+	f.expectNoSiblingDatasets("r1")
 }
 
 // TestNamesWithColonsAndSpaces checks names that OpenZFS allows but Cairn itself never generates.

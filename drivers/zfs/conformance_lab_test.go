@@ -19,7 +19,7 @@ func newLabMachine(t *testing.T) machine {
 	dir := t.TempDir()
 	disk := labdisk.New(t, 512<<20)
 	m := machine{Runner: tool.NewMachine(), zpool: "tank", timeout: 10 * time.Minute, serial: new(atomic.Int64)}
-	m.recorded = &transcript.Recorded{Tools: tool.NewMachine(), Shapes: readRecordedShapes(t), T: t}
+	m.recorded = &transcript.Recorded{Tools: tool.NewMachine(), Shapes: readRecordedCommandShapes(t), T: t}
 	m.export = func() (func() error, error) {
 		_, err := m.runTool("zpool", "export", m.zpool)
 		return func() error {

@@ -14,7 +14,7 @@ import (
 
 func TestEncryptedPool(t *testing.T) {
 	m, _ := newSimMachine(t)
-	testEncryptedPools(t, m)
+	testReplicationBetweenEncryptedPools(t, m)
 }
 
 const poolKey = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n"
@@ -35,9 +35,9 @@ func newEncryptedFixture(t *testing.T, m machine, name string) *fixture {
 	return f
 }
 
-// testEncryptedPools replicates in a ring between an unencrypted pool and two encrypted ones, and
-// then unloads a pool's key.
-func testEncryptedPools(t *testing.T, m machine) {
+// testReplicationBetweenEncryptedPools replicates in a ring between an unencrypted pool and two
+// encrypted ones, and then unloads a pool's key.
+func testReplicationBetweenEncryptedPools(t *testing.T, m machine) {
 	plain, one, two := newFixture(t, m, nil), newEncryptedFixture(t, m, "one"), newEncryptedFixture(t, m, "two")
 	key := filepath.Join(t.TempDir(), "key")
 	must(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
@@ -45,7 +45,7 @@ func testEncryptedPools(t *testing.T, m machine) {
 	ring := []*fixture{plain, one, two, plain}
 	kinds := []map[string]string{nil, own}
 	if !m.simulated {
-		// The case with a per-replica key takes half a minute in the lab, and
+		// On real ZFS, skip the case with a per-replica key. It takes half a minute, and
 		// TestLabFaults/encrypted already sends such a replica.
 		kinds = kinds[:1]
 	}
@@ -68,7 +68,8 @@ func testEncryptedPools(t *testing.T, m machine) {
 			must(t, ring[i].p.Unseal(t.Context(), id, 1))
 			ring[i].writeFile(id, string(snap))
 			ring[i].mustSnapshot(id, snap)
-			if i == 2 { // The unencrypted pool has all snapshots up to s2.
+			// The last receiver is the unencrypted pool, whose newest snapshot is s2.
+			if i == 2 {
 				base = "s2"
 			}
 			must(t, ring[i].p.Seal(t.Context(), id, 1))
@@ -90,11 +91,12 @@ func testEncryptedPools(t *testing.T, m machine) {
 			}
 		}
 	}
-	testPoolKeyNotLoaded(one)
+	testErrorsWhenPoolKeyIsNotLoaded(one)
 }
 
-// testPoolKeyNotLoaded checks the errors after a reboot, before the pool's key is loaded.
-func testPoolKeyNotLoaded(f *fixture) {
+// testErrorsWhenPoolKeyIsNotLoaded checks the errors after a reboot, before the pool's key is
+// loaded.
+func testErrorsWhenPoolKeyIsNotLoaded(f *fixture) {
 	f.runZFS("create", f.s.dataset+"/theirs")
 	_, err := f.p.Adopt(f.Context(), drivers.CreateSpec{ID: "adopted", Epoch: 1, Size: gib / 8, Specs: map[string]string{"zfs:encryption": "on", "zfs:key_file": "/absent"}}, "theirs")
 	f.expectError("Adopt without the key", err, cairn.ErrUnavailable)

@@ -43,7 +43,7 @@ func (o *op) findArchiveSource(f observation, spec drivers.SendSpec) (*archiveSo
 	if spec.Base == "" {
 		return trees, nil
 	}
-	if err := f.checkSnapshot(spec.Base); err != nil {
+	if err := f.checkManagedSnapshotExists(spec.Base); err != nil {
 		return nil, fmt.Errorf("base: %w", err)
 	}
 	trees.base = f.findSnapshot(spec.Base)
@@ -84,7 +84,7 @@ func (o *op) receiveArchive(f observation, spec drivers.ReceiveSpec, w createOpt
 	}
 	target := o.replicaDataset(spec.ID)
 	if f.name == "" {
-		args := slices.Concat([]string{"create"}, w.limits, w.tuningOptions(), w.createOnly, tagOptions(spec.CreateSpec, stateReceiving))
+		args := slices.Concat([]string{"create"}, w.limits, w.tuningOptions(), w.createOnly, replicaTagOptions(spec.CreateSpec, stateReceiving))
 		err = o.createDataset(w, append(args, "-o", "cairn:receiving="+string(spec.Snapshot)), target)
 	} else {
 		err = o.rollBackAndMakeWritable(f, f.findSnapshot(spec.Base))

@@ -24,7 +24,7 @@ func TestLabRevertPastNewerSnapshots(t *testing.T) { runRevertTests(t, newLabMac
 
 func TestLabTuning(t *testing.T) { runTuningTests(t, newLabMachine(t)) }
 
-func TestLabEncryptedPool(t *testing.T) { testEncryptedPools(t, newLabMachine(t)) }
+func TestLabEncryptedPool(t *testing.T) { testReplicationBetweenEncryptedPools(t, newLabMachine(t)) }
 
 func TestLabFaults(t *testing.T) {
 	m := newLabMachine(t)

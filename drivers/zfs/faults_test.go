@@ -59,8 +59,8 @@ func TestFaults(t *testing.T) {
 func runFaultTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
 		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "another pool's": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
-		"busy": testBusyDatasetIsInUse, "others' snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
-		"specs": testExtraSpecs, "encrypted": testEncryptedReplica, "not encrypted": testEncryptedSpecRejectsPlainSource, "dependents": testCloneBlocksDeletionOfOrigin, "holds left": testStaleHoldsAreReleased,
+		"busy": testBusyDatasetReturnsErrInUse, "others' snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
+		"specs": testExtraSpecsAreValidatedAndApplied, "encrypted": testEncryptedReplicaNeedsKeyFile, "not encrypted": testEncryptedSpecRejectsPlainSource, "dependents": testCloneBlocksDeletionOfOrigin, "holds left": testStaleHoldsAreReleased,
 		"one transaction group": testGroupSnapshotIsAtomic,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
@@ -135,7 +135,8 @@ func testOpenRejectsOtherPoolID(f *fixture) {
 	cfg.PoolID = "node-2/tank"
 	_, err := zfs.Open(f.Context(), cfg)
 	f.expectError("Open of another node's pool", err, cairn.ErrPrecondition, string(poolID))
-	cfg.Dataset += "/within" // A nested pool inherits the properties of the outer one.
+	// A nested pool must open with its own ID, although it inherits the outer pool's properties.
+	cfg.Dataset += "/within"
 	p, err := zfs.Open(f.Context(), cfg)
 	must(f.T, err)
 	must(f.T, p.Close())
@@ -163,7 +164,7 @@ func testUnmountedReplicaIsRemounted(f *fixture) {
 	f.expectContent(f.mustCreate("r1", nil).Root, "one")
 }
 
-func testBusyDatasetIsInUse(f *fixture) {
+func testBusyDatasetReturnsErrInUse(f *fixture) {
 	f.runZFS("create", f.s.dataset+"/theirs")
 	if f.s.simulated {
 		return // Open files do not make a simulated dataset busy.
@@ -241,7 +242,7 @@ func incompressibleData(n int) string {
 	return string(text)
 }
 
-func testExtraSpecs(f *fixture) {
+func testExtraSpecsAreValidatedAndApplied(f *fixture) {
 	for key, value := range map[string]string{
 		"zfs:compression": "best", "zfs:recordsize": "100K", "zfs:atime": "maybe", "zfs:dedup": "yes", "zfs:thick": "1",
 		"zfs:encryption": "rot13", "zfs:key_file": "/absent", "zfs:snapshot_reserve_percent": "-1", "zfs:quota": "1G", "zfs:": "",
@@ -271,7 +272,7 @@ func testExtraSpecs(f *fixture) {
 	}
 }
 
-func testEncryptedReplica(f *fixture) {
+func testEncryptedReplicaNeedsKeyFile(f *fixture) {
 	key := filepath.Join(f.TempDir(), "key")
 	must(f.T, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
 	crypt := map[string]string{"zfs:encryption": "aes-256-gcm", "zfs:key_file": key}
@@ -288,7 +289,7 @@ func testEncryptedReplica(f *fixture) {
 	spec := drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib / 8, Specs: crypt}, Snapshot: "s1"}
 	must(f.T, f.p.Receive(f.Context(), spec, strings.NewReader(string(f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s1"})))))
 	f.expectContent(f.mustStat("r2").Root, "secret")
-	for _, word := range f.commandWords() {
+	for _, word := range f.distinctCommandWords() {
 		if strings.Contains(word, "kkkk") {
 			f.Error("the key was an argument of a command")
 		}

@@ -152,8 +152,8 @@ func (f *fixture) expectError(what string, err, want error, texts ...string) {
 	}
 }
 
-// commandWords returns the distinct words of all commands that the pool has run.
-func (f *fixture) commandWords() []string {
+// distinctCommandWords returns the distinct words of all commands that the pool has run.
+func (f *fixture) distinctCommandWords() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var words []string

@@ -5,13 +5,14 @@ import (
 	"testing"
 )
 
-// FuzzRows checks that parseRows either parses every line of "zfs list" output completely or fails.
+// FuzzRows checks that parseZFSList either parses every line of "zfs list" output completely or
+// fails.
 func FuzzRows(f *testing.F) {
 	f.Add(strings.Join(columns, "\t") + "\n")
 	f.Add(strings.Repeat("-\t", len(columns)-1) + "-\n")
 	f.Add("tank/cairn\n")
 	f.Fuzz(func(t *testing.T, out string) {
-		rows, err := parseRows(out)
+		rows, err := parseZFSList(out)
 		if err != nil {
 			return
 		}

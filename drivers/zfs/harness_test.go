@@ -120,8 +120,9 @@ func (s storage) PlantSnapshot(id cairn.ReplicaID, name string) error {
 
 func (s storage) Break() (func() error, error) { return s.export() }
 
-// Survey classifies every dataset, snapshot and hold that objects do not explain as unmanaged or as
-// debris. Cairn properties on an unmanaged dataset count as debris.
+// Survey reports every dataset, snapshot and hold that does not belong to the given replicas,
+// either as unmanaged or as debris (garbage that the driver left). Cairn properties on an unmanaged
+// dataset count as debris.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	known, ready := make(map[string]bool), make(map[string]bool)
 	for _, object := range objects {

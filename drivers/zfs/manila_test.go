@@ -24,13 +24,13 @@ func runManilaDefectTests(t *testing.T, m machine) {
 		name string
 		run  func(*fixture)
 	}{
-		{"1 the old active stays writable", testSealStopsOpenFiles},
+		{"1 the old active stays writable", testSealBlocksWritesToOpenFiles},
 		{"2 a command goes to another executor than the lookup before it", testAllCommandsUseOneRunner},
 		{"3 a lost base is a permanent error", testSendAfterBaseIsDeleted},
 		{"4 a failback finds no common base", testFailbackUsesCommonBase},
 		{"5 the quota of a replica is not raised with the share", testResizeRaisesStandbyQuota},
 		{"6 deletes are not idempotent, and match substrings", testDeleteIsExactAndIdempotent},
-		{"7 options that do nothing or too much", testNoDangerousFlags},
+		{"7 options that do nothing or too much", testCommandsUseNoDangerousFlags},
 		{"8 no revert, no snapshots to mount, no thick shares", testThickSnapshotMountAndRevert},
 		{"9 a missing dataset is available after a start", testMissingDatasetIsReported},
 	} {
@@ -38,9 +38,9 @@ func runManilaDefectTests(t *testing.T, m machine) {
 	}
 }
 
-// testSealStopsOpenFiles checks that a seal stops writes through a file that a client already has
-// open.
-func testSealStopsOpenFiles(f *fixture) {
+// testSealBlocksWritesToOpenFiles checks that Seal, which makes a replica read-only, stops writes
+// through a file that a client already has open.
+func testSealBlocksWritesToOpenFiles(f *fixture) {
 	root := f.mustCreate("r1", nil).Root
 	file, err := os.Create(filepath.Join(root, "open"))
 	must(f.T, err)
@@ -151,10 +151,10 @@ func testDeleteIsExactAndIdempotent(f *fixture) {
 	}
 }
 
-func testNoDangerousFlags(f *fixture) {
+func testCommandsUseNoDangerousFlags(f *fixture) {
 	testSendAfterBaseIsDeleted(f)
 	for _, bad := range []string{"-D", "-R", "-F", "-f", "-vD", "-r", "-I"} {
-		if slices.Contains(f.commandWords(), bad) {
+		if slices.Contains(f.distinctCommandWords(), bad) {
 			f.Errorf("a command has %s", bad)
 		}
 	}

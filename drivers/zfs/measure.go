@@ -20,7 +20,7 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 		if err := o.checkHealth(); err != nil {
 			return nil, err
 		}
-		rows, err := o.listColumns(measureColumns, "-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+		rows, err := o.runZFSListColumns(measureColumns, "-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
 			return nil, wrapMissingAsUnavailable(err)
 		}

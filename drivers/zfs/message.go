@@ -12,9 +12,9 @@ import (
 // Errors that this package handles internally. Some wrap a sentinel error of package cairn, which
 // callers see if the error is passed on.
 var (
-	// errNoDataset means that zfs reports no such dataset. It reports the same for every dataset of
-	// a zpool that is not imported, so this becomes cairn.ErrNotFound only after the pool's dataset
-	// has been read successfully.
+	// errNoDataset means that zfs reports no such dataset. zfs also reports this error for every
+	// dataset of a zpool that is not imported. It is therefore converted to cairn.ErrNotFound only
+	// after the pool's dataset has been read successfully.
 	errNoDataset = errors.New("dataset does not exist")
 	// errNotImported means that the kernel knows no zpool of that name.
 	errNotImported = fmt.Errorf("no such pool, or ZFS is not loaded: %w", cairn.ErrUnavailable)
@@ -41,7 +41,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`one or more devices is currently unavailable`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`ZFS modules (are not loaded|cannot be auto-loaded)|Unable to open /dev/zfs`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`(?i)permission denied|must be run as root`), cairn.ErrDenied},
-	// Streams.
+	// Errors of zfs send and zfs receive.
 	{regexp.MustCompile(`contains partially-complete state from "zfs receive -s"`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`has been modified\s+since most recent snapshot`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`most recent snapshot of .+ does not\s+match incremental source`), cairn.ErrPrecondition},
@@ -51,19 +51,19 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`destination '[^']*' exists\s+must specify -F`), cairn.ErrExists},
 	{regexp.MustCompile(`destination '[^']*' does not exist`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`invalid (backup )?stream|stream is not a valid`), cairn.ErrInvalid},
-	// Mounts that are in use.
+	// Errors about mounts that are in use.
 	{regexp.MustCompile(`property may be set but unable to remount filesystem`), errNotRemounted},
 	// Dependencies between datasets and snapshots.
 	{regexp.MustCompile(`(file system|filesystem|volume|snapshot) has (dependent clones|children)`), cairn.ErrInUse},
 	{regexp.MustCompile(`(dataset|pool|target|device) is busy|pool or dataset is busy`), cairn.ErrInUse},
 	{regexp.MustCompile(`more recent snapshots or bookmarks exist`), cairn.ErrPrecondition},
-	// Holds, bookmarks and mounts.
+	// Errors about holds, bookmarks and mounts.
 	{regexp.MustCompile(`tag already exists on this dataset|bookmark exists|filesystem already mounted`), errAlreadyPresent},
 	{regexp.MustCompile(`no such tag on this dataset`), errNotPresent},
-	// Space.
+	// Errors about space and quotas.
 	{regexp.MustCompile(`size is less than current used or reserved space`), errTooSmall},
 	{regexp.MustCompile(`(?i)out of space|size is greater than available space|no space left on device|quota exceeded`), cairn.ErrNoSpace},
-	// Names, values and keys.
+	// Errors about names, property values and encryption keys.
 	{regexp.MustCompile(`dataset already exists`), cairn.ErrExists},
 	{regexp.MustCompile(`name is too long|invalid character|bad property list|invalid property|must be one of|bad numeric value|must be power of 2`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)key load error|incorrect key|encryption key not loaded|key must be loaded|key is not loaded`), cairn.ErrUnavailable},

@@ -82,7 +82,7 @@ func TestErrorClassification(t *testing.T) {
 	}
 }
 
-func TestParseRows(t *testing.T) {
+func TestParseZFSList(t *testing.T) {
 	line := func(mountpoint string) string {
 		fields := make([]string, len(columns))
 		for i := range fields {
@@ -92,7 +92,7 @@ func TestParseRows(t *testing.T) {
 		return strings.Join(fields, "\t") + "\n"
 	}
 	want := row{"name": "tank/r 1", "refquota": "1073741824", "mountpoint": "/tank/r\t1"}
-	rows, err := parseRows(line("/tank/r\t1") + line("-"))
+	rows, err := parseZFSList(line("/tank/r\t1") + line("-"))
 	if err != nil || len(rows) != 2 || !reflect.DeepEqual(rows[0], want) {
 		t.Errorf("parseRows: %v, %v; want %v first", rows, err, want)
 	}
@@ -100,7 +100,7 @@ func TestParseRows(t *testing.T) {
 		t.Errorf("refquota: %d", n)
 	}
 	for _, bad := range []string{"tank/r1\n", "\n", line("/a") + "cut off", "NAME  USED\n"} {
-		if rows, err := parseRows(bad); err == nil {
+		if rows, err := parseZFSList(bad); err == nil {
 			t.Errorf("parseRows(%q): %v; want an error", bad, rows)
 		}
 	}

@@ -9,18 +9,18 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// notRecorded lists error texts that the lab cannot provoke. Its kernel has the ZFS module, and its
-// pools have their disks at boot. Its OpenZFS is older than 2.3.7, which prints the remount error
-// when files are open (set_callback in cmd/zfs/zfs_main.c).
+// notRecorded lists error texts that cannot be provoked on the test VM. The VM's kernel has the ZFS
+// module, and its pools have their disks at boot. The remount error needs OpenZFS 2.3.7, which
+// prints it when files are open (set_callback in cmd/zfs/zfs_main.c); the VM's version is older.
 var notRecorded = []string{
 	`property may be set but unable to remount filesystem`,
 	`ZFS modules (are not loaded|cannot be auto-loaded)|Unable to open /dev/zfs`,
 	`one or more devices is currently unavailable`,
 }
 
-// TestMessagesAreRecorded checks that every pattern in messages matches real tool output in a
-// transcript, unless notRecorded lists it.
-func TestMessagesAreRecorded(t *testing.T) {
+// TestErrorPatternsMatchTranscripts checks that every pattern in messages matches real tool output
+// in a transcript, unless notRecorded lists it.
+func TestErrorPatternsMatchTranscripts(t *testing.T) {
 	var stderrs []string
 	for _, pattern := range []string{"testdata/*.txt", "../sim/testdata/z*.txt"} {
 		files, err := filepath.Glob(pattern)

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestConcurrentMount checks that Create succeeds if a concurrent query mounts the dataset just
-// before "zfs create" or "zfs mount" would.
-func TestConcurrentMount(t *testing.T) {
+// TestCreateToleratesConcurrentMount checks that Create succeeds if a concurrent query mounts the
+// dataset just before "zfs create" or "zfs mount" would.
+func TestCreateToleratesConcurrentMount(t *testing.T) {
 	m, _ := newSimMachine(t)
 	for _, verb := range []string{"create", "mount"} {
 		t.Run(verb, func(t *testing.T) {

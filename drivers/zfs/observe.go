@@ -28,11 +28,11 @@ const (
 
 // observation is the state of a replica as read from the pool.
 type observation struct {
-	name                        string // dataset name; may be the external name during an adoption or release
+	name                        string // dataset name; may be the user's own name for it during Adopt or Release
 	state                       state
 	epoch                       uint64
 	source, reverted, receiving cairn.SnapshotID
-	adopted, released           string           // external names before adoption and after release
+	adopted, released           string           // the user's names for the dataset before Adopt and after Release
 	row                         row              // all properties of the dataset
 	snapshots                   []row            // all snapshots, tagged or not, including those of siblings
 	bookmarks                   map[string]int64 // transaction group of each bookmark, by name
@@ -57,7 +57,7 @@ func (o *op) observeReplica() (observation, error) {
 	if !errors.Is(err, errNoDataset) {
 		return f, err
 	}
-	return o.observeByTag()
+	return o.observeReplicaByTag()
 }
 
 // observeDataset reads a dataset with its snapshots, bookmarks and sibling datasets.
@@ -79,7 +79,7 @@ func (o *op) observeDatasetOnce(dataset string) (observation, error) {
 	}
 	seen := map[string]bool{dataset: true}
 	for {
-		siblings, err := o.findSiblings(rows, seen)
+		siblings, err := o.findSiblingDatasets(rows, seen)
 		if err != nil {
 			return observation{}, err
 		}
@@ -98,13 +98,13 @@ func (o *op) observeDatasetOnce(dataset string) (observation, error) {
 }
 
 func (o *op) listWithSnapshots(datasets ...string) ([]row, error) {
-	return o.listRows(append([]string{"-d", "1", "-t", "filesystem,volume,snapshot,bookmark"}, datasets...)...)
+	return o.runZFSList(append([]string{"-d", "1", "-t", "filesystem,volume,snapshot,bookmark"}, datasets...)...)
 }
 
-// observeByTag searches all datasets of the pool for the replica's tag. It is used when no dataset
-// has the replica's canonical name.
-func (o *op) observeByTag() (observation, error) {
-	rows, err := o.listRows("-d", "1", "-t", "filesystem,volume", o.dataset)
+// observeReplicaByTag searches all datasets of the pool for the replica's tag. It is used when no
+// dataset has the replica's canonical name.
+func (o *op) observeReplicaByTag() (observation, error) {
+	rows, err := o.runZFSList("-d", "1", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
 		return observation{}, fmt.Errorf("dataset %s of the pool: %w", o.dataset, wrapMissingAsUnavailable(err))
 	}
@@ -129,15 +129,16 @@ func (o *op) taggedDatasets(rows []row) []string {
 	}
 	canonical := o.replicaDataset(o.id)
 	slices.SortStableFunc(names, func(a, b string) int {
-		return cmp.Compare(datasetRank(canonical, a), datasetRank(canonical, b))
+		return cmp.Compare(datasetPrecedence(canonical, a), datasetPrecedence(canonical, b))
 	})
 	return names
 }
 
-// datasetRank orders the datasets of one replica, with the authoritative one lowest. The order is:
-// the dataset with the canonical name, the clone created by a revert, the staging dataset of a
-// receive, any other name (8), and the datasets that retain newer snapshots after a revert (9).
-func datasetRank(canonical, name string) int {
+// datasetPrecedence orders the datasets of one replica, with the authoritative one lowest. The
+// order is: the dataset with the canonical name, the clone created by a revert, the staging dataset
+// of a receive, any other name (8), and the datasets that retain newer snapshots after a revert
+// (9).
+func datasetPrecedence(canonical, name string) int {
 	if i := slices.Index([]string{canonical, canonical + revertCloneSuffix, canonical + incomingSuffix}, name); i >= 0 {
 		return i
 	}
@@ -153,7 +154,7 @@ func datasetRank(canonical, name string) int {
 func (o *op) observeTaggedDataset(name string) (observation, error) {
 	canonical := o.replicaDataset(o.id)
 	if name == canonical+incomingSuffix {
-		return o.observeStaging()
+		return o.observeStagingDataset()
 	}
 	f, err := o.observeDataset(name)
 	switch {
@@ -198,20 +199,23 @@ func (o *op) parseObservation(rows []row) (observation, error) {
 		adopted:   first["cairn:adopted"], released: first["cairn:released"],
 		bookmarks: make(map[string]int64),
 	}
-	if f.state == "" { // A release was interrupted while it removed the tags.
+	// A missing state means that Release was interrupted while it removed the tags.
+	if f.state == "" {
 		f.state, f.released = stateReleasing, path.Base(dataset)
 	}
-	if f.state == stateAside && dataset == o.replicaDataset(o.id) { // A revert was interrupted before its commit point.
+	// The dataset still has the replica's name, so the revert that tagged it never committed.
+	if f.state == stateAside && dataset == o.replicaDataset(o.id) {
 		f.state = stateReady
 	}
-	f.addRows(o.id, rows[1:])
+	f.addRelatedDatasets(o.id, rows[1:])
 	return f, nil
 }
 
 func (f observation) isReady() bool { return f.state == stateReady }
 
-// size returns the replica's size. That is the refquota if no other limit is involved, and
-// otherwise the size that the last complete resize recorded.
+// size returns the replica's size: its refquota, or the size that the last complete resize recorded
+// in cairn:size. The recorded size applies to volumes, thick replicas and replicas with a snapshot
+// reserve.
 func (f observation) size() int64 {
 	if f.row["cairn:thick"] == "" && f.row["cairn:reserve"] == "" && !f.isVolume() {
 		return f.row.intValue("refquota")
@@ -219,7 +223,7 @@ func (f observation) size() int64 {
 	return f.row.intValue("cairn:size")
 }
 
-func (f observation) isSealed() bool { return f.row["readonly"] == "on" || f.isUnsealedForResize() }
+func (f observation) isSealed() bool { return f.row["readonly"] == "on" || f.isWritableForResize() }
 
 // findSnapshot returns the row of the snapshot if it exists and has Cairn's tag, and otherwise nil.
 func (f observation) findSnapshot(snap cairn.SnapshotID) row {
@@ -238,9 +242,9 @@ func (f observation) findAnySnapshot(snap cairn.SnapshotID) row {
 	return f.snapshots[i]
 }
 
-// checkSnapshot returns cairn.ErrNotFound if the replica certainly has no such snapshot, and
-// drivers.ErrForeign if an untagged snapshot has its name.
-func (f observation) checkSnapshot(snap cairn.SnapshotID) error {
+// checkManagedSnapshotExists returns cairn.ErrNotFound if the replica certainly has no such
+// snapshot, and drivers.ErrForeign if an untagged snapshot has its name.
+func (f observation) checkManagedSnapshotExists(snap cairn.SnapshotID) error {
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return err
 	}
@@ -280,11 +284,11 @@ func (o *op) acceptEpoch(f *observation, epoch uint64) error {
 			return err
 		}
 	}
-	if f.isUnsealedForResize() {
-		if err := o.resealVolume(*f); err != nil {
+	if f.isWritableForResize() {
+		if err := o.restoreVolumeReadOnly(*f); err != nil {
 			return err
 		}
-		return o.refreshAndRecover(f, f.name)
+		return o.rereadAndRecoverRevert(f, f.name)
 	}
 	return o.recoverRevert(f)
 }
@@ -318,12 +322,12 @@ func (o *op) mountAndStat(f observation) (drivers.Object, error) {
 			return drivers.Object{}, err
 		}
 	}
-	return o.toObject(f, func(row) bool { return f.isReady() }), nil
+	return o.toDriverObject(f, func(row) bool { return f.isReady() }), nil
 }
 
-// toObject converts f to a drivers.Object. isAccessible reports whether a dataset's data can be
-// read.
-func (o *op) toObject(f observation, isAccessible func(row) bool) drivers.Object {
+// toDriverObject converts f to a drivers.Object. isAccessible reports whether a dataset's data can
+// be read.
+func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.Object {
 	object := drivers.Object{ID: o.id, Epoch: f.epoch, Size: f.size(), Sealed: f.isSealed(), Reverted: f.reverted, Source: f.source, Tuning: f.row["cairn:tuning"], Format: drivers.FormatOf(f.isVolume())}
 	if isAccessible(f.row) {
 		object.Ready, object.Root = true, f.dataPath(f.row["mountpoint"])
@@ -331,8 +335,9 @@ func (o *op) toObject(f observation, isAccessible func(row) bool) drivers.Object
 	if f.isVolume() && object.Ready {
 		switch size, err := f.diskSize(); {
 		case err != nil:
-			object.Ready = false // A Stat call on this replica reports why its data is inaccessible.
-		case f.isAwaitingResume():
+			// Report the volume as not ready. A Stat call on it returns the actual error.
+			object.Ready = false
+		case f.hasInterruptedVolumeReceive():
 			object.Size = max(object.Size, size)
 		default:
 			object.Size = size
@@ -362,7 +367,7 @@ func (o *op) toObject(f observation, isAccessible func(row) bool) drivers.Object
 func (o *op) mountReplica(f observation) error {
 	all := append([]row{f.row}, f.siblings...)
 	if f.row["keystatus"] == "unavailable" && slices.ContainsFunc(all, func(r row) bool { return r["mounted"] != "yes" }) {
-		if err := o.loadKey(f); err != nil {
+		if err := o.loadEncryptionKey(f); err != nil {
 			return err
 		}
 	}
@@ -386,6 +391,6 @@ func (o *op) wasMountedConcurrently(r row, mountErr error) bool {
 	if !errors.Is(mountErr, cairn.ErrInUse) {
 		return false
 	}
-	now, err := o.listRows("-d", "0", "-t", "filesystem,volume", r["name"])
+	now, err := o.runZFSList("-d", "0", "-t", "filesystem,volume", r["name"])
 	return err == nil && now[0]["mounted"] == "yes"
 }

@@ -26,7 +26,7 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
-		w, err := o.parseSpec(spec.CreateSpec)
+		w, err := o.parseCreateSpec(spec.CreateSpec)
 		if err != nil {
 			return err
 		}
@@ -36,12 +36,12 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		}
 		if f.findAnySnapshot(spec.Snapshot) == nil {
 			before := f
-			receive := o.receiveNative
+			receive := o.receiveZFSStream
 			if spec.Exchange {
 				receive = o.receiveArchive
 			}
 			if f, err = receive(f, spec, w, r); err != nil {
-				return o.regrowAfterFailure(before, err)
+				return o.restoreDiskSizeAfterFailure(before, err)
 			}
 		}
 		return o.completeReceive(f, spec, w)
@@ -74,7 +74,7 @@ func (o *op) prepareReceive(spec drivers.ReceiveSpec) (observation, error) {
 	if f.isVolume() != isVolume(spec.Format) {
 		return observation{}, fmt.Errorf("already exists with another format: %w", cairn.ErrExists)
 	}
-	switch err := f.checkSnapshot(spec.Snapshot); {
+	switch err := f.checkManagedSnapshotExists(spec.Snapshot); {
 	case err == nil:
 		return f, nil
 	case !errors.Is(err, cairn.ErrNotFound) && f.receiving != spec.Snapshot:
@@ -83,7 +83,7 @@ func (o *op) prepareReceive(spec drivers.ReceiveSpec) (observation, error) {
 	if spec.Base == "" {
 		return observation{}, fmt.Errorf("already exists, and the stream does not start from one of its snapshots: %w", cairn.ErrExists)
 	}
-	if err := f.checkSnapshot(spec.Base); err != nil {
+	if err := f.checkManagedSnapshotExists(spec.Base); err != nil {
 		return observation{}, fmt.Errorf("base: %w: %w", cairn.ErrPrecondition, err)
 	}
 	if err := o.shrinkDiskToSnapshot(f); err != nil {
@@ -95,19 +95,21 @@ func (o *op) prepareReceive(spec drivers.ReceiveSpec) (observation, error) {
 	if f.row["receive_resume_token"] != "" {
 		return observation{}, fmt.Errorf("a receive of snapshot %s was interrupted: resume or abandon it: %w", f.receiving, cairn.ErrPrecondition)
 	}
-	return f, o.setProperties(f.name, readonly, "cairn:receiving="+string(spec.Snapshot)) // No remount is needed.
+	// Ignore a failed remount: receiving needs only the properties.
+	return f, o.setProperties(f.name, readonly, "cairn:receiving="+string(spec.Snapshot))
 }
 
-// receiveNative feeds the stream to "zfs receive" and returns the resulting state of the replica.
-func (o *op) receiveNative(f observation, spec drivers.ReceiveSpec, w createOptions, r io.Reader) (observation, error) {
+// receiveZFSStream feeds the stream to "zfs receive" and returns the resulting state of the
+// replica.
+func (o *op) receiveZFSStream(f observation, spec drivers.ReceiveSpec, w createOptions, r io.Reader) (observation, error) {
 	into := o.replicaDataset(spec.ID)
 	if f.state != stateReady {
 		staging := into + incomingSuffix
 		if f.name == "" {
 			// The received dataset inherits these properties. Setting them here also rejects a
 			// value that this OpenZFS does not support before any data is received.
-			options := append(toOptions("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), toOptions(slices.Concat(w.poolDefaults, w.requested)...)...)
-			if err := o.createDataset(createOptions{tuning: w.tuning}, slices.Concat([]string{"create"}, tagOptions(spec.CreateSpec, stateReceiving), options), staging); err != nil {
+			options := append(toDashOArgs("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), toDashOArgs(slices.Concat(w.poolDefaults, w.requested)...)...)
+			if err := o.createDataset(createOptions{tuning: w.tuning}, slices.Concat([]string{"create"}, replicaTagOptions(spec.CreateSpec, stateReceiving), options), staging); err != nil {
 				return observation{}, err
 			}
 		}
@@ -118,18 +120,18 @@ func (o *op) receiveNative(f observation, spec drivers.ReceiveSpec, w createOpti
 		return observation{}, messages.Diagnose(err)
 	}
 	if f.state != stateReady {
-		return o.observeStaging()
+		return o.observeStagingDataset()
 	}
 	return o.observeDataset(f.name)
 }
 
-// regrowAfterFailure restores a volume's disk to its previous size after a receive failed with err.
-// It returns err.
-func (o *op) regrowAfterFailure(before observation, err error) error {
+// restoreDiskSizeAfterFailure restores a volume's disk to its previous size after a receive failed
+// with err. It returns err.
+func (o *op) restoreDiskSizeAfterFailure(before observation, err error) error {
 	if !before.isVolume() || before.state != stateReady {
 		return err
 	}
-	return calls.Undo(o.ctx, err, func() error { return o.refreshAndGrowDisk(before) })
+	return calls.Undo(o.ctx, err, func() error { return o.rereadAndGrowDiskFile(before) })
 }
 
 // incomingData is the child of the staging dataset that a full stream is received into.
@@ -141,9 +143,9 @@ func (f observation) isStaging() bool {
 	return strings.HasSuffix(f.name, incomingSuffix) && f.state == stateReceiving
 }
 
-// observeStaging reads the staging dataset of a full stream. If its child exists, the result
+// observeStagingDataset reads the staging dataset of a full stream. If its child exists, the result
 // contains the child's row and snapshots.
-func (o *op) observeStaging() (observation, error) {
+func (o *op) observeStagingDataset() (observation, error) {
 	f, err := o.observeDataset(o.replicaDataset(o.id) + incomingSuffix)
 	if err != nil {
 		return observation{}, err
@@ -177,13 +179,13 @@ func (o *op) completeReceive(f observation, spec drivers.ReceiveSpec, w createOp
 		}
 	}
 	if f.isStaging() {
-		if err := o.moveOutOfStaging(f, spec, w); err != nil {
+		if err := o.moveDatasetOutOfStaging(f, spec, w); err != nil {
 			return err
 		}
 	}
 	target := o.replicaDataset(spec.ID)
 	if f.state != stateReady {
-		if err := o.destroyStaging(); err != nil {
+		if err := o.destroyStagingDataset(); err != nil {
 			return err
 		}
 		if err := o.runZFS("set", "cairn:state="+string(stateReady), target); err != nil {
@@ -195,19 +197,21 @@ func (o *op) completeReceive(f observation, spec drivers.ReceiveSpec, w createOp
 			return err
 		}
 	}
-	if _, err := o.statCreatedReplica(); err != nil { // statCreatedReplica also mounts the replica.
+	// Call statCreatedReplica only to mount the replica.
+	if _, err := o.statCreatedReplica(); err != nil {
 		return err
 	}
-	return o.refreshAndGrowDisk(f)
+	return o.rereadAndGrowDiskFile(f)
 }
 
-// moveOutOfStaging gives the received dataset its own tags, its limits and the replica's name.
-func (o *op) moveOutOfStaging(f observation, spec drivers.ReceiveSpec, w createOptions) error {
-	if err := o.checkEncrypted(w, f.row); err != nil {
+// moveDatasetOutOfStaging gives the received dataset its own tags, its limits and the replica's
+// name.
+func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w createOptions) error {
+	if err := o.checkEncryptionMatches(w, f.row); err != nil {
 		return err
 	}
 	dataset := f.name + incomingData
-	tags := append(optionValues(tagOptions(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
+	tags := append(optionValues(replicaTagOptions(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
 	if err := o.setProperties(dataset, tags...); err != nil {
 		return err
 	}
@@ -226,8 +230,8 @@ func (o *op) moveOutOfStaging(f observation, spec drivers.ReceiveSpec, w createO
 	return o.runZFS("rename", dataset, o.replicaDataset(spec.ID))
 }
 
-// destroyStaging destroys the empty staging dataset of a full stream, if it exists.
-func (o *op) destroyStaging() error {
+// destroyStagingDataset destroys the empty staging dataset of a full stream, if it exists.
+func (o *op) destroyStagingDataset() error {
 	if err := o.runZFS("destroy", o.replicaDataset(o.id)+incomingSuffix); err != nil && !errors.Is(err, errNoDataset) {
 		return err
 	}
@@ -282,7 +286,7 @@ func (o *op) abortReceive(f observation) error {
 	if err := o.runZFS("receive", "-A", f.name); err != nil {
 		return err
 	}
-	return o.refreshAndGrowDisk(f)
+	return o.rereadAndGrowDiskFile(f)
 }
 
 // discardIncompleteReplica removes a received replica that never became ready: first the received
@@ -308,5 +312,5 @@ func (o *op) discardIncompleteReplica(f observation) error {
 			return err
 		}
 	}
-	return o.destroyStaging()
+	return o.destroyStagingDataset()
 }

@@ -25,7 +25,7 @@ func TestLabRecordLifecycle(t *testing.T) {
 	m.Runner, m.recorded = r, nil
 	f := &fixture{T: t, s: storage{machine: m, dataset: m.zpool + "/cairn"}}
 	f.openPool(nil)
-	runLifecycle(f, func(what string) { r.Comment(what) })
+	runReplicaLifecycle(f, func(what string) { r.Comment(what) })
 	must(t, f.p.Close())
 	recorded, err := r.Transcript()
 	must(t, err)

@@ -11,10 +11,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// runLifecycle makes every driver call that needs no file data. A test on a real ZFS kernel records
-// the commands and TestReplayLifecycle replays them, so that they can be reviewed as text and are
-// tested against the real tools' output.
-func runLifecycle(f *fixture, comment func(string)) {
+// runReplicaLifecycle makes every driver call that needs no file data. A test on a real ZFS kernel
+// records the commands and TestReplayLifecycle replays them, so that they can be reviewed as text
+// and are tested against the real tools' output.
+func runReplicaLifecycle(f *fixture, comment func(string)) {
 	ctx := f.Context()
 	checkResult := func(what string, err, want error) {
 		f.Helper()
@@ -101,7 +101,7 @@ func TestReplayLifecycle(t *testing.T) {
 	player := transcript.NewPlayer(t, recorded, newTranscriptNames(t.TempDir()))
 	f := &fixture{T: t, s: storage{machine: machine{Runner: player, zpool: "tank"}, dataset: "tank/cairn"}}
 	f.openPool(nil)
-	runLifecycle(f, func(string) {})
+	runReplicaLifecycle(f, func(string) {})
 	must(t, f.p.Close())
 }
 
@@ -110,7 +110,7 @@ func TestSimulatedLifecycle(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := &fixture{T: t, s: storage{machine: m, dataset: "tank/cairn"}}
 	f.openPool(nil)
-	runLifecycle(f, func(string) {})
+	runReplicaLifecycle(f, func(string) {})
 	must(t, f.p.Close())
 }
 

@@ -32,7 +32,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 		if err := o.checkHealth(); err != nil {
 			return nil, err
 		}
-		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+		rows, err := o.runZFSList("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
 			return nil, wrapMissingAsUnavailable(err)
 		}
@@ -46,7 +46,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 			if err != nil {
 				return nil, err
 			}
-			objects = append(objects, replicaOp.toObject(f, func(r row) bool { return f.isReady() && r["mounted"] == "yes" }))
+			objects = append(objects, replicaOp.toDriverObject(f, func(r row) bool { return f.isReady() && r["mounted"] == "yes" }))
 		}
 		slices.SortFunc(objects, func(a, b drivers.Object) int { return strings.Compare(string(a.ID), string(b.ID)) })
 		return objects, nil
@@ -73,10 +73,10 @@ func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 	for id, all := range datasets {
 		canonical := o.replicaDataset(id)
 		slices.SortStableFunc(all, func(a, b row) int {
-			return cmp.Compare(datasetRank(canonical, a["name"]), datasetRank(canonical, b["name"]))
+			return cmp.Compare(datasetPrecedence(canonical, a["name"]), datasetPrecedence(canonical, b["name"]))
 		})
 		s := state(all[0]["cairn:state"])
-		switch at := datasetRank(canonical, all[0]["name"]); {
+		switch at := datasetPrecedence(canonical, all[0]["name"]); {
 		case at < 8, at == 8 && (s == stateAdopting || s == stateReleasing || s == ""):
 		default:
 			continue
@@ -92,12 +92,12 @@ func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 // Create creates an empty replica with one atomic command.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
 	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		w, err := o.parseSpec(spec)
+		w, err := o.parseCreateSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
 		return o.ensureReplica(spec, provenance{}, func() error {
-			return o.createDataset(w, slices.Concat([]string{"create"}, w.limits, w.tuningOptions(), w.createOnly, tagOptions(spec, initialState(spec.Format))), o.replicaDataset(spec.ID))
+			return o.createDataset(w, slices.Concat([]string{"create"}, w.limits, w.tuningOptions(), w.createOnly, replicaTagOptions(spec, initialReplicaState(spec.Format))), o.replicaDataset(spec.ID))
 		})
 	})
 }
@@ -109,13 +109,13 @@ type provenance struct {
 	adopted string
 }
 
-// tagOptions returns the options that tag a new replica with its ID, epoch and state.
-func tagOptions(spec drivers.CreateSpec, s state) []string {
-	return toOptions("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
+// replicaTagOptions returns the options that tag a new replica with its ID, epoch and state.
+func replicaTagOptions(spec drivers.CreateSpec, s state) []string {
+	return toDashOArgs("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
 }
 
-// toOptions converts name=value pairs to "-o name=value" arguments.
-func toOptions(properties ...string) []string {
+// toDashOArgs converts name=value pairs to "-o name=value" arguments.
+func toDashOArgs(properties ...string) []string {
 	var args []string
 	for _, property := range properties {
 		args = append(args, "-o", property)
@@ -136,7 +136,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 			return drivers.Object{}, err
 		}
 		if f.isReady() {
-			return o.statIfSpecMatches(f, spec, want)
+			return o.statReplicaIfSpecMatches(f, spec, want)
 		}
 		if err := o.removeReplica(f); err != nil {
 			return drivers.Object{}, err
@@ -149,7 +149,9 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 	if err == nil {
 		return o.statCreatedReplica()
 	}
-	if errors.Is(err, cairn.ErrInUse) { // The dataset may exist: a concurrent query can mount it before zfs does.
+	// Creation may have succeeded despite the "busy" error: a concurrent query can mount the new
+	// dataset before zfs does.
+	if errors.Is(err, cairn.ErrInUse) {
 		if object, observeErr := o.statCreatedReplica(); observeErr == nil && object.Ready {
 			return object, nil
 		}
@@ -157,9 +159,9 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 	return drivers.Object{}, err
 }
 
-// statIfSpecMatches returns the existing replica if it matches spec and want, and otherwise
+// statReplicaIfSpecMatches returns the existing replica if it matches spec and want, and otherwise
 // cairn.ErrExists.
-func (o *op) statIfSpecMatches(f observation, spec drivers.CreateSpec, want provenance) (drivers.Object, error) {
+func (o *op) statReplicaIfSpecMatches(f observation, spec drivers.CreateSpec, want provenance) (drivers.Object, error) {
 	if f.isVolume() != isVolume(spec.Format) {
 		return drivers.Object{}, fmt.Errorf("with another format: %w", cairn.ErrExists)
 	}
@@ -168,7 +170,7 @@ func (o *op) statIfSpecMatches(f observation, spec drivers.CreateSpec, want prov
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
 			cairn.FormatSize(f.size()), f.source, f.adopted, cairn.FormatSize(size), want.source, want.adopted, cairn.ErrExists)
 	}
-	if err := o.growDisk(f); err != nil {
+	if err := o.growDiskFile(f); err != nil {
 		return drivers.Object{}, err
 	}
 	return o.mountAndStat(f)
@@ -228,7 +230,7 @@ func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 		if err != nil {
 			return err
 		}
-		if f.isSealed() && !f.isUnsealedForResize() && epoch == f.epoch {
+		if f.isSealed() && !f.isWritableForResize() && epoch == f.epoch {
 			return nil
 		}
 		return o.setReadonly(f, epoch, readonly, epochProperty(epoch))
@@ -254,20 +256,21 @@ func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 	})
 }
 
-// setReadonly sets the properties that seal or unseal a replica. Their order matters: zfs remounts
-// the dataset if the last property affects mounts. Sealing avoids the remount, which fails while
-// clients write; the property alone stops them. Unsealing needs the remount to make a read-only
-// mount writable, even if the property was already set before a crash.
+// setReadonly sets the properties that make a replica read-only (seal) or writable (unseal). Their
+// order matters, because zfs remounts the dataset if the last property affects mounts. Sealing must
+// avoid the remount, which fails while clients write; readonly=on alone stops their writes.
+// Unsealing needs the remount to make the mount writable, even if readonly=off was already set
+// before a crash.
 func (o *op) setReadonly(f observation, epoch uint64, properties ...string) error {
 	if epoch < f.epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.epoch, cairn.ErrStale)
 	}
-	if f.isUnsealedForResize() {
+	if f.isWritableForResize() {
 		properties = slices.Insert(properties, 0, "cairn:format="+formatBlock)
 	}
 	err := o.runZFS(slices.Concat([]string{"set"}, properties, []string{f.name})...)
-	// OpenZFS 2.3.7 attempts the remount regardless of the order, but only after it has set the
-	// property.
+	// Ignore a failed remount if the properties took effect. OpenZFS 2.3.7 attempts the remount
+	// regardless of their order, but only after it has set them.
 	if errors.Is(err, errNotRemounted) {
 		if now, observeErr := o.observeDataset(f.name); observeErr == nil && now.epoch == epoch && now.isSealed() == slices.Contains(properties, readonly) {
 			return nil

@@ -28,9 +28,9 @@ const (
 	incomingSuffix    = "-in"
 )
 
-// findSiblings returns the replica's sibling datasets that rows refer to as origin or clone. It
-// skips the names in seen, and adds the new ones to seen.
-func (o *op) findSiblings(rows []row, seen map[string]bool) ([]string, error) {
+// findSiblingDatasets returns the replica's sibling datasets that rows refer to as origin or clone.
+// It skips the names in seen, and adds the new ones to seen.
+func (o *op) findSiblingDatasets(rows []row, seen map[string]bool) ([]string, error) {
 	var names []string
 	for _, r := range rows {
 		origin, _, _ := strings.Cut(r["origin"], "@")
@@ -39,7 +39,7 @@ func (o *op) findSiblings(rows []row, seen map[string]bool) ([]string, error) {
 			return nil, err
 		}
 		for _, name := range append(clones, origin) {
-			if strings.HasPrefix(name, o.replicaDataset(o.id)) && !strings.Contains(name[len(o.dataset)+1:], "/") && !seen[name] && datasetRank(o.replicaDataset(o.id), name) != 8 {
+			if strings.HasPrefix(name, o.replicaDataset(o.id)) && !strings.Contains(name[len(o.dataset)+1:], "/") && !seen[name] && datasetPrecedence(o.replicaDataset(o.id), name) != 8 {
 				seen[name] = true
 				names = append(names, name)
 			}
@@ -75,8 +75,9 @@ func (o *op) listClones(r row, scope ...string) ([]string, error) {
 	return names, nil
 }
 
-// addRows records the replica's snapshots, bookmarks, child datasets and sibling datasets.
-func (f *observation) addRows(id cairn.ReplicaID, rows []row) {
+// addRelatedDatasets records the replica's snapshots, bookmarks, child datasets and sibling
+// datasets.
+func (f *observation) addRelatedDatasets(id cairn.ReplicaID, rows []row) {
 	for _, r := range rows {
 		switch name := r["name"]; {
 		case r["type"] != "filesystem" && r["type"] != "volume":
@@ -116,8 +117,8 @@ func (f observation) datasetOf(snapshot row) row {
 // this replica.
 func (f observation) originOf(r row) row { return f.datasetOf(row{"name": r["origin"]}) }
 
-// findSibling returns the row of the named sibling dataset, or nil.
-func (f observation) findSibling(name string) row {
+// findSiblingDataset returns the row of the named sibling dataset, or nil.
+func (f observation) findSiblingDataset(name string) row {
 	i := slices.IndexFunc(f.siblings, func(r row) bool { return r["name"] == name })
 	if i < 0 {
 		return nil
@@ -146,18 +147,19 @@ func (o *op) revertByClone(f observation, r row) error {
 		err = o.runZFS("set", "cairn:state="+string(stateAside), f.name)
 	}
 	if err == nil {
-		err = o.runZFS("rename", f.name, f.nextAsideName())
+		err = o.runZFS("rename", f.name, f.nextRetainedDatasetName())
 	}
 	if err != nil {
 		return o.undoRevert(err)
 	}
-	return o.refreshAndRecover(&f, f.name+revertCloneSuffix)
+	return o.rereadAndRecoverRevert(&f, f.name+revertCloneSuffix)
 }
 
-// nextAsideName returns an unused name for a dataset that retains newer snapshots after a revert.
-func (f observation) nextAsideName() string {
+// nextRetainedDatasetName returns an unused name for a dataset that retains newer snapshots after a
+// revert.
+func (f observation) nextRetainedDatasetName() string {
 	n := 1
-	for f.findSibling(f.name+asideInfix+strconv.Itoa(n)) != nil {
+	for f.findSiblingDataset(f.name+asideInfix+strconv.Itoa(n)) != nil {
 		n++
 	}
 	return f.name + asideInfix + strconv.Itoa(n)
@@ -190,7 +192,7 @@ func (o *op) createRevertClone(f observation, r row) error {
 		if err != nil {
 			return err
 		}
-		revertClone := f.findSibling(f.name + revertCloneSuffix)
+		revertClone := f.findSiblingDataset(f.name + revertCloneSuffix)
 		if revertClone == nil || f.originOf(revertClone) == nil {
 			return nil
 		}
@@ -225,12 +227,13 @@ func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
 	}
 	for line := range strings.Lines(out) {
 		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
-		// zfs reports the *_count properties as set if the corresponding limit is set.
+		// Skip the *_count properties: zfs reports them as set whenever the corresponding limit is
+		// set.
 		if isNativeProperty(name) && !reservedProperties[name] && !strings.HasSuffix(name, "_count") {
 			set = append(set, name+"="+value)
 		}
 	}
-	return append(limitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), toOptions(set...)...), nil
+	return append(sizeLimitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), toDashOArgs(set...)...), nil
 }
 
 // undoRevert rolls back a revert that failed with err, and returns err. The rollback is best
@@ -257,9 +260,9 @@ func (o *op) recoverRevert(f *observation) error {
 		if err := o.runZFS("rename", f.name, target); err != nil {
 			return err
 		}
-		return o.refreshAndRecover(f, target)
+		return o.rereadAndRecoverRevert(f, target)
 	}
-	if revertClone := f.findSibling(target + revertCloneSuffix); revertClone != nil {
+	if revertClone := f.findSiblingDataset(target + revertCloneSuffix); revertClone != nil {
 		if next := f.nextDatasetToPromote(revertClone); next != nil {
 			if err := o.runZFS("promote", next["name"]); err != nil {
 				return err
@@ -267,20 +270,20 @@ func (o *op) recoverRevert(f *observation) error {
 		} else if err := o.runZFS("destroy", revertClone["name"]); err != nil {
 			return err
 		}
-		return o.refreshAndRecover(f, target)
+		return o.rereadAndRecoverRevert(f, target)
 	}
 	if f.name == target && state(f.row["cairn:state"]) == stateAside {
 		if err := o.runZFS("set", "cairn:state="+string(stateReady), target); err != nil {
 			return err
 		}
-		return o.refreshAndRecover(f, target)
+		return o.rereadAndRecoverRevert(f, target)
 	}
-	return o.cleanUpSiblings(f)
+	return o.cleanUpSiblingDatasets(f)
 }
 
-// cleanUpSiblings destroys sibling datasets that have no snapshots, and removes the reservations of
-// the others.
-func (o *op) cleanUpSiblings(f *observation) error {
+// cleanUpSiblingDatasets destroys sibling datasets that have no snapshots, and removes the
+// reservations of the others.
+func (o *op) cleanUpSiblingDatasets(f *observation) error {
 	for _, r := range f.siblings {
 		hasSnapshots := slices.ContainsFunc(slices.Concat(f.snapshots, f.deferred), func(s row) bool { return f.datasetOf(s)["name"] == r["name"] })
 		switch {
@@ -288,7 +291,7 @@ func (o *op) cleanUpSiblings(f *observation) error {
 			if err := o.runZFS("destroy", r["name"]); err != nil {
 				return err
 			}
-			return o.refreshAndRecover(f, f.name)
+			return o.rereadAndRecoverRevert(f, f.name)
 		case r["cairn:thick"] != "":
 			if err := o.runZFS("set", "refreservation=none", r["name"]); err != nil {
 				return err
@@ -301,14 +304,15 @@ func (o *op) cleanUpSiblings(f *observation) error {
 	return nil
 }
 
-// cleanUpAllSiblings runs cleanUpSiblings for every replica. A crash can interrupt DeleteSnapshot
-// before its cleanup, and no caller retries the deletion of a snapshot that is already absent.
-func (o *op) cleanUpAllSiblings(rows []row) {
+// cleanUpAllSiblingDatasets runs cleanUpSiblingDatasets for every replica. A crash can interrupt
+// DeleteSnapshot before its cleanup, and no caller retries the deletion of a snapshot that is
+// already absent.
+func (o *op) cleanUpAllSiblingDatasets(rows []row) {
 	for id, rows := range o.groupByReplica(rows) {
 		replicaOp := &op{Pool: o.Pool, ctx: o.ctx, id: id}
 		f, err := replicaOp.parseObservation(rows)
-		if err == nil && f.name == o.replicaDataset(id) && f.findSibling(f.name+revertCloneSuffix) == nil {
-			err = replicaOp.cleanUpSiblings(&f)
+		if err == nil && f.name == o.replicaDataset(id) && f.findSiblingDataset(f.name+revertCloneSuffix) == nil {
+			err = replicaOp.cleanUpSiblingDatasets(&f)
 		}
 		if err != nil {
 			o.log.Warn("cannot clean up the datasets left by a revert", "replica", id, "err", err)
@@ -316,9 +320,9 @@ func (o *op) cleanUpAllSiblings(rows []row) {
 	}
 }
 
-// refreshAndRecover rereads the named dataset into f, and then completes or undoes an interrupted
-// revert.
-func (o *op) refreshAndRecover(f *observation, at string) error {
+// rereadAndRecoverRevert rereads the named dataset into f, and then completes or undoes an
+// interrupted revert.
+func (o *op) rereadAndRecoverRevert(f *observation, at string) error {
 	var err error
 	if *f, err = o.observeDataset(at); err != nil {
 		return err
@@ -326,9 +330,10 @@ func (o *op) refreshAndRecover(f *observation, at string) error {
 	return o.recoverRevert(f)
 }
 
-// nextDatasetToPromote returns the dataset to promote next when undoing a revert, or nil. Among the
-// datasets whose origin is in the revert clone, it picks the one with the oldest origin. Promoting
-// another one first would also take the snapshots that belong to the older one.
+// nextDatasetToPromote returns the next dataset to run "zfs promote" on when undoing a revert, or
+// nil. Among the datasets cloned from the revert clone's snapshots, it picks the one with the
+// oldest origin. Promotion takes over all snapshots up to the origin, so any other order would give
+// a dataset snapshots that are not its own.
 func (f observation) nextDatasetToPromote(revertClone row) row {
 	var dependents []row
 	createTxg := make(map[string]int64)

@@ -20,7 +20,7 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 		release, err := z.Occupy(f.s.dataset + "/r1")
 		must(t, err)
 		f.expectError("Revert of a busy dataset", f.p.Revert(t.Context(), "r1", 1, "s1"), cairn.ErrInUse)
-		f.expectNoSiblings("r1")
+		f.expectNoSiblingDatasets("r1")
 		f.expectContent(f.mustStat("r1").Root, "three")
 		release()
 		must(t, f.p.Revert(t.Context(), "r1", 1, "s1"))
@@ -32,7 +32,7 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 // cover.
 func runRevertTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"properties": testRevertKeepsProperties, "encrypted": testRevertEncrypted, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsRevertedBase,
+		"properties": testRevertKeepsProperties, "encrypted": testRevertReloadsEncryptionKey, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsRevertedBase,
 		"partial receive is tagged": testPartialReceiveIsTagged,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
@@ -51,8 +51,8 @@ func (f *fixture) createWithSnapshots(id cairn.ReplicaID, specs map[string]strin
 	f.writeFile(id, "three")
 }
 
-// listSiblings returns the datasets of a replica other than its main one.
-func (f *fixture) listSiblings(id cairn.ReplicaID) []string {
+// listSiblingDatasets returns the datasets of a replica other than its main one.
+func (f *fixture) listSiblingDatasets(id cairn.ReplicaID) []string {
 	f.Helper()
 	var names []string
 	for line := range strings.Lines(f.runZFS("list", "-Hp", "-o", "name", "-d", "1", "-t", "filesystem", f.s.dataset)) {
@@ -63,9 +63,9 @@ func (f *fixture) listSiblings(id cairn.ReplicaID) []string {
 	return names
 }
 
-func (f *fixture) expectNoSiblings(id cairn.ReplicaID) {
+func (f *fixture) expectNoSiblingDatasets(id cairn.ReplicaID) {
 	f.Helper()
-	if names := f.listSiblings(id); len(names) > 0 {
+	if names := f.listSiblingDatasets(id); len(names) > 0 {
 		f.Errorf("%s has leftover sibling datasets: %v", id, names)
 	}
 }
@@ -81,18 +81,18 @@ func testRevertKeepsProperties(f *fixture) {
 			f.Errorf("%s after a revert: %s; want %s", name, got, want)
 		}
 	}
-	for _, name := range f.listSiblings("r1") {
+	for _, name := range f.listSiblingDatasets("r1") {
 		if got := f.getProperty("refreservation", name); got != "0" {
 			f.Errorf("%s reserves %s bytes", name, got)
 		}
 	}
 	must(f.T, f.p.DeleteSnapshot(f.Context(), "r1", 1, "s2"))
-	f.expectNoSiblings("r1")
+	f.expectNoSiblingDatasets("r1")
 }
 
-// testRevertEncrypted checks that the key is loaded again after "zfs promote" unloads it, even when
-// an interrupted revert leaves another dataset as the encryption root.
-func testRevertEncrypted(f *fixture) {
+// testRevertReloadsEncryptionKey checks that the key is loaded again after "zfs promote" unloads
+// it, even when an interrupted revert leaves another dataset as the encryption root.
+func testRevertReloadsEncryptionKey(f *fixture) {
 	key := filepath.Join(f.TempDir(), "key")
 	must(f.T, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
 	f.createWithSnapshots("r1", map[string]string{"zfs:encryption": "aes-256-gcm", "zfs:key_file": key})
@@ -111,7 +111,7 @@ func testRevertEncrypted(f *fixture) {
 	f.expectContent(object.Root, "two")
 	f.expectContent(object.Snapshots[0].Root, "one")
 	f.mustSnapshot("r1", "s3")
-	f.expectNoSiblings("r1")
+	f.expectNoSiblingDatasets("r1")
 	f.expectContent(f.mustStat("r1").Root, "two")
 }
 
@@ -124,7 +124,7 @@ func testRevertLeavesUnmanagedObjects(f *fixture) {
 	f.runZFS("destroy", f.s.dataset+"/r1/nested")
 	f.runZFS("snapshot", f.s.dataset+"/r1@daily")
 	f.expectError("Revert past an unmanaged snapshot", f.p.Revert(f.Context(), "r1", 1, "s1"), cairn.ErrPrecondition, "daily")
-	f.expectNoSiblings("r1")
+	f.expectNoSiblingDatasets("r1")
 	f.expectContent(f.mustStat("r1").Root, "three")
 	f.runZFS("destroy", f.s.dataset+"/r1@daily")
 	f.mustCreate("r1-foo", nil) // The name looks like a sibling of r1, but it is a separate replica.
@@ -196,7 +196,7 @@ func testPartialReceiveIsTagged(f *fixture) {
 		}
 		f.resumeToken("r2")
 		must(f.T, finish())
-		f.expectNoSiblings("r2")
+		f.expectNoSiblingDatasets("r2")
 	}
 	f.expectContent(f.mustStat("r2").Root, incompressibleData(1<<20))
 }

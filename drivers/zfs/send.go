@@ -38,7 +38,7 @@ func (o *op) releaseStaleHolds(rows []row) {
 // is being sent. Other holds remain, and make a later "zfs destroy" fail with the same error.
 func (o *op) releaseStaleHold(snapshot string) error {
 	_, snap, _ := strings.Cut(snapshot, "@")
-	if err := o.claims.Check(claimKey(o.id, cairn.SnapshotID(snap))); err != nil {
+	if err := o.claims.Check(snapshotInUseKey(o.id, cairn.SnapshotID(snap))); err != nil {
 		return err
 	}
 	if err := o.runZFS("release", holdTag, snapshot); err != nil && !errors.Is(err, errNotPresent) {
@@ -47,9 +47,9 @@ func (o *op) releaseStaleHold(snapshot string) error {
 	return nil
 }
 
-// claimKey returns the key under which a snapshot is registered as in use during a send, regardless
-// of which dataset contains it.
-func claimKey(id cairn.ReplicaID, snap cairn.SnapshotID) string {
+// snapshotInUseKey returns the key under which a snapshot is registered as in use during a send,
+// regardless of which dataset contains it.
+func snapshotInUseKey(id cairn.ReplicaID, snap cairn.SnapshotID) string {
 	return string(id) + "@" + string(snap)
 }
 
@@ -66,7 +66,7 @@ type sendPlan struct {
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	s, err := p.holdAndSend(ctx, id, spec, w)
 	if s.snapshot == "" || ctx.Err() != nil {
-		// If the hold remains, the next call that it blocks releases it.
+		// Skip releasing the ZFS hold. If one remains, the next call that it blocks releases it.
 		return err
 	}
 	return errors.Join(err, runMutationNoResult(ctx, p, id, "send", func(o *op) (err error) {
@@ -81,9 +81,9 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 }
 
 func (p *Pool) holdAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) (sendPlan, error) {
-	claims := []string{claimKey(id, spec.Snapshot)}
+	claims := []string{snapshotInUseKey(id, spec.Snapshot)}
 	if spec.Exchange && spec.Base != "" {
-		claims = append(claims, claimKey(id, spec.Base))
+		claims = append(claims, snapshotInUseKey(id, spec.Base))
 	}
 	release, err := p.claims.Read(claims...)
 	if err != nil {
@@ -149,7 +149,7 @@ func (o *op) planSend(f observation, spec drivers.SendSpec) (sendPlan, error) {
 	if err := f.checkReady(); err != nil {
 		return sendPlan{}, err
 	}
-	if err := f.checkSnapshot(spec.Snapshot); err != nil {
+	if err := f.checkManagedSnapshotExists(spec.Snapshot); err != nil {
 		return sendPlan{}, err
 	}
 	r, base := f.findSnapshot(spec.Snapshot), f.findSnapshot(spec.Base)
@@ -174,13 +174,16 @@ func (o *op) planSend(f observation, spec drivers.SendSpec) (sendPlan, error) {
 	return s, nil
 }
 
-// sendFlags returns the "zfs send" flags for the replica. A replica with its own key, named by its
-// share type, is sent raw: storing it needs no key, and a node that mounts it has the key file. Any
-// other replica uses the key of its pool, if any, and must use the destination pool's key there. A
-// raw stream would need a key that the destination lacks. Also, -w sends embedded blocks for
-// unencrypted data, and encrypted datasets reject those.
+// sendFlags returns the "zfs send" flags for the replica.
+//
+// A replica with its own encryption key is sent raw (-w). The receiver needs no key to store it,
+// and reads the share type's key file to mount it.
+//
+// Any other replica is not sent raw, because it must use the destination pool's key, if any. A raw
+// stream would need the source pool's key there. A raw stream of unencrypted data would contain
+// embedded blocks, which encrypted datasets reject.
 func (p *Pool) sendFlags(f observation) string {
-	if f.row["cairn:key"] != "" && p.hasOwnKey(f.row) {
+	if f.row["cairn:key"] != "" && p.hasOwnEncryptionKey(f.row) {
 		return "-w"
 	}
 	return "-Lc"
@@ -211,7 +214,7 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		if err != nil {
 			return 0, err
 		}
-		if err := f.checkSnapshot(since); err != nil {
+		if err := f.checkManagedSnapshotExists(since); err != nil {
 			return 0, err
 		}
 		written, err := o.bytesWrittenSince(f, since)
@@ -226,8 +229,8 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 }
 
 func (o *op) bytesWrittenSince(f observation, since cairn.SnapshotID) (int64, error) {
-	// An earlier revert moved the snapshot to another dataset, so the current data does not derive
-	// from it.
+	// Report a change if an earlier revert moved the snapshot to another dataset. The current data
+	// then does not derive from the snapshot.
 	if f.datasetOf(f.findSnapshot(since))["name"] != f.name {
 		return 1, nil
 	}

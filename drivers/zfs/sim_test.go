@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// readRecordedShapes returns the command shapes (commands without their variable arguments) of all
-// transcripts of the driver and the simulator.
-func readRecordedShapes(t *testing.T) transcript.Shapes {
+// readRecordedCommandShapes returns the command shapes (commands without their variable arguments)
+// of all transcripts of the driver and the simulator.
+func readRecordedCommandShapes(t *testing.T) transcript.Shapes {
 	all := transcript.ReadShapes(t, "testdata/*.txt")
 	maps.Copy(all, transcript.ReadShapes(t, "../sim/testdata/z*.txt"))
 	return all
@@ -23,7 +23,7 @@ func readRecordedShapes(t *testing.T) transcript.Shapes {
 
 // newSimMachine returns a machine that uses package sim, and removes it when the test ends.
 func newSimMachine(t *testing.T) (machine, *sim.ZFS) {
-	m, z, remove := newSimMachineWithCleanup(t, readRecordedShapes(t))
+	m, z, remove := newSimMachineWithCleanup(t, readRecordedCommandShapes(t))
 	t.Cleanup(remove)
 	return m, z
 }
@@ -46,7 +46,8 @@ func newSimMachineWithCleanup(t *testing.T, recorded transcript.Shapes) (m machi
 	m = machine{Runner: z, zpool: "tank", export: export, simulated: true, serial: new(atomic.Int64)}
 	m.recorded = &transcript.Recorded{Tools: z, Shapes: recorded, T: t}
 	return m, z, func() {
-		// Refill the directory, because Fill makes inaccessible subdirectories removable.
+		// Call Fill only for its side effect of removing inaccessible subdirectories, on which
+		// RemoveAll would fail.
 		if err := (drivertest.Tree{}).Fill(dir, "nothing"); err != nil {
 			t.Error(err)
 		}
@@ -59,7 +60,7 @@ func newSimMachineWithCleanup(t *testing.T, recorded transcript.Shapes) (m machi
 // newSimHarness returns a harness that gives every test its own simulated machine.
 func newSimHarness(t *testing.T) drivertest.Harness {
 	m, _ := newSimMachine(t)
-	h, recorded := m.newHarness(), readRecordedShapes(t)
+	h, recorded := m.newHarness(), readRecordedCommandShapes(t)
 	h.New = func(t *testing.T) (drivertest.Storage, func()) {
 		m, _, remove := newSimMachineWithCleanup(t, recorded)
 		return storage{machine: m, dataset: "tank/cairn"}, remove

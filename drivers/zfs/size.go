@@ -21,13 +21,13 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 		}
 		f, err := o.observeReadyReplica(epoch)
 		if err != nil || f.size() == size {
-			return errors.Join(err, o.growDisk(f))
+			return errors.Join(err, o.growDiskFile(f))
 		}
 		if f.isVolume() {
 			return o.extendVolume(f, size)
 		}
 		if size < f.size() {
-			if f, err = o.checkShrink(f, size); err != nil {
+			if f, err = o.checkDataFitsAfterSync(f, size); err != nil {
 				return err
 			}
 		}
@@ -47,12 +47,12 @@ func (o *op) extendVolume(f observation, size int64) error {
 	if err := o.setSizeLimits(f, size); err != nil {
 		return err
 	}
-	return o.refreshAndGrowDisk(f)
+	return o.rereadAndGrowDiskFile(f)
 }
 
-// checkShrink flushes the zpool and reads the replica again. It returns cairn.ErrDataLoss if the
-// data exceeds size.
-func (o *op) checkShrink(f observation, size int64) (observation, error) {
+// checkDataFitsAfterSync flushes the zpool and reads the replica again. It returns
+// cairn.ErrDataLoss if the data exceeds size.
+func (o *op) checkDataFitsAfterSync(f observation, size int64) (observation, error) {
 	if err := o.syncPool(); err != nil {
 		return observation{}, err
 	}
@@ -82,13 +82,14 @@ func (o *op) setSizeLimits(f observation, size int64) error {
 		if err != nil {
 			return fmt.Errorf("dataset %s: snapshot reserve %q is not a number: %w", f.name, reserve, cairn.ErrCorrupt)
 		}
-		limits = append(limits, "quota="+formatBytes(sizeWithReserve(size, percent)))
+		limits = append(limits, "quota="+formatBytes(sizeWithSnapshotReserve(size, percent)))
 	}
 	if thick {
 		limits = append(limits, "refreservation="+formatBytes(size))
 	}
 	if size < f.size() {
-		slices.Reverse(limits) // A reservation must never exceed a limit.
+		// When shrinking, lower the reservation first, because it must never exceed a quota.
+		slices.Reverse(limits)
 	}
 	// Set each limit separately, because "zfs set" applies some properties even if it rejects
 	// others.
@@ -101,7 +102,7 @@ func (o *op) setSizeLimits(f observation, size int64) error {
 }
 
 // addUsageToError adds the current usage to an errTooSmall error. Clients may have written more
-// data since checkShrink.
+// data since checkDataFitsAfterSync.
 func (o *op) addUsageToError(f observation, size int64, err error) error {
 	if !errors.Is(err, errTooSmall) {
 		return err
@@ -120,7 +121,8 @@ func formatBytes(n int64) string { return strconv.FormatInt(n, 10) }
 // whether shared with snapshots or not. It flushes the zpool so that recent writes are included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
-		if err := o.checkHealth(); err != nil { // The flush would hang on an unresponsive zpool.
+		// Check the health first, because syncPool would hang on an unresponsive zpool.
+		if err := o.checkHealth(); err != nil {
 			return 0, err
 		}
 		if err := o.syncPool(); err != nil {

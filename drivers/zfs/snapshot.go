@@ -25,7 +25,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		err = f.checkSnapshot(snap)
+		err = f.checkManagedSnapshotExists(snap)
 		if errors.Is(err, cairn.ErrNotFound) {
 			if err = o.runZFS("snapshot", "-o", snapshotTag, f.name+"@"+string(snap)); err == nil {
 				f, err = o.observeDataset(f.name)
@@ -73,7 +73,7 @@ func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotR
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", o.id, err)
 		}
-		switch err := f.checkSnapshot(requests[i].Snapshot); {
+		switch err := f.checkManagedSnapshotExists(requests[i].Snapshot); {
 		case errors.Is(err, cairn.ErrNotFound):
 			missing = append(missing, f.name+"@"+string(requests[i].Snapshot))
 		case err != nil:
@@ -109,7 +109,7 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if s, ok := f.findAdoptedSnapshot(snap); ok && s.row["cairn:snapshot"] == "" {
 			return o.untagAndRenameSnapshot(s) // The snapshot is partly adopted or released, so it belongs to the user.
 		}
-		switch err := f.checkSnapshot(snap); {
+		switch err := f.checkManagedSnapshotExists(snap); {
 		case errors.Is(err, cairn.ErrNotFound):
 			return o.pruneBookmarks(f)
 		case err != nil:
@@ -131,7 +131,7 @@ func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	if len(clones) > 0 {
 		destroy = []string{"destroy", "-d", r["name"]}
 		for _, clone := range clones {
-			if f.findSibling(clone) == nil && clone != f.name {
+			if f.findSiblingDataset(clone) == nil && clone != f.name {
 				return fmt.Errorf("snapshot %s: the clone %s depends on it: %w", snap, clone, cairn.ErrInUse)
 			}
 		}
@@ -146,7 +146,7 @@ func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	}
 	f.snapshots = slices.DeleteFunc(f.snapshots, func(s row) bool { return s["name"] == r["name"] })
 	if len(f.siblings) > 0 {
-		if err := o.refreshAndRecover(&f, f.name); err != nil {
+		if err := o.rereadAndRecoverRevert(&f, f.name); err != nil {
 			return err
 		}
 	}
@@ -186,7 +186,7 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		if err != nil {
 			return err
 		}
-		if err := f.checkSnapshot(snap); err != nil {
+		if err := f.checkManagedSnapshotExists(snap); err != nil {
 			return err
 		}
 		r := f.findSnapshot(snap)
@@ -220,7 +220,7 @@ func (o *op) rollBack(f observation, newest row) error {
 // cannot be deleted while the clone exists.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
 	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
-		w, err := o.parseSpec(spec)
+		w, err := o.parseCreateSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
@@ -230,11 +230,11 @@ func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.
 			if err != nil {
 				return fmt.Errorf("source replica %s: %w", source, err)
 			}
-			if err := o.checkEncrypted(w, from.row); err != nil {
+			if err := o.checkEncryptionMatches(w, from.row); err != nil {
 				return err
 			}
 			args := append([]string{"clone", "-o", "cairn:source=" + string(snap)}, w.cloneOptions(from)...)
-			return o.createDataset(createOptions{tuning: w.tuning}, append(args, tagOptions(spec, initialState(spec.Format))...), from.findSnapshot(snap)["name"], o.replicaDataset(spec.ID))
+			return o.createDataset(createOptions{tuning: w.tuning}, append(args, replicaTagOptions(spec, initialReplicaState(spec.Format))...), from.findSnapshot(snap)["name"], o.replicaDataset(spec.ID))
 		})
 	})
 }
@@ -248,7 +248,7 @@ func (o *op) observeCloneSource(snap cairn.SnapshotID, spec drivers.CreateSpec) 
 	if err != nil {
 		return observation{}, err
 	}
-	if err := f.checkSnapshot(snap); err != nil {
+	if err := f.checkManagedSnapshotExists(snap); err != nil {
 		return observation{}, err
 	}
 	return f, o.checkCloneable(f, f.findSnapshot(snap), spec.Format, spec.Size)

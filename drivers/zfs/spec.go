@@ -39,8 +39,8 @@ type createOptions struct {
 	keyFile    string   // path of the file that key was read from
 }
 
-// parseSpec validates the whole spec before anything is created, and returns its options.
-func (o *op) parseSpec(spec drivers.CreateSpec) (createOptions, error) {
+// parseCreateSpec validates the whole spec before anything is created, and returns its options.
+func (o *op) parseCreateSpec(spec drivers.CreateSpec) (createOptions, error) {
 	if err := cairn.CheckSize(spec.Size); err != nil {
 		return createOptions{}, err
 	}
@@ -66,32 +66,33 @@ func (o *op) parseSpec(spec drivers.CreateSpec) (createOptions, error) {
 			return createOptions{}, fmt.Errorf("extra spec %s: unknown to this driver: %w", key, cairn.ErrInvalid)
 		}
 	}
-	w := createOptions{limits: limitOptions(spec.Format, spec.Size, thick, reserve), tuning: newTuning(o.options, spec.Specs), createOnly: o.createOnlyOptions()}
+	w := createOptions{limits: sizeLimitOptions(spec.Format, spec.Size, thick, reserve), tuning: newTuning(o.options, spec.Specs), createOnly: o.createOnlyOptions()}
 	if isVolume(spec.Format) && o.options["recordsize"] == "" && spec.Specs["zfs:recordsize"] == "" {
 		w.poolDefaults = append(w.poolDefaults, volumeRecordSize)
 	}
 	return w, w.addEncryption(spec.Specs)
 }
 
-// limitOptions returns the options that limit a replica to size. reserve is the space for snapshots
-// as a percentage of size, or -1 for no limit.
-func limitOptions(format cairn.Format, size int64, thick bool, reserve int64) []string {
+// sizeLimitOptions returns the options that limit a replica to size. reserve is the space for
+// snapshots as a percentage of size, or -1 for no limit.
+func sizeLimitOptions(format cairn.Format, size int64, thick bool, reserve int64) []string {
 	bound := "refquota=" + formatBytes(size)
-	if isVolume(format) { // The size of the disk file already limits a volume.
+	// A volume needs no refquota, because the size of its disk file limits it.
+	if isVolume(format) {
 		bound = "cairn:format=" + formatBlock
 	}
 	set := []string{bound, "cairn:size=" + formatBytes(size), "snapdir=hidden"}
 	if reserve >= 0 {
-		set = append(set, "quota="+formatBytes(sizeWithReserve(size, reserve)), "cairn:reserve="+strconv.FormatInt(reserve, 10))
+		set = append(set, "quota="+formatBytes(sizeWithSnapshotReserve(size, reserve)), "cairn:reserve="+strconv.FormatInt(reserve, 10))
 	}
 	if thick {
 		set = append(set, "refreservation="+formatBytes(size), "cairn:thick=on")
 	}
-	return toOptions(set...)
+	return toDashOArgs(set...)
 }
 
-// sizeWithReserve returns size plus the given percentage for snapshots.
-func sizeWithReserve(size, percent int64) int64 {
+// sizeWithSnapshotReserve returns size plus the given percentage for snapshots.
+func sizeWithSnapshotReserve(size, percent int64) int64 {
 	return size + size/100*percent + size%100*percent/100
 }
 
@@ -104,39 +105,41 @@ func (w *createOptions) addEncryption(specs map[string]string) error {
 	if !ciphers.MatchString(cipher) {
 		return fmt.Errorf("extra spec zfs:encryption=%q: want on, or a cipher such as aes-256-gcm, together with %s: %w", cipher, keySpec, cairn.ErrInvalid)
 	}
-	format, key, err := readKey(file)
+	format, key, err := readKeyFile(file)
 	if err != nil {
 		return err
 	}
 	w.key, w.keyFile = key, file
-	w.createOnly = append(w.createOnly, toOptions("encryption="+cipher, "keyformat="+format, "keylocation=prompt", "cairn:key="+file)...)
+	w.createOnly = append(w.createOnly, toDashOArgs("encryption="+cipher, "keyformat="+format, "keylocation=prompt", "cairn:key="+file)...)
 	return nil
 }
 
-// hasOwnKey reports whether a dataset is encrypted with its own key rather than the pool's.
-func (p *Pool) hasOwnKey(r row) bool {
+// hasOwnEncryptionKey reports whether a dataset is encrypted with its own key rather than the
+// pool's.
+func (p *Pool) hasOwnEncryptionKey(r row) bool {
 	root := r["encryptionroot"]
 	return root != "" && root != p.dataset && !strings.HasPrefix(p.dataset, root+"/")
 }
 
-// checkEncrypted verifies that an existing dataset matches the requested encryption. If the spec
-// names a key, the dataset must be encrypted with its own key. Otherwise the dataset must not need
-// a key of its own that is unavailable. A dataset with cairn:key was accepted by an earlier call.
-func (p *Pool) checkEncrypted(w createOptions, r row) error {
+// checkEncryptionMatches verifies that an existing dataset has the requested encryption. If a key
+// file is requested, the dataset must be encrypted with its own key. Without one, a dataset that
+// has its own key must have that key loaded. A dataset with the cairn:key property passed these
+// checks in an earlier call.
+func (p *Pool) checkEncryptionMatches(w createOptions, r row) error {
 	switch {
 	case w.keyFile != "" && r["encryptionroot"] == "":
 		return fmt.Errorf("extra spec zfs:encryption: %s exists already and is not encrypted: %w", r["name"], cairn.ErrInvalid)
 	case r["cairn:key"] != "":
-	case w.keyFile != "" && !p.hasOwnKey(r):
+	case w.keyFile != "" && !p.hasOwnEncryptionKey(r):
 		return fmt.Errorf("extra spec zfs:encryption: %s exists already and has the key of %s, not its own: %w", r["name"], r["encryptionroot"], cairn.ErrInvalid)
-	case w.keyFile == "" && p.hasOwnKey(r) && r["keystatus"] == "unavailable":
+	case w.keyFile == "" && p.hasOwnEncryptionKey(r) && r["keystatus"] == "unavailable":
 		return fmt.Errorf("%s is encrypted with a key that is not loaded here, and the share type does not name one: %w", r["name"], cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// readKey reads a key file and returns the key with its OpenZFS key format.
-func readKey(file string) (format string, key []byte, err error) {
+// readKeyFile reads a key file and returns the key with its OpenZFS key format.
+func readKeyFile(file string) (format string, key []byte, err error) {
 	if !path.IsAbs(file) || path.Clean(file) != file {
 		return "", nil, fmt.Errorf("extra spec %s=%q: want the absolute path of a file on the node: %w", keySpec, file, cairn.ErrInvalid)
 	}
@@ -157,12 +160,12 @@ func readKey(file string) (format string, key []byte, err error) {
 // createDataset runs a command that creates a dataset, and passes the key on stdin.
 func (o *op) createDataset(w createOptions, args []string, more ...string) error {
 	_, err := o.runCmd(tool.Cmd{Name: "zfs", Args: append(args, more...), Stdin: w.key})
-	return w.addSpecToError(err)
+	return w.addRejectedSpecToError(err)
 }
 
-// missingKeyError returns an error that explains how to load a key that no share type names. That
-// is the pool's key or, for a replica received by an older Cairn version, the key of the source
-// pool.
+// missingKeyError returns an error that tells the operator how to load an encryption key for which
+// Cairn has no key file. The missing key is the pool's, or the source pool's if an older Cairn
+// version received the replica.
 func missingKeyError(r row) error {
 	root, inherit := r["encryptionroot"], ""
 	if root == r["name"] && r["cairn:id"] != "" && r["cairn:adopted"] == "" {
@@ -171,14 +174,15 @@ func missingKeyError(r row) error {
 	return fmt.Errorf("its encryption key is not loaded; run on this node: zfs load-key '%s'%s: %w", root, inherit, cairn.ErrUnavailable)
 }
 
-// loadKey loads an encrypted replica's key into the kernel from the file named by cairn:key. During
-// a revert the encryption root may be a sibling dataset, whose key "zfs promote" has unloaded.
-func (o *op) loadKey(f observation) error {
+// loadEncryptionKey loads an encrypted replica's key into the kernel from the file named by
+// cairn:key. During a revert the encryption root may be a sibling dataset, whose key "zfs promote"
+// has unloaded.
+func (o *op) loadEncryptionKey(f observation) error {
 	file := f.row["cairn:key"]
 	if file == "" {
 		return fmt.Errorf("dataset %s: %w", f.name, missingKeyError(f.row))
 	}
-	_, key, err := readKey(file)
+	_, key, err := readKeyFile(file)
 	if err != nil {
 		return fmt.Errorf("dataset %s: %w", f.name, err)
 	}

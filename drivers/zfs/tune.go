@@ -65,17 +65,18 @@ func (p *Pool) createOnlyOptions() []string {
 			properties = append(properties, name+"="+value)
 		}
 	}
-	return toOptions(properties...)
+	return toDashOArgs(properties...)
 }
 
 // tuningOptions returns all properties of t as options for a command that creates a dataset.
 func (t tuning) tuningOptions() []string {
-	return toOptions(slices.Concat(t.poolDefaults, t.requested, t.trackingProperty())...)
+	return toDashOArgs(slices.Concat(t.poolDefaults, t.requested, t.tuningRecordProperty())...)
 }
 
-// trackingProperty returns the cairn:tuning property, which records what the share type requested.
-// A replica that lacks it was created by a Cairn version that did not apply these properties.
-func (t tuning) trackingProperty() []string {
+// tuningRecordProperty returns the cairn:tuning property, which records what the share type
+// requested. A replica that lacks it was created by a Cairn version that did not apply these
+// properties.
+func (t tuning) tuningRecordProperty() []string {
 	if len(t.requested) == 0 {
 		return nil
 	}
@@ -87,8 +88,9 @@ func (p *Pool) Tuning(specs map[string]string) string {
 	return strings.Join(requestedProperties(specs), " ")
 }
 
-// Tune sets the properties that the share type requests. They apply only to later writes. An
-// operator's later changes are preserved, because cairn:tuning records that tuning is complete.
+// Tune sets the ZFS properties that the share type requests. They apply only to later writes. It
+// records the request in cairn:tuning, so that Tune is not repeated and an operator's later changes
+// are preserved.
 func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
 	return runMutationNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
 		f, err := o.observeReadyReplica(spec.Epoch)
@@ -102,12 +104,12 @@ func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
 // applyTuning sets the properties on an existing dataset. It sets cairn:tuning in a separate, final
 // command, because "zfs set" applies some properties even if it rejects others.
 func (o *op) applyTuning(dataset string, t tuning) error {
-	for _, set := range [][]string{slices.Concat(t.poolDefaults, t.requested), t.trackingProperty()} {
+	for _, set := range [][]string{slices.Concat(t.poolDefaults, t.requested), t.tuningRecordProperty()} {
 		if len(set) == 0 {
 			continue
 		}
 		if err := o.setProperties(dataset, set...); err != nil {
-			return t.addSpecToError(err)
+			return t.addRejectedSpecToError(err)
 		}
 	}
 	return nil
@@ -123,8 +125,9 @@ func (o *op) setProperties(dataset string, properties ...string) error {
 	return err
 }
 
-// addSpecToError prefixes err with the extra spec whose value OpenZFS rejected, if there is one.
-func (t tuning) addSpecToError(err error) error {
+// addRejectedSpecToError prefixes err with the extra spec whose value OpenZFS rejected, if there is
+// one.
+func (t tuning) addRejectedSpecToError(err error) error {
 	for _, requested := range t.requested {
 		if name, _, _ := strings.Cut(requested, "="); errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "'"+name+"'") {
 			return fmt.Errorf("extra spec zfs:%s: %w", requested, err)

@@ -31,9 +31,9 @@ var tuningSpecs = map[string]string{
 	"zfs:acltype": "posix", "zfs:atime": "off", "zfs:compression": "lz4", "zfs:dedup": "off", "zfs:recordsize": "64K", "zfs:xattr": "sa",
 }
 
-// expectTuned checks that a replica has the properties in tuningSpecs and, if withPoolDefaults is
-// set, those of the pool.
-func (f *fixture) expectTuned(id cairn.ReplicaID, withPoolDefaults bool) {
+// expectTuningProperties checks that a replica has the properties in tuningSpecs and, if
+// withPoolDefaults is set, those of the pool.
+func (f *fixture) expectTuningProperties(id cairn.ReplicaID, withPoolDefaults bool) {
 	f.Helper()
 	want := map[string]string{"acltype": "posix", "atime": "off", "compression": "lz4", "dedup": "off", "recordsize": "65536", "xattr": "sa"}
 	if withPoolDefaults {
@@ -55,19 +55,19 @@ func testEveryCreationPathSetsProperties(f *fixture) {
 		return drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 8, Specs: tuningSpecs}
 	}
 	f.mustCreate("r1", tuningSpecs)
-	f.expectTuned("r1", true)
+	f.expectTuningProperties("r1", true)
 	f.writeFile("r1", "one")
 	f.mustSnapshot("r1", "s1")
 	_, err := f.p.Clone(ctx, spec("clone"), "r1", "s1")
 	must(f.T, err)
-	f.expectTuned("clone", true)
+	f.expectTuningProperties("clone", true)
 	stream := f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s1"})
 	must(f.T, f.p.Receive(ctx, drivers.ReceiveSpec{CreateSpec: spec("standby"), Snapshot: "s1"}, strings.NewReader(string(stream))))
-	f.expectTuned("standby", true)
+	f.expectTuningProperties("standby", true)
 	f.runZFS("create", f.s.dataset+"/theirs")
 	_, err = f.p.Adopt(ctx, spec("adopted"), "theirs")
 	must(f.T, err)
-	f.expectTuned("adopted", false)
+	f.expectTuningProperties("adopted", false)
 
 	// A revert past a newer snapshot creates a new dataset, which must keep properties that were
 	// set by hand.
@@ -76,7 +76,7 @@ func testEveryCreationPathSetsProperties(f *fixture) {
 	f.runZFS("set", "aclinherit=passthrough", "copies=2", "snapshot_limit=100", f.s.dataset+"/r1")
 	must(f.T, f.p.Revert(ctx, "r1", 1, "s1"))
 	f.expectContent(f.mustStat("r1").Root, "one")
-	f.expectTuned("r1", true)
+	f.expectTuningProperties("r1", true)
 	if got := f.getProperty("aclinherit", "r1") + " " + f.getProperty("copies", "r1") + " " + f.getProperty("snapshot_limit", "r1"); got != "passthrough 2 100" {
 		f.Errorf("aclinherit, copies and snapshot_limit after a revert: %s", got)
 	}
@@ -91,7 +91,7 @@ func testTuneExistingReplica(f *fixture) {
 	spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib / 8, Specs: tuningSpecs}
 	for range 2 {
 		must(f.T, f.p.Tune(f.Context(), spec))
-		f.expectTuned("r1", false)
+		f.expectTuningProperties("r1", false)
 	}
 	f.expectContent(f.mustStat("r1").Root, "one")
 	must(f.T, f.p.Seal(f.Context(), "r1", 2))
@@ -106,7 +106,7 @@ func testUnsupportedValueIsRejected(f *fixture) {
 	f.mustSnapshot("r1", "s1")
 	err = f.p.Receive(f.Context(), drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib / 8, Specs: newer}, Snapshot: "s1"}, forbiddenReader{f})
 	f.expectError("Receive", err, cairn.ErrInvalid, "recordsize")
-	f.expectNoSiblings("r2")
+	f.expectNoSiblingDatasets("r2")
 }
 
 // forbiddenReader fails the test if it is read.

@@ -26,9 +26,9 @@ const volumeRecordSize = "recordsize=16K"
 
 func (f observation) isVolume() bool { return f.row["cairn:format"] != "" }
 
-// isUnsealedForResize reports whether a sealed volume is temporarily writable so that its disk file
-// can grow. This state is stored in cairn:format.
-func (f observation) isUnsealedForResize() bool { return f.row["cairn:format"] == formatOpened }
+// isWritableForResize reports whether a read-only volume is temporarily writable so that its disk
+// file can grow. This state is stored in cairn:format.
+func (f observation) isWritableForResize() bool { return f.row["cairn:format"] == formatOpened }
 
 const (
 	formatBlock  = "block"
@@ -74,26 +74,26 @@ func (f observation) diskSize() (int64, error) {
 	return size, err
 }
 
-// initialState returns the state of a new replica. A volume starts in stateCreating, because
+// initialReplicaState returns the state of a new replica. A volume starts in stateCreating, because
 // creating it takes several steps.
-func initialState(format cairn.Format) state {
+func initialReplicaState(format cairn.Format) state {
 	if isVolume(format) {
 		return stateCreating
 	}
 	return stateReady
 }
 
-// isAwaitingResume reports whether a sealed volume has an interrupted stream. The partial data
-// stays valid only while the disk matches the newest snapshot, so the disk cannot grow until the
-// stream is completed or abandoned.
-func (f observation) isAwaitingResume() bool {
+// hasInterruptedVolumeReceive reports whether a sealed volume has an interrupted stream. The
+// partial data stays valid only while the disk matches the newest snapshot, so the disk cannot grow
+// until the stream is completed or abandoned.
+func (f observation) hasInterruptedVolumeReceive() bool {
 	return f.isVolume() && f.isSealed() && f.row["receive_resume_token"] != ""
 }
 
-// growDisk creates or extends a volume's disk file to the replica's size. A sealed volume is made
-// writable for the duration; shrinkDiskToSnapshot undoes the change before the next stream.
-func (o *op) growDisk(f observation) error {
-	if !f.isVolume() || f.isAwaitingResume() {
+// growDiskFile creates or extends a volume's disk file to the replica's size. A sealed volume is
+// made writable for the duration; shrinkDiskToSnapshot undoes the change before the next stream.
+func (o *op) growDiskFile(f observation) error {
+	if !f.isVolume() || f.hasInterruptedVolumeReceive() {
 		return nil
 	}
 	if err := o.mountReplica(f); err != nil {
@@ -119,13 +119,13 @@ func (o *op) growDisk(f observation) error {
 		err = pooldir.Sync(dir)
 	}
 	if f.isSealed() {
-		err = errors.Join(err, o.resealVolume(f))
+		err = errors.Join(err, o.restoreVolumeReadOnly(f))
 	}
 	return err
 }
 
-// resealVolume makes a volume read-only again after growDisk made it writable.
-func (o *op) resealVolume(f observation) error {
+// restoreVolumeReadOnly makes a volume read-only again after growDiskFile made it writable.
+func (o *op) restoreVolumeReadOnly(f observation) error {
 	return o.runZFS("set", readonly, "cairn:format="+formatBlock, f.name)
 }
 
@@ -133,7 +133,7 @@ func (o *op) resealVolume(f observation) error {
 func (o *op) finishVolumeCreation() error {
 	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err == nil {
-		err = o.growDisk(f)
+		err = o.growDiskFile(f)
 	}
 	if err == nil && !f.isReady() {
 		err = o.runZFS("set", "cairn:state="+string(stateReady), f.name)
@@ -144,14 +144,15 @@ func (o *op) finishVolumeCreation() error {
 // ensureDiskSize grows a volume's disk to the size that its clients expect. It abandons an
 // interrupted stream that would prevent this.
 func (o *op) ensureDiskSize(f observation) error {
-	if f.isAwaitingResume() {
+	if f.hasInterruptedVolumeReceive() {
 		return o.abortReceive(f)
 	}
-	return o.growDisk(f)
+	return o.growDiskFile(f)
 }
 
-// refreshAndGrowDisk reads the dataset again, after a command has changed it, and calls growDisk.
-func (o *op) refreshAndGrowDisk(f observation) error {
+// rereadAndGrowDiskFile reads the dataset again, after a command has changed it, and calls
+// growDiskFile.
+func (o *op) rereadAndGrowDiskFile(f observation) error {
 	if !f.isVolume() {
 		return nil
 	}
@@ -159,7 +160,7 @@ func (o *op) refreshAndGrowDisk(f observation) error {
 	if err != nil {
 		return err
 	}
-	return o.growDisk(f)
+	return o.growDiskFile(f)
 }
 
 // growRevertCloneDisk grows the disk file in the clone that a revert has created, before the clone
@@ -172,8 +173,8 @@ func (o *op) growRevertCloneDisk(f observation) error {
 	if err != nil {
 		return err
 	}
-	revertClone := f.findSibling(f.name + revertCloneSuffix)
-	return o.growDisk(observation{name: revertClone["name"], row: revertClone})
+	revertClone := f.findSiblingDataset(f.name + revertCloneSuffix)
+	return o.growDiskFile(observation{name: revertClone["name"], row: revertClone})
 }
 
 // wouldShrinkDisk reports whether a rollback to the snapshot would make the disk smaller than the

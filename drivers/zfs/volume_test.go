@@ -34,10 +34,10 @@ func TestMissingDiskIsCorrupt(t *testing.T) {
 	must(t, f.p.Delete(t.Context(), "r1", 1))
 }
 
-// TestInterruptedReceiveAfterExtension covers an extended standby, whose disk must shrink to its
+// TestInterruptedReceiveKeepsExtendedSize covers an extended standby, whose disk must shrink to its
 // old size for an incremental stream. If the stream is interrupted, the standby must still report
 // the extended size, and the stream must be resumable.
-func TestInterruptedReceiveAfterExtension(t *testing.T) {
+func TestInterruptedReceiveKeepsExtendedSize(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := newFixture(t, m, nil)
 	spec := func(id cairn.ReplicaID, size int64) drivers.CreateSpec {

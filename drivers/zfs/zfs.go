@@ -173,7 +173,7 @@ func (o *op) openPool(mustExist bool) error {
 	case value != string(o.poolID):
 		return fmt.Errorf("belongs to pool %s, not to %s: %w", value, o.poolID, cairn.ErrPrecondition)
 	}
-	rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+	rows, err := o.runZFSList("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 	if err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (o *op) openPool(mustExist bool) error {
 			parent["type"], parent["mountpoint"], cairn.ErrPrecondition)
 	}
 	o.releaseStaleHolds(rows)
-	o.cleanUpAllSiblings(rows[1:])
+	o.cleanUpAllSiblingDatasets(rows[1:])
 	return nil
 }
 
@@ -232,7 +232,7 @@ func (o *op) readHealth() (string, error) {
 
 // readPoolDataset reads the pool's dataset, which must have the pool's tag.
 func (o *op) readPoolDataset() (row, error) {
-	rows, err := o.listRows("-d", "0", "-t", "filesystem,volume", o.dataset)
+	rows, err := o.runZFSList("-d", "0", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
 		return nil, err
 	}
