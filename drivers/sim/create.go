@@ -18,8 +18,8 @@ func (z *ZFS) checkInjectedFaults(what, name string) error {
 	return nil
 }
 
-// checkParents rejects a new dataset name whose pool or parent does not exist.
-func (z *ZFS) checkParents(what, name string, createParents bool) error {
+// checkParentExists rejects a new dataset name whose pool or parent does not exist.
+func (z *ZFS) checkParentExists(what, name string, createParents bool) error {
 	at := strings.LastIndexByte(name, '/')
 	switch {
 	case at < 0:
@@ -48,7 +48,7 @@ func (z *ZFS) runCreate(c *call) error {
 	if c.hasFlag('p') && z.datasets[name] != nil {
 		return nil
 	}
-	if err := z.checkParents(what, name, c.hasFlag('p')); err != nil {
+	if err := z.checkParentExists(what, name, c.hasFlag('p')); err != nil {
 		return err
 	}
 	if c.hasFlag('p') {
@@ -113,25 +113,25 @@ func (z *ZFS) addDataset(name string, origin *snapshot, set []setting, stdin []b
 	}
 	d.props = withSettings(d.props, rest)
 	z.datasets[name] = d
-	if err := z.checkSpace(d, parent); err != nil {
+	if err := z.checkSpaceForNewDataset(d, parent); err != nil {
 		delete(z.datasets, name)
 		return nil, addFailurePrefix(what, err)
 	}
 	return d, nil
 }
 
-// checkSpace rejects a new file system if there is not enough space for it.
-func (z *ZFS) checkSpace(d, parent *dataset) error {
+// checkSpaceForNewDataset rejects a new file system if there is not enough space for it.
+func (z *ZFS) checkSpaceForNewDataset(d, parent *dataset) error {
 	delete(z.datasets, d.name) // Compute the free space without the new dataset.
 	free := z.freeSpace(parent)
 	z.datasets[d.name] = d
-	refquota, refreservation := z.limitValue(d, "refquota"), z.limitValue(d, "refreservation")
-	for _, limit := range []int64{refquota, z.limitValue(d, "quota")} {
+	refquota, refreservation := z.quotaOrReservation(d, "refquota"), z.quotaOrReservation(d, "refreservation")
+	for _, limit := range []int64{refquota, z.quotaOrReservation(d, "quota")} {
 		if limit > 0 && limit < emptySize {
 			return newToolError(msgNoSpace)
 		}
 	}
-	if refquota > 0 && refreservation > refquota || max(z.limitValue(d, "reservation"), refreservation) > free || free == 0 {
+	if refquota > 0 && refreservation > refquota || max(z.quotaOrReservation(d, "reservation"), refreservation) > free || free == 0 {
 		return newToolError(msgNoSpace)
 	}
 	return nil
@@ -173,8 +173,8 @@ func (z *ZFS) applySettings(e entity, set []setting, what string) error {
 	var firstErr error
 	for _, s := range set {
 		err := z.applySetting(e, s)
-		// zfs prints errors for mountpoint and canmount with the prefix of the failed mount, not of
-		// "set".
+		// Add the "set" error prefix, except for mountpoint and canmount: for those, zfs prints the
+		// error of the failed mount.
 		if s.name != "mountpoint" && s.name != "canmount" {
 			err = addFailurePrefix(what, err)
 		}
@@ -195,7 +195,7 @@ func (z *ZFS) applySetting(e entity, s setting) error {
 	case s.name == "keylocation":
 		return notSimulatedError("zfs set keylocation")
 	}
-	if err := z.checkLimits(e.dataset, s); err != nil {
+	if err := z.checkQuotaOrReservation(e.dataset, s); err != nil {
 		return err
 	}
 	e.dataset.props = withSettings(e.dataset.props, []setting{s})

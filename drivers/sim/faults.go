@@ -15,7 +15,7 @@ type faults struct {
 	denied  bool
 }
 
-func (f *faults) popFailure() (string, bool) {
+func (f *faults) popInjectedFailure() (string, bool) {
 	if len(f.texts) == 0 {
 		return "", false
 	}

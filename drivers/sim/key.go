@@ -82,10 +82,10 @@ func (d *dataset) initEncryption(set []setting, parent *dataset, origin *snapsho
 		d.encryption = inherited
 		return rest, nil
 	}
-	return rest, d.createOwnKey(keyProps, origin, stdin)
+	return rest, d.createEncryptionKey(keyProps, origin, stdin)
 }
 
-func (d *dataset) createOwnKey(keyProps map[string]string, origin *snapshot, stdin []byte) error {
+func (d *dataset) createEncryptionKey(keyProps map[string]string, origin *snapshot, stdin []byte) error {
 	cipher := keyProps["encryption"]
 	if cipher == "on" {
 		cipher = "aes-256-gcm"

@@ -96,7 +96,7 @@ func findCellsInLine(columns []string, start int, line string) []transcript.Cell
 		if column == "value" {
 			column = fields[slices.Index(columns, "property")]
 		}
-		if form := normalizedForm(column, field); form != "" {
+		if form := placeholderForValue(column, field); form != "" {
 			cells = append(cells, transcript.Cell{Start: start, End: start + len(field), Form: form})
 		}
 		start += len(field) + 1
@@ -104,9 +104,9 @@ func findCellsInLine(columns []string, start int, line string) []transcript.Cell
 	return cells
 }
 
-// normalizedForm returns the placeholder for a property value, or "" if the value is the same in
-// every run.
-func normalizedForm(name, value string) string {
+// placeholderForValue returns the placeholder for a property value, or "" if the value is the same
+// in every run.
+func placeholderForValue(name, value string) string {
 	n, err := strconv.ParseUint(value, 10, 64)
 	switch {
 	case name == "creation" && value != "-":
@@ -117,19 +117,19 @@ func normalizedForm(name, value string) string {
 		return "9000000000000000%d"
 	case name == "createtxg" || name == "objsetid":
 		return "10%d"
-	case name == "estimate" || name == "free" || name == "size" || name == "allocated" || isBlockCount(name):
+	case name == "estimate" || name == "free" || name == "size" || name == "allocated" || isAllocationDependentSize(name):
 		return strconv.FormatUint((n+1<<19)>>20<<20, 10)
 	}
 	return ""
 }
 
-// isBlockCount reports whether a property is a size that depends on block allocation.
-func isBlockCount(name string) bool {
+// isAllocationDependentSize reports whether a property is a size that depends on block allocation.
+func isAllocationDependentSize(name string) bool {
 	return properties[name].unit == blocks || strings.HasPrefix(name, "written@")
 }
 
-// Order sorts the output of zfs and exportfs whose order depends on a kernel hash table: holds, the
-// export table, the datasets listed in an error, and "zfs get all". Use it as
+// SortUnorderedOutput sorts the output of zfs and exportfs whose order depends on a kernel hash
+// table: holds, the export table, the datasets listed in an error, and "zfs get all". Use it as
 // transcript.Names.Order.
 func Order(argv []string, output string) string {
 	if len(argv) < 2 {

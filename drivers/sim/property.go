@@ -42,7 +42,8 @@ type nativeProperty struct {
 	readonly   bool
 	createOnly bool // whether the property can only be set at creation
 	inherit    bool
-	// A limited property is tracked only if a limit is set; zfs then reports its source as local.
+	// limited means that zfs tracks the property only if a limit is set, and then reports its
+	// source as local.
 	limited bool
 	value   string   // default value
 	values  []string // allowed values; nil allows any
@@ -159,7 +160,7 @@ func (z *ZFS) lookupProperty(e entity, name string) value {
 	case e.kind()&def.appliesTo == 0:
 		return none
 	case def.limited:
-		return z.lookupCount(e.dataset, name)
+		return z.lookupCountProperty(e.dataset, name)
 	case def.readonly:
 		return value{z.readOnlyProperty(e, name), "-"}
 	case def.createOnly:
@@ -183,8 +184,9 @@ func (z *ZFS) lookupProperty(e entity, name string) value {
 	return value{def.value, "default"}
 }
 
-// lookupCount returns the number of file systems or snapshots below d, if d has a limit on either.
-func (z *ZFS) lookupCount(d *dataset, name string) value {
+// lookupCountProperty returns the number of file systems or snapshots below d, if d has a limit on
+// either.
+func (z *ZFS) lookupCountProperty(d *dataset, name string) value {
 	if d.props["filesystem_limit"] == "" && d.props["snapshot_limit"] == "" {
 		return none
 	}
@@ -232,9 +234,9 @@ func (z *ZFS) bytesWrittenSince(e entity, since string) value {
 	case s == nil || e.snap != nil && e.snap.createtxg <= s.createtxg:
 		return none
 	case e.dataset != nil:
-		return value{strconv.FormatInt(z.currentState(e.dataset).sizeWithout(s.state), 10), "local"}
+		return value{strconv.FormatInt(z.currentFileMeta(e.dataset).sizeNotSharedWith(s.state), 10), "local"}
 	}
-	return value{strconv.FormatInt(e.snap.state.sizeWithout(s.state), 10), "local"}
+	return value{strconv.FormatInt(e.snap.state.sizeNotSharedWith(s.state), 10), "local"}
 }
 
 func (z *ZFS) lookupUserProperty(e entity, name string) value {
@@ -351,7 +353,7 @@ func parseSettings(words []string, kind kinds, creating bool, what string) ([]se
 		if slices.ContainsFunc(all, func(s setting) bool { return s.name == name }) {
 			return nil, newToolError("property '%s' specified multiple times", name)
 		}
-		checked, err := checkSetting(name, v, kind, creating)
+		checked, err := validatePropertyValue(name, v, kind, creating)
 		if err != nil {
 			return nil, addFailurePrefix(what, err)
 		}
@@ -360,7 +362,7 @@ func parseSettings(words []string, kind kinds, creating bool, what string) ([]se
 	return all, nil
 }
 
-func checkSetting(name, v string, kind kinds, creating bool) (string, error) {
+func validatePropertyValue(name, v string, kind kinds, creating bool) (string, error) {
 	def, ok := properties[name]
 	switch {
 	case isUserProperty(name) && len(v) < 8192:
@@ -374,7 +376,7 @@ func checkSetting(name, v string, kind kinds, creating bool) (string, error) {
 	case def.readonly || def.createOnly && !creating:
 		return "", newToolError("'%s' is readonly", name)
 	case def.unit == size || def.unit == number:
-		return checkNumber(name, v)
+		return parseNumericProperty(name, v)
 	case name == "mountpoint" && !strings.HasPrefix(v, "/") && v != "none" && v != "legacy":
 		return "", newToolError("'mountpoint' must be an absolute path, 'none', or 'legacy'")
 	case name == "sharenfs" && v != "off":
@@ -385,7 +387,7 @@ func checkSetting(name, v string, kind kinds, creating bool) (string, error) {
 	return v, nil
 }
 
-func checkNumber(name, v string) (string, error) {
+func parseNumericProperty(name, v string) (string, error) {
 	n, err := parseSize(v)
 	if err != nil {
 		return "", err

@@ -105,7 +105,7 @@ func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err er
 	if err := z.checkInjectedFaults(r.what, r.name); err != nil {
 		return false, err
 	}
-	if err := r.checkKey(z, c); err != nil || r.to == nil {
+	if err := r.checkStreamEncryption(z, c); err != nil || r.to == nil {
 		return false, err
 	}
 	if p := r.to.partial; p != nil && !r.isResume() {
@@ -129,15 +129,15 @@ func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err er
 	if c.hasFlag('F') {
 		return false, nil
 	}
-	if !r.to.last.equal(z.currentState(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
+	if !r.to.last.equal(z.currentFileMeta(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
 		return false, newToolError("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
 	}
 	return false, nil
 }
 
-// checkKey rejects a stream that is incompatible with the destination's encryption, or that needs a
-// key that is not loaded.
-func (r *receiveOp) checkKey(z *ZFS, c *call) error {
+// checkStreamEncryption rejects a stream that is incompatible with the destination's encryption, or
+// that needs a key that is not loaded.
+func (r *receiveOp) checkStreamEncryption(z *ZFS, c *call) error {
 	into := r.to
 	if into == nil {
 		into = z.datasets[r.name[:strings.LastIndexByte(r.name, '/')]]
@@ -164,7 +164,7 @@ func (r *receiveOp) checkKey(z *ZFS, c *call) error {
 func (d *dataset) lastChangeTxg() uint64 {
 	for i := len(d.snapshots) - 1; i > 0; i-- {
 		now, before := d.snapshots[i].state, d.snapshots[i-1].state
-		if len(now) != len(before) || now.sizeWithout(before) > 0 {
+		if len(now) != len(before) || now.sizeNotSharedWith(before) > 0 {
 			return d.snapshots[i].createtxg
 		}
 	}
@@ -235,7 +235,7 @@ func (r *receiveOp) commitSnapshot(z *ZFS, c *call) error {
 		r.body = append(p.body, r.body...)
 		r.header = &p.header
 	}
-	nodes, err := unpackBody(r.body)
+	nodes, err := decodeStreamBody(r.body)
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (r *receiveOp) commitSnapshot(z *ZFS, c *call) error {
 	if err := unpackTree(nodes, s.contentsDir()); err != nil {
 		return err
 	}
-	if s.state, err = scanTree(s.contentsDir(), skipNothing); err != nil {
+	if s.state, err = scanFileMetadata(s.contentsDir(), skipNothing); err != nil {
 		return err
 	}
 	d.snapshots = append(d.snapshots, s)
@@ -291,7 +291,7 @@ func (r *receiveOp) applyProperties(z *ZFS, c *call) {
 			continue
 		}
 		delete(r.to.props, s.name)
-		if err := z.checkLimits(r.to, s); err != nil {
+		if err := z.checkQuotaOrReservation(r.to, s); err != nil {
 			fmt.Fprintf(&c.stderr, "cannot receive %s property on %s: %v\n", s.name, r.name, err)
 			continue
 		}

@@ -21,7 +21,7 @@ func (z *ZFS) runRename(c *call) error {
 	if err := checkName(to, filesystem); err != nil {
 		return addFailurePrefix(what, err)
 	}
-	if err := z.checkParents("cannot create '"+to+"'", to, false); err != nil {
+	if err := z.checkParentExists("cannot create '"+to+"'", to, false); err != nil {
 		return err
 	}
 	if err := z.checkRename(c, d, to, what); err != nil {
@@ -51,7 +51,9 @@ func (z *ZFS) checkRename(c *call, d *dataset, to, what string) error {
 		return newToolError("%s: New dataset name cannot be a descendant of current dataset name", what)
 	}
 	what = "cannot rename '" + d.name + "'"
-	if d.mountedAt == "" || c.hasFlag('u') { // Otherwise the unmount comes first and reports the fault.
+	// Check for injected faults only if the rename does not unmount. Otherwise the unmount reports
+	// them first.
+	if d.mountedAt == "" || c.hasFlag('u') {
 		if err := z.checkInjectedFaults(what, d.name); err != nil {
 			return err
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 func (z *ZFS) runSend(c *call) error {
-	h, offset, s, base, err := z.resolveSend(c)
+	h, offset, s, base, err := z.resolveSendArgs(c)
 	if err != nil {
 		return err
 	}
@@ -16,12 +16,12 @@ func (z *ZFS) runSend(c *call) error {
 	if err != nil {
 		return err
 	}
-	remaining := s.state.sizeWithout(base) * int64(len(body)-min(offset, len(body))) / int64(len(body))
+	remaining := s.state.sizeNotSharedWith(base) * int64(len(body)-min(offset, len(body))) / int64(len(body))
 	if c.hasFlag('n') != c.hasFlag('P') {
 		return notSimulatedError("%s", c.cmd)
 	}
 	if c.hasFlag('n') {
-		z.printEstimate(c, h, remaining, s)
+		z.printSendSizeEstimate(c, h, remaining, s)
 		return nil
 	}
 	if s.dataset.isKeyUnavailable() && h.Raw == nil {
@@ -38,8 +38,9 @@ func (z *ZFS) runSend(c *call) error {
 	return nil
 }
 
-// finishSend marks the sent snapshot as no longer busy, after the command's output is written.
-func (z *ZFS) finishSend(c *call) {
+// releaseSentSnapshot marks the sent snapshot as no longer busy, after the command's output is
+// written.
+func (z *ZFS) releaseSentSnapshot(c *call) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if c.sent != nil {
@@ -53,16 +54,16 @@ func (z *ZFS) packSnapshot(s *snapshot) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return packBody(nodes)
+	return encodeStreamBody(nodes)
 }
 
-// resolveSend returns the header, start offset, snapshot and base state of a send command.
-func (z *ZFS) resolveSend(c *call) (h header, offset int, s *snapshot, base state, err error) {
+// resolveSendArgs returns the header, start offset, snapshot and base state of a send command.
+func (z *ZFS) resolveSendArgs(c *call) (h header, offset int, s *snapshot, base state, err error) {
 	if c.hasFlag('t') {
 		if len(c.args) > 0 || c.hasFlag('i') || c.hasFlag('p') {
 			return h, 0, nil, nil, notSimulatedError("%s", c.cmd)
 		}
-		return z.resolveResume(c, c.flagValue('t', ""))
+		return z.resolveResumeToken(c, c.flagValue('t', ""))
 	}
 	if len(c.args) != 1 || !strings.Contains(c.args[0], "@") {
 		return h, 0, nil, nil, notSimulatedError("%s", c.cmd)
@@ -72,7 +73,7 @@ func (z *ZFS) resolveSend(c *call) (h header, offset int, s *snapshot, base stat
 	}
 	h = header{Name: s.fullName(), To: s.guid, Creation: s.creation}
 	if c.hasFlag('i') {
-		if h.From, base, err = z.resolveBase(c, s, c.flagValue('i', "")); err != nil {
+		if h.From, base, err = z.resolveIncrementalBase(c, s, c.flagValue('i', "")); err != nil {
 			return h, 0, nil, nil, err
 		}
 	}
@@ -100,8 +101,8 @@ func sortedPairs(props map[string]string) (all [][2]string) {
 	return all
 }
 
-// resolveBase finds the snapshot or bookmark that an incremental stream starts from.
-func (z *ZFS) resolveBase(c *call, s *snapshot, from string) (guid uint64, base state, err error) {
+// resolveIncrementalBase finds the snapshot or bookmark that an incremental stream starts from.
+func (z *ZFS) resolveIncrementalBase(c *call, s *snapshot, from string) (guid uint64, base state, err error) {
 	if !strings.ContainsAny(from, "@#") {
 		return 0, nil, notSimulatedError("send -i %s", from)
 	}
@@ -117,7 +118,7 @@ func (z *ZFS) resolveBase(c *call, s *snapshot, from string) (guid uint64, base 
 		return 0, nil, newToolError("%s: No such process", what)
 	case !ok:
 		return 0, nil, newToolError("%s: incremental source (%s) does not exist", what, from)
-	case e.identity().createtxg >= s.createtxg || !z.isInHistory(e, s):
+	case e.identity().createtxg >= s.createtxg || !z.isInSnapshotLineage(e, s):
 		return 0, nil, newToolError("%s: not an earlier snapshot from the same fs", what)
 	}
 	if e.snap != nil {
@@ -131,8 +132,8 @@ func (z *ZFS) resolveBase(c *call, s *snapshot, from string) (guid uint64, base 
 	return e.bookmark.guid, base, nil
 }
 
-// isInHistory reports whether e belongs to the file system of s or to one of its origins.
-func (z *ZFS) isInHistory(e entity, s *snapshot) bool {
+// isInSnapshotLineage reports whether e belongs to the file system of s or to one of its origins.
+func (z *ZFS) isInSnapshotLineage(e entity, s *snapshot) bool {
 	for d := s.dataset; d != nil; d = d.origin.dataset {
 		if e.fileSystem() == d {
 			return true
@@ -144,9 +145,9 @@ func (z *ZFS) isInHistory(e entity, s *snapshot) bool {
 	return false
 }
 
-// resolveResume is like resolveSend for a resume token.
-func (z *ZFS) resolveResume(c *call, token string) (h header, offset int, s *snapshot, base state, err error) {
-	parsed, offset, err := parseToken(token)
+// resolveResumeToken is like resolveSendArgs for a resume token.
+func (z *ZFS) resolveResumeToken(c *call, token string) (h header, offset int, s *snapshot, base state, err error) {
+	parsed, offset, err := parseResumeToken(token)
 	if err != nil {
 		return h, 0, nil, nil, err
 	}
@@ -158,10 +159,11 @@ func (z *ZFS) resolveResume(c *call, token string) (h header, offset int, s *sna
 	case p != nil && p.suspended:
 		return h, 0, nil, nil, notSimulatedError("send -t from a suspended pool")
 	case ok && e.snap.guid == parsed.To:
-	case z.hasGUID(parsed.To) && parsed.From != 0 && c.hasFlag('n'):
-		// zfs picks a received copy of the snapshot, whose file system lacks the base snapshot.
+	case z.hasSnapshotWithGUID(parsed.To) && parsed.From != 0 && c.hasFlag('n'):
+		// The token's GUID matches a received copy of the snapshot. Real zfs picks that copy, and
+		// fails because its file system lacks the base snapshot.
 		return h, 0, nil, nil, newResumeError("Invalid cross-device link")
-	case z.hasGUID(parsed.To):
+	case z.hasSnapshotWithGUID(parsed.To):
 		return h, 0, nil, nil, notSimulatedError("a token of a snapshot that has another name now")
 	case !ok:
 		return h, 0, nil, nil, newResumeError("'%s' used in the initial send no longer exists", parsed.Name)
@@ -189,8 +191,8 @@ func (z *ZFS) resolveResume(c *call, token string) (h header, offset int, s *sna
 	return h, 0, nil, nil, newResumeError("incremental source %#x no longer exists", parsed.From)
 }
 
-// hasGUID reports whether any snapshot has the given GUID.
-func (z *ZFS) hasGUID(guid uint64) bool {
+// hasSnapshotWithGUID reports whether any snapshot has the given GUID.
+func (z *ZFS) hasSnapshotWithGUID(guid uint64) bool {
 	for _, d := range z.datasets {
 		if slices.ContainsFunc(d.snapshots, func(s *snapshot) bool { return s.guid == guid }) {
 			return true
@@ -213,8 +215,8 @@ func (h header) printResumeToken(c *call, offset int) {
 	fmt.Fprintf(&c.stdout, "\tobject = %#x\n\toffset = %#x\n\tbytes = %#x\n\ttoguid = %#x\n\ttoname = %s\n", 2, offset, offset, h.To, h.Name)
 }
 
-// printEstimate prints the size of a stream as "send -nP" does.
-func (z *ZFS) printEstimate(c *call, h header, bytes int64, s *snapshot) {
+// printSendSizeEstimate prints the size of a stream as "send -nP" does.
+func (z *ZFS) printSendSizeEstimate(c *call, h header, bytes int64, s *snapshot) {
 	from := ""
 	if c.hasFlag('t') {
 		from = z.findNameByGUID(h.From, s.dataset)

@@ -77,12 +77,12 @@ func (z *ZFS) checkNewSnapshots(snapshots []*snapshot) error {
 	var lines []string
 	for _, s := range snapshots {
 		what := "cannot create snapshot '" + s.fullName() + "'"
-		switch fresh := z.currentState(s.dataset).sizeWithout(latestState(s.dataset)); {
+		switch fresh := z.currentFileMeta(s.dataset).sizeNotSharedWith(latestSnapshotFileMeta(s.dataset)); {
 		case s.dataset.findSnapshot(s.name) != nil:
 			lines = append(lines, what+": dataset already exists")
 		case s.dataset.incomplete:
 			lines = append(lines, what+": dataset is busy")
-		case min(fresh, z.limitValue(s.dataset, "refreservation")) > z.freeSpace(s.dataset):
+		case min(fresh, z.quotaOrReservation(s.dataset, "refreservation")) > z.freeSpace(s.dataset):
 			lines = append(lines, what+": "+msgNoSpace)
 		}
 	}
@@ -94,14 +94,14 @@ func (z *ZFS) checkNewSnapshots(snapshots []*snapshot) error {
 
 // takeSnapshot copies the file system's contents and adds the snapshot.
 func (z *ZFS) takeSnapshot(s *snapshot) error {
-	if err := copyTree(s.dataset.contentsDir(), s.contentsDir(), z.newSkipFunc(s.dataset)); err != nil {
+	if err := copyTree(s.dataset.contentsDir(), s.contentsDir(), z.newContentsFilter(s.dataset)); err != nil {
 		return err
 	}
 	var err error
-	if s.dataset.last, err = z.scanDataset(s.dataset); err != nil {
+	if s.dataset.last, err = z.scanDatasetFileMetadata(s.dataset); err != nil {
 		return err
 	}
-	if s.state, err = scanTree(s.contentsDir(), skipNothing); err != nil {
+	if s.state, err = scanFileMetadata(s.contentsDir(), skipNothing); err != nil {
 		return err
 	}
 	s.dataset.snapshots = append(s.dataset.snapshots, s)
@@ -198,7 +198,7 @@ func (z *ZFS) runClone(c *call) error {
 	if err := checkName(name, filesystem); err != nil {
 		return addFailurePrefix(what, err)
 	}
-	if err := z.checkParents(what, name, false); err != nil {
+	if err := z.checkParentExists(what, name, false); err != nil {
 		return err
 	}
 	set, err := parseSettings(c.opts['o'], filesystem, false, what)
@@ -221,7 +221,7 @@ func (z *ZFS) runClone(c *call) error {
 	if err := copyTree(s.contentsDir(), filepath.Join(d.storeDir, "data"), skipNothing); err != nil {
 		return err
 	}
-	if d.last, err = z.scanDataset(d); err != nil {
+	if d.last, err = z.scanDatasetFileMetadata(d); err != nil {
 		return err
 	}
 	if at := z.mountpoint(d); d.isKeyUnavailable() && at != "" && z.lookupProperty(entity{dataset: d}, "canmount").value == "on" {

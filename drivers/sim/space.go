@@ -18,7 +18,7 @@ func (z *ZFS) spaceProperty(e entity, name string) int64 {
 		return z.snapshotSpace(e.snap, name)
 	}
 	d := e.dataset
-	now := z.currentState(d)
+	now := z.currentFileMeta(d)
 	switch name {
 	case "referenced", "logicalreferenced":
 		return emptySize + now.size()
@@ -27,28 +27,28 @@ func (z *ZFS) spaceProperty(e entity, name string) int64 {
 	case "used":
 		return z.usedBytes(d)
 	case "logicalused":
-		return z.usedBytes(d) - z.unusedReserve(d)
+		return z.usedBytes(d) - z.unusedRefreservation(d)
 	case "usedbydataset":
-		return emptySize + now.sizeWithout(originState(d))
+		return emptySize + now.sizeNotSharedWith(originFileMeta(d))
 	case "usedbysnapshots":
 		return z.usedBySnapshots(d)
 	case "usedbychildren":
 		return z.usedByChildren(d)
 	case "usedbyrefreservation":
-		return z.unusedReserve(d)
+		return z.unusedRefreservation(d)
 	case "written":
-		return now.sizeWithout(latestState(d))
+		return now.sizeNotSharedWith(latestSnapshotFileMeta(d))
 	}
 	return 0
 }
 
-// currentState returns the metadata of d's files, scanned once per command. It is empty if the
+// currentFileMeta returns the metadata of d's files, scanned once per command. It is empty if the
 // files cannot be read.
-func (z *ZFS) currentState(d *dataset) state {
+func (z *ZFS) currentFileMeta(d *dataset) state {
 	if seen, ok := z.scans[d]; ok {
 		return seen
 	}
-	now, err := z.scanDataset(d)
+	now, err := z.scanDatasetFileMetadata(d)
 	if err != nil {
 		return nil
 	}
@@ -56,24 +56,24 @@ func (z *ZFS) currentState(d *dataset) state {
 	return now
 }
 
-func originState(d *dataset) state {
+func originFileMeta(d *dataset) state {
 	if d.origin == nil {
 		return nil
 	}
 	return d.origin.state
 }
 
-// latestState returns the file metadata of d's latest snapshot, or of its origin if d has no
-// snapshots.
-func latestState(d *dataset) state {
+// latestSnapshotFileMeta returns the file metadata of d's latest snapshot, or of its origin if d
+// has no snapshots.
+func latestSnapshotFileMeta(d *dataset) state {
 	if s := d.latestSnapshot(); s != nil {
 		return s.state
 	}
-	return originState(d)
+	return originFileMeta(d)
 }
 
 func (z *ZFS) snapshotSpace(s *snapshot, name string) int64 {
-	before, after := originState(s.dataset), z.currentState(s.dataset)
+	before, after := originFileMeta(s.dataset), z.currentFileMeta(s.dataset)
 	for i, other := range s.dataset.snapshots {
 		if other == s && i > 0 {
 			before = s.dataset.snapshots[i-1].state
@@ -86,20 +86,20 @@ func (z *ZFS) snapshotSpace(s *snapshot, name string) int64 {
 	case "used":
 		others := []state{before, after}
 		for _, clone := range z.clonesOf(s) {
-			others = append(others, z.currentState(clone))
+			others = append(others, z.currentFileMeta(clone))
 		}
-		return s.state.sizeWithout(others...)
+		return s.state.sizeNotSharedWith(others...)
 	case "written":
-		return s.state.sizeWithout(before)
+		return s.state.sizeNotSharedWith(before)
 	}
 	return emptySize + s.state.size()
 }
 
 func (z *ZFS) usedBySnapshots(d *dataset) int64 {
 	var sum int64
-	counted := []state{z.currentState(d), originState(d)}
+	counted := []state{z.currentFileMeta(d), originFileMeta(d)}
 	for _, s := range d.snapshots {
-		sum += s.state.sizeWithout(counted...)
+		sum += s.state.sizeNotSharedWith(counted...)
 		counted = append(counted, s.state)
 	}
 	return sum
@@ -108,23 +108,23 @@ func (z *ZFS) usedBySnapshots(d *dataset) int64 {
 func (z *ZFS) usedByChildren(d *dataset) int64 {
 	var sum int64
 	for _, child := range z.childrenOf(d) {
-		sum += max(z.usedBytes(child), z.limitValue(child, "reservation"))
+		sum += max(z.usedBytes(child), z.quotaOrReservation(child, "reservation"))
 	}
 	return sum
 }
 
 func (z *ZFS) usedBytes(d *dataset) int64 {
-	return emptySize + z.currentState(d).sizeWithout(originState(d)) + z.usedBySnapshots(d) + z.usedByChildren(d) + z.unusedReserve(d)
+	return emptySize + z.currentFileMeta(d).sizeNotSharedWith(originFileMeta(d)) + z.usedBySnapshots(d) + z.usedByChildren(d) + z.unusedRefreservation(d)
 }
 
-// unusedReserve returns the part of the refreservation that writes since the latest snapshot have
-// not consumed.
-func (z *ZFS) unusedReserve(d *dataset) int64 {
-	return max(0, z.limitValue(d, "refreservation")-z.currentState(d).sizeWithout(latestState(d)))
+// unusedRefreservation returns the part of the refreservation that writes since the latest snapshot
+// have not consumed.
+func (z *ZFS) unusedRefreservation(d *dataset) int64 {
+	return max(0, z.quotaOrReservation(d, "refreservation")-z.currentFileMeta(d).sizeNotSharedWith(latestSnapshotFileMeta(d)))
 }
 
-// limitValue returns the named quota or reservation of d, or 0 if it is not set.
-func (z *ZFS) limitValue(d *dataset, name string) int64 {
+// quotaOrReservation returns the named quota or reservation of d, or 0 if it is not set.
+func (z *ZFS) quotaOrReservation(d *dataset, name string) int64 {
 	n, err := strconv.ParseInt(d.props[name], 10, 64)
 	if err != nil {
 		return 0
@@ -134,9 +134,9 @@ func (z *ZFS) limitValue(d *dataset, name string) int64 {
 
 // availableBytes returns how many more bytes can be written to d.
 func (z *ZFS) availableBytes(d *dataset) int64 {
-	free := z.freeSpace(d) + z.unusedReserve(d)
-	if limit := z.limitValue(d, "refquota"); limit > 0 {
-		free = min(free, limit-emptySize-z.currentState(d).size())
+	free := z.freeSpace(d) + z.unusedRefreservation(d)
+	if limit := z.quotaOrReservation(d, "refquota"); limit > 0 {
+		free = min(free, limit-emptySize-z.currentFileMeta(d).size())
 	}
 	return max(0, free)
 }
@@ -148,16 +148,17 @@ func (z *ZFS) freeSpace(d *dataset) int64 {
 	if up := z.parentOf(d); up == nil {
 		free = z.pools[d.name].size - used
 	} else {
-		free = z.freeSpace(up) + max(0, z.limitValue(d, "reservation")-used)
+		free = z.freeSpace(up) + max(0, z.quotaOrReservation(d, "reservation")-used)
 	}
-	if limit := z.limitValue(d, "quota"); limit > 0 {
+	if limit := z.quotaOrReservation(d, "quota"); limit > 0 {
 		free = min(free, limit-used)
 	}
 	return max(0, free)
 }
 
-// checkLimits rejects a quota below the used space and a reservation above the free space.
-func (z *ZFS) checkLimits(d *dataset, s setting) error {
+// checkQuotaOrReservation rejects a quota below the used space and a reservation above the free
+// space.
+func (z *ZFS) checkQuotaOrReservation(d *dataset, s setting) error {
 	n, err := strconv.ParseInt(s.value, 10, 64)
 	if err != nil || n == 0 {
 		return nil
@@ -165,23 +166,23 @@ func (z *ZFS) checkLimits(d *dataset, s setting) error {
 	used, referenced := z.usedBytes(d), z.spaceProperty(entity{dataset: d}, "referenced")
 	switch s.name {
 	case "quota":
-		if n < max(used, z.limitValue(d, "reservation")) {
+		if n < max(used, z.quotaOrReservation(d, "reservation")) {
 			return newToolError(msgTooSmall)
 		}
 	case "refquota":
-		if n < max(referenced, z.limitValue(d, "refreservation")) {
+		if n < max(referenced, z.quotaOrReservation(d, "refreservation")) {
 			return newToolError(msgTooSmall)
 		}
 	case "reservation":
-		if quota := z.limitValue(d, "quota"); quota > 0 && n > quota || n-max(used, z.limitValue(d, s.name)) > z.freeSpace(d) {
+		if quota := z.quotaOrReservation(d, "quota"); quota > 0 && n > quota || n-max(used, z.quotaOrReservation(d, s.name)) > z.freeSpace(d) {
 			return newToolError(msgTooLarge)
 		}
 	case "refreservation":
-		if refquota := z.limitValue(d, "refquota"); refquota > 0 && n > refquota {
+		if refquota := z.quotaOrReservation(d, "refquota"); refquota > 0 && n > refquota {
 			return newToolError(msgTooLarge)
 		}
-		fresh := z.currentState(d).sizeWithout(latestState(d))
-		if n-max(fresh, z.limitValue(d, s.name)) > z.freeSpace(d) {
+		fresh := z.currentFileMeta(d).sizeNotSharedWith(latestSnapshotFileMeta(d))
+		if n-max(fresh, z.quotaOrReservation(d, s.name)) > z.freeSpace(d) {
 			return newToolError(msgTooLarge)
 		}
 	}

@@ -20,12 +20,12 @@ type fileMeta struct {
 	mtime, ctime unix.Timespec
 }
 
-// scanDataset reads the file metadata of a file system.
-func (z *ZFS) scanDataset(d *dataset) (state, error) {
-	return scanTree(d.contentsDir(), z.newSkipFunc(d))
+// scanDatasetFileMetadata reads the file metadata of a file system.
+func (z *ZFS) scanDatasetFileMetadata(d *dataset) (state, error) {
+	return scanFileMetadata(d.contentsDir(), z.newContentsFilter(d))
 }
 
-func scanTree(root string, skip func(string) (skipped, mounted bool)) (state, error) {
+func scanFileMetadata(root string, skip func(string) (skipped, mounted bool)) (state, error) {
 	seen := make(state)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -55,7 +55,8 @@ func dataBytes(path string, st *unix.Stat_t) (sum int64) {
 		return st.Size
 	}
 	f, err := os.Open(path)
-	if err != nil { // The file is not readable.
+	// For an unreadable file, fall back to its apparent size.
+	if err != nil {
 		return st.Size
 	}
 	defer f.Close()
@@ -80,11 +81,11 @@ func (s state) equal(now state) bool {
 }
 
 // size returns the space that the files use in whole sectors. Hard-linked files count once.
-func (s state) size() int64 { return s.sizeWithout() }
+func (s state) size() int64 { return s.sizeNotSharedWith() }
 
-// sizeWithout returns the size of the files that do not appear unchanged in any of the other
+// sizeNotSharedWith returns the size of the files that do not appear unchanged in any of the other
 // states.
-func (s state) sizeWithout(others ...state) int64 {
+func (s state) sizeNotSharedWith(others ...state) int64 {
 	var sum int64
 	counted := make(map[uint64]bool)
 	for path, one := range s {

@@ -61,7 +61,8 @@ func (z *ZFS) mount(d *dataset) error {
 	if err := os.MkdirAll(at, 0o755); err != nil {
 		return err
 	}
-	// This fails unless the directory is empty: the simulator cannot mount over files.
+	// Remove the mount point. That fails unless it is empty, and the simulator cannot mount over
+	// files.
 	if err := os.Remove(at); err != nil {
 		return notSimulatedError("mount of %s over what is in %s: %w", d.name, at, err)
 	}
@@ -69,7 +70,7 @@ func (z *ZFS) mount(d *dataset) error {
 		return err
 	}
 	d.mountedAt = at
-	return z.createControlLink(d)
+	return z.createDotZFSLink(d)
 }
 
 // unmount moves the contents to the storage directory and leaves an empty mount point. No other
@@ -79,7 +80,7 @@ func (z *ZFS) unmount(d *dataset) error {
 		return nil
 	}
 	at := d.mountedAt
-	if err := preserveModTime(at, func() error { return removeControlLink(at) }); err != nil {
+	if err := preserveModTime(at, func() error { return removeDotZFSLink(at) }); err != nil {
 		return err
 	}
 	if err := os.Rename(at, filepath.Join(d.storeDir, "data")); err != nil {
@@ -102,12 +103,12 @@ func (z *ZFS) mountsBelow(d *dataset) []*dataset {
 	return all
 }
 
-// restoreControlLinks re-creates the .zfs link of every mounted file system. Tests that empty a
+// restoreDotZFSLinks re-creates the .zfs link of every mounted file system. Tests that empty a
 // file system remove the link.
-func (z *ZFS) restoreControlLinks() error {
+func (z *ZFS) restoreDotZFSLinks() error {
 	for _, d := range z.datasets {
 		if d.mountedAt != "" {
-			if err := z.createControlLink(d); err != nil {
+			if err := z.createDotZFSLink(d); err != nil {
 				return err
 			}
 		}
@@ -115,7 +116,7 @@ func (z *ZFS) restoreControlLinks() error {
 	return nil
 }
 
-func (z *ZFS) createControlLink(d *dataset) error {
+func (z *ZFS) createDotZFSLink(d *dataset) error {
 	at := filepath.Join(d.mountedAt, controlDir)
 	if _, err := os.Lstat(at); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -123,7 +124,7 @@ func (z *ZFS) createControlLink(d *dataset) error {
 	return preserveModTime(d.mountedAt, func() error { return os.Symlink(d.storeDir, at) })
 }
 
-func removeControlLink(dir string) error {
+func removeDotZFSLink(dir string) error {
 	err := os.Remove(filepath.Join(dir, controlDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -146,9 +147,9 @@ func removeMountpoint(at string) {
 	_ = os.Remove(at) // Like zfs, leave a non-empty directory in place.
 }
 
-// newSkipFunc returns a filter for paths that are not part of d's contents: its .zfs link and
+// newContentsFilter returns a filter for paths that are not part of d's contents: its .zfs link and
 // nested mounts. A copy gets an empty directory in place of each nested mount.
-func (z *ZFS) newSkipFunc(d *dataset) func(path string) (skipped, mounted bool) {
+func (z *ZFS) newContentsFilter(d *dataset) func(path string) (skipped, mounted bool) {
 	mounts := make(map[string]bool)
 	for _, other := range z.datasets {
 		if other != d && other.mountedAt != "" {
@@ -185,7 +186,7 @@ func (z *ZFS) replaceContents(d *dataset, src string) error {
 		}
 	}
 	var err error
-	d.last, err = z.scanDataset(d)
+	d.last, err = z.scanDatasetFileMetadata(d)
 	return err
 }
 

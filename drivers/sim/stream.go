@@ -116,13 +116,13 @@ func readChunk(s []byte) (data, rest []byte, bad streamFault) {
 	return s[:n], s[n:], intact
 }
 
-func packBody(nodes []node) ([]byte, error) {
+func encodeStreamBody(nodes []node) ([]byte, error) {
 	var body bytes.Buffer
 	err := gob.NewEncoder(&body).Encode(nodes)
 	return body.Bytes(), err
 }
 
-func unpackBody(body []byte) (nodes []node, err error) {
+func decodeStreamBody(body []byte) (nodes []node, err error) {
 	err = gob.NewDecoder(bytes.NewReader(body)).Decode(&nodes)
 	return nodes, err
 }
@@ -147,8 +147,8 @@ func (d *dataset) resumeToken() string {
 	return fmt.Sprintf("1-%010x-%x-%x", crc32.ChecksumIEEE([]byte(packed)), len(packed), packed)
 }
 
-// parseToken is the inverse of resumeToken.
-func parseToken(token string) (_ header, at int, err error) {
+// parseResumeToken is the inverse of resumeToken.
+func parseResumeToken(token string) (_ header, at int, err error) {
 	parts := strings.Split(token, "-")
 	if len(parts) != 4 || parts[0] != "1" {
 		return header{}, 0, newResumeError("resume token is corrupt (invalid format)")
@@ -158,7 +158,9 @@ func parseToken(token string) (_ header, at int, err error) {
 		return header{}, 0, newResumeError("resume token is corrupt (incorrect checksum)")
 	}
 	var numbers [3]uint64
-	for i := range numbers { // The valid checksum guarantees that resumeToken wrote these fields.
+	// No length check is needed: the valid checksum shows that the resumeToken method wrote the
+	// token.
+	for i := range numbers {
 		if numbers[i], err = strconv.ParseUint(string(packed[16*i:16*i+16]), 16, 64); err != nil {
 			return header{}, 0, err
 		}

@@ -73,9 +73,9 @@ var notSimulated = map[string]bool{
 	"zfs inherit nosuch tank/a": true, // This command prints the full property help.
 	"zpool get -Hp feature@encryption,feature@bookmarks,feature@bookmark_v2,feature@extensible_dataset tank": true,
 	"zfs send tank/cut": true, // This command sends a file system instead of a snapshot.
-	// A hash order determines which clones the truncated column omits.
+	// The truncated clones column omits names in an order that depends on a kernel hash table.
 	"zfs list -Hp -o name,clones tank/golden@image": true,
-	// Simulated limits stop neither writers nor the creation of a mountpoint.
+	// The simulator's quotas stop neither writes nor the creation of a mountpoint.
 	"dd if=/dev/urandom of=/dir/tank/q/three bs=1M count=8 status=none": true,
 	"zfs create tank/q/full":                true,
 	"zfs clone tank/q@s1 tank/q/clone":      true,
@@ -129,7 +129,9 @@ func (m *transcriptMachine) Run(ctx context.Context, c tool.Cmd) (tool.Result, e
 			m.undo["frail"] = m.z.Suspend("frail")
 		}
 		return tool.Result{}, nil
-	case "sh": // Run in the foreground: no write hangs here, and none may outlive the test's directory.
+	case "sh":
+		// Run shell commands in the foreground: simulated writes never hang, and must not outlive
+		// the test's directory.
 		c.Args[len(c.Args)-1] = strings.TrimSuffix(c.Args[len(c.Args)-1], "&")
 	case "dd", "ls", "mkdir", "rm":
 	default:
@@ -160,7 +162,8 @@ func (m *transcriptMachine) simulateMount(c tool.Cmd) error {
 	name, ok := strings.CutPrefix(filepath.Dir(at), m.dir+"/")
 	switch {
 	case filepath.Dir(at) == m.srv:
-		return nil // The export table does not depend on mounts.
+		// Ignore mounts of exported directories, because the export table does not depend on them.
+		return nil
 	case !ok:
 		return errors.New("a mount elsewhere")
 	case c.Name == "umount":

@@ -111,7 +111,7 @@ func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io
 			ioErr = errors.Join(ioErr, fmt.Errorf("write its output: %w", err))
 		}
 	}
-	z.finishSend(run)
+	z.releaseSentSnapshot(run)
 	if ctx.Err() != nil {
 		return tool.Result{}, contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
@@ -145,7 +145,7 @@ func contextError(c tool.Cmd, what string, err, canceled error) error {
 func (z *ZFS) executeCommand(run *call) error {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if text, ok := z.faults.popFailure(); ok {
+	if text, ok := z.faults.popInjectedFailure(); ok {
 		run.stderr.WriteString(text)
 		run.code = 1
 		return nil
@@ -161,7 +161,7 @@ func (z *ZFS) executeCommand(run *call) error {
 	if err != nil {
 		return err
 	}
-	return z.restoreControlLinks()
+	return z.restoreDotZFSLinks()
 }
 
 // call holds the parsed arguments and the output of one command.
