@@ -55,10 +55,10 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 // continueAdoption runs the remaining steps of an adoption, starting from f.State.
 func (o *op) continueAdoption(f *observation) error {
 	if f.State == stateAdopting {
-		if err := o.moveOriginIntoReplica(f); err != nil {
+		if err := o.moveAdoptedDirIntoReplica(f); err != nil {
 			return err
 		}
-		if err := o.copyOriginToData(f); err != nil {
+		if err := o.copyAdoptedDirToDataSubvolume(f); err != nil {
 			return err
 		}
 		f.State, f.hasData = stateAdopted, true
@@ -73,7 +73,7 @@ func (o *op) continueAdoption(f *observation) error {
 	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-func (o *op) moveOriginIntoReplica(f *observation) error {
+func (o *op) moveAdoptedDirIntoReplica(f *observation) error {
 	exists, err := pathExists(o.replicaPath("origin"))
 	if err != nil || exists {
 		return err
@@ -84,7 +84,7 @@ func (o *op) moveOriginIntoReplica(f *observation) error {
 	return o.rename("take origin in", filepath.Join(o.path, f.Adopted), o.replicaPath("origin"))
 }
 
-func (o *op) copyOriginToData(f *observation) error {
+func (o *op) copyAdoptedDirToDataSubvolume(f *observation) error {
 	for _, name := range []string{"aside", "data"} {
 		if err := o.removePath(o.replicaPath(name)); err != nil {
 			return err
@@ -102,7 +102,7 @@ func (o *op) copyOriginToData(f *observation) error {
 // copyTree copies the directory from into the empty directory to, and makes the copy durable. Files
 // share their blocks where the kernel allows it.
 func (o *op) copyTree(from, to string) error {
-	err := o.runStep("copy tree", func() error {
+	err := o.runModifyingStep("copy tree", func() error {
 		source, err := tree.Open(unix.AT_FDCWD, from)
 		if err != nil {
 			return err
@@ -150,7 +150,7 @@ func (o *op) checkAdoptable(name string, size int64) error {
 	case !errors.Is(err, pooldir.ErrNoMark):
 		return err
 	}
-	used, err := o.measureTree(path)
+	used, err := o.sumApparentFileSizes(path)
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,9 @@ func (f observation) isBeingAdoptedOrReleased(name string) bool {
 	case stateReleasing, stateReleased:
 		return f.Released == name
 	}
-	return f.State == "" // The metadata is already removed, so the caller must check the name.
+	// An empty state means that the metadata is already removed, so the caller must verify the name
+	// itself.
+	return f.State == ""
 }
 
 func (o *op) startRelease(f *observation, name string) error {
@@ -268,7 +270,7 @@ func (o *op) checkReleased(name string) error {
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
 	found, err = runQuery(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
-			return (&op{Pool: p, ctx: ctx}).measureTree(dir)
+			return (&op{Pool: p, ctx: ctx}).sumApparentFileSizes(dir)
 		})
 		return found, err
 	})

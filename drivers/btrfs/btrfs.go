@@ -154,7 +154,7 @@ func (o *op) openPool(mustExist bool) error {
 	if err := o.enableQuota(); err != nil {
 		return err
 	}
-	return o.repairAllLimits()
+	return o.repairAllQuotaLimits()
 }
 
 // ensurePoolTag verifies that the directory is on btrfs and belongs to this pool. It tags a new

@@ -64,9 +64,9 @@ func TestSizeIsEnforced(t *testing.T) {
 	})
 }
 
-// TestSealStopsOpenFiles checks that a seal rejects writes to files that were already open,
-// including those that btrfs overwrites in place.
-func TestSealStopsOpenFiles(t *testing.T) {
+// TestSealBlocksWritesToOpenFiles checks that Seal, which makes a replica read-only, rejects writes
+// to files that were already open, including files that btrfs overwrites in place.
+func TestSealBlocksWritesToOpenFiles(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		root := f.mustCreate("r1", gib/8).Root
@@ -93,7 +93,8 @@ func TestSealStopsOpenFiles(t *testing.T) {
 				}
 			}
 		}
-		must(t, f.p.Seal(t.Context(), "r1", 2)) // The flush would reveal any write that was accepted.
+		// Call Seal again for its flush, which would reveal any write that was wrongly accepted.
+		must(t, f.p.Seal(t.Context(), "r1", 2))
 		for _, file := range files {
 			if data, err := os.ReadFile(file.Name()); err != nil || !bytes.Equal(data, bytes.Repeat([]byte("before "), 10_000)) {
 				t.Errorf("%s changed while the replica was sealed (%v)", file.Name(), err)
@@ -227,9 +228,9 @@ func TestUploadsAreNotCopied(t *testing.T) {
 	})
 }
 
-// TestReceiveOnFullDisk checks that a receive on a full disk fails with cairn.ErrNoSpace and leaves
-// existing data intact.
-func TestReceiveOnFullDisk(t *testing.T) {
+// TestReceiveOnFullDiskKeepsData checks that a receive on a full disk fails with cairn.ErrNoSpace
+// and leaves existing data intact.
+func TestReceiveOnFullDiskKeepsData(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		f.mustCreate("r1", gib/4)
@@ -278,9 +279,9 @@ func TestUnmountedPoolIsUnavailable(t *testing.T) {
 	})
 }
 
-// TestLostDataIsCorrupt checks that a replica without its data is not treated as incomplete, which
-// would re-create it empty.
-func TestLostDataIsCorrupt(t *testing.T) {
+// TestLostDataIsReportedAsCorrupt checks that a replica without its data is not treated as
+// incomplete, which would re-create it empty.
+func TestLostDataIsReportedAsCorrupt(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		f.mustCreate("r1", gib/8)
@@ -320,9 +321,9 @@ func TestAdoptRejectsNestedSubvolume(t *testing.T) {
 	})
 }
 
-// TestWithoutQuotas checks that the exporter enforces sizes if quotas cannot be enabled, and that
-// all other calls work.
-func TestWithoutQuotas(t *testing.T) {
+// TestPoolWorksWithoutQuotas checks that the exporter enforces sizes if quotas cannot be enabled,
+// and that all other calls work.
+func TestPoolWorksWithoutQuotas(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], func(cfg *btrfs.Config) { cfg.Runner = noQuotaRunner{tool.NewMachine()} })
 		info, err := f.p.Info(t.Context())
@@ -359,8 +360,9 @@ func (m noQuotaRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error)
 	return m.Machine.Run(ctx, c)
 }
 
-// TestOpenRepairsLimits checks that Open restores limits that a crash or an operator has changed.
-func TestOpenRepairsLimits(t *testing.T) {
+// TestOpenRepairsQuotaLimits checks that Open restores limits that a crash or an operator has
+// changed.
+func TestOpenRepairsQuotaLimits(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		for _, id := range []cairn.ReplicaID{"r1", "r2"} {
@@ -378,8 +380,8 @@ func TestOpenRepairsLimits(t *testing.T) {
 	})
 }
 
-// TestQuotaGroupsAreDestroyed checks that deleted snapshots leave no quota groups behind. Sync
-// points are created and deleted every few seconds.
+// TestQuotaGroupsAreDestroyed checks that deleted snapshots leave no quota groups behind.
+// Replication creates and deletes snapshots every few seconds.
 func TestQuotaGroupsAreDestroyed(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)

@@ -16,9 +16,9 @@ type op struct {
 	id  cairn.ReplicaID
 }
 
-// runStep performs a change to the file system; every change must go through it. It does nothing
-// once the call's context is done.
-func (o *op) runStep(name string, change func() error) error {
+// runModifyingStep performs a change to the file system; every change must go through it. It does
+// nothing once the call's context is done.
+func (o *op) runModifyingStep(name string, change func() error) error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
@@ -46,9 +46,10 @@ func (o *op) undoAfterError(err error, remove func() error) error {
 	return calls.Undo(o.ctx, err, remove)
 }
 
-// runTool runs an external tool through runStep, so that tests can inject a crash around it.
+// runTool runs an external tool through runModifyingStep, so that tests can inject a crash around
+// it.
 func (o *op) runTool(step, name string, args ...string) error {
-	return o.runStep(step, func() error {
+	return o.runModifyingStep(step, func() error {
 		_, err := o.runner.Run(o.ctx, tool.Cmd{Name: name, Args: args})
 		return messages.Diagnose(err)
 	})

@@ -19,8 +19,8 @@ func (p *Pool) ExchangeVersion() int { return archive.Version }
 
 var _ drivers.Exchanger = (*Pool)(nil)
 
-// sendFiles writes the files of a snapshot, or their differences from those of a base.
-func (o *op) sendFiles(spec drivers.SendSpec, paths []string, w io.Writer) error {
+// sendToOtherDriver writes the files of a snapshot, or their differences from those of a base.
+func (o *op) sendToOtherDriver(spec drivers.SendSpec, paths []string, w io.Writer) error {
 	top, err := openFilesDir(paths[0])
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func (o *op) sendFiles(spec drivers.SendSpec, paths []string, w io.Writer) error
 			return err
 		}
 		defer d.Base.Release()
-		d.Unchanged = newUnchangedFunc(top.FD(), d.Base.FD())
+		d.Unchanged = newFileUnchangedPredicate(top.FD(), d.Base.FD())
 	}
 	return d.Write(o.ctx, w, archiveLabel(spec.Snapshot, spec.Base), min(max(spec.Version, 1), archive.Version))
 }
@@ -41,9 +41,9 @@ func openFilesDir(subvolume string) (*tree.Dir, error) {
 	return tree.Open(unix.AT_FDCWD, filepath.Join(subvolume, "files"))
 }
 
-// receiveFiles creates a subvolume from another driver's stream. leftOut describes the files that
-// the stream could not carry.
-func (o *op) receiveFiles(path string, spec drivers.ReceiveSpec, r io.Reader) (leftOut string, err error) {
+// receiveFromOtherDriver creates a subvolume from another driver's stream. leftOut describes the
+// files that the stream could not carry.
+func (o *op) receiveFromOtherDriver(path string, spec drivers.ReceiveSpec, r io.Reader) (leftOut string, err error) {
 	stream, err := archive.Open(r, archiveLabel(spec.Snapshot, spec.Base))
 	if err != nil {
 		return "", err
@@ -62,25 +62,25 @@ func (o *op) receiveFiles(path string, spec drivers.ReceiveSpec, r io.Reader) (l
 	}
 	defer files.Release()
 	var missing archive.Missing
-	err = o.runStep("receive files", func() error {
+	err = o.runModifyingStep("receive files", func() error {
 		missing, err = stream.Apply(o.ctx, files, tree.DoUntilCancelled(o.ctx))
 		return err
 	})
 	if err != nil {
 		return "", err
 	}
-	return missing.String(), o.markReceived(path)
+	return missing.String(), o.markSubvolumeReceived(path)
 }
 
-// markReceived marks a locally unpacked subvolume as received and read-only, so that it can be the
-// base of streams to other btrfs pools.
-func (o *op) markReceived(path string) error {
+// markSubvolumeReceived marks a locally unpacked subvolume as received and read-only, so that it
+// can be the base of streams to other btrfs pools.
+func (o *op) markSubvolumeReceived(path string) error {
 	s, top, err := openSubvolume(path)
 	if err != nil {
 		return err
 	}
 	defer top.Release()
-	if err := o.runStep("set received", func() error { return setReceivedUUID(top, identity{s.UUID, s.Changed}) }); err != nil {
+	if err := o.runModifyingStep("set received", func() error { return setReceivedUUID(top, identity{s.UUID, s.Changed}) }); err != nil {
 		return err
 	}
 	return o.setReadOnly(path, true)

@@ -17,5 +17,5 @@ func ReadQuotaLimit(path string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return q.readGroupValue(s, "max_referenced")
+	return q.readQuotaGroupValue(s, "max_referenced")
 }

@@ -14,23 +14,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// mkdir creates a directory through runStep. It succeeds if the path exists.
+// mkdir creates a directory through runModifyingStep. It succeeds if the path exists.
 func (o *op) mkdir(name, path string, mode fs.FileMode) error {
-	err := o.runStep(name, func() error { return os.Mkdir(path, mode) })
+	err := o.runModifyingStep(name, func() error { return os.Mkdir(path, mode) })
 	if errors.Is(err, os.ErrExist) {
 		return nil
 	}
 	return err
 }
 
-// rename runs pooldir.Rename through runStep. The kernel cannot move a read-only subvolume to
-// another directory.
+// rename durably renames a path as one modifying step. It cannot move a read-only subvolume to
+// another directory, because the kernel rejects that.
 func (o *op) rename(name, from, to string) error {
-	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
+	return o.runModifyingStep(name, func() error { return pooldir.Rename(from, to) })
 }
 
 // syncFS makes all writes to the file system durable and updates quotas and generations. It
-// bypasses runStep, because it has no visible effect.
+// bypasses runModifyingStep, because it has no visible effect.
 func (o *op) syncFS() error {
 	if err := o.ctx.Err(); err != nil {
 		return err
@@ -60,10 +60,10 @@ func (o *op) removePath(path string) error {
 	case kind == kindSubvolume:
 		return o.deleteSubvolume(path)
 	}
-	if _, err := o.measureTree(path); err != nil {
+	if _, err := o.sumApparentFileSizes(path); err != nil {
 		return err
 	}
-	return o.runStep("remove directory "+filepath.Base(path), func() error {
+	return o.runModifyingStep("remove directory "+filepath.Base(path), func() error {
 		if err := tree.Remove(o.ctx, unix.AT_FDCWD, path, tree.DoAlways); err != nil {
 			return err
 		}
@@ -71,10 +71,10 @@ func (o *op) removePath(path string) error {
 	})
 }
 
-// measureTree sums the apparent sizes of the files in a tree, counting hard links once. It returns
-// cairn.ErrInUse if the tree contains another subvolume or file system, which a copy would lose and
-// a removal would destroy.
-func (o *op) measureTree(root string) (int64, error) {
+// sumApparentFileSizes sums the apparent sizes of the files in a tree, counting hard links once. It
+// returns cairn.ErrInUse if the tree contains another subvolume or file system, which a copy would
+// lose and a removal would destroy.
+func (o *op) sumApparentFileSizes(root string) (int64, error) {
 	var top unix.Stat_t
 	if err := unix.Lstat(root, &top); err != nil {
 		return 0, &fs.PathError{Op: "lstat", Path: root, Err: err}

@@ -26,7 +26,7 @@ func FuzzStream(f *testing.F) {
 			_, err = c.Write(next)
 		}
 		if err == nil {
-			err = c.flushRemainder()
+			err = c.flushIncompleteCommand()
 		}
 		if !bytes.HasPrefix(sent, wire.Bytes()) || err == nil && wire.Len() != len(sent) || err != nil && !errors.Is(err, errPathTooLong) {
 			t.Fatalf("%d of %d bytes were forwarded: %v", wire.Len(), len(sent), err)

@@ -50,8 +50,8 @@ func (o *op) subvolumeUsage(f observation, s subvolume, path string) drivers.Amo
 	amount := drivers.Amount{Exclusive: drivers.Unknown}
 	var err error
 	if o.quota.isEnabled() {
-		amount.Bytes, err = o.quota.readGroupValue(s, "referenced")
-		if exclusive, err := o.quota.readGroupValue(s, "exclusive"); err == nil {
+		amount.Bytes, err = o.quota.readQuotaGroupValue(s, "referenced")
+		if exclusive, err := o.quota.readQuotaGroupValue(s, "exclusive"); err == nil {
 			amount.Exclusive = exclusive
 		}
 	} else {

@@ -11,10 +11,10 @@ import (
 // that a subvolume is absent; the driver asks the kernel instead. Any other text remains an
 // unclassified error.
 var messages = tool.Messages{
-	// Streams.
+	// Errors of btrfs send and btrfs receive.
 	{regexp.MustCompile(`cannot find parent subvolume|parent subvol is not reachable`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`unexpected header`), cairn.ErrInvalid},
-	// ENAMETOOLONG; older kernels return ENOMEM.
+	// A long path fails with ENAMETOOLONG (36), or with ENOMEM (12) on older kernels.
 	{regexp.MustCompile(`send ioctl failed with -(36|12)`), errPathTooLong},
 	{regexp.MustCompile(`stream (requires|version) .*(newer|not supported)`), cairn.ErrUpgrade},
 	// File system errors.

@@ -74,7 +74,7 @@ func (o *op) writeMetadata(dir string, m metadata) error {
 }
 
 func writeTagFile[M any](o *op, what, file string, m M) error {
-	return o.runStep("write "+what, func() error {
+	return o.runModifyingStep("write "+what, func() error {
 		if err := pooldir.Write(file, m); err != nil {
 			return err
 		}

@@ -45,7 +45,8 @@ var errMoved = errors.New("moved by a concurrent call")
 // observeReplica reads the state of o's replica. It returns cairn.ErrNotFound only if the replica
 // is certainly absent.
 func (o *op) observeReplica() (observation, error) {
-	const tries = 10 // One call moves a replica at most twice.
+	// Retry if a concurrent call moves the replica's directory. Each call moves it at most twice.
+	const tries = 10
 	for range tries {
 		f, err := o.observeReplicaOnce()
 		if !errors.Is(err, errMoved) {
@@ -140,8 +141,8 @@ func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
 	return f, err
 }
 
-// readVolumeSize takes a volume's size from its disk file, so that growing is a single step. A disk
-// that is missing or smaller than the recorded size has lost data.
+// readVolumeSize takes a volume's size from its disk file, so that a resize only has to extend that
+// file. A disk file that is missing or smaller than the recorded size has lost data.
 func (f *observation) readVolumeSize(files string) error {
 	size, _, err := image.Size(files)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && size < f.Size {
@@ -187,12 +188,12 @@ func (o *op) observeReadyReplica(epoch uint64) (observation, error) {
 	if err := o.acceptEpoch(&f, epoch); err != nil {
 		return observation{}, err
 	}
-	return f, o.cleanUpReplica(&f)
+	return f, o.cleanUpInterruptedCalls(&f)
 }
 
-// cleanUpReplica removes the remains of an interrupted receive, and completes an interrupted
-// revert.
-func (o *op) cleanUpReplica(f *observation) error {
+// cleanUpInterruptedCalls removes the remains of an interrupted receive, and completes an
+// interrupted revert.
+func (o *op) cleanUpInterruptedCalls(f *observation) error {
 	received, err := os.ReadDir(o.replicaPath("receive"))
 	if err != nil {
 		return err
@@ -210,8 +211,8 @@ func (o *op) cleanUpReplica(f *observation) error {
 		return err
 	}
 	for _, s := range f.snapshots {
-		// If the data subvolume is newer than the one at "aside", the interrupted revert has
-		// already exchanged the two.
+		// A revert swaps the data subvolume with a new copy at the path "aside". If the data
+		// subvolume is the newer of the two, the swap has happened, so record the revert.
 		if f.data.ParentUUID == s.UUID && f.data.Created > aside.Created && f.Reverted != s.id {
 			f.Reverted = s.id
 			if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {
@@ -271,8 +272,8 @@ func (f observation) checkNoSnapshots() error {
 	return nil
 }
 
-// toObject converts f to a drivers.Object.
-func (o *op) toObject(f observation) (drivers.Object, error) {
+// toDriverObject converts f to a drivers.Object.
+func (o *op) toDriverObject(f observation) (drivers.Object, error) {
 	if f.isDamaged() {
 		return drivers.Object{}, f.checkReady()
 	}

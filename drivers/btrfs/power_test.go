@@ -9,9 +9,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestPowerLoss copies the disk image right after each call succeeds, without the data that the
-// kernel still caches. It checks that the copy contains every acknowledged change.
-func TestPowerLoss(t *testing.T) {
+// TestAcknowledgedChangesSurvivePowerLoss copies the disk image right after each call succeeds,
+// without the data that the kernel still caches. It checks that the copy contains every
+// acknowledged change.
+func TestAcknowledgedChangesSurvivePowerLoss(t *testing.T) {
 	withDisks(t, 0, func(t *testing.T, disks ...disk) {
 		disks = append(disks, newDisk(t))
 		unmount := disks[0].mount(t)

@@ -92,11 +92,12 @@ const (
 	sealedLimit = 1
 )
 
-// setLimit limits the bytes that the subvolume at path references, if quotas are enabled. Data
+// setQuotaLimit limits the bytes that the subvolume at path references, if quotas are enabled. Data
 // above the limit remains but cannot grow.
 //
-// The tool is given the pool's path, because a subvolume at its limit rejects every call on it.
-func (o *op) setLimit(path string, size int64) error {
+// It passes the pool's path to the btrfs tool, because a subvolume at its limit rejects every call
+// on its own path.
+func (o *op) setQuotaLimit(path string, size int64) error {
 	if !o.quota.isEnabled() {
 		return nil
 	}
@@ -111,8 +112,8 @@ func (o *op) setLimit(path string, size int64) error {
 	return o.runTool("set limit", "btrfs", "qgroup", "limit", value, "0/"+strconv.FormatUint(s.ID, 10), o.path)
 }
 
-// readGroupValue reads the named counter of a subvolume's quota group.
-func (q quota) readGroupValue(s subvolume, name string) (int64, error) {
+// readQuotaGroupValue reads the named counter of a subvolume's quota group.
+func (q quota) readQuotaGroupValue(s subvolume, name string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join(q.groups, "0_"+strconv.FormatUint(s.ID, 10), name))
 	if err != nil {
 		return 0, fmt.Errorf("quota group: %w", err)
@@ -125,7 +126,7 @@ func (q quota) readGroupValue(s subvolume, name string) (int64, error) {
 // files, as the exporter counts it.
 func (o *op) usedBytes(path string) (int64, error) {
 	if !o.quota.isEnabled() {
-		return o.measureTree(filepath.Join(path, "files"))
+		return o.sumApparentFileSizes(filepath.Join(path, "files"))
 	}
 	if err := o.syncFS(); err != nil {
 		return 0, err
@@ -134,7 +135,7 @@ func (o *op) usedBytes(path string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return o.quota.readGroupValue(s, "referenced")
+	return o.quota.readQuotaGroupValue(s, "referenced")
 }
 
 // checkUsageFits returns cairn.ErrDataLoss if used exceeds size.
@@ -185,17 +186,18 @@ func (o *op) dropQuotaGroup(id uint64) error {
 	return err
 }
 
-// repairAllLimits sets each replica's limit to the one in its metadata. A crash, or disabling and
-// re-enabling quotas, may have left a different limit.
-func (o *op) repairAllLimits() error {
+// repairAllQuotaLimits sets each replica's limit to the one in its metadata. A crash, or disabling
+// and re-enabling quotas, may have left a different limit.
+func (o *op) repairAllQuotaLimits() error {
 	ids, err := pooldir.Candidates(o.path, o.poolID)
 	if err != nil {
 		return err
 	}
 	for _, id := range ids {
 		replicaOp := &op{Pool: o.Pool, ctx: o.ctx, id: id}
-		// Only log a lack of space, because a full pool must still open.
-		if err := replicaOp.repairLimit(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) {
+		// If the disk is too full to set the quota, only log it, because a full pool must still
+		// open.
+		if err := replicaOp.repairQuotaLimit(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) {
 			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", id, "error", err)
 		} else if err != nil {
 			return fmt.Errorf("replica %s: %w", id, err)
@@ -204,7 +206,7 @@ func (o *op) repairAllLimits() error {
 	return nil
 }
 
-func (o *op) repairLimit() error {
+func (o *op) repairQuotaLimit() error {
 	f, err := o.observeReplica()
 	if err != nil || !f.isReady() {
 		return nil // Skip the replica; other calls on it report the error.
@@ -212,7 +214,7 @@ func (o *op) repairLimit() error {
 	if f.Volume {
 		// Clean up after an interrupted resize here, because no caller retries a resize that has
 		// taken effect.
-		if err := o.cleanUpReplica(&f); err != nil {
+		if err := o.cleanUpInterruptedCalls(&f); err != nil {
 			return err
 		}
 	}
@@ -223,12 +225,12 @@ func (o *op) repairLimit() error {
 	if f.data.isReadOnly() {
 		want = sealedLimit
 	}
-	now, err := o.quota.readGroupValue(f.data, "max_referenced")
+	now, err := o.quota.readQuotaGroupValue(f.data, "max_referenced")
 	if err == nil && now == max(want, 0) { // The kernel reports "no limit" as 0.
 		return nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return o.setLimit(o.replicaPath("data"), want)
+	return o.setQuotaLimit(o.replicaPath("data"), want)
 }

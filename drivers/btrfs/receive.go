@@ -76,14 +76,14 @@ func (o *op) receiveIncremental(f observation, spec drivers.ReceiveSpec, r io.Re
 	if _, err := f.findSnapshot(spec.Base); err != nil {
 		return fmt.Errorf("base: %w: %w", cairn.ErrPrecondition, err)
 	}
-	// The received subvolume inherits the base's limit, which is the data's limit at the time of
-	// that snapshot.
-	if err := o.setLimit(o.replicaPath("snapshots", string(spec.Base)), unlimited); err != nil {
+	// Remove the base snapshot's quota limit, which the received subvolume would inherit. That
+	// limit dates from when the snapshot was taken.
+	if err := o.setQuotaLimit(o.replicaPath("snapshots", string(spec.Base)), unlimited); err != nil {
 		return err
 	}
 	leftOut := ""
 	if err := o.receiveAndCommitSnapshot(spec, r, &leftOut); err != nil {
-		return o.undoAfterError(err, func() error { return o.cleanUpReplica(&f) })
+		return o.undoAfterError(err, func() error { return o.cleanUpInterruptedCalls(&f) })
 	}
 	if f.LeftOut == leftOut {
 		return nil
@@ -107,9 +107,10 @@ func (o *op) receiveAndCommitSnapshot(spec drivers.ReceiveSpec, r io.Reader, lef
 	return o.removePath(receivedPath)
 }
 
-// receiveSubvolume creates a subvolume from the stream at path, whose directory must be empty. It
-// stores in leftOut a description of the files that the stream could not carry. Compression and
-// shared blocks make the required space unknown, so it runs only while the pool has headroom.
+// receiveSubvolume creates a subvolume at path from the stream. The parent directory must be empty.
+// It stores in leftOut a description of the files that the stream could not carry. The required
+// space is unknown because of compression and shared blocks, so the receive is cancelled if free
+// space runs low.
 func (o *op) receiveSubvolume(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
 	return o.budget.Run(o.ctx, pooldir.Cost{}, func(ctx context.Context) error {
 		return (&op{Pool: o.Pool, ctx: ctx, id: o.id}).applyStream(path, spec, r, leftOut)
@@ -118,13 +119,13 @@ func (o *op) receiveSubvolume(path string, spec drivers.ReceiveSpec, r io.Reader
 
 func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) (err error) {
 	if spec.Exchange {
-		*leftOut, err = o.receiveFiles(path, spec, r)
+		*leftOut, err = o.receiveFromOtherDriver(path, spec, r)
 	} else {
 		in := &commandReader{in: bufio.NewReaderSize(r, copyBytes)}
-		err = o.runStep("receive", func() error { return o.runStreaming(in, nil, "receive", filepath.Dir(path)) })
+		err = o.runModifyingStep("receive", func() error { return o.runStreaming(in, nil, "receive", filepath.Dir(path)) })
 		if errors.Is(err, errTreeFollows) {
 			if err = o.removePath(path); err == nil {
-				err = o.receiveTree(path, spec, in.in)
+				err = o.receiveFileArchive(path, spec, in.in)
 			}
 		}
 	}
@@ -174,7 +175,7 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 		case !f.committed:
 			return o.removeWorkDir()
 		case f.isReady():
-			return o.cleanUpReplica(&f)
+			return o.cleanUpInterruptedCalls(&f)
 		}
 		return nil
 	})

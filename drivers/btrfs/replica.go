@@ -24,7 +24,7 @@ func (o *op) statReplica() (drivers.Object, error) {
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	return o.toObject(f)
+	return o.toDriverObject(f)
 }
 
 // List returns the state of all replicas without walking their files.
@@ -45,7 +45,7 @@ func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Obj
 			if err := o.createDataSubvolume(data, want); err != nil || !want.Volume {
 				return err
 			}
-			return o.runStep("make disk", func() error { return image.Make(filepath.Join(data, "files"), want.Size) })
+			return o.runModifyingStep("make disk", func() error { return image.Make(filepath.Join(data, "files"), want.Size) })
 		})
 	})
 }
@@ -55,14 +55,14 @@ func (o *op) createDataSubvolume(path string, m metadata) error {
 	if err := o.createEmptyLayout(path); err != nil {
 		return err
 	}
-	return o.setLimit(path, m.quotaLimit())
+	return o.setQuotaLimit(path, m.quotaLimit())
 }
 
 func (o *op) createEmptyLayout(path string) error {
 	if err := o.createSubvolume(path); err != nil {
 		return err
 	}
-	return o.runStep("make files and staging", func() error {
+	return o.runModifyingStep("make files and staging", func() error {
 		return errors.Join(os.Mkdir(filepath.Join(path, "files"), 0o755), os.Mkdir(filepath.Join(path, "staging"), 0o700))
 	})
 }
@@ -83,7 +83,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func
 			return drivers.Object{}, err
 		}
 		if f.isReady() || f.isDamaged() {
-			return o.statIfSpecMatches(f, want)
+			return o.statReplicaIfSpecMatches(f, want)
 		}
 		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
@@ -95,8 +95,9 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func
 	return o.statReplica()
 }
 
-// statIfSpecMatches returns the existing replica if it matches want, and otherwise cairn.ErrExists.
-func (o *op) statIfSpecMatches(f observation, want metadata) (drivers.Object, error) {
+// statReplicaIfSpecMatches returns the existing replica if it matches want, and otherwise
+// cairn.ErrExists.
+func (o *op) statReplicaIfSpecMatches(f observation, want metadata) (drivers.Object, error) {
 	if f.Volume != want.Volume {
 		return drivers.Object{}, fmt.Errorf("as a share instead of a volume, or the other way round: %w", cairn.ErrExists)
 	}
@@ -104,7 +105,7 @@ func (o *op) statIfSpecMatches(f observation, want metadata) (drivers.Object, er
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
 			cairn.FormatSize(f.Size), f.Source, f.Adopted, cairn.FormatSize(want.Size), want.Source, want.Adopted, cairn.ErrExists)
 	}
-	return o.toObject(f)
+	return o.toDriverObject(f)
 }
 
 // buildReplica creates the complete replica in the work directory and then commits it. The remains
@@ -121,7 +122,7 @@ func (o *op) buildReplica(want metadata, populate func(work string) error) error
 	if err := o.clearWorkDir(work); err != nil {
 		return err
 	}
-	err := o.runStep("make directories", func() error {
+	err := o.runModifyingStep("make directories", func() error {
 		return errors.Join(os.Mkdir(filepath.Join(work, "snapshots"), 0o700), os.Mkdir(filepath.Join(work, "receive"), 0o700))
 	})
 	if err != nil {
@@ -236,7 +237,7 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 			}
 		}
 		if !f.data.isReadOnly() {
-			if err := o.setLimit(o.replicaPath("data"), size); err != nil {
+			if err := o.setQuotaLimit(o.replicaPath("data"), size); err != nil {
 				return err
 			}
 		}
@@ -266,7 +267,7 @@ func (o *op) growDisk(m metadata, data string) error {
 	if !m.Volume {
 		return nil
 	}
-	return o.runStep("grow disk", func() error { return image.Grow(filepath.Join(data, "files"), m.Size) })
+	return o.runModifyingStep("grow disk", func() error { return image.Grow(filepath.Join(data, "files"), m.Size) })
 }
 
 // Usage returns the bytes that count against the replica's size: all that its data references,
@@ -308,14 +309,14 @@ func (o *op) sealSubvolume(path string) error {
 		return err
 	}
 	if !s.isReadOnly() {
-		if err := o.setLimit(path, unlimited); err != nil {
+		if err := o.setQuotaLimit(path, unlimited); err != nil {
 			return err
 		}
 		if err := o.setReadOnly(path, true); err != nil {
 			return err
 		}
 	}
-	if err := o.setLimit(path, sealedLimit); err != nil {
+	if err := o.setQuotaLimit(path, sealedLimit); err != nil {
 		return err
 	}
 	return o.syncFS()
@@ -328,13 +329,13 @@ func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err != nil || !f.data.isReadOnly() {
 			return err
 		}
-		if err := o.setLimit(o.replicaPath("data"), unlimited); err != nil {
+		if err := o.setQuotaLimit(o.replicaPath("data"), unlimited); err != nil {
 			return err
 		}
 		if err := o.setReadOnly(o.replicaPath("data"), false); err != nil {
 			return err
 		}
-		return o.setLimit(o.replicaPath("data"), f.quotaLimit())
+		return o.setQuotaLimit(o.replicaPath("data"), f.quotaLimit())
 	})
 }
 

@@ -124,10 +124,10 @@ func (s *searchArgs) readInodeVersion(subvolume int, inode uint64) (v inodeVersi
 	return v
 }
 
-// newUnchangedFunc returns a predicate that tells archive.Diff which files of a snapshot are
-// unchanged from its base. Taking a snapshot ends a transaction, so any later write changes the
+// newFileUnchangedPredicate returns a predicate that tells archive.Diff which files of a snapshot
+// are unchanged from its base. Taking a snapshot ends a transaction, so any later write changes the
 // inode's version, even in data that a revert copied from the snapshot. Clocks play no part.
-func newUnchangedFunc(snapshot, base int) func(n *tree.Node, before *unix.Stat_t) bool {
+func newFileUnchangedPredicate(snapshot, base int) func(n *tree.Node, before *unix.Stat_t) bool {
 	s := new(searchArgs)
 	return func(n *tree.Node, before *unix.Stat_t) bool {
 		if n.Stat.Ino != before.Ino {

@@ -29,7 +29,7 @@ func (r *fallbackSet) contains(id cairn.ReplicaID) bool {
 	return r.ids[id]
 }
 
-func (r *fallbackSet) setMember(id cairn.ReplicaID, member bool) {
+func (r *fallbackSet) addOrRemove(id cairn.ReplicaID, member bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ids == nil {
@@ -65,7 +65,7 @@ func (o *op) writeStream(spec drivers.SendSpec, paths []string, w io.Writer) err
 		args = []string{"send", "-p", paths[1], paths[0]}
 	}
 	if spec.Exchange {
-		return o.sendFiles(spec, paths, w)
+		return o.sendToOtherDriver(spec, paths, w)
 	}
 	m, err := pooldir.ReadMark[metadata](o.replicaDir(o.id))
 	if err != nil {
@@ -78,26 +78,26 @@ func (o *op) writeStream(spec drivers.SendSpec, paths []string, w io.Writer) err
 		}
 		return err
 	}
-	// If the kernel fails near the end of a full stream, the data is sent twice. A retry therefore
-	// starts with the archive.
+	// If a full native stream failed before, start with the file archive. A native stream that
+	// fails near its end causes the data to be sent twice.
 	isFull := len(paths) == 1
 	if m.Volume {
-		return o.sendTree(spec, paths, archive.Version, w)
+		return o.sendFileArchive(spec, paths, archive.Version, w)
 	}
 	if !isFull || !o.sendFallbacks.contains(o.id) {
 		kernel := &commandWriter{to: w}
 		err := o.runStreaming(nil, kernel, args...)
 		if err == nil {
-			return kernel.flushRemainder()
+			return kernel.flushIncompleteCommand()
 		}
 		if !errors.Is(err, errPathTooLong) {
 			return err
 		}
-		o.sendFallbacks.setMember(o.id, true)
+		o.sendFallbacks.addOrRemove(o.id, true)
 	}
-	err = o.sendTree(spec, paths, archive.Exact, w)
+	err = o.sendFileArchive(spec, paths, archive.Exact, w)
 	if err == nil && isFull {
-		o.sendFallbacks.setMember(o.id, false) // The next send tries the native stream again.
+		o.sendFallbacks.addOrRemove(o.id, false) // The next send tries the native stream again.
 	}
 	return err
 }
@@ -131,16 +131,18 @@ func (o *op) checkSendable(spec drivers.SendSpec) (since uint64, err error) {
 	if err != nil {
 		return 0, fmt.Errorf("base: %w", err)
 	}
-	return base.firstNewerGeneration(), nil
+	return base.firstGenerationAfterSnapshot(), nil
 }
 
-// firstNewerGeneration returns the first generation whose writes are not in the snapshot. A
-// received snapshot was populated after it was created.
-func (s subvolume) firstNewerGeneration() uint64 {
+// firstGenerationAfterSnapshot returns the first btrfs generation whose writes are not in the
+// snapshot. A received snapshot gets its data after its creation, so its last change counts instead
+// of its creation.
+func (s subvolume) firstGenerationAfterSnapshot() uint64 {
 	if s.Received != (uuid{}) && s.ReceivedAt >= s.Created {
 		return s.Generation + 1
 	}
-	return s.Created + 1 // Taking the snapshot ended the transaction.
+	// Taking a snapshot ends the transaction, so later writes have a higher generation.
+	return s.Created + 1
 }
 
 // SendSize estimates a stream's size as the amount of data that is newer than the base.
@@ -163,23 +165,23 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // emptyStream is the approximate size of a stream without changes.
 const emptyStream = 128
 
-// Changed compares the generations of the data and the snapshot. They reflect only writes that are
-// on disk, so a result of 0 is confirmed after a flush.
+// Changed estimates the bytes written since a snapshot by comparing btrfs generations. Generations
+// reflect only writes that are on disk, so before it returns 0, it flushes and compares again.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
 	return runQuery(ctx, p, id, "changed", func(o *op) (int64, error) {
-		if n, err := o.estimateChanged(since); err != nil || n > 0 {
+		if n, err := o.estimateChangedBytes(since); err != nil || n > 0 {
 			return n, err
 		}
 		if err := o.syncFS(); err != nil {
 			return 0, err
 		}
-		return o.estimateChanged(since)
+		return o.estimateChangedBytes(since)
 	})
 }
 
-// estimateChanged returns 0 if the data equals the snapshot. Otherwise it returns the bytes that
-// the data shares with no snapshot, and at least 1.
-func (o *op) estimateChanged(since cairn.SnapshotID) (int64, error) {
+// estimateChangedBytes returns 0 if the data equals the snapshot. Otherwise it returns the bytes
+// that the data shares with no snapshot, and at least 1.
+func (o *op) estimateChangedBytes(since cairn.SnapshotID) (int64, error) {
 	f, err := o.observeReplica()
 	if err != nil {
 		return 0, err
@@ -194,7 +196,7 @@ func (o *op) estimateChanged(since cairn.SnapshotID) (int64, error) {
 	if !o.quota.isEnabled() {
 		return 1, nil
 	}
-	exclusive, err := o.quota.readGroupValue(f.data, "exclusive")
+	exclusive, err := o.quota.readQuotaGroupValue(f.data, "exclusive")
 	return max(exclusive, 1), err
 }
 

@@ -97,7 +97,7 @@ func (o *op) replaceData(f observation, source string) error {
 	if err := o.createDataCopy(source, o.replicaPath("aside"), f.metadata, f.data.isReadOnly()); err != nil {
 		return err
 	}
-	if err := o.runStep("COMMIT exchange data", func() error { return pooldir.Exchange(o.replicaPath("aside"), o.replicaPath("data")) }); err != nil {
+	if err := o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(o.replicaPath("aside"), o.replicaPath("data")) }); err != nil {
 		return err
 	}
 	if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {

@@ -20,7 +20,8 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 		cfg.MustExist, cfg.MaxBytes = true, 64*mib
 		p, err := btrfs.Open(t.Context(), cfg)
 		must(t, err)
-		for used := int64(0); used/mib != 8; { // Usage is measured in the background.
+		// Poll, because the pool measures its usage in the background.
+		for used := int64(0); used/mib != 8; {
 			info, err := p.Info(t.Context())
 			must(t, err)
 			if used = info.Total - info.Free; used != 0 && used/mib != 8 {

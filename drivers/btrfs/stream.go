@@ -27,7 +27,9 @@ var _ drivers.Versioner = (*Pool)(nil)
 
 const (
 	streamMagic = "btrfs-stream\x00"
-	treeMagic   = "cairn-tree" // cannot be mistaken for a command, whose length would exceed 1 GiB
+	// treeMagic starts a file archive. Read as a command header, it would give an impossible
+	// length, over 1 GiB.
+	treeMagic = "cairn-tree"
 
 	streamHead  = len(streamMagic) + 4 // magic and version number
 	commandHead = 10                   // struct btrfs_cmd_header: length, command, checksum
@@ -83,9 +85,9 @@ func (c *commandWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// flushRemainder forwards an incomplete last command after "btrfs send" has succeeded, so that
-// "btrfs receive" reports it.
-func (c *commandWriter) flushRemainder() error {
+// flushIncompleteCommand forwards an incomplete last command after "btrfs send" has succeeded, so
+// that "btrfs receive" reports it.
+func (c *commandWriter) flushIncompleteCommand() error {
 	_, err := c.to.Write(c.pending)
 	return err
 }
@@ -120,9 +122,11 @@ type commandReader struct {
 func (i *commandReader) Read(data []byte) (n int, err error) {
 	for n < len(data) && (n == 0 || i.in.Buffered() >= commandHead) {
 		if i.remaining == 0 {
-			if err := i.peekRecord(); err != nil {
+			if err := i.peekNextRecordLength(); err != nil {
 				if n > 0 {
-					return n, nil // The next Read returns the same error.
+					// Return the bytes read so far. The next Read hits the error again and returns
+					// it.
+					return n, nil
 				}
 				return 0, err
 			}
@@ -140,8 +144,8 @@ func (i *commandReader) Read(data []byte) (n int, err error) {
 	return n, nil
 }
 
-// peekRecord determines the length of the next header or command.
-func (i *commandReader) peekRecord() error {
+// peekNextRecordLength determines the length of the next header or command.
+func (i *commandReader) peekNextRecordLength() error {
 	if i.err != nil {
 		return i.err
 	}

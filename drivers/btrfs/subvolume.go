@@ -123,7 +123,8 @@ func (o *op) deleteSubvolume(path string) error {
 }
 
 // snapshotSubvolume durably snapshots source at path, which must not exist. The snapshot inherits
-// the source's limit, which rarely suits it. A read-only snapshot also inherits the received UUID.
+// the source's quota limit, which callers usually must change. A read-only snapshot also inherits
+// the received UUID.
 func (o *op) snapshotSubvolume(step, source, path string, readOnly bool) error {
 	args := []string{"subvolume", "snapshot"}
 	if readOnly {
@@ -153,10 +154,11 @@ func (o *op) createDataCopy(source, path string, m metadata, sealed bool) error 
 	if err := o.snapshotSubvolume("make "+filepath.Base(path), source, path, false); err != nil {
 		return err
 	}
-	if err := o.setLimit(path, unlimited); err != nil {
+	if err := o.setQuotaLimit(path, unlimited); err != nil {
 		return err
 	}
-	// List the source, because listing the copy would change its atime.
+	// Read the staging directory of the source subvolume, because reading that of the copy would
+	// change its atime.
 	uploads, err := os.ReadDir(filepath.Join(source, "staging"))
 	if err != nil {
 		return err
@@ -172,5 +174,5 @@ func (o *op) createDataCopy(source, path string, m metadata, sealed bool) error 
 	if sealed {
 		return o.sealSubvolume(path)
 	}
-	return o.setLimit(path, m.quotaLimit())
+	return o.setQuotaLimit(path, m.quotaLimit())
 }

@@ -44,8 +44,8 @@ func archiveLabel(snap, base cairn.SnapshotID) archive.Label {
 	return archive.Label{Tree: string(snap), Base: string(base)}
 }
 
-// sendTree writes a snapshot, or its differences from a base, as a file archive.
-func (o *op) sendTree(spec drivers.SendSpec, paths []string, version int, w io.Writer) error {
+// sendFileArchive writes a snapshot, or its differences from a base, as a file archive.
+func (o *op) sendFileArchive(spec drivers.SendSpec, paths []string, version int, w io.Writer) error {
 	snapshot, top, err := openSubvolume(paths[0])
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func (o *op) sendTree(spec drivers.SendSpec, paths []string, version int, w io.W
 			return err
 		}
 		defer top.Release()
-		head.Base, d.Base, d.Unchanged = base.streamIdentity().UUID, top, newUnchangedFunc(d.Tree.FD(), top.FD())
+		head.Base, d.Base, d.Unchanged = base.streamIdentity().UUID, top, newFileUnchangedPredicate(d.Tree.FD(), top.FD())
 	}
 	if _, err := io.WriteString(w, treeMagic); err != nil {
 		return err
@@ -78,8 +78,8 @@ func openSubvolume(path string) (subvolume, *tree.Dir, error) {
 	return s, top, err
 }
 
-// receiveTree creates a subvolume from the output of sendTree.
-func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader) error {
+// receiveFileArchive creates a subvolume from the output of sendFileArchive.
+func (o *op) receiveFileArchive(path string, spec drivers.ReceiveSpec, in *bufio.Reader) error {
 	if _, err := in.Discard(len(treeMagic)); err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader
 	if err != nil {
 		return err
 	}
-	if err := o.createTreeTarget(path, spec.Base, head.Base); err != nil {
+	if err := o.createArchiveTargetSubvolume(path, spec.Base, head.Base); err != nil {
 		return err
 	}
 	top, err := tree.Open(unix.AT_FDCWD, path)
@@ -99,7 +99,7 @@ func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader
 		return err
 	}
 	defer top.Release()
-	err = o.runStep("receive tree", func() error {
+	err = o.runModifyingStep("receive tree", func() error {
 		missing, err := stream.Apply(o.ctx, top, tree.DoUntilCancelled(o.ctx))
 		if err == nil && missing != (archive.Missing{}) {
 			err = fmt.Errorf("tree of files: cannot store %s: %w", missing, cairn.ErrNotSupported)
@@ -109,15 +109,15 @@ func (o *op) receiveTree(path string, spec drivers.ReceiveSpec, in *bufio.Reader
 	if err != nil {
 		return err
 	}
-	if err := o.runStep("set received", func() error { return setReceivedUUID(top, head.Snapshot) }); err != nil {
+	if err := o.runModifyingStep("set received", func() error { return setReceivedUUID(top, head.Snapshot) }); err != nil {
 		return err
 	}
 	return o.setReadOnly(path, true)
 }
 
-// createTreeTarget creates the subvolume into which an archive is unpacked. It is empty, or a
-// snapshot of the base, whose UUID must match the sender's.
-func (o *op) createTreeTarget(path string, base cairn.SnapshotID, id uuid) error {
+// createArchiveTargetSubvolume creates the subvolume into which an archive is unpacked. It is
+// empty, or a snapshot of the base, whose UUID must match the sender's.
+func (o *op) createArchiveTargetSubvolume(path string, base cairn.SnapshotID, id uuid) error {
 	if base == "" {
 		return o.createSubvolume(path)
 	}

@@ -111,15 +111,16 @@ func (p *pair) writeNestedFile(levels int, text string) {
 	must(p, errors.Join(err, file.Close()))
 }
 
-// TestLongPaths checks that a snapshot with a long path is sent as a file archive, and that later
-// streams are native again from either replica.
-func TestLongPaths(t *testing.T) {
+// TestLongPathsFallBackToFileArchive checks that a snapshot with a long path is sent as a file
+// archive, and that later streams are native again from either replica.
+func TestLongPathsFallBackToFileArchive(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		p := &pair{TB: t, active: newFixture(t, disks[0], nil), standby: newFixture(t, disks[1], nil), from: "a1", to: "b1"}
 		_, err := p.active.p.Create(t.Context(), newSpecWithEpoch2("a1"))
 		must(t, err)
 		inRoot := func(name string) string { return filepath.Join(p.activeRoot(), name) }
-		// The kernel can send a path of 3,600 bytes, but "btrfs receive" may be unable to use it.
+		// These are directory depths, at 100 bytes per level. The middle one gives a path of 3,600
+		// bytes, which the kernel can send but "btrfs receive" may be unable to use.
 		const short, narrow, long = 1, 36, 50
 		steps := []struct {
 			name   string
@@ -148,7 +149,8 @@ func TestLongPaths(t *testing.T) {
 			{"roles swapped, other files", func() { p.swapRoles(); p.writeNestedFile(short, "three") }, false},
 			{"a long path again", func() { p.writeNestedFile(long, "two") }, true},
 			{"roles swapped back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
-			// The kernel removes the tree from the top, so the stream has no long path.
+			// The kernel's stream removes a directory tree from the top down, so it contains no
+			// long path.
 			{"the long path is removed", func() {
 				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, inRoot(strings.Repeat("d", 100)), tree.DoAlways))
 			}, false},
@@ -194,9 +196,9 @@ func TestArchiveSkipsNestedSubvolume(t *testing.T) {
 	})
 }
 
-// TestLongPathToOlderNode checks that Send fails on a long path if the receiver supports only
-// native streams.
-func TestLongPathToOlderNode(t *testing.T) {
+// TestSendingLongPathToOlderNodeFails checks that Send fails on a long path if the receiver
+// supports only native streams.
+func TestSendingLongPathToOlderNodeFails(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		must(t, drivertest.Tree{Deep: "deep"}.Fill(f.mustCreate("r1", gib/8).Root, "deep"))

@@ -49,7 +49,7 @@ func TestVolumeIsFullyWritable(t *testing.T) {
 }
 
 // TestVolumeStreamContainsOnlyChanges checks that a stream contains only the changes, even after a
-// client discards blocks. A native stream would then send zeros up to the next data.
+// client discards blocks. After a discard, "btrfs send" would send zeros up to the next data.
 func TestVolumeStreamContainsOnlyChanges(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
@@ -79,9 +79,9 @@ func TestVolumeStreamContainsOnlyChanges(t *testing.T) {
 	})
 }
 
-// TestLostDiskIsCorrupt checks that a volume whose disk file is truncated or missing is reported as
-// corrupt, and never re-created or extended.
-func TestLostDiskIsCorrupt(t *testing.T) {
+// TestLostDiskFileIsReportedAsCorrupt checks that a volume whose disk file is truncated or missing
+// is reported as corrupt, and never re-created or extended.
+func TestLostDiskFileIsReportedAsCorrupt(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		for name, lose := range map[string]func(disk string) error{
 			"truncated": func(disk string) error { return os.Truncate(disk, gib/2) },
