@@ -30,7 +30,7 @@ func (p *store) Adopt(ctx context.Context, spec drivers.CreateSpec, name string)
 			if err != nil {
 				return drivers.Object{}, err
 			}
-			err = o.setTags(&unmanaged, "id="+string(spec.ID), "epoch="+strconv.FormatUint(spec.Epoch, 10), "size="+strconv.FormatInt(spec.Size, 10), "state="+stateAdopting, "adopted="+name, clearTag(spec))
+			err = o.setTags(&unmanaged, "id="+string(spec.ID), "epoch="+strconv.FormatUint(spec.Epoch, 10), "size="+strconv.FormatInt(spec.Size, 10), "state="+stateAdopting, "adopted="+name, zeroOnDeleteTag(spec))
 			if err != nil {
 				return drivers.Object{}, err
 			}
@@ -45,7 +45,9 @@ func (p *store) Adopt(ctx context.Context, spec drivers.CreateSpec, name string)
 			if err := o.renameVolume(&f.head, string(spec.ID)); err != nil {
 				return drivers.Object{}, err
 			}
-			if err := o.growVolume(&f.head, spec.Size); err != nil { // Only the volume of a file share can be smaller.
+			// Grow the volume to the requested size. Only a file share's volume can be adopted
+			// while smaller.
+			if err := o.growVolume(&f.head, spec.Size); err != nil {
 				return drivers.Object{}, err
 			}
 			if err := o.setTags(&f.head, "state="); err != nil {
@@ -55,7 +57,7 @@ func (p *store) Adopt(ctx context.Context, spec drivers.CreateSpec, name string)
 				return drivers.Object{}, err
 			}
 		}
-		return o.statIfMatches(f, spec.Size, provenance{adopted: name})
+		return o.statReplicaIfSpecMatches(f, spec.Size, provenance{adopted: name})
 	})
 }
 
@@ -71,7 +73,8 @@ func (o *op) findAdoptableVolume(all listing, name string, size int64) (volume, 
 	case o.unadoptableReason(*v) != "":
 		return volume{}, fmt.Errorf("logical volume %s %s: %w", o.lvPath(name), o.unadoptableReason(*v), cairn.ErrPrecondition)
 	case !o.isThick() && all.findVolume(v.Origin) != nil && all.findVolume(v.Origin).Pool != o.thin:
-		// Replication streams would omit the data that is stored in an external origin.
+		// Reject a volume with an external origin, because replication streams would omit the data
+		// stored there.
 		return volume{}, fmt.Errorf("logical volume %s has a part of its data in %s, outside the thin pool; copy it to a new volume first: %w", o.lvPath(name), o.lvPath(v.Origin), cairn.ErrPrecondition)
 	case int64(v.Size) > size:
 		return volume{}, fmt.Errorf("logical volume %s has %d bytes, more than %d: %w", o.lvPath(name), v.Size, size, cairn.ErrDataLoss)

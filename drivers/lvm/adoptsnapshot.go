@@ -46,7 +46,7 @@ func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint
 		if err := o.renameVolume(&v, o.snapshotName(snap)); err != nil {
 			return err
 		}
-		return o.markComplete(v)
+		return o.markVolumeComplete(v)
 	})
 }
 
@@ -96,7 +96,7 @@ func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		case v.Name == "":
 			return err
 		case err != nil:
-			return o.removeOrUnmanage(v)
+			return o.removeOrUnmanageVolume(v)
 		}
 		name = cmp.Or(v.tags["adopted"], name)
 		all, err := o.listVolumes()

@@ -39,9 +39,9 @@ func runQuery[T any](ctx context.Context, p *store, id cairn.ReplicaID, what str
 // lvPath returns the "group/name" path by which LVM's tools identify a logical volume.
 func (p *store) lvPath(name string) string { return p.group + "/" + name }
 
-// runStep runs one step that modifies the storage. All modifications go through it. It returns
-// without running the step if the context is done.
-func (o *op) runStep(name string, change func() error) error {
+// runModifyingStep runs one step that modifies the storage. All modifications go through it. It
+// returns without running the step if the context is done.
+func (o *op) runModifyingStep(name string, change func() error) error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
@@ -51,28 +51,28 @@ func (o *op) runStep(name string, change func() error) error {
 // runLVM runs a modifying LVM command. If the failure shows damage from a killed command, runLVM
 // repairs it so that the next call can succeed.
 func (o *op) runLVM(name string, args ...string) error {
-	return o.repairAfterKill(o.runLVMWithoutRepair(name, args...))
+	return o.repairAfterKilledCommand(o.runLVMWithoutRepair(name, args...))
 }
 
 // runLVMWithoutRepair runs a modifying LVM command. The command is never killed, because that would
 // leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
 // locks its metadata.
 func (o *op) runLVMWithoutRepair(name string, args ...string) error {
-	deviceArgs, err := o.disks.devicesFlags(o)
+	deviceArgs, err := o.disks.groupDevicesArgs(o)
 	if err != nil {
 		return err
 	}
-	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, withoutArchive(args)), Steady: true}
-	return o.runStep(c.String(), func() error {
+	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, disableMetadataArchiving(args)), Steady: true}
+	return o.runModifyingStep(c.String(), func() error {
 		_, err := o.runTool(c)
 		return err
 	})
 }
 
-// withoutArchive adds an option that keeps LVM from copying all metadata of the volume group to
-// /etc/lvm/archive, which it would do for every replication snapshot. LVM accepts --config only
-// once.
-func withoutArchive(args []string) []string {
+// disableMetadataArchiving adds a setting that keeps LVM from copying the volume group's metadata
+// to /etc/lvm/archive for every replication snapshot. It extends an existing --config option,
+// because LVM accepts only one.
+func disableMetadataArchiving(args []string) []string {
 	const setting = "backup/archive=0"
 	at := slices.Index(args, "--config")
 	if at < 0 {

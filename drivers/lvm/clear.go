@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// checkClearSpec returns an error if the extra spec that requests zeroing on deletion has an
+// checkZeroOnDeleteSpec returns an error if the extra spec that requests zeroing on deletion has an
 // invalid value, or if this pool cannot honour it.
-func (s *store) checkClearSpec(value string) error {
+func (s *store) checkZeroOnDeleteSpec(value string) error {
 	switch {
 	case value != cairn.ClearZero && value != "none":
 		return fmt.Errorf("extra spec %s: want zero or none, not %.40q: %w", cairn.SpecClear, value, cairn.ErrInvalid)
@@ -24,8 +24,8 @@ func (s *store) checkClearSpec(value string) error {
 	return nil
 }
 
-// clearTag returns the tag that records whether the volume must be zeroed on deletion.
-func clearTag(spec drivers.CreateSpec) string {
+// zeroOnDeleteTag returns the tag that records whether the volume must be zeroed on deletion.
+func zeroOnDeleteTag(spec drivers.CreateSpec) string {
 	if spec.Specs[cairn.SpecClear] == cairn.ClearZero {
 		return "clear=" + cairn.ClearZero
 	}
@@ -46,8 +46,8 @@ func (o *op) zeroBeforeRemoval(v *volume) error {
 			return err
 		}
 	}
-	// The device of a snapshot presents the origin's data, not the copy-on-write store that must be
-	// zeroed.
+	// Split a snapshot from its origin first. Until then its device presents the origin's data, not
+	// the copy-on-write store that must be zeroed.
 	if v.isCopyOnWrite() {
 		if err := o.runLVM("lvconvert", "-y", "--splitsnapshot", o.lvPath(v.Name)); err != nil {
 			return err

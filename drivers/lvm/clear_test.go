@@ -62,8 +62,9 @@ func TestThickCrashSweep(t *testing.T) {
 	drivertest.CrashSweep(t, h)
 }
 
-// No data of a cleared volume may remain on the disks, wherever its deletion was interrupted.
-func TestClearLeavesNoDataOnDisk(t *testing.T) {
+// No data of a volume that is zeroed on deletion may remain on the disks, wherever its deletion was
+// interrupted.
+func TestZeroOnDeleteLeavesNoDataOnDisk(t *testing.T) {
 	const secret = "nobody else may read this"
 	for _, tt := range []struct {
 		name  string
@@ -115,7 +116,7 @@ func TestClearLeavesNoDataOnDisk(t *testing.T) {
 	}
 }
 
-func TestUnsupportedClearIsRejected(t *testing.T) {
+func TestUnsupportedZeroOnDeleteIsRejected(t *testing.T) {
 	l := newFixture(t)
 	spec := drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib, Format: cairn.FormatBlock, Specs: clearSpecs}
 	_, err := l.p.Create(t.Context(), spec)

@@ -25,12 +25,12 @@ func (o *op) diffVolumes(from, to volume) ([]span, error) {
 	if err := o.checkThinDelta(); err != nil {
 		return nil, err
 	}
-	// A thin pool can have only one metadata snapshot at a time.
+	// Serialize the comparisons, because a thin pool can have only one metadata snapshot at a time.
 	return calls.Do(o.ctx, &o.calls, "metadata snapshot", func() ([]span, error) {
-		err := o.sendPoolMessage("reserve_metadata_snap")
+		err := o.sendThinPoolMessage("reserve_metadata_snap")
 		if errors.Is(err, cairn.ErrInUse) { // An earlier process left its metadata snapshot behind.
-			if err = o.sendPoolMessage("release_metadata_snap"); err == nil {
-				err = o.sendPoolMessage("reserve_metadata_snap")
+			if err = o.sendThinPoolMessage("release_metadata_snap"); err == nil {
+				err = o.sendThinPoolMessage("reserve_metadata_snap")
 			}
 		}
 		if err != nil {
@@ -39,19 +39,19 @@ func (o *op) diffVolumes(from, to volume) ([]span, error) {
 		spans, err := o.runThinDelta(from, to)
 		// Release the metadata snapshot even after cancellation, or the pool could not reuse its
 		// blocks.
-		return spans, errors.Join(err, o.withoutCancel().sendPoolMessage("release_metadata_snap"))
+		return spans, errors.Join(err, o.withoutCancel().sendThinPoolMessage("release_metadata_snap"))
 	})
 }
 
-// poolDMName returns the device-mapper name of a thin pool component, such as "-tpool".
-func (p *store) poolDMName(part string) string {
+// poolDeviceMapperName returns the device-mapper name of a thin pool component, such as "-tpool".
+func (p *store) poolDeviceMapperName(part string) string {
 	escaper := strings.NewReplacer("-", "--")
 	return escaper.Replace(p.group) + "-" + escaper.Replace(p.thin) + part
 }
 
-func (o *op) sendPoolMessage(text string) error {
-	c := tool.Cmd{Name: "dmsetup", Args: []string{"message", o.poolDMName("-tpool"), "0", text}}
-	return o.runStep(c.String(), func() error {
+func (o *op) sendThinPoolMessage(text string) error {
+	c := tool.Cmd{Name: "dmsetup", Args: []string{"message", o.poolDeviceMapperName("-tpool"), "0", text}}
+	return o.runModifyingStep(c.String(), func() error {
 		_, err := o.runTool(c)
 		return err
 	})
@@ -60,13 +60,13 @@ func (o *op) sendPoolMessage(text string) error {
 // runThinDelta compares two volumes by running thin_delta on the metadata snapshot.
 func (o *op) runThinDelta(from, to volume) (spans []span, err error) {
 	c := tool.Cmd{Name: "thin_delta", Args: []string{
-		"-m", "--thin1", strconv.FormatInt(int64(from.Thin), 10), "--thin2", strconv.FormatInt(int64(to.Thin), 10), "/dev/mapper/" + o.poolDMName("_tmeta"),
+		"-m", "--thin1", strconv.FormatInt(int64(from.Thin), 10), "--thin2", strconv.FormatInt(int64(to.Thin), 10), "/dev/mapper/" + o.poolDeviceMapperName("_tmeta"),
 	}}
 	out, in := io.Pipe()
 	parsed := make(chan error, 1)
 	go func() {
 		var err error
-		spans, err = parseDelta(out, from.Thin == to.Thin)
+		spans, err = parseThinDeltaOutput(out, from.Thin == to.Thin)
 		out.CloseWithError(err)
 		parsed <- err
 	}()
@@ -75,9 +75,9 @@ func (o *op) runThinDelta(from, to volume) (spans []span, err error) {
 	return spans, errors.Join(messages.Diagnose(err), <-parsed)
 }
 
-// parseDelta parses the XML output of thin_delta. With includeSame it also returns identical
-// ranges.
-func parseDelta(r io.Reader, includeSame bool) ([]span, error) {
+// parseThinDeltaOutput parses the XML output of thin_delta. With includeSame it also returns
+// identical ranges.
+func parseThinDeltaOutput(r io.Reader, includeSame bool) ([]span, error) {
 	var spans []span
 	block := int64(0)
 	d := xml.NewDecoder(r)

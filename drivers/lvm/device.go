@@ -30,8 +30,8 @@ type deviceUser struct {
 	stream *op
 }
 
-// setInUse adds or removes a user, and reports whether the device still has any users.
-func (d *deviceUsers) setInUse(u deviceUser, needed bool) bool {
+// addOrRemoveUser adds or removes a user, and reports whether the device still has any users.
+func (d *deviceUsers) addOrRemoveUser(u deviceUser, needed bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.users == nil {
@@ -51,7 +51,7 @@ func (d *deviceUsers) setInUse(u deviceUser, needed bool) bool {
 // activateSnapshot registers a user of the snapshot and activates its device.
 func (o *op) activateSnapshot(v volume, stream *op) error {
 	_, err := calls.Do(o.ctx, &o.calls, "device "+v.Name, func() (struct{}, error) {
-		o.devices.setInUse(deviceUser{v.Name, stream}, true)
+		o.devices.addOrRemoveUser(deviceUser{v.Name, stream}, true)
 		return struct{}{}, o.runLVM("lvchange", "-a", "y", "-K", o.lvPath(v.Name))
 	})
 	return err
@@ -61,7 +61,7 @@ func (o *op) activateSnapshot(v volume, stream *op) error {
 // remains. A device that is still open stays active.
 func (o *op) deactivateSnapshot(name string, stream *op) error {
 	_, err := calls.Do(o.ctx, &o.calls, "device "+name, func() (struct{}, error) {
-		if o.devices.setInUse(deviceUser{name, stream}, false) {
+		if o.devices.addOrRemoveUser(deviceUser{name, stream}, false) {
 			return struct{}{}, nil
 		}
 		err := o.runLVM("lvchange", "-a", "n", o.lvPath(name))

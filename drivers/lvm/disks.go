@@ -25,25 +25,25 @@ type disks struct {
 	discovered []string
 }
 
-// invalidate drops the discovered disks and reports whether they will be discovered again, which is
-// not the case for configured disks.
-func (d *disks) invalidate() bool {
+// dropDiscoveredDisks drops the discovered disks and reports whether they will be discovered again,
+// which is not the case for configured disks.
+func (d *disks) dropDiscoveredDisks() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.discovered = nil
 	return len(d.configured) == 0
 }
 
-// devicesFlags returns the --devices arguments for the volume group, discovering its disks if
+// groupDevicesArgs returns the --devices arguments for the volume group, discovering its disks if
 // necessary.
-func (d *disks) devicesFlags(o *op) ([]string, error) {
+func (d *disks) groupDevicesArgs(o *op) ([]string, error) {
 	if len(d.configured) > 0 {
 		return devicesArgs(d.configured), nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(d.discovered) == 0 {
-		found, err := d.discover(o)
+		found, err := d.discoverGroupDisks(o)
 		if err != nil {
 			return nil, err
 		}
@@ -60,8 +60,8 @@ func devicesArgs(disks []string) []string {
 	return args
 }
 
-// discover asks LVM which of the local disks belong to the volume group.
-func (d *disks) discover(o *op) ([]string, error) {
+// discoverGroupDisks asks LVM which of the local disks belong to the volume group.
+func (d *disks) discoverGroupDisks(o *op) ([]string, error) {
 	local, err := listLocalDisks(d.sys)
 	if err != nil {
 		return nil, err
@@ -119,8 +119,8 @@ func listLocalDisks(sys string) ([]string, error) {
 	return local, nil
 }
 
-// remotePathParts are parts of a sysfs device path that identify a served device: an iSCSI session,
-// a loopback target or network storage.
+// remotePathParts are substrings of a sysfs device path that show that the device is not local
+// hardware, but an iSCSI session, a loopback target or network storage.
 var remotePathParts = []string{"/session", "/tcm_loop", "/pseudo", "/rbd/", "/nvme-fabrics/"}
 
 // isLocalDevice reports whether a block device is local hardware, or is built only from local

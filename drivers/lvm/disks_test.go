@@ -12,14 +12,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Only devices that are certainly local hardware may be scanned. A volume that this machine both
-// serves and uses would hang, and guests have their own volume groups.
+// Discovery may scan only devices that are certainly local hardware. Scanning a volume that this
+// machine both exports and attaches would hang, and VM disks contain the guests' own volume groups.
 func TestDiscoveryScansOnlyLocalDisks(t *testing.T) {
 	sys := t.TempDir()
 	for _, d := range []struct {
 		at     string            // path under /sys/devices
-		files  map[string]string // contents of files in that directory, by name
-		slaves []string          // paths of the underlying devices, in the same form
+		files  map[string]string // contents of the device's sysfs files, by name
+		slaves []string          // paths of the underlying devices under /sys/devices
 	}{
 		{at: "pci0000:00/0000:00:1f.2/ata1/host0/target0:0:0/0:0:0:0/block/sda"},
 		{at: "pci0000:00/0000:00:1f.2/ata1/host0/target0:0:0/0:0:0:0/block/sda/sda1", files: map[string]string{"partition": "1"}},
@@ -81,11 +81,11 @@ func TestDiscoveryScansOnlyLocalDisks(t *testing.T) {
 	for group, want := range map[string][]string{"data": {"--devices", "/dev/md0", "--devices", "/dev/sda1"}, "guests": nil} {
 		runner := &fakePVS{}
 		o := &op{store: &store{group: group, runner: runner, disks: disks{sys: sys}}, ctx: t.Context()}
-		on, err := o.disks.devicesFlags(o)
+		on, err := o.disks.groupDevicesArgs(o)
 		if !slices.Equal(on, want) || errors.Is(err, cairn.ErrUnavailable) != (want == nil) {
 			t.Errorf("disks of %s: %v, %v; want %v", group, on, err, want)
 		}
-		if _, secondErr := o.disks.devicesFlags(o); secondErr == nil && runner.calls != 1 {
+		if _, secondErr := o.disks.groupDevicesArgs(o); secondErr == nil && runner.calls != 1 {
 			t.Errorf("the disks of %s were discovered %d times", group, runner.calls)
 		}
 		if !slices.Equal(runner.deviceArgs, devicesArgs(got)) {

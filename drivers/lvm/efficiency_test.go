@@ -16,7 +16,7 @@ import (
 
 // A node that starts with many volumes stats them concurrently. That must take at most two runs of
 // lvs, not one per volume.
-func TestListingsAreShared(t *testing.T) {
+func TestConcurrentStatsShareLVSRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newFixture(t)
 		const count = 30
@@ -46,7 +46,8 @@ func TestListingsAreShared(t *testing.T) {
 		synctest.Wait()
 		release()
 		wg.Wait()
-		if len(recorder.ran) > 2 { // The first listing may have served all calls.
+		// One run of lvs is also fine: the first run may have served all Stat calls.
+		if len(recorder.ran) > 2 {
 			t.Errorf("%d concurrent Stat calls ran %d commands: %v; want 2 at most", count, len(recorder.ran), recorder.ran)
 		}
 	})

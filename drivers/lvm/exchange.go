@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// This file exchanges snapshots with pools of other drivers, as archive streams. A share is sent as
-// its files, and a volume as a directory with a single file.
+// Snapshots are exchanged with pools of other drivers as archive streams. A share is sent as its
+// files, and a volume as a directory with a single file.
 
 // ExchangeVersion implements drivers.Exchanger.
 func (p *Pool) ExchangeVersion() int { return archive.Version }
@@ -81,8 +81,8 @@ func (o *op) sendFiles(snap, base volume, label archive.Label, version int, w io
 		if err != nil {
 			return err
 		}
-		// If the base has no cairn.cut tag with its creation time, the time is 1970, so all files
-		// are read.
+		// Skip the files that are unchanged since the base's creation time, stored in its cairn.cut
+		// tag. Without the tag the time is 1970, so all files are read.
 		d.Base, d.Unchanged = top, archive.UnchangedSince(time.Unix(int64(createdAt), 0))
 	}
 	return d.Write(o.ctx, w, label, version)
@@ -145,13 +145,13 @@ func (o *op) openArchive(spec drivers.ReceiveSpec, r io.Reader) (incomingArchive
 		return incomingArchive{}, err
 	}
 	if o.files != nil {
-		return incomingArchive{spec.Size, func(v *volume) error { return o.writeFiles(*v, stream) }}, nil
+		return incomingArchive{spec.Size, func(v *volume) error { return o.applyFileArchive(*v, stream) }}, nil
 	}
 	disk, err := stream.Disk(image.Path(""))
 	if err != nil {
 		return incomingArchive{}, err
 	}
-	return incomingArchive{disk.Size, func(v *volume) error { return o.writeDisk(*v, disk) }}, nil
+	return incomingArchive{disk.Size, func(v *volume) error { return o.applyDiskArchive(*v, disk) }}, nil
 }
 
 // receiveArchive implements Receive for a stream from a pool of another driver.
@@ -197,7 +197,7 @@ func (o *op) receiveFullArchive(spec drivers.ReceiveSpec, pool volume, from inco
 		err = o.takeSnapshot(f, spec.Snapshot)
 	}
 	if err == nil {
-		return o.markComplete(f.head)
+		return o.markVolumeComplete(f.head)
 	}
 	return o.cleanUpFailedReceive(err)
 }
@@ -212,7 +212,8 @@ func (o *op) receiveIncrementalArchive(f replicaVolumes, spec drivers.ReceiveSpe
 	if err != nil {
 		return err
 	}
-	if from.size == 0 { // The volume has the same size as the base.
+	// A size of 0 means that the volume has the same size as the base snapshot.
+	if from.size == 0 {
 		if from.size, err = base.logicalSize(); err != nil {
 			return err
 		}
@@ -226,7 +227,7 @@ func (o *op) receiveIncrementalArchive(f replicaVolumes, spec drivers.ReceiveSpe
 	return nil
 }
 
-func (o *op) writeDisk(v volume, disk *archive.DiskReader) (err error) {
+func (o *op) applyDiskArchive(v volume, disk *archive.DiskReader) (err error) {
 	f, err := os.OpenFile(v.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -238,11 +239,11 @@ func (o *op) writeDisk(v volume, disk *archive.DiskReader) (err error) {
 	if err != nil {
 		return err
 	}
-	return o.runStep("flush", f.Sync)
+	return o.runModifyingStep("flush", f.Sync)
 }
 
-// writeFiles durably applies an archive stream to the file system of a volume.
-func (o *op) writeFiles(v volume, stream *archive.Reader) (err error) {
+// applyFileArchive durably applies an archive stream to the file system of a volume.
+func (o *op) applyFileArchive(v volume, stream *archive.Reader) (err error) {
 	if err := o.mount(v, false); err != nil {
 		return err
 	}

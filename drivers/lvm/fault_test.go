@@ -44,8 +44,8 @@ func (l fixture) checkError(what string, err, want error, text string) {
 	}
 }
 
-// LVM changes the metadata on the remaining disks while a disk is missing, so the driver must
-// change nothing then, not even the epoch tag.
+// While a disk is missing, the driver must change nothing, not even the epoch tag, because LVM
+// would update the metadata only on the remaining disks.
 func TestNoChangesWhileDiskIsMissing(t *testing.T) {
 	l := newFixture(t)
 	putBack := l.sim.Pull(l.m.disk)
@@ -61,7 +61,7 @@ func TestNoChangesWhileDiskIsMissing(t *testing.T) {
 	}
 }
 
-func TestManuallyRemovedVolume(t *testing.T) {
+func TestRemovedVolumeIsAbsentOnlyWithoutSnapshots(t *testing.T) {
 	l := newFixture(t)
 	_, err := l.m.runLVM("lvremove", "-f", "data/r1")
 	must(t, err)
@@ -95,7 +95,7 @@ func TestOpenRejectsWrongPool(t *testing.T) {
 	l.checkError("Open of a missing thin pool", err, cairn.ErrUnavailable, "lvcreate --type thin-pool")
 }
 
-func TestDeleteSnapshotInUse(t *testing.T) {
+func TestDeletingBusySnapshotFails(t *testing.T) {
 	l := newFixture(t)
 	must(t, l.p.OpenSnapshot(t.Context(), "r1", "s1"))
 	for _, use := range []lvmsim.Use{lvmsim.Open, lvmsim.Mounted, lvmsim.Stacked} {

@@ -120,10 +120,10 @@ func (o *op) checkFileSystem(v volume) error {
 	return err
 }
 
-// runFSTool runs a file system tool, such as mkfs, through runStep. Killing the tool is safe: the
-// next call repeats an interrupted mkfs or resize.
+// runFSTool runs a file system tool, such as mkfs, through runModifyingStep. Killing the tool is
+// safe: the next call repeats an interrupted mkfs or resize.
 func (o *op) runFSTool(c tool.Cmd) error {
-	return o.runStep(c.String(), func() error {
+	return o.runModifyingStep(c.String(), func() error {
 		_, err := o.runTool(c)
 		return err
 	})

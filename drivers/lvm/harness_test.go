@@ -90,7 +90,8 @@ type volumeData struct {
 	thick bool
 }
 
-// Fingerprint leaves a snapshot active for Size, which the harness calls next.
+// Fingerprint activates the volume and hashes its contents. It leaves a snapshot active, because
+// the harness calls the Size method next.
 func (d volumeData) Fingerprint(root string) (string, error) {
 	if err := d.ensureActive(root); err != nil {
 		return "", err

@@ -110,7 +110,7 @@ func (v volume) numericTag(tag string) (uint64, error) {
 // listing holds all logical volumes of the volume group at one point in time.
 type listing struct {
 	volumes []volume
-	group   group // zero value in a thin pool
+	group   group // the volume group's report columns; set only for a pool of thick volumes
 }
 
 // findVolume returns the volume with the given name, or nil.
@@ -137,8 +137,8 @@ type listings struct {
 	last     listing
 }
 
-// listVolumes returns a listing of the volume group that started after this call did. It fails
-// unless the pool has the expected ownership tag.
+// listVolumes lists the volume group. Concurrent callers share a run of lvs, but never one that
+// started before their call. It fails unless the pool has the expected ownership tag.
 func (o *op) listVolumes() (listing, error) {
 	seq := o.listings.started.Load() + 1
 	return calls.Do(o.ctx, &o.calls, "list volumes", func() (listing, error) {
@@ -150,7 +150,7 @@ func (o *op) listVolumes() (listing, error) {
 		if o.isThick() {
 			columns = thickColumns
 		}
-		volumes, err := queryReport[volume](o, "lvs", columns, o.group, func(v volume) int64 { return int64(v.Missing) })
+		volumes, err := queryLVMReport[volume](o, "lvs", columns, o.group, func(v volume) int64 { return int64(v.Missing) })
 		if err != nil {
 			return listing{}, err
 		}
@@ -159,7 +159,7 @@ func (o *op) listVolumes() (listing, error) {
 		highest := number(0)
 		for i := range volumes {
 			volumes[i].tags, volumes[i].hasFileSystem = parseTags(volumes[i].Tags), o.files != nil
-			volumes[i].normalizeSize()
+			volumes[i].setDeviceAndAllocatedSize()
 			highest = max(highest, volumes[i].Thin)
 		}
 		o.listings.highestThinID.Store(int64(highest))
@@ -188,7 +188,7 @@ func (o *op) checkPoolTag(all *listing) error {
 
 // queryThinPool returns the usage and health of the thin pool, as the kernel reports them.
 func (o *op) queryThinPool() (thinPool, error) {
-	pools, err := queryReport[thinPool](o, "lvs", poolColumns, o.lvPath(o.thin), func(p thinPool) int64 { return int64(p.Missing) })
+	pools, err := queryLVMReport[thinPool](o, "lvs", poolColumns, o.lvPath(o.thin), func(p thinPool) int64 { return int64(p.Missing) })
 	if errors.Is(err, errVolumeNotFound) || err == nil && len(pools) != 1 {
 		return thinPool{}, fmt.Errorf("is missing; create it with: lvcreate --type thin-pool -l 90%%FREE -n %s %s: %w", o.thin, o.group, cairn.ErrUnavailable)
 	}
@@ -204,12 +204,12 @@ func (o *op) queryThinPool() (thinPool, error) {
 // into the report.
 var asJSON = []string{"--config", "log/report_command_log=0", "--reportformat", "json"}
 
-// queryReport runs lvs or vgs and returns the rows. If a disk is missing, it rediscovers the disks
-// and retries once, because their names may have changed.
-func queryReport[T any](o *op, lister, columns, target string, missing func(T) int64) ([]T, error) {
-	rows, missingDisks, err := queryReportOnce(o, lister, columns, target, missing)
-	if (missingDisks > 0 || errors.Is(err, errNoGroup)) && o.disks.invalidate() {
-		rows, missingDisks, err = queryReportOnce(o, lister, columns, target, missing)
+// queryLVMReport runs lvs or vgs and returns the rows. If a disk is missing, it rediscovers the
+// disks and retries once, because their names may have changed.
+func queryLVMReport[T any](o *op, lister, columns, target string, missing func(T) int64) ([]T, error) {
+	rows, missingDisks, err := queryLVMReportOnce(o, lister, columns, target, missing)
+	if (missingDisks > 0 || errors.Is(err, errNoGroup)) && o.disks.dropDiscoveredDisks() {
+		rows, missingDisks, err = queryLVMReportOnce(o, lister, columns, target, missing)
 	}
 	if err == nil && missingDisks > 0 {
 		err = fmt.Errorf("volume group %s: %d of its disks are missing: %w", o.group, missingDisks, cairn.ErrUnavailable)
@@ -217,8 +217,8 @@ func queryReport[T any](o *op, lister, columns, target string, missing func(T) i
 	return rows, err
 }
 
-func queryReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
-	deviceArgs, err := o.disks.devicesFlags(o)
+func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
+	deviceArgs, err := o.disks.groupDevicesArgs(o)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -262,7 +262,8 @@ func (o *op) setTags(v *volume, changes ...string) error {
 	if err := o.runLVM("lvchange", append(args, o.lvPath(v.Name))...); err != nil {
 		return err
 	}
-	v.tags = maps.Clone(v.tags) // The map belongs to a listing that other calls share.
+	// Copy the tags before changing them, because other calls share the listing that owns the map.
+	v.tags = maps.Clone(v.tags)
 	for _, change := range changes {
 		name, value, _ := strings.Cut(change, "=")
 		if v.tags[name] = value; value == "" {

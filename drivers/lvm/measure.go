@@ -54,7 +54,7 @@ func (o *op) queryAllocatedBytes() (map[string]int64, error) {
 		Missing number `json:"vg_missing_pv_count"`
 		Data    string `json:"data_percent"` // a string, because "" (unknown) differs from 0
 	}
-	rows, err := queryReport[row](o, "lvs", "lv_name,lv_size,vg_missing_pv_count,data_percent", o.group, func(r row) int64 { return int64(r.Missing) })
+	rows, err := queryLVMReport[row](o, "lvs", "lv_name,lv_size,vg_missing_pv_count,data_percent", o.group, func(r row) int64 { return int64(r.Missing) })
 	for _, r := range rows {
 		if data, err := strconv.ParseFloat(r.Data, 64); err == nil {
 			allocated[r.Name] = int64(float64(r.Size) / 100 * data)

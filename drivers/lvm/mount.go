@@ -111,16 +111,16 @@ func (o *op) ensureMounted(v *volume) error {
 		return err
 	}
 	if isMounted, _ := o.mountState(*v); !isMounted {
-		return o.handleShutDownFS(*v)
+		return o.unmountShutDownFS(*v)
 	}
 	o.tryGrowFileSystem(*v)
 	return nil
 }
 
-// handleShutDownFS unmounts a file system that the kernel has shut down, for example after a disk
-// error or in a full thin pool. It returns an error with recovery instructions. The file system
-// becomes usable only after all its mounts are gone, and exporters have their own.
-func (o *op) handleShutDownFS(v volume) error {
+// unmountShutDownFS unmounts a file system that the kernel has shut down, for example after a disk
+// error or in a full thin pool. The file system becomes usable only after the exporters' mounts of
+// it are gone too, so it returns an error that tells the operator how to remove them.
+func (o *op) unmountShutDownFS(v volume) error {
 	device, err := deviceNumber(v.Path)
 	all, listErr := mounts.Read(mounts.Own)
 	if err := errors.Join(err, listErr, o.unmountPath(o.exportRoot(v))); err != nil {
@@ -173,8 +173,8 @@ func (o *op) mount(v volume, readOnly bool) error {
 	if readOnly {
 		flags, options = flags|unix.MS_RDONLY, k.readOnly
 	}
-	o.files.forgetGrownSize(root)
-	err = o.runStep("mount "+root, func() error { return unix.Mount(v.Path, root, k.name, flags, options) })
+	o.files.forgetFileSystemSize(root)
+	err = o.runModifyingStep("mount "+root, func() error { return unix.Mount(v.Path, root, k.name, flags, options) })
 	switch {
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return fmt.Errorf("%w: %w", damaged, err)
@@ -184,7 +184,7 @@ func (o *op) mount(v volume, readOnly bool) error {
 	return nil
 }
 
-func (f *shareMounts) forgetGrownSize(root string) {
+func (f *shareMounts) forgetFileSystemSize(root string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.grownTo, root)
@@ -218,11 +218,12 @@ func (o *op) unmountPath(root string) error {
 	if _, isMounted := all[root]; err != nil || !isMounted {
 		return err
 	}
-	err = o.runStep("unmount "+root, func() error {
+	err = o.runModifyingStep("unmount "+root, func() error {
 		if err := unix.Unmount(root, unix.UMOUNT_NOFOLLOW); err != nil {
 			return err
 		}
-		return os.Remove(root) // An empty directory could be mistaken for the share.
+		// Remove the mount point, because an empty directory could be mistaken for the share.
+		return os.Remove(root)
 	})
 	if errors.Is(err, unix.EBUSY) {
 		return fmt.Errorf("files are open there; to see who uses them, run: fuser -vm %s: %w", root, cairn.ErrInUse)

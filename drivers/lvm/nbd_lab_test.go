@@ -65,7 +65,7 @@ func TestLabNBD(t *testing.T) {
 	})
 
 	d := &nbdClient{T: t, m: m, e: e, port: strconv.Itoa(port), pool: p}
-	// LVM rounds the smaller size up to a whole extent.
+	// The small size is not a multiple of the extent size, so LVM rounds it up.
 	const small, large = 10<<20 + 4096, 40 << 20
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: small, Format: cairn.FormatBlock})
 	must(t, err)
@@ -96,7 +96,8 @@ func TestLabNBD(t *testing.T) {
 	d.attach(large)
 	d.checkContents(large-4096, bytes.Repeat([]byte("new\n"), 1024))
 
-	// The volume group is on a loop device, which disk discovery skips.
+	// Open must fail without configured disks: the volume group is on a loop device, which disk
+	// discovery skips.
 	config := storage{m}.poolConfig(nil)
 	config.Disks = nil
 	if _, err := lvm.Open(t.Context(), config); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "pool.lvm.disks") {

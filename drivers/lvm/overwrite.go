@@ -28,11 +28,11 @@ func (o *op) overwriteVolume(v *volume, write func(f *os.File, start, end int64)
 	size := int64(v.Size)
 	for at, recorded := int64(resumeAt), int64(resumeAt); at < size; {
 		end := min(at+bytesPerStep, size)
-		if err := o.runStep("write blocks", func() error { return write(f, at, end) }); err != nil {
+		if err := o.runModifyingStep("write blocks", func() error { return write(f, at, end) }); err != nil {
 			return err
 		}
 		if at = end; at-recorded >= checkpointInterval && at < size {
-			if err := o.runStep("flush", f.Sync); err != nil {
+			if err := o.runModifyingStep("flush", f.Sync); err != nil {
 				return err
 			}
 			if err := o.setTags(v, "at="+strconv.FormatInt(at, 10)); err != nil {
@@ -41,12 +41,12 @@ func (o *op) overwriteVolume(v *volume, write func(f *os.File, start, end int64)
 			recorded = at
 		}
 	}
-	return o.runStep("flush", f.Sync)
+	return o.runModifyingStep("flush", f.Sync)
 }
 
-// copyFrom returns a function that copies ranges from a volume. Ranges that are all zeros or beyond
-// the end of the source are zeroed instead of written.
-func copyFrom(from *os.File) func(to *os.File, start, end int64) error {
+// newRangeCopier returns a function that copies ranges from a volume. Ranges that are all zeros or
+// beyond the end of the source are zeroed instead of written.
+func newRangeCopier(from *os.File) func(to *os.File, start, end int64) error {
 	return func(to *os.File, start, end int64) error { return copyBlocks(to, from, start, end) }
 }
 

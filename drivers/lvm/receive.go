@@ -77,7 +77,7 @@ func (o *op) finishFullReceive(f replicaVolumes, stream *streamReader) error {
 		err = o.takeSnapshot(f, stream.Snapshot)
 	}
 	if err == nil {
-		return o.markComplete(f.head)
+		return o.markVolumeComplete(f.head)
 	}
 	return o.cleanUpFailedReceive(err)
 }
@@ -134,7 +134,7 @@ func (o *op) receiveIncremental(f replicaVolumes, spec drivers.ReceiveSpec, r io
 // removes the incomplete volume of an earlier attempt.
 func (o *op) createReceiveVolume(base, partial volume, snap cairn.SnapshotID, size int64) error {
 	if partial.Name != "" {
-		if err := o.removeOrUnmanage(partial); err != nil {
+		if err := o.removeOrUnmanageVolume(partial); err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ func (o *op) writeReceivedSnapshot(snap cairn.SnapshotID, size int64, write func
 	if err := o.runLVM("lvchange", "-p", "r", o.lvPath(v.Name)); err != nil {
 		return err
 	}
-	return o.markComplete(v)
+	return o.markVolumeComplete(v)
 }
 
 // applyStream durably writes all records of a stream to a volume. If the stream is interrupted, it
@@ -186,13 +186,13 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 		at, length, data, err := stream.readRecord()
 		switch {
 		case errors.Is(err, errEndOfStream):
-			if err := o.runStep("flush", f.Sync); err != nil {
+			if err := o.runModifyingStep("flush", f.Sync); err != nil {
 				return err
 			}
 			// Clear the resume offset: after this point, a failure requires a new stream.
 			return o.setTags(v, "at=")
 		case errors.Is(err, errInterrupted) && received > recorded:
-			return errors.Join(err, o.saveProgress(v, f, stream, received))
+			return errors.Join(err, o.saveResumeOffset(v, f, stream, received))
 		case err != nil:
 			return err
 		}
@@ -200,7 +200,7 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 			return err
 		}
 		if received = at + length; received-recorded >= checkpointInterval {
-			if err := o.saveProgress(v, f, stream, received); err != nil {
+			if err := o.saveResumeOffset(v, f, stream, received); err != nil {
 				return err
 			}
 			recorded = received
@@ -208,13 +208,13 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 	}
 }
 
-// writeRecord writes one record, or zeros if data is nil. The length may be zero or less, because
-// the sender's last extent can reach beyond this volume.
+// writeRecord writes one stream record to the volume, or zeros if data is nil. It does nothing if
+// length is zero or less, which happens when the sender's last extent reaches beyond this volume.
 func (o *op) writeRecord(f *os.File, at, length int64, data []byte) error {
 	if length <= 0 {
 		return nil
 	}
-	return o.runStep("write blocks", func() error {
+	return o.runModifyingStep("write blocks", func() error {
 		if data == nil {
 			return discardAndZero(f, at, at+length)
 		}

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// stuckPoolPattern matches LVM's error after a command was killed between creating a thin volume in
-// the kernel and recording that. LVM then retries the creation, and fails, before every other
-// change to the pool.
+// stuckPoolPattern matches LVM's error about a thin volume that exists in the kernel but is not
+// recorded as created, because a command was killed in between. LVM retries that creation before
+// every other change to the pool, and fails each time.
 var stuckPoolPattern = regexp.MustCompile(`already contains? thin device with device_id ([0-9]+)`)
 
 // orphanedCOWPattern matches LVM's error after a command was killed between creating the
@@ -32,17 +32,17 @@ func (o *op) recoverAfterRestart() error {
 	if err != nil {
 		return err
 	}
-	anySuspended := isSuspended("/dev/mapper/" + o.poolDMName("-tpool"))
+	anySuspended := isSuspended("/dev/mapper/" + o.poolDeviceMapperName("-tpool"))
 	for _, v := range volumes {
 		anySuspended = anySuspended || isSuspended(v.Path)
 	}
 	if anySuspended {
 		if err := o.resumeDevices(volumes); err != nil {
-			return o.repairAfterKill(err)
+			return o.repairAfterKilledCommand(err)
 		}
 	}
 	if o.isThick() { // Thick snapshots are activated together with their origin.
-		o.reactivateOrigins(all)
+		o.reactivateSnapshotOrigins(all)
 		return nil
 	}
 	if len(snapshots) == 0 {
@@ -94,9 +94,9 @@ func (o *op) resumeDevices(volumes []volume) error {
 	return o.runLVMWithoutRepair("lvchange", append([]string{"--refresh"}, o.lvPaths(volumes)...)...)
 }
 
-// repairAfterKill inspects the error of an LVM command. If this command or an earlier one was
-// killed, it repairs the damage. It returns the error to report.
-func (o *op) repairAfterKill(cmdErr error) error {
+// repairAfterKilledCommand inspects the error of an LVM command. If this command or an earlier one
+// was killed, it repairs the damage. It returns the error to report.
+func (o *op) repairAfterKilledCommand(cmdErr error) error {
 	exit, ok := errors.AsType[*tool.ExitError](cmdErr)
 	if !ok {
 		return cmdErr
@@ -106,7 +106,7 @@ func (o *op) repairAfterKill(cmdErr error) error {
 	}
 	if match := orphanedCOWPattern.FindSubmatch(exit.Stderr); match != nil {
 		c := tool.Cmd{Name: "dmsetup", Args: []string{"remove", string(match[1])}, Steady: true}
-		err := o.runStep(c.String(), func() error {
+		err := o.runModifyingStep(c.String(), func() error {
 			_, err := o.runTool(c)
 			return err
 		})
@@ -139,7 +139,7 @@ func (o *op) unblockThinPool(cmdErr error, thinID string) error {
 	}
 	incomplete := all.volumes[at].Name
 	o.log.Warn("lvm: removing an incomplete volume that a killed command left and that blocks the thin pool", "pool", o.poolID, "volume", incomplete)
-	if err := o.sendPoolMessage("delete " + thinID); err != nil {
+	if err := o.sendThinPoolMessage("delete " + thinID); err != nil {
 		return errors.Join(cmdErr, err)
 	}
 	if err := o.runLVMWithoutRepair("lvremove", "-f", o.lvPath(incomplete)); err != nil {

@@ -70,7 +70,8 @@ func (p *store) List(ctx context.Context) ([]drivers.Object, error) {
 
 // forEachReplica calls do for every replica in a listing, in order of ID.
 func (o *op) forEachReplica(all listing, do func(replicaOp *op, f replicaVolumes) error) error {
-	groups := make(map[cairn.ReplicaID][]volume) // Grouping avoids a scan of the whole listing per replica.
+	// Group the volumes by replica, to avoid scanning the whole listing for each replica.
+	groups := make(map[cairn.ReplicaID][]volume)
 	for _, v := range all.volumes {
 		if v.Pool == o.thin {
 			id := cairn.ReplicaID(v.tags["id"] + v.tags["of"])
@@ -106,7 +107,7 @@ func (s *store) checkSpec(spec drivers.CreateSpec) error {
 	}
 	for _, key := range slices.Sorted(maps.Keys(spec.Specs)) {
 		if key == cairn.SpecClear {
-			if err := s.checkClearSpec(spec.Specs[key]); err != nil {
+			if err := s.checkZeroOnDeleteSpec(spec.Specs[key]); err != nil {
 				return err
 			}
 		} else if strings.HasPrefix(key, "lvm:") {
@@ -130,12 +131,13 @@ func (p *store) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Ob
 			if err != nil {
 				return err
 			}
-			return o.markComplete(v)
+			return o.markVolumeComplete(v)
 		})
 	})
 }
 
-// createThinVolume creates a thin volume of zeros. The volume is incomplete until markComplete.
+// createThinVolume creates a thin volume of zeros. The volume is incomplete until
+// markVolumeComplete.
 func (o *op) createThinVolume(spec drivers.CreateSpec, pool volume, extraTags ...string) (volume, error) {
 	size := pool.roundToExtents(spec.Size)
 	args := append([]string{"-y", "-W", "n", "-V", formatBytes(size), "--thinpool", o.thin, "-n", string(spec.ID)}, replicaTagArgs(spec, extraTags...)...)
@@ -147,17 +149,17 @@ func newIncompleteVolume(name string, size int64, like volume) volume {
 	return volume{Name: name, Size: number(size), Extent: like.Extent, tags: map[string]string{"state": stateCreating}}
 }
 
-// markComplete removes the tags that mark a volume as incomplete. This is a separate command
+// markVolumeComplete removes the tags that mark a volume as incomplete. This is a separate command
 // because LVM writes its metadata, including tags, before the kernel creates the volume. An
 // lvcreate that is killed in between leaves a volume with no data, or with data from a later time.
-func (o *op) markComplete(v volume) error {
+func (o *op) markVolumeComplete(v volume) error {
 	return o.setTags(&v, "state=", "at=", "receiving=", "base=")
 }
 
 // replicaTagArgs returns the lvcreate arguments that tag a new, incomplete replica. Extra tags have
 // the form name=value.
 func replicaTagArgs(spec drivers.CreateSpec, extraTags ...string) []string {
-	return addTagArgs(append([]string{"state=" + stateCreating, "id=" + string(spec.ID), "epoch=" + strconv.FormatUint(spec.Epoch, 10), "size=" + strconv.FormatInt(spec.Size, 10), clearTag(spec), "label=" + spec.Label}, extraTags...)...)
+	return addTagArgs(append([]string{"state=" + stateCreating, "id=" + string(spec.ID), "epoch=" + strconv.FormatUint(spec.Epoch, 10), "size=" + strconv.FormatInt(spec.Size, 10), zeroOnDeleteTag(spec), "label=" + spec.Label}, extraTags...)...)
 }
 
 func addTagArgs(all ...string) []string {
@@ -200,7 +202,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 			return drivers.Object{}, err
 		}
 		if f.isReady() {
-			return o.statIfMatches(f, spec.Size, want)
+			return o.statReplicaIfSpecMatches(f, spec.Size, want)
 		}
 		if !o.canResumeCreate(f.head, spec, want) {
 			if err := o.removeReplica(f); err != nil {
@@ -224,9 +226,9 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(
 	return o.activateAndStat(f)
 }
 
-// statIfMatches returns the existing replica if its size and provenance match the request, and
-// cairn.ErrExists otherwise.
-func (o *op) statIfMatches(f replicaVolumes, size int64, want provenance) (drivers.Object, error) {
+// statReplicaIfSpecMatches returns the existing replica if its size and provenance match the
+// request, and cairn.ErrExists otherwise.
+func (o *op) statReplicaIfSpecMatches(f replicaVolumes, size int64, want provenance) (drivers.Object, error) {
 	object, err := o.activateAndStat(f)
 	if adopted := f.head.tags["adopted"]; err == nil && (object.Size != size || object.Source != want.source || adopted != want.adopted) {
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
@@ -273,11 +275,11 @@ func (o *op) removeReplica(f replicaVolumes) error {
 		}
 	}
 	for _, v := range slices.Concat(f.snapshots, f.retired) {
-		if err := o.removeOrUnmanage(v); err != nil {
+		if err := o.removeOrUnmanageVolume(v); err != nil {
 			return err
 		}
 	}
-	return o.removeOrUnmanage(f.head)
+	return o.removeOrUnmanageVolume(f.head)
 }
 
 // Resize extends a volume, also while it is in use.

@@ -59,7 +59,9 @@ func (o *op) replicaFromListing(all listing) (replicaVolumes, error) {
 		switch {
 		case v.Pool != o.thin:
 		case v.tags["id"] == string(o.id) && strings.HasPrefix(v.Name, string(o.id)+retiredSuffix):
-			others = append(others, v) // A retired volume has old data and must never become the head.
+			// A volume that a revert replaced has old data and must never become the current
+			// volume.
+			others = append(others, v)
 		case v.tags["id"] == string(o.id):
 			heads = append(heads, v)
 		case v.tags["of"] == string(o.id):
@@ -69,7 +71,7 @@ func (o *op) replicaFromListing(all listing) (replicaVolumes, error) {
 	if len(heads) == 0 {
 		return replicaVolumes{}, o.missingReplicaError(all, f)
 	}
-	slices.SortFunc(heads, func(a, b volume) int { return cmp.Compare(headRank(b), headRank(a)) })
+	slices.SortFunc(heads, func(a, b volume) int { return cmp.Compare(currentVolumeRank(b), currentVolumeRank(a)) })
 	f.head = heads[0]
 	for _, v := range append(heads[1:], others...) {
 		if o.isThick() && all.hasSnapshots(v) {
@@ -84,9 +86,9 @@ func (o *op) replicaFromListing(all listing) (replicaVolumes, error) {
 	return f, err
 }
 
-// headRank ranks the volumes tagged with one replica's ID. The complete volume from the latest
-// revert ranks highest and holds the replica's current data.
-func headRank(v volume) int {
+// currentVolumeRank ranks the volumes tagged with one replica's ID. The complete volume from the
+// latest revert ranks highest and holds the replica's current data.
+func currentVolumeRank(v volume) int {
 	if v.tags["state"] != "" {
 		return -1
 	}
@@ -187,12 +189,12 @@ func (o *op) acceptEpoch(f *replicaVolumes, epoch uint64) error {
 		return err
 	}
 	f.epoch = epoch
-	return o.cleanUpLeftovers(f)
+	return o.cleanUpInterruptedCalls(f)
 }
 
-// cleanUpLeftovers removes the volumes left by interrupted calls, and renames the volume with the
-// current data to the replica ID.
-func (o *op) cleanUpLeftovers(f *replicaVolumes) error {
+// cleanUpInterruptedCalls removes the volumes left by interrupted calls, and renames the volume
+// with the current data to the replica ID.
+func (o *op) cleanUpInterruptedCalls(f *replicaVolumes) error {
 	name := string(o.id)
 	for len(f.leftovers) > 0 {
 		if left := f.leftovers[0].Name; left != name && !strings.HasPrefix(left, name+replacementSuffix) {
@@ -228,9 +230,9 @@ func (o *op) cleanUpLeftovers(f *replicaVolumes) error {
 	return nil
 }
 
-// removeOrUnmanage removes a volume. A partly adopted or released volume is returned to the user
-// instead.
-func (o *op) removeOrUnmanage(v volume) error {
+// removeOrUnmanageVolume removes a volume. A partly adopted or released volume is returned to the
+// user instead.
+func (o *op) removeOrUnmanageVolume(v volume) error {
 	switch v.tags["state"] {
 	case stateAdopting:
 		return o.unmanageVolume(v, v.tags["adopted"])

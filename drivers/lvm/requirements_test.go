@@ -23,7 +23,7 @@ func hasWarning(info drivers.Info, text string) bool {
 	})
 }
 
-func TestMissingSnapshotModule(t *testing.T) {
+func TestMissingKernelModuleDisablesSnapshots(t *testing.T) {
 	m, _, remove := newSimMachine(t, gib)
 	t.Cleanup(remove)
 	thin, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))

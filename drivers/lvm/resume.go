@@ -61,9 +61,9 @@ func (s *streamReader) isContinuationOf(v volume) bool {
 		v.tags["receiving"] == string(s.Snapshot) && v.tags["base"] == string(s.Base)
 }
 
-// saveProgress flushes the volume and then records the stream's offset in its tags.
-func (o *op) saveProgress(v *volume, f *os.File, s *streamReader, at int64) error {
-	if err := o.runStep("flush", f.Sync); err != nil {
+// saveResumeOffset flushes the volume and then records the stream's offset in its tags.
+func (o *op) saveResumeOffset(v *volume, f *os.File, s *streamReader, at int64) error {
+	if err := o.runModifyingStep("flush", f.Sync); err != nil {
 		return err
 	}
 	return o.setTags(v, "at="+strconv.FormatInt(at, 10), "receiving="+string(s.Snapshot), "base="+string(s.Base))

@@ -70,7 +70,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			if part.start, part.end = max(part.start, from), min(part.end, int64(snap.Size)); part.start >= part.end {
 				continue
 			}
-			if err := o.sendSpan(s, uncachedReader{f}, part); err != nil {
+			if err := o.sendByteRange(s, uncachedReader{f}, part); err != nil {
 				return err
 			}
 		}
@@ -91,7 +91,7 @@ func (o uncachedReader) ReadAt(data []byte, at int64) (int, error) {
 	return n, unix.Fadvise(int(o.device.Fd()), at, int64(n), unix.FADV_DONTNEED)
 }
 
-func (o *op) sendSpan(s *streamWriter, f io.ReaderAt, part span) error {
+func (o *op) sendByteRange(s *streamWriter, f io.ReaderAt, part span) error {
 	if part.isDiscarded {
 		return s.writeRecord(recordZeros, part.start, part.end-part.start, nil)
 	}
@@ -134,9 +134,10 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 	})
 }
 
-// Changed returns the number of bytes changed since a snapshot. It uses the kernel's write counter
-// for the device if it has a baseline, taken when the snapshot was created or when thin_delta last
-// ran. So an idle volume costs one run of thin_delta after a restart, and none after that.
+// Changed returns the number of bytes changed since a snapshot. It compares the kernel's write
+// counter for the device with a baseline, recorded when the snapshot was created or when thin_delta
+// last ran. Without a baseline it runs thin_delta. An idle volume therefore costs one run of
+// thin_delta per restart.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
 	return runQuery(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
 		f, err := o.findReplica()
@@ -147,19 +148,22 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		if err != nil {
 			return 0, err
 		}
-		if !f.isReady() || len(f.leftovers) > 0 { // An interrupted revert must still be finished.
+		// Report a change, so that the caller reverts again and thereby finishes an interrupted
+		// revert.
+		if !f.isReady() || len(f.leftovers) > 0 {
 			return 1, nil
 		}
-		if n, ok := o.writeTracker.changedSince(id, snap.Name, f.head); ok && n > 0 {
+		if n, ok := o.writeTracker.bytesChangedSince(id, snap.Name, f.head); ok && n > 0 {
 			return n, nil
 		}
-		if err := o.flushVolume(f.head); err != nil { // Writes that are still cached count too.
+		// Flush first, because the write counter does not include writes that are still cached.
+		if err := o.flushVolume(f.head); err != nil {
 			return 0, err
 		}
-		if n, ok := o.writeTracker.changedSince(id, snap.Name, f.head); ok {
+		if n, ok := o.writeTracker.bytesChangedSince(id, snap.Name, f.head); ok {
 			return n, nil
 		}
-		now, known := o.writeTracker.readCounter(f.head)
+		now, known := o.writeTracker.readWriteCounter(f.head)
 		spans, err := o.diffVolumes(snap, f.head)
 		if err == nil {
 			spans, err = o.ignoreSuperblockChange(snap, f.head, spans)
@@ -172,7 +176,7 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 			total += part.end - part.start
 		}
 		if known {
-			o.writeTracker.setBaseline(id, writeBaseline{snapshot: snap.Name, counter: now, changedBytes: total})
+			o.writeTracker.setWriteBaseline(id, writeBaseline{snapshot: snap.Name, counter: now, changedBytes: total})
 		}
 		return total, nil
 	})
@@ -201,8 +205,8 @@ type writeCounter struct {
 	bytes  int64
 }
 
-// readCounter returns the write counter of a volume's device, if the kernel maintains one.
-func (w *writeTracker) readCounter(v volume) (writeCounter, bool) {
+// readWriteCounter returns the write counter of a volume's device, if the kernel maintains one.
+func (w *writeTracker) readWriteCounter(v volume) (writeCounter, bool) {
 	dir, ok := sysfsDir(w.sys, v.Path)
 	if !ok {
 		return writeCounter{}, false
@@ -225,17 +229,17 @@ func (w *writeTracker) readCounter(v volume) (writeCounter, bool) {
 	return writeCounter{device, (wrote + discarded) * 512}, err == nil && discardErr == nil
 }
 
-// changedSince returns the bytes changed since a snapshot, and whether a baseline exists for that
-// snapshot and device.
-func (w *writeTracker) changedSince(id cairn.ReplicaID, snapshot string, v volume) (int64, bool) {
-	now, known := w.readCounter(v)
+// bytesChangedSince returns the bytes changed since a snapshot, and whether a baseline exists for
+// that snapshot and device.
+func (w *writeTracker) bytesChangedSince(id cairn.ReplicaID, snapshot string, v volume) (int64, bool) {
+	now, known := w.readWriteCounter(v)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	baseline, ok := w.baselines[id]
 	return baseline.changedBytes + now.bytes - baseline.counter.bytes, known && ok && baseline.snapshot == snapshot && baseline.counter.device == now.device
 }
 
-func (w *writeTracker) setBaseline(id cairn.ReplicaID, m writeBaseline) {
+func (w *writeTracker) setWriteBaseline(id cairn.ReplicaID, m writeBaseline) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.baselines == nil {

@@ -26,8 +26,8 @@ var (
 	_ drivers.Measurer      = (*Shares)(nil)
 )
 
-// OpenShares is like Open for a pool of file shares. A thin pool that has been used for block
-// volumes cannot be used for shares, and vice versa: the error is cairn.ErrPrecondition.
+// OpenShares is like Open for a pool of file shares. A thin pool stores either block volumes or
+// shares, never both: opening it for the other kind returns cairn.ErrPrecondition.
 func OpenShares(ctx context.Context, cfg Config) (*Shares, error) {
 	k, ok := fsTypes()[cfg.FileSystem]
 	if !ok {
@@ -107,7 +107,8 @@ func (s *Shares) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if err := o.flushVolume(f.head); err != nil { // The figure is accurate only after all blocks are allocated.
+		// Flush first, because statfs is accurate only after all blocks are allocated.
+		if err := o.flushVolume(f.head); err != nil {
 			return 0, err
 		}
 		var fs unix.Statfs_t
@@ -142,7 +143,7 @@ func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err := o.ensureMounted(&f.head); err != nil || f.head.tags["sealed"] != "" {
 			return err
 		}
-		err = o.runStep("remount "+o.exportRoot(f.head)+" read-only", func() error {
+		err = o.runModifyingStep("remount "+o.exportRoot(f.head)+" read-only", func() error {
 			return unix.Mount("", o.exportRoot(f.head), "", unix.MS_REMOUNT|unix.MS_RDONLY|mountFlags, "")
 		})
 		if err == nil {
@@ -154,7 +155,7 @@ func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err := o.setTags(&f.head, "sealed="+sealing); err != nil {
 			return err
 		}
-		return o.runStep("shut down "+o.exportRoot(f.head), func() error { return shutDownFS(o.exportRoot(f.head)) })
+		return o.runModifyingStep("shut down "+o.exportRoot(f.head), func() error { return shutDownFS(o.exportRoot(f.head)) })
 	})
 }
 
@@ -190,7 +191,8 @@ func (s *Shares) Survey(ctx context.Context, after string, limit int) ([]drivers
 			if v == nil || found[i].Unfit != "" {
 				continue
 			}
-			// This check does not activate an inactive volume.
+			// detectFS does not activate the volume, so an inactive volume is not reported as
+			// unfit.
 			if _, _, err := detectFS(v.Path); errors.Is(err, errUnknownFS) {
 				found[i].Unfit = errUnknownFS.Error()
 			}

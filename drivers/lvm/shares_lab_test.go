@@ -212,8 +212,8 @@ func TestLabExchangeSkipsUnchangedFiles(t *testing.T) {
 	const size = 64 << 20
 	must(t, os.WriteFile(filepath.Join(object.Root, "large"), bytes.Repeat([]byte("x"), size), 0o600))
 	written, snap := time.Now(), cairn.SnapshotID("")
-	// A file that changed just before the base was taken is always read, so wait until it is old
-	// enough.
+	// Take snapshots for 3 seconds, so that the file is well older than the base snapshot. A file
+	// that changed just before the base is always read.
 	for i := 0; time.Since(written) < 3*time.Second || i < 2; i++ {
 		snap = cairn.SnapshotID(fmt.Sprint("s", i))
 		_, err := p.(*lvm.Shares).CreateSnapshot(t.Context(), "r1", 1, snap)

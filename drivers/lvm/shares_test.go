@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvm"
 )
 
-// TestPoolFormatIsFixed checks that a thin pool used for volumes cannot be opened for file shares
-// or vice versa, and that it rejects replicas of the other format.
+// TestPoolFormatIsFixed checks that a thin pool keeps the format of its first use, volumes or file
+// shares. It cannot be opened for the other format, and rejects replicas of that format.
 func TestPoolFormatIsFixed(t *testing.T) {
 	for _, test := range []struct {
 		name          string

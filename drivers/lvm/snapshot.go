@@ -27,7 +27,7 @@ func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		}
 		v, err := f.findSnapshot(snap)
 		if err != nil && v.Name != "" { // An earlier call or stream left the snapshot incomplete.
-			if err = o.removeOrUnmanage(v); err == nil {
+			if err = o.removeOrUnmanageVolume(v); err == nil {
 				err = cairn.ErrNotFound
 			}
 		}
@@ -46,9 +46,9 @@ func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 	})
 }
 
-// takeSnapshot creates an inactive snapshot; see OpenSnapshot. If the caller passes a cairn.cut
-// tag, the snapshot contains all changes made before that time. Snapshots of data from another node
-// have no such tag, because that node's clock may differ.
+// takeSnapshot creates an inactive snapshot; see OpenSnapshot. extraTags may include cairn.cut, a
+// timestamp: the snapshot contains all changes made before that time. Snapshots of data from
+// another node have no such tag, because that node's clock may differ.
 func (o *op) takeSnapshot(f replicaVolumes, snap cairn.SnapshotID, extraTags ...string) error {
 	size, err := f.head.logicalSize()
 	if err != nil {
@@ -68,16 +68,18 @@ func (o *op) takeSnapshot(f replicaVolumes, snap cairn.SnapshotID, extraTags ...
 	if o.isThick() {
 		return o.takeThickSnapshot(f, snap, size)
 	}
-	before, known := o.writeTracker.readCounter(f.head)
+	before, known := o.writeTracker.readWriteCounter(f.head)
 	v := newIncompleteVolume(o.snapshotName(snap), size, f.head)
 	args := append([]string{"-y", "-s", "-k", "y", "-p", "r", "-n", v.Name}, o.snapshotTagArgs(snap, size, extraTags...)...)
 	if err := o.runLVM("lvcreate", append(args, o.lvPath(f.head.Name))...); err != nil {
 		return err
 	}
-	if known && o.files == nil { // Freezing a file system writes to it, so shares get no baseline.
-		o.writeTracker.setBaseline(o.id, writeBaseline{snapshot: v.Name, counter: before})
+	// Record the write counter only for block volumes: snapshotting a share freezes its file
+	// system, which itself writes.
+	if known && o.files == nil {
+		o.writeTracker.setWriteBaseline(o.id, writeBaseline{snapshot: v.Name, counter: before})
 	}
-	return o.markComplete(v)
+	return o.markVolumeComplete(v)
 }
 
 // snapshotTagArgs returns the lvcreate arguments that tag a new, incomplete snapshot.
@@ -114,15 +116,15 @@ func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 			return err
 		}
 		defer release()
-		if err := o.removeOrUnmanage(v); err != nil || len(f.retired) == 0 {
+		if err := o.removeOrUnmanageVolume(v); err != nil || len(f.retired) == 0 {
 			return err
 		}
 		if f, err = o.findReplica(); err != nil {
 			return err
 		}
-		// The snapshot may have been the last one of a volume that a revert replaced, which can now
-		// be removed.
-		return o.cleanUpLeftovers(&f)
+		// A volume that a revert replaced is retained only for its snapshots. Remove it if this
+		// snapshot was its last.
+		return o.cleanUpInterruptedCalls(&f)
 	})
 }
 
@@ -164,7 +166,7 @@ func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sn
 		if f, err = o.findReplica(); err != nil {
 			return err
 		}
-		if err := o.cleanUpLeftovers(&f); err != nil {
+		if err := o.cleanUpInterruptedCalls(&f); err != nil {
 			return err
 		}
 		return o.ensureMounted(&f.head)
@@ -203,7 +205,7 @@ func (o *op) cloneVolume(from volume, name string, spec drivers.CreateSpec, extr
 	if err := o.growVolume(&v, spec.Size); err != nil {
 		return err
 	}
-	return o.markComplete(v)
+	return o.markVolumeComplete(v)
 }
 
 // Clone creates a replica from a snapshot. In a thin pool the two share their blocks.

@@ -41,7 +41,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		info := drivers.Info{
 			Total: total, Free: total - int64(float64(total)/100*float64(pool.usedPercent())),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true,
-			Notes: o.poolNotes(pool),
+			Notes: o.poolWarningsAndHints(pool),
 		}
 		return o.dropUnavailableCapabilities(info), nil
 	})
@@ -50,15 +50,15 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 // usedPercent returns the higher of the pool's data usage and metadata usage.
 func (p thinPool) usedPercent() percent { return min(100, max(p.Data, p.Metadata)) }
 
-// formatWarning formats a note that needs an operator's action.
+// formatWarning formats a message for Info.Notes that needs an operator's action.
 func formatWarning(format string, args ...any) string {
 	return cairn.WarningPrefix + fmt.Sprintf(format, args...)
 }
 
-// groupMetadataWarnings returns a warning if the metadata area of the volume group is nearly full.
+// vgMetadataWarnings returns a warning if the metadata area of the volume group is nearly full.
 // The area holds the old and the new version of the metadata, so LVM reports half of it as free in
 // an empty group.
-func (o *op) groupMetadataWarnings(g group) []string {
+func (o *op) vgMetadataWarnings(g group) []string {
 	if usable := g.MetadataSize / 2; g.MetadataFree*100 >= usable*(100-warnPercent) {
 		return nil
 	}
@@ -66,10 +66,10 @@ func (o *op) groupMetadataWarnings(g group) []string {
 		"delete snapshots, or move volumes to a group created with a larger --metadatasize", o.group, warnPercent)}
 }
 
-// poolNotes returns the warnings and hints for a thin pool. They omit the current percentages,
-// because every change to a note is published to the whole cluster.
-func (o *op) poolNotes(pool thinPool) []string {
-	notes := o.groupMetadataWarnings(pool.group)
+// poolWarningsAndHints returns the warnings and hints for a thin pool. They omit the current
+// percentages, because every change to a note is published to the whole cluster.
+func (o *op) poolWarningsAndHints(pool thinPool) []string {
+	notes := o.vgMetadataWarnings(pool.group)
 	path := o.lvPath(o.thin)
 	if pool.Data >= warnPercent {
 		notes = append(notes, formatWarning("thin pool %s is more than %d%% full; when it is full, writes to its volumes fail; run: lvextend -l +10%%LV %s", path, warnPercent, path))
@@ -115,7 +115,7 @@ func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 		if err := flushDevice(f.head); err != nil {
 			return 0, err
 		}
-		rows, err := queryReport[thinPool](o, "lvs", poolColumns, o.lvPath(f.head.Name), func(v thinPool) int64 { return int64(v.Missing) })
+		rows, err := queryLVMReport[thinPool](o, "lvs", poolColumns, o.lvPath(f.head.Name), func(v thinPool) int64 { return int64(v.Missing) })
 		if err == nil && len(rows) != 1 {
 			err = fmt.Errorf("logical volume %s: no longer exists: %w", o.lvPath(f.head.Name), cairn.ErrUnavailable)
 		}

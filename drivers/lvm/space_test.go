@@ -12,9 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 )
 
-// TestNearlyFullPool checks that the pool warns at 80% and rejects new volumes from 90%, while
-// existing volumes keep working.
-func TestNearlyFullPool(t *testing.T) {
+// TestNearlyFullPoolWarnsThenRejectsVolumes checks that the pool warns at 80% and rejects new
+// volumes from 90%, while existing volumes keep working.
+func TestNearlyFullPoolWarnsThenRejectsVolumes(t *testing.T) {
 	const size = 100 << 20
 	m, _, remove := newSimMachine(t, size)
 	t.Cleanup(remove)
@@ -47,8 +47,8 @@ func TestNearlyFullPool(t *testing.T) {
 	}
 }
 
-// TestMetadataNearlyFull checks that the pool warns before LVM starts to reject snapshots.
-func TestMetadataNearlyFull(t *testing.T) {
+// TestNearlyFullPoolMetadataWarns checks that the pool warns before LVM starts to reject snapshots.
+func TestNearlyFullPoolMetadataWarns(t *testing.T) {
 	m, _, remove := newSimMachine(t, 100<<20)
 	t.Cleanup(remove)
 	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
@@ -68,9 +68,9 @@ func TestMetadataNearlyFull(t *testing.T) {
 	}
 }
 
-// TestGroupMetadataNearlyFull checks that a thin pool warns before the metadata area of its volume
-// group is full.
-func TestGroupMetadataNearlyFull(t *testing.T) {
+// TestNearlyFullVGMetadataWarns checks that a thin pool warns before the metadata area of its
+// volume group is full.
+func TestNearlyFullVGMetadataWarns(t *testing.T) {
 	l := newFixture(t)
 	for percent, want := range map[int]bool{0: false, 79: false, 81: true, 100: true} {
 		l.sim.FillGroupMetadata(percent)

@@ -60,7 +60,7 @@ func FuzzStream(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, stream []byte) { _ = readAllRecords(stream) })
 }
 
-func TestParseDelta(t *testing.T) {
+func TestParseThinDeltaOutput(t *testing.T) {
 	const report = `<superblock uuid="" time="3" transaction="5" data_block_size="128" nr_data_blocks="0">
   <diff left="2" right="3">
     <left_only begin="0" length="1"/>
@@ -83,7 +83,7 @@ func TestParseDelta(t *testing.T) {
 		"truncated report":  {report[:200], false, nil, true},
 		"no number":         {strings.Replace(report, `"3" length`, `"x" length`, 1), false, nil, true},
 	} {
-		got, err := parseDelta(strings.NewReader(c.report), c.includeSame)
+		got, err := parseThinDeltaOutput(strings.NewReader(c.report), c.includeSame)
 		if !slices.Equal(got, c.want) || (err != nil) != c.err {
 			t.Errorf("%s: %v, %v; want %v", name, got, err, c.want)
 		}

@@ -32,7 +32,7 @@ var (
 // Config.ThinPool and returns the same errors as Open.
 func OpenThick(ctx context.Context, cfg Config) (*Thick, error) {
 	cfg.ThinPool = ""
-	s, err := openStore(ctx, cfg, (*op).initGroup)
+	s, err := openStore(ctx, cfg, (*op).initVolumeGroup)
 	if err != nil {
 		return nil, fmt.Errorf("volume group %s: %w", cfg.Group, err)
 	}
@@ -68,9 +68,10 @@ const (
 	groupColumns    = "vg_tags,vg_free," + metadataColumns
 )
 
-// normalizeSize sets allocated to the size that lvs reports, and Size to the size of the device.
-// They differ for a thick snapshot, where lvs reports the size of the copy-on-write store.
-func (v *volume) normalizeSize() {
+// setDeviceAndAllocatedSize sets allocated to the size that lvs reports, and Size to the size of
+// the device. They differ for a thick snapshot, where lvs reports the size of the copy-on-write
+// store.
+func (v *volume) setDeviceAndAllocatedSize() {
 	if v.allocated = int64(v.Size); v.isCopyOnWrite() {
 		v.Size = v.OriginSize
 	}
@@ -84,7 +85,7 @@ func (o *op) queryVG() (group, error) {
 		group
 		Missing number `json:"vg_missing_pv_count"`
 	}
-	groups, err := queryReport[row](o, "vgs", groupColumns+",vg_missing_pv_count", o.group, func(r row) int64 { return int64(r.Missing) })
+	groups, err := queryLVMReport[row](o, "vgs", groupColumns+",vg_missing_pv_count", o.group, func(r row) int64 { return int64(r.Missing) })
 	if err == nil && len(groups) != 1 {
 		err = fmt.Errorf("does not exist: %w", cairn.ErrUnavailable)
 	}
@@ -94,7 +95,7 @@ func (o *op) queryVG() (group, error) {
 	return groups[0].group, nil
 }
 
-func (o *op) initGroup(mustExist bool) error {
+func (o *op) initVolumeGroup(mustExist bool) error {
 	g, err := o.queryVG()
 	if err != nil {
 		return err
@@ -147,7 +148,7 @@ func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 		info := drivers.Info{
 			Total: total, Free: int64(all.group.Free),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true, Thick: true,
-			Notes: o.groupMetadataWarnings(all.group),
+			Notes: o.vgMetadataWarnings(all.group),
 		}
 		return o.dropUnavailableCapabilities(info), nil
 	})
@@ -187,7 +188,7 @@ func (o *op) buildThickVolume(name string, spec drivers.CreateSpec, from *volume
 	if err != nil {
 		return err
 	}
-	return o.markComplete(v)
+	return o.markVolumeComplete(v)
 }
 
 // allocateVolume creates a thick volume, unless it already exists. Its extents still contain the
@@ -257,7 +258,7 @@ func (o *op) allocateZeroedExtents(name string, size int64) (parts []string, err
 		Ranges  string `json:"seg_pe_ranges"`
 		Missing number `json:"vg_missing_pv_count"`
 	}
-	segments, err := queryReport[segment](o, "lvs", "seg_pe_ranges,vg_missing_pv_count", o.lvPath(name), func(s segment) int64 { return int64(s.Missing) })
+	segments, err := queryLVMReport[segment](o, "lvs", "seg_pe_ranges,vg_missing_pv_count", o.lvPath(name), func(s segment) int64 { return int64(s.Missing) })
 	if err != nil {
 		return nil, err
 	}
@@ -267,9 +268,9 @@ func (o *op) allocateZeroedExtents(name string, size int64) (parts []string, err
 	return parts, nil
 }
 
-// reactivateOrigins activates thick volumes with snapshots, which an interrupted resize may have
-// left inactive. It only logs failures, because Stat reports them.
-func (o *op) reactivateOrigins(all listing) {
+// reactivateSnapshotOrigins activates thick volumes with snapshots, which an interrupted resize may
+// have left inactive. It only logs failures, because Stat reports them.
+func (o *op) reactivateSnapshotOrigins(all listing) {
 	for _, v := range all.volumes {
 		if v.Pool != "" || v.tags["id"] == "" || v.tags["state"] != "" || !all.hasSnapshots(v) {
 			continue
@@ -302,8 +303,8 @@ func (o *op) addZeroedExtents(v volume, to int64) error {
 		return err
 	}
 	err = o.withExtentLock(func() error {
-		// Disable discards, because the contents of discarded blocks are undefined. If another
-		// process allocates the freed extents first, lvextend fails.
+		// Free the zeroed extents without discarding them, because the contents of discarded blocks
+		// are undefined. If another process allocates them first, lvextend fails.
 		if err := o.runLVM("lvremove", "-f", "--config", "devices/issue_discards=0", o.lvPath(tempName)); err != nil {
 			return err
 		}

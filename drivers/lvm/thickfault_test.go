@@ -42,7 +42,7 @@ func TestInvalidThickSnapshotIsRejected(t *testing.T) {
 
 // If a replica's current volume is removed by hand, the old volume that a revert retained must
 // never take its place.
-func TestManuallyRemovedThickVolume(t *testing.T) {
+func TestOldThickVolumeNeverReplacesRemovedOne(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
 	_, err := l.m.runLVM("lvremove", "-f", "data/r1")
@@ -55,7 +55,7 @@ func TestManuallyRemovedThickVolume(t *testing.T) {
 }
 
 // LVM extends a volume with snapshots only while it is inactive.
-func TestThickResizeWhileInUse(t *testing.T) {
+func TestBusyThickVolumeWithSnapshotsCannotGrow(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	leave, err := l.sim.Occupy("r1", lvmsim.Mounted)
 	must(t, err)
@@ -109,7 +109,8 @@ func TestThickCreateResumes(t *testing.T) {
 	if err := create(20); err == nil {
 		t.Fatal("Create was not interrupted")
 	}
-	if must(t, create(100)); written != 8 { // 8 steps cover the last 2 GiB.
+	// The resumed Create must zero only the last 2 GiB, which takes 8 writes.
+	if must(t, create(100)); written != 8 {
 		t.Errorf("%d steps wrote data after the first 5 GiB, want 8", written)
 	}
 }

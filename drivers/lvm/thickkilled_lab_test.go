@@ -23,7 +23,7 @@ import (
 // killingRunner is a Runner that kills lvcreate at one of its ioctl calls.
 type killingRunner struct {
 	lvm.Runner
-	at    int    // number of that ioctl, from 1; 0 means no kill
+	at    int    // 1-based number of the ioctl at which to kill; 0 means no kill
 	trace string // file that receives the strace output of the last lvcreate
 }
 

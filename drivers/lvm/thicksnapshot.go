@@ -23,7 +23,7 @@ func (o *op) takeThickSnapshot(f replicaVolumes, snap cairn.SnapshotID, size int
 	if err := o.withExtentLock(func() error { return o.runLVM("lvcreate", append(args, o.lvPath(f.head.Name))...) }); err != nil {
 		return err
 	}
-	return o.markComplete(v)
+	return o.markVolumeComplete(v)
 }
 
 // copySnapshotTo overwrites v with the contents of a thick snapshot.
@@ -35,7 +35,7 @@ func (o *op) copySnapshotTo(v *volume, from volume) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(o.overwriteVolume(v, copyFrom(f)), f.Close(), o.checkSnapshotValid(from))
+	return errors.Join(o.overwriteVolume(v, newRangeCopier(f)), f.Close(), o.checkSnapshotValid(from))
 }
 
 // checkSnapshotValid returns an error if the kernel has invalidated the snapshot, for example after
@@ -45,7 +45,7 @@ func (o *op) checkSnapshotValid(v volume) error {
 		Invalid string `json:"lv_snapshot_invalid"`
 		Missing number `json:"vg_missing_pv_count"`
 	}
-	rows, err := queryReport[row](o, "lvs", "lv_snapshot_invalid,vg_missing_pv_count", o.lvPath(v.Name), func(r row) int64 { return int64(r.Missing) })
+	rows, err := queryLVMReport[row](o, "lvs", "lv_snapshot_invalid,vg_missing_pv_count", o.lvPath(v.Name), func(r row) int64 { return int64(r.Missing) })
 	if err == nil && (len(rows) != 1 || rows[0].Invalid != "") {
 		err = fmt.Errorf("snapshot %s is no longer valid; delete it: %w", o.lvPath(v.Name), cairn.ErrCorrupt)
 	}
