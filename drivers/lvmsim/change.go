@@ -90,7 +90,7 @@ func (l *LVM) lvextend(run *call) error {
 		return notSimulatedError("%s", run.cmd)
 	}
 	group, name, _ := strings.Cut(run.args[0], "/")
-	if err := l.openCompleteGroup(run, group); err != nil {
+	if err := l.findGroupWithAllDisks(run, group); err != nil {
 		return err
 	}
 	v := l.findVolume(name)
@@ -143,7 +143,7 @@ func (l *LVM) lvrename(run *call) error {
 	if err := checkName(to); err != nil {
 		return notSimulatedError("%s", run.cmd)
 	}
-	if err := l.openCompleteGroup(run, group); err != nil {
+	if err := l.findGroupWithAllDisks(run, group); err != nil {
 		return err
 	}
 	v := l.findVolume(from)
@@ -192,7 +192,7 @@ func (l *LVM) lvremove(run *call) error {
 		if len(l.thickSnapshotsOf(v)) > 0 {
 			return notSimulatedError("%s, which removes its snapshots as well", run.cmd)
 		}
-		if err := errors.Join(l.deactivate(v), l.releaseExtents(v)); err != nil {
+		if err := errors.Join(l.deactivate(v), l.writeBackFreedExtents(v)); err != nil {
 			return err
 		}
 		if v.thick == nil && v.killedAt != BeforeCut {

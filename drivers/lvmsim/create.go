@@ -41,8 +41,8 @@ func (l *LVM) lvcreate(run *call) error {
 	return nil
 }
 
-// addThinVolume adds a volume to the thin pool and activates it, unless the command is to be
-// killed.
+// addThinVolume adds a volume to the thin pool. It activates the volume, unless KillNext has
+// scheduled this lvcreate to be killed.
 func (l *LVM) addThinVolume(run *call, created *volume) error {
 	pool := l.group.Name + "/" + l.volumes[0].name
 	if err := l.checkPoolSpace(pool); err != nil {
@@ -100,7 +100,7 @@ func (l *LVM) prepareThinVolume(run *call, created *volume) error {
 	if !run.hasOptionValue("-W", "n") || run.optionValue("-k")+run.optionValue("-p") != "" {
 		return notSimulatedError("%s", run.cmd)
 	}
-	if err := l.openCompleteGroup(run, run.args[0]); err != nil {
+	if err := l.findGroupWithAllDisks(run, run.args[0]); err != nil {
 		return err
 	}
 	switch pool := l.findVolume(run.optionValue("--thinpool")); {
@@ -118,7 +118,7 @@ func (l *LVM) prepareThinVolume(run *call, created *volume) error {
 // prepareThinSnapshot validates the arguments for a thin snapshot and sets its size and origin.
 func (l *LVM) prepareThinSnapshot(run *call, created *volume) error {
 	group, name, _ := strings.Cut(run.args[0], "/")
-	if err := l.openCompleteGroup(run, group); err != nil {
+	if err := l.findGroupWithAllDisks(run, group); err != nil {
 		return err
 	}
 	origin := l.findVolume(name)

@@ -20,7 +20,7 @@ type faults struct {
 	groupMetadata int
 }
 
-func (f *faults) popFailure() (string, bool) {
+func (f *faults) popInjectedFailure() (string, bool) {
 	if len(f.failures) == 0 {
 		return "", false
 	}

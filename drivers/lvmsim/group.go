@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// openGroup looks for the volume group on the disks that the command lists, and prints LVM's
+// findVolumeGroup looks for the volume group on the disks that the command lists, and prints LVM's
 // warnings about missing disks.
-func (l *LVM) openGroup(run *call, name string) error {
+func (l *LVM) findVolumeGroup(run *call, name string) error {
 	isPresent := func(disk string) bool {
 		return slices.Contains(l.group.Disks, disk) && !slices.Contains(l.faults.pulled, disk)
 	}
@@ -48,10 +48,10 @@ func (l *LVM) openGroup(run *call, name string) error {
 	return nil
 }
 
-// openCompleteGroup is like openGroup, but fails if a disk is missing. Commands that change more
-// than a volume's tags use it.
-func (l *LVM) openCompleteGroup(run *call, name string) error {
-	if err := l.openGroup(run, name); err != nil || run.missing == 0 {
+// findGroupWithAllDisks is like findVolumeGroup, but fails if a disk is missing. Commands that
+// change more than a volume's tags use it.
+func (l *LVM) findGroupWithAllDisks(run *call, name string) error {
+	if err := l.findVolumeGroup(run, name); err != nil || run.missing == 0 {
 		return err
 	}
 	return newCommandError("Cannot change VG "+name+" while PVs are missing.", "See vgreduce --removemissing and vgextend --restoremissing.", "Cannot process volume group "+name)
@@ -66,7 +66,7 @@ func (l *LVM) vgchange(run *call) error {
 	if len(run.args) != 1 || len(add)+len(del) == 0 {
 		return notSimulatedError("%s", run.cmd)
 	}
-	if err := l.openCompleteGroup(run, run.args[0]); err != nil {
+	if err := l.findGroupWithAllDisks(run, run.args[0]); err != nil {
 		return err
 	}
 	l.group.Tags = applyTagChanges(l.group.Tags, add, del)

@@ -25,9 +25,9 @@ const (
 	BeforeValid
 )
 
-// KillNext kills the next lvcreate at the given point. The origin of a snapshot stays suspended,
-// and until it is refreshed no other modifying command is simulated. A real device would hang, but
-// the simulator's files do not.
+// KillNext kills the next lvcreate at the given point. If it creates a snapshot, the origin volume
+// stays suspended. Until lvchange --refresh resumes the origin, every other modifying command fails
+// as not simulated. Unlike a real suspended device, the volume's file does not block I/O.
 func (l *LVM) KillNext(at Moment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -87,7 +87,7 @@ func (l *LVM) applyPendingChanges(why ...string) error {
 			return newCommandError(append([]string{
 				"device-mapper: message ioctl on  (253:0) failed: File exists",
 				fmt.Sprintf("Failed to process message \"create_snap %d %d\".", v.thinID, v.origin.thinID),
-				fmt.Sprintf("Thin pool %s (253:0) already contain thin device with device_id %d.", l.poolDMName("-tpool"), v.thinID),
+				fmt.Sprintf("Thin pool %s (253:0) already contain thin device with device_id %d.", l.poolDeviceMapperName("-tpool"), v.thinID),
 				fmt.Sprintf("Manual intervention may be required to remove device dev_id=%d in thin pool metadata.", v.thinID),
 				fmt.Sprintf("Optionally new thin volume with device_id=%d can be manually added into a volume group.", v.thinID),
 				"WARNING: When uncertain how to do this, contact support!",

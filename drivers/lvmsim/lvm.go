@@ -111,7 +111,7 @@ func contextError(c tool.Cmd, what string, err, canceled error) error {
 func (l *LVM) executeCommand(run *call) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if text, ok := l.faults.popFailure(); ok {
+	if text, ok := l.faults.popInjectedFailure(); ok {
 		return &failure{text: text, code: 5}
 	}
 	if run.isLVMCommand() && len(run.options["--devices"]) == 0 {

@@ -22,7 +22,7 @@ func (l *LVM) lvs(run *call) error {
 		for _, segment := range segments {
 			fields := make([]string, len(columns))
 			for i, column := range columns {
-				value, err := l.volumeColumn(run, v, column)
+				value, err := l.volumeColumnValue(run, v, column)
 				if column == "seg_pe_ranges" && v.thick != nil {
 					value, err = segment, nil
 				}
@@ -38,7 +38,7 @@ func (l *LVM) lvs(run *call) error {
 	var err error
 	if strings.Contains(run.args[0], "/") {
 		err = l.forEachNamedVolume(run, row)
-	} else if err = l.openGroup(run, run.args[0]); err == nil {
+	} else if err = l.findVolumeGroup(run, run.args[0]); err == nil {
 		for _, v := range slices.SortedFunc(slices.Values(l.volumes), func(a, b *volume) int { return cmp.Compare(a.name, b.name) }) {
 			if v.name == "" {
 				continue
@@ -57,11 +57,11 @@ func (l *LVM) vgs(run *call) error {
 		return notSimulatedError("%s", run.cmd)
 	}
 	var rows []string
-	err := l.openGroup(run, run.args[0])
+	err := l.findVolumeGroup(run, run.args[0])
 	if err == nil {
 		fields := strings.Split(run.optionValue("-o"), ",")
 		for i, column := range fields {
-			value, ok := l.groupColumn(run, column)
+			value, ok := l.volumeGroupColumnValue(run, column)
 			if !ok {
 				return notSimulatedError("column %s of the volume group", column)
 			}
@@ -73,8 +73,8 @@ func (l *LVM) vgs(run *call) error {
 	return err
 }
 
-// groupColumn returns the value of a volume group column of vgs or lvs.
-func (l *LVM) groupColumn(run *call, name string) (value string, ok bool) {
+// volumeGroupColumnValue returns the value of a volume group column of vgs or lvs.
+func (l *LVM) volumeGroupColumnValue(run *call, name string) (value string, ok bool) {
 	switch name {
 	case "vg_extent_size":
 		return strconv.Itoa(extent), true
@@ -99,7 +99,7 @@ func (l *LVM) pvs(run *call) error {
 		return notSimulatedError("%s", run.cmd)
 	}
 	var rows []string
-	if err := l.openGroup(run, l.group.Name); err == nil {
+	if err := l.findVolumeGroup(run, l.group.Name); err == nil {
 		for _, disk := range append(slices.Sorted(slices.Values(run.presentDisks)), slices.Repeat([]string{"[unknown]"}, run.missing)...) {
 			rows = append(rows, fmt.Sprintf(`{"pv_name":%q, "vg_name":%q}`, disk, l.group.Name))
 		}
@@ -121,9 +121,9 @@ func (c *call) printReport(section string, rows []string) {
 	c.stdout.WriteString("              ]\n          }\n      ]\n  }\n")
 }
 
-// volumeColumn returns the value of an lvs column for a volume.
-func (l *LVM) volumeColumn(run *call, v *volume, name string) (string, error) {
-	if value, ok := l.groupColumn(run, name); ok {
+// volumeColumnValue returns the value of an lvs column for a volume.
+func (l *LVM) volumeColumnValue(run *call, v *volume, name string) (string, error) {
+	if value, ok := l.volumeGroupColumnValue(run, name); ok {
 		return value, nil
 	}
 	switch name {
@@ -138,9 +138,9 @@ func (l *LVM) volumeColumn(run *call, v *volume, name string) (string, error) {
 	}
 	switch {
 	case v.isPool():
-		return l.poolColumn(run, name)
+		return l.thinPoolColumnValue(run, name)
 	case v.thick != nil:
-		return l.thickColumn(v, name)
+		return l.thickVolumeColumnValue(v, name)
 	}
 	switch name {
 	case "lv_path":
@@ -173,14 +173,14 @@ func (l *LVM) volumeColumn(run *call, v *volume, name string) (string, error) {
 		if !v.active {
 			return "", nil
 		}
-		found, err := l.readBlocks(v)
+		found, err := l.hashAllocatedBlocks(v)
 		return formatPercent(len(found), int(v.size/chunk)), err
 	}
 	return "", notSimulatedError("column %s of %s", name, v.name)
 }
 
-// poolColumn returns the value of an lvs column that is specific to the thin pool.
-func (l *LVM) poolColumn(run *call, name string) (string, error) {
+// thinPoolColumnValue returns the value of an lvs column that is specific to the thin pool.
+func (l *LVM) thinPoolColumnValue(run *call, name string) (string, error) {
 	switch name {
 	case "lv_path", "pool_lv", "origin", "thin_id", "origin_size":
 		return "", nil

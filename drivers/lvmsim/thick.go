@@ -151,7 +151,7 @@ func (l *LVM) lvcreateThick(run *call, created *volume) error {
 		return err
 	}
 	group, name, _ := strings.Cut(run.args[0], "/")
-	if err := l.openCompleteGroup(run, group); err != nil {
+	if err := l.findGroupWithAllDisks(run, group); err != nil {
 		return err
 	}
 	created.thick = &thick{}
@@ -303,8 +303,9 @@ func (l *LVM) parseExtentRange(part string) ([]int, error) {
 	return nil, notSimulatedError("physical extents %s", part)
 }
 
-// releaseExtents writes a thick volume's data back to the disk, where it remains as old data.
-func (l *LVM) releaseExtents(v *volume) error {
+// writeBackFreedExtents writes a thick volume's data back to the disk, where it remains as old
+// data.
+func (l *LVM) writeBackFreedExtents(v *volume) error {
 	if v.thick == nil {
 		return nil
 	}
@@ -327,7 +328,7 @@ func (l *LVM) splitSnapshot(run *call) error {
 		if v.thick == nil || v.thick.originSize == 0 || run.missing > 0 {
 			return notSimulatedError("%s", run.cmd)
 		}
-		if use, err := v.currentUse(); err != nil || use != Idle {
+		if use, err := v.deviceUseState(); err != nil || use != Idle {
 			return errors.Join(err, newCommandError(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use)))
 		}
 		v.thick.originSize, v.origin = 0, nil
@@ -347,7 +348,7 @@ func (l *LVM) setThickActive(run *call, v *volume, active bool) error {
 		return notSimulatedError("%s", run.cmd)
 	}
 	for _, one := range all {
-		use, err := one.currentUse()
+		use, err := one.deviceUseState()
 		switch {
 		case err != nil:
 			return err
@@ -373,8 +374,8 @@ func (l *LVM) setThickActive(run *call, v *volume, active bool) error {
 	return nil
 }
 
-// thickColumn returns the value of an lvs column that is specific to thick volumes.
-func (l *LVM) thickColumn(v *volume, name string) (string, error) {
+// thickVolumeColumnValue returns the value of an lvs column that is specific to thick volumes.
+func (l *LVM) thickVolumeColumnValue(v *volume, name string) (string, error) {
 	snapshots := len(l.thickSnapshotsOf(v))
 	switch name {
 	case "lv_path":

@@ -29,8 +29,8 @@ type block struct {
 	data   uint64 // hash of the contents
 }
 
-// readBlocks hashes the allocated blocks of a volume.
-func (l *LVM) readBlocks(v *volume) (blocks, error) {
+// hashAllocatedBlocks hashes the allocated blocks of a volume.
+func (l *LVM) hashAllocatedBlocks(v *volume) (blocks, error) {
 	f, err := os.Open(v.file)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (l *LVM) poolUsage() (used string, full bool, err error) {
 		if v.thick != nil {
 			continue
 		}
-		found, err := l.readBlocks(v)
+		found, err := l.hashAllocatedBlocks(v)
 		if err != nil {
 			return "", false, err
 		}
@@ -98,7 +98,7 @@ func (l *LVM) dmsetupMessage(run *call) error {
 		return &failure{text: fmt.Sprintf("device-mapper: message ioctl on %s  failed: %s\nCommand failed.\n", run.args[1], why), code: 1}
 	}
 	switch what := run.args[3]; {
-	case run.args[1] != l.poolDMName("-tpool"):
+	case run.args[1] != l.poolDeviceMapperName("-tpool"):
 		return reject("No such device or address")
 	case what == "reserve_metadata_snap" && l.thin.reserved != nil:
 		return reject("Device or resource busy")
@@ -106,7 +106,7 @@ func (l *LVM) dmsetupMessage(run *call) error {
 		all := make(map[int]blocks)
 		for _, v := range l.volumes[1:] {
 			var err error
-			if all[v.thinID], err = l.readBlocks(v); err != nil {
+			if all[v.thinID], err = l.hashAllocatedBlocks(v); err != nil {
 				return err
 			}
 		}
@@ -121,8 +121,8 @@ func (l *LVM) dmsetupMessage(run *call) error {
 	return nil
 }
 
-// poolDMName returns the device-mapper name of a thin pool component, such as "-tpool".
-func (l *LVM) poolDMName(part string) string {
+// poolDeviceMapperName returns the device-mapper name of a thin pool component, such as "-tpool".
+func (l *LVM) poolDeviceMapperName(part string) string {
 	double := func(name string) string { return strings.ReplaceAll(name, "-", "--") }
 	return double(l.group.Name) + "-" + double(l.volumes[0].name) + part
 }
@@ -143,7 +143,7 @@ func (l *LVM) thinDelta(run *call) error {
 		run.stdout.WriteString("0.9.0\n")
 		return nil
 	}
-	if len(run.options["-m"]) != 1 || !slices.Equal(run.args, []string{filepath.Join("/dev/mapper", l.poolDMName("_tmeta"))}) {
+	if len(run.options["-m"]) != 1 || !slices.Equal(run.args, []string{filepath.Join("/dev/mapper", l.poolDeviceMapperName("_tmeta"))}) {
 		return notSimulatedError("%s", run.cmd)
 	}
 	if l.thin.reserved == nil {

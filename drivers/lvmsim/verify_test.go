@@ -54,8 +54,8 @@ func TestSimulatorMatchesTranscripts(t *testing.T) {
 
 // notSimulated lists the commands in the transcripts that the simulator does not support.
 var notSimulated = map[string]bool{
-	// No driver may run these while a disk is missing, because they change the metadata on the
-	// other disks.
+	// These commands run with a disk missing, and change the metadata on the other disks. No driver
+	// may run them.
 	"lvchange --devices /dev/loop10 --addtag x vg/r1": true,
 	"lvremove --devices /dev/loop10 -f vg/r1":         true,
 	"lvs --devices /dev/loop10 --config log/report_command_log=0 --reportformat json --units b --nosuffix -o lv_name vg": true,

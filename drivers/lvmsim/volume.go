@@ -20,16 +20,16 @@ type volume struct {
 	tags   []string
 	thinID int     // thin device ID; 0 if the volume is not in the thin pool
 	origin *volume // origin of a snapshot; nil once the origin is removed
-	// family is inherited from the snapshot's origin. Only volumes with the same value share
-	// blocks.
+	// family identifies a thin volume together with its snapshots, which inherit the value. Only
+	// volumes of one family share blocks.
 	family         int
 	readOnly       bool
-	skipActivation bool   // Activation requires -K.
+	skipActivation bool   // whether the volume is activated only with lvchange -K
 	active         bool   // The volume's device exists.
 	file           string // path of the backing file
 	busy           Use    // simulated use of the device, set by Occupy
 	killedAt       Moment // point at which the volume's lvcreate was killed; Whole if it completed
-	suspended      bool   // The device would block all I/O.
+	suspended      bool   // whether the device is suspended; a real one would block all I/O
 	thick          *thick // nil for thin volumes and for the thin pool
 }
 
@@ -39,7 +39,7 @@ func (v *volume) isPool() bool { return v.thinID == 0 && v.thick == nil }
 // devicePath returns the path of a volume's device, which exists while the volume is active.
 func (l *LVM) devicePath(name string) string { return filepath.Join(l.dir, "dev", l.group.Name, name) }
 
-// findVolume returns the volume with the given name, which excludes the volume group, or nil.
+// findVolume returns the volume with the given name, or nil. The name has no volume group prefix.
 func (l *LVM) findVolume(name string) *volume {
 	at := slices.IndexFunc(l.volumes, func(v *volume) bool { return v.name == name })
 	if at < 0 {
@@ -73,7 +73,7 @@ func (l *LVM) forEachNamedVolume(run *call, f func(*volume) error) error {
 		}
 		names[name] = true
 	}
-	if err := l.openGroup(run, group); err != nil {
+	if err := l.findVolumeGroup(run, group); err != nil {
 		return err
 	}
 	for _, v := range slices.Clone(l.volumes) {
@@ -140,7 +140,7 @@ func (l *LVM) deactivate(v *volume) error {
 	if !v.active {
 		return nil
 	}
-	use, err := v.currentUse()
+	use, err := v.deviceUseState()
 	if err != nil {
 		return err
 	}
@@ -151,9 +151,9 @@ func (l *LVM) deactivate(v *volume) error {
 	return os.Remove(l.devicePath(v.name))
 }
 
-// currentUse returns how the device is in use: as set by Occupy, or Open if this process has it
+// deviceUseState returns how the device is in use: as set by Occupy, or Open if this process has it
 // open.
-func (v *volume) currentUse() (Use, error) {
+func (v *volume) deviceUseState() (Use, error) {
 	if v.busy != Idle {
 		return v.busy, nil
 	}
