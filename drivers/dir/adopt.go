@@ -33,13 +33,13 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 					return err
 				}
 			}
-			return o.checkNoProject(filepath.Join(o.path, name))
+			return o.checkNoQuotaProject(filepath.Join(o.path, name))
 		})
 		if err != nil || object.Ready {
 			return object, err
 		}
 		if err := o.moveDataIntoReplica(want, name); err != nil {
-			return drivers.Object{}, o.rollBack(err, func() error { return o.removeReplica(replicaState{marker: want, isCommitted: true}) })
+			return drivers.Object{}, o.cleanUpAfterError(err, func() error { return o.removeReplica(replicaState{marker: want, isCommitted: true}) })
 		}
 		want.State = stateReady
 		if err := o.writeMarker(o.replicaDir(o.id), want); err != nil {
@@ -54,11 +54,11 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 func (o *op) moveDataIntoReplica(m marker, name string) error {
 	from := filepath.Join(o.path, name)
 	if m.Project != 0 {
-		if err := o.setTreeProject(from, 0, m.Project); err != nil {
+		if err := o.setTreeQuotaProject(from, 0, m.Project); err != nil {
 			return err
 		}
 	}
-	if err := o.setLimit(m.Project, m.Size); err != nil {
+	if err := o.setQuotaLimit(m.Project, m.Size); err != nil {
 		return err
 	}
 	return o.rename("COMMIT move data in", from, filepath.Join(o.replicaDir(o.id), "data"))
@@ -111,7 +111,7 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		switch {
 		case f.isReady():
 			err = o.moveDataOutOfReplica(&f, name)
-		case f.isDataOutside(name):
+		case f.isDataAtUnmanagedName(name):
 			err = o.checkReleased(name)
 		default:
 			err = f.checkReady(o.replicaDir(id))
@@ -123,17 +123,17 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 	})
 }
 
-// isDataOutside reports whether the data of a replica that is not ready is in the pool directory
-// under the given name, because it was already moved out or never moved in.
-func (f replicaState) isDataOutside(name string) bool {
+// isDataAtUnmanagedName reports whether the data of a replica that is not ready is in the pool
+// directory under the given name, because it was already moved out or never moved in.
+func (f replicaState) isDataAtUnmanagedName(name string) bool {
 	switch f.State {
 	case stateReleasing:
 		return f.Released == name
 	case stateAdopting:
 		return f.Adopted == name
 	}
-	// The removal was interrupted after the marker file was deleted, so only the name can identify
-	// the data.
+	// An empty state means that a removal was interrupted after it deleted the marker file. No name
+	// is recorded then, so accept the caller's.
 	return f.State == ""
 }
 

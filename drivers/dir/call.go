@@ -20,9 +20,9 @@ type op struct {
 	id  cairn.ReplicaID
 }
 
-// runStep runs one step that modifies the file system. All modifications go through it. It returns
-// without running the step if the context is done.
-func (o *op) runStep(name string, change func() error) error {
+// runModifyingStep runs one step that modifies the file system. All modifications go through it. It
+// returns without running the step if the context is done.
+func (o *op) runModifyingStep(name string, change func() error) error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
@@ -52,26 +52,29 @@ func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what stri
 	return calls.RunUnlocked(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// rollBack calls remove to clean up after the failure err; see calls.Undo.
-func (o *op) rollBack(err error, remove func() error) error { return calls.Undo(o.ctx, err, remove) }
+// cleanUpAfterError calls the remove function to clean up after a call that failed with err; see
+// calls.Undo.
+func (o *op) cleanUpAfterError(err error, remove func() error) error {
+	return calls.Undo(o.ctx, err, remove)
+}
 
-// mkdir creates a directory through runStep. An existing directory is not an error.
+// mkdir creates a directory through runModifyingStep. An existing directory is not an error.
 func (o *op) mkdir(name, path string) error {
-	err := o.runStep(name, func() error { return os.Mkdir(path, 0o700) })
+	err := o.runModifyingStep(name, func() error { return os.Mkdir(path, 0o700) })
 	if errors.Is(err, os.ErrExist) {
 		return nil
 	}
 	return err
 }
 
-// rename runs pooldir.Rename through runStep.
+// rename runs pooldir.Rename through runModifyingStep.
 func (o *op) rename(name, from, to string) error {
-	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
+	return o.runModifyingStep(name, func() error { return pooldir.Rename(from, to) })
 }
 
 // renameForRemoval runs the rename that starts a removal. On a full disk it uses the space reserve.
 func (o *op) renameForRemoval(name, from, to string) error {
-	return o.runStep(name, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Rename(from, to) }) })
+	return o.runModifyingStep(name, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Rename(from, to) }) })
 }
 
 // runWithinBudget runs a copy within the pool's space budget. The op passed to run is cancelled
@@ -80,10 +83,10 @@ func (o *op) runWithinBudget(cost pooldir.Cost, run func(*op) error) error {
 	return o.budget.Run(o.ctx, cost, func(ctx context.Context) error { return run(&op{Pool: o.Pool, ctx: ctx, id: o.id}) })
 }
 
-// syncAll makes everything on the file system durable. One call covers a tree with any number of
-// files.
-func (o *op) syncAll() error {
-	return o.runStep("sync file system", func() error {
+// syncFileSystem makes everything on the file system durable. One call covers a tree with any
+// number of files.
+func (o *op) syncFileSystem() error {
+	return o.runModifyingStep("sync file system", func() error {
 		if err := unix.Syncfs(int(o.dir.Fd())); err != nil {
 			return fmt.Errorf("syncfs: %w", err)
 		}

@@ -127,7 +127,7 @@ func (p *Pool) Close() error {
 
 func (o *op) initPool(mustExist bool) error {
 	if !mustExist {
-		err := o.runStep("make pool directory", func() error { return os.Mkdir(o.path, 0o755) })
+		err := o.runModifyingStep("make pool directory", func() error { return os.Mkdir(o.path, 0o755) })
 		if err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
@@ -153,10 +153,10 @@ func (o *op) initPool(mustExist bool) error {
 		return err
 	}
 	// The last changes of a killed process are visible but may not be durable, so sync them.
-	if err := o.syncAll(); err != nil {
+	if err := o.syncFileSystem(); err != nil {
 		return err
 	}
-	if err := o.detectFeatures(); err != nil {
+	if err := o.detectFileSystemFeatures(); err != nil {
 		return err
 	}
 	if err := o.reconcileQuotas(); err != nil {

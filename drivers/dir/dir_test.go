@@ -246,7 +246,7 @@ func TestUnreadableMarkerIsAnError(t *testing.T) {
 
 // A ready replica that has lost its data must be reported as corrupt. If it were treated as
 // incomplete, it would be re-created empty.
-func TestLostDataIsCorrupt(t *testing.T) {
+func TestLostDataIsReportedAsCorrupt(t *testing.T) {
 	p, path := openTestPool(t, nil)
 	createReplica(t, p, "r1")
 	_, err := p.CreateSnapshot(t.Context(), "r1", 1, "s1")
@@ -264,7 +264,7 @@ func TestLostDataIsCorrupt(t *testing.T) {
 }
 
 // An adopted replica that has lost its data must also be reported as corrupt.
-func TestLostAdoptedDataIsCorrupt(t *testing.T) {
+func TestLostAdoptedDataIsReportedAsCorrupt(t *testing.T) {
 	p, path := openTestPool(t, nil)
 	must(t, os.Mkdir(filepath.Join(path, "theirs"), 0o755))
 	_, err := p.Adopt(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib}, "theirs")
@@ -274,8 +274,8 @@ func TestLostAdoptedDataIsCorrupt(t *testing.T) {
 	checkErrorIs(t, "Stat", err, cairn.ErrCorrupt)
 }
 
-// A release that was interrupted after its commit can be finished only with the original name, even
-// if another name exists.
+// A Release that was interrupted after its commit point can be retried only with the same directory
+// name, even if a directory with another name exists.
 func TestInterruptedReleaseKeepsItsName(t *testing.T) {
 	interrupt := errors.New("interrupted")
 	p, path := openTestPool(t, func(name string, do func() error) error {
@@ -376,7 +376,7 @@ func TestCreateFailsIfNameIsTakenBeforeCommit(t *testing.T) {
 }
 
 // A snapshot cannot be deleted while it is being cloned, nor cloned while it is being deleted.
-func TestSnapshotInUseByClone(t *testing.T) {
+func TestCloneAndSnapshotDeletionExcludeEachOther(t *testing.T) {
 	reached, resume := make(chan struct{}), make(chan struct{})
 	var hold string
 	p, _ := openTestPool(t, func(name string, do func() error) error {
@@ -415,7 +415,7 @@ func TestSnapshotInUseByClone(t *testing.T) {
 	}
 }
 
-func TestDeadlineIsTimeout(t *testing.T) {
+func TestExpiredDeadlineReturnsErrTimeout(t *testing.T) {
 	p, _ := openTestPool(t, nil)
 	ctx, cancel := context.WithDeadline(t.Context(), time.Unix(0, 0))
 	defer cancel()
@@ -423,8 +423,8 @@ func TestDeadlineIsTimeout(t *testing.T) {
 	checkErrorIs(t, "Create", err, cairn.ErrTimeout)
 }
 
-// A panic must reach the caller, which can fail a single reconcile run, and must not leave the
-// replica locked.
+// A panic in a driver call must reach the caller, so that only one reconciliation fails. It must
+// not leave the replica locked.
 func TestPanicReachesCaller(t *testing.T) {
 	broken := false
 	p, _ := openTestPool(t, func(_ string, do func() error) error {

@@ -50,7 +50,7 @@ func runWithNoSpaceAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
 	s, remove := newStorage(t, inMemoryDir(t))
 	defer remove()
 	counter := &fullDisk{}
-	opened, err := s.Open(t.Context(), counter.runStep)
+	opened, err := s.Open(t.Context(), counter.runStepOrFailWithENOSPC)
 	must(t, err)
 	p := opened.(*dir.Pool)
 	must(t, drivertest.Tree{}.Fill(createReplica(t, p, "r1").Root, "one"))
@@ -97,7 +97,7 @@ func (f *fullDisk) failAtStep(at int) (hit bool) {
 	return hit
 }
 
-func (f *fullDisk) runStep(name string, do func() error) error {
+func (f *fullDisk) runStepOrFailWithENOSPC(name string, do func() error) error {
 	if f.shouldFail() {
 		return fmt.Errorf("%s: %w", name, unix.ENOSPC)
 	}

@@ -27,10 +27,10 @@ const (
 	maxIndexedPathLen = 4096
 )
 
-// stableVersionFunc returns a function that gives a file's version and reports whether the file
-// last changed at least one clock tick before the given time. Files written just before a snapshot
-// are therefore never indexed.
-func stableVersionFunc(by time.Time) func(*tree.Node) (fileVersion, bool) {
+// newStableFileVersionFunc returns a function that gives a file's version and reports whether the
+// file last changed at least one clock tick before the given time. Files written just before a
+// snapshot are therefore never indexed.
+func newStableFileVersionFunc(by time.Time) func(*tree.Node) (fileVersion, bool) {
 	by = by.Add(-tree.ClockTick)
 	return func(n *tree.Node) (fileVersion, bool) {
 		return fileVersion{tree.IDOf(&n.Stat), n.Stat.Ctim, n.Stat.Size}, time.Unix(n.Stat.Ctim.Unix()).Before(by)
@@ -45,8 +45,8 @@ type index struct {
 	isComplete bool // false if files were omitted because they were written just before the snapshot
 }
 
-// lookUpVersion returns the recorded version of a file, and whether the index has it.
-func (x index) lookUpVersion(n *tree.Node) (fileVersion, bool) {
+// lookUpFileVersion returns the recorded version of a file, and whether the index has it.
+func (x index) lookUpFileVersion(n *tree.Node) (fileVersion, bool) {
 	if len(x.files) == 0 || n.PathLength() > maxIndexedPathLen {
 		return fileVersion{}, false
 	}
@@ -60,10 +60,10 @@ type indexes struct {
 	all map[cairn.ReplicaID][]index
 }
 
-// buildIndex indexes a data directory that is not being written to. Files beyond the limits of an
-// index are omitted.
-func (o *op) buildIndex(snap cairn.SnapshotID, data string) (index, error) {
-	x, versionOf := index{snap: snap, files: make(map[string]fileVersion), isComplete: true}, stableVersionFunc(time.Now())
+// buildFileVersionIndex indexes a data directory that is not being written to. Files beyond the
+// limits of an index are omitted.
+func (o *op) buildFileVersionIndex(snap cairn.SnapshotID, data string) (index, error) {
+	x, versionOf := index{snap: snap, files: make(map[string]fileVersion), isComplete: true}, newStableFileVersionFunc(time.Now())
 	top, err := o.openTree(data)
 	if err != nil {
 		return x, err

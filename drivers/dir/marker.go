@@ -66,10 +66,11 @@ func (o *op) writeMarker(dir string, m marker) error {
 }
 
 func replaceMarkerFile[M any](o *op, what, file string, m M) error {
-	// Replacing a marker file frees as much space as it takes, so it may use the reserve.
-	err := o.runStep("write "+what, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Write(file, m) }) })
+	// On a full disk this write may use the reserved space, because replacing a marker file frees
+	// as much as it takes.
+	err := o.runModifyingStep("write "+what, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Write(file, m) }) })
 	if err != nil {
 		return err
 	}
-	return o.runStep("replace "+what, func() error { return pooldir.Replace(file) })
+	return o.runModifyingStep("replace "+what, func() error { return pooldir.Replace(file) })
 }

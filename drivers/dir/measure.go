@@ -27,7 +27,9 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 			}
 			o := &op{Pool: p, ctx: ctx, id: id}
 			f, err := o.findReplica()
-			if err != nil || !f.isReady() { // Stat reports the error to callers that request this replica.
+			// Skip a replica that is unreadable or not ready. Stat on that replica reports any
+			// error.
+			if err != nil || !f.isReady() {
 				continue
 			}
 			holding := drivers.ReplicaUsage{Amount: o.dirUsage(f, filepath.Join(o.replicaDir(id), "data"), f.Project), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}

@@ -19,17 +19,17 @@ const (
 	probeInodes = 8
 )
 
-// detectFeatures determines whether the file system supports reflinks and project quotas. A full
-// pool must still open, so that an operator can delete data. Its features are inferred without
-// writing.
-func (o *op) detectFeatures() error {
+// detectFileSystemFeatures determines whether the file system supports reflinks and project quotas.
+// If the pool is full, it infers this without writing, because the pool must still open so that an
+// operator can delete data.
+func (o *op) detectFileSystemFeatures() error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(o.dir.Fd()), &st); err != nil {
 		return fmt.Errorf("statfs: %w", err)
 	}
 	hasSpace := (st.Blocks == 0 || int64(st.Bavail)*st.Frsize >= probeBytes) && (st.Files == 0 || st.Ffree >= probeInodes)
 	if hasSpace {
-		if err := o.probeFeatures(); !isDiskFull(err) {
+		if err := o.probeFileSystemFeatures(); !isDiskFull(err) {
 			return err
 		}
 	}
@@ -37,16 +37,16 @@ func (o *op) detectFeatures() error {
 	if err := o.removeTree(o.probeDir()); err != nil && !isDiskFull(err) {
 		return err
 	}
-	o.reflink = inferReflink(filepath.Join(o.path, pooldir.PoolFile))
+	o.reflink = inferReflinkSupport(filepath.Join(o.path, pooldir.PoolFile))
 	var err error
-	o.quota.disabledReason, err = o.inferQuota()
+	o.quota.disabledReason, err = o.inferQuotaDisabledReason()
 	return err
 }
 
 func (o *op) probeDir() string { return filepath.Join(o.workRoot(), ".probe") }
 
-// probeFeatures tests each file system feature by using it.
-func (o *op) probeFeatures() error {
+// probeFileSystemFeatures tests each file system feature by using it.
+func (o *op) probeFileSystemFeatures() error {
 	dir := o.probeDir()
 	if err := o.removeTree(dir); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (o *op) probeFeatures() error {
 		return err
 	}
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
-	err := o.runStep("probe", func() error {
+	err := o.runModifyingStep("probe", func() error {
 		if err := os.WriteFile(a, []byte("cairn"), 0o600); err != nil {
 			return err
 		}
@@ -90,10 +90,10 @@ func canReflink(from, to string) bool {
 	return unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil
 }
 
-// inferReflink detects reflink support without writing, by trying to clone a non-empty file onto
-// itself. A file system with reflinks rejects the overlap (EINVAL). Any other rejects the request
-// (EOPNOTSUPP).
-func inferReflink(path string) bool {
+// inferReflinkSupport detects reflink support without writing, by trying to clone a non-empty file
+// onto itself. A file system with reflinks rejects the overlap (EINVAL). Any other rejects the
+// request (EOPNOTSUPP).
+func inferReflinkSupport(path string) bool {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return false
@@ -102,9 +102,9 @@ func inferReflink(path string) bool {
 	return errors.Is(unix.IoctlFileClone(int(file.Fd()), int(file.Fd())), unix.EINVAL)
 }
 
-// inferQuota returns why quotas are unavailable, or "" if they work, without writing. It relies on
-// an earlier probe: a replica has a quota project only if quotas were enforced.
-func (o *op) inferQuota() (why string, err error) {
+// inferQuotaDisabledReason returns why quotas are unavailable, or "" if they work, without writing.
+// It relies on an earlier probe: a replica has a quota project only if quotas were enforced.
+func (o *op) inferQuotaDisabledReason() (why string, err error) {
 	if _, why := o.checkQuotaSupport(); why != "" {
 		return why, nil
 	}

@@ -45,7 +45,7 @@ func (o *op) probeQuota(dir string) (why string) {
 	}
 	const limit = 64 << 10
 	limited := filepath.Join(dir, "limited")
-	err := errors.Join(os.Mkdir(limited, 0o700), setProject(unix.AT_FDCWD, limited, probe), o.setQuota(probe, limit))
+	err := errors.Join(os.Mkdir(limited, 0o700), setQuotaProject(unix.AT_FDCWD, limited, probe), o.setQuota(probe, limit))
 	if err == nil {
 		err = os.WriteFile(filepath.Join(limited, "large"), make([]byte, 2*limit), 0o600)
 		switch {
@@ -63,12 +63,12 @@ func (o *op) probeQuota(dir string) (why string) {
 
 // checkQuotaSupport returns an unused project, or why quotas cannot be set. It writes nothing.
 func (o *op) checkQuotaSupport() (unused project, why string) {
-	if outer, err := getProject(unix.AT_FDCWD, o.path); err != nil {
+	if outer, err := getQuotaProject(unix.AT_FDCWD, o.path); err != nil {
 		return 0, fmt.Sprintf("the file system has no project IDs (%v)", err)
 	} else if outer != 0 {
 		return 0, fmt.Sprintf("the pool directory itself belongs to project %d", outer)
 	}
-	unused, err := o.findUnusedProject(".probe")
+	unused, err := o.findUnusedQuotaProject(".probe")
 	if errors.Is(err, unix.EPERM) {
 		return 0, "this process may not set quotas: it needs CAP_SYS_ADMIN"
 	} else if err != nil {
@@ -101,7 +101,7 @@ func (o *op) reconcileQuotas() error {
 		}
 	}
 	for _, f := range ready {
-		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).enforceQuota(f.marker); isDiskFull(err) {
+		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).applyReplicaQuota(f.marker); isDiskFull(err) {
 			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", f.ID, "error", err)
 		} else if err != nil {
 			return fmt.Errorf("replica %s: project: %w", f.ID, err)
@@ -110,14 +110,14 @@ func (o *op) reconcileQuotas() error {
 	return nil
 }
 
-// enforceQuota assigns a project to a ready replica if it has none, and sets its limit.
-func (o *op) enforceQuota(m marker) error {
+// applyReplicaQuota assigns a project to a ready replica if it has none, and sets its limit.
+func (o *op) applyReplicaQuota(m marker) error {
 	if m.Volume {
 		return nil
 	}
 	home := o.replicaDir(o.id)
 	if m.Project == 0 {
-		if err := o.assignProject(&m); err != nil {
+		if err := o.assignQuotaProject(&m); err != nil {
 			return err
 		}
 		if err := o.writeMarker(home, m); err != nil {
@@ -125,14 +125,14 @@ func (o *op) enforceQuota(m marker) error {
 		}
 	}
 	for _, sub := range []string{"staging", "data"} {
-		// setTreeProject changes the root of a tree last, so the root's project shows whether the
-		// whole tree was changed.
+		// setTreeQuotaProject changes the root of a tree last, so the root's project shows whether
+		// the whole tree was changed.
 		root := filepath.Join(home, sub)
-		if current, err := getProject(unix.AT_FDCWD, root); err != nil {
+		if current, err := getQuotaProject(unix.AT_FDCWD, root); err != nil {
 			return err
 		} else if current != m.Project {
 			o.log.Info("assigning files to the quota project of their replica", "replica", o.id, "directory", root, "project", m.Project)
-			if err := o.setTreeProject(root, 0, m.Project); err != nil {
+			if err := o.setTreeQuotaProject(root, 0, m.Project); err != nil {
 				return err
 			}
 		}
@@ -140,13 +140,13 @@ func (o *op) enforceQuota(m marker) error {
 	if current, err := o.getQuota(m.Project); err != nil || current.Hardlimit == quotaBlocks(m.Size) {
 		return err
 	}
-	return o.setLimit(m.Project, m.Size)
+	return o.setQuotaLimit(m.Project, m.Size)
 }
 
-// assignProject chooses a project for a replica that has none, if quotas are enabled. The project
-// is reserved immediately, and durably once the marker file is written, until the replica is
-// removed.
-func (o *op) assignProject(m *marker) (err error) {
+// assignQuotaProject chooses a project for a replica that has none, if quotas are enabled. The
+// project is reserved immediately, and durably once the marker file is written, until the replica
+// is removed.
+func (o *op) assignQuotaProject(m *marker) (err error) {
 	// A volume needs no project. Its disk image limits its size, and file system overhead must not
 	// count against the user.
 	if !o.quota.isEnabled() || m.Project != 0 || m.Volume {
@@ -154,24 +154,24 @@ func (o *op) assignProject(m *marker) (err error) {
 	}
 	o.quota.mu.Lock()
 	defer o.quota.mu.Unlock()
-	if m.Project, err = o.findUnusedProject(o.id); err == nil {
+	if m.Project, err = o.findUnusedQuotaProject(o.id); err == nil {
 		o.quota.owners[m.Project] = o.id
 	}
 	return err
 }
 
-// releaseProject makes a project available again after its replica and marker file have been
+// releaseQuotaProject makes a project available again after its replica and marker file have been
 // removed.
-func (q *quota) releaseProject(p project) {
+func (q *quota) releaseQuotaProject(p project) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.owners, p)
 }
 
-// findUnusedProject returns a project that no replica of this pool and no file on the file system
-// uses. The ID is large, because administrators choose small ones. It depends on the pool, because
-// another pool on the same file system may be choosing one at the same time.
-func (p *Pool) findUnusedProject(id cairn.ReplicaID) (project, error) {
+// findUnusedQuotaProject returns a quota project ID that no replica of this pool and no file on the
+// file system uses. The ID is large, because administrators choose small ones. It is derived from
+// the pool's path, so that two pools on one file system do not choose the same ID concurrently.
+func (p *Pool) findUnusedQuotaProject(id cairn.ReplicaID) (project, error) {
 	const tries = 100
 	for n := range tries {
 		h := fnv.New32a()
@@ -189,19 +189,19 @@ func (p *Pool) findUnusedProject(id cairn.ReplicaID) (project, error) {
 	return 0, fmt.Errorf("no free project ID in %d tries: %w", tries, cairn.ErrExists)
 }
 
-// setLimit sets the limit of a project in bytes, if quotas are enabled. Existing usage above the
-// limit remains but cannot grow.
-func (o *op) setLimit(p project, size int64) error {
+// setQuotaLimit sets the limit of a project in bytes, if quotas are enabled. Existing usage above
+// the limit remains but cannot grow.
+func (o *op) setQuotaLimit(p project, size int64) error {
 	if p == 0 || !o.quota.isEnabled() {
 		return nil
 	}
-	return o.runStep("set limit", func() error { return o.setQuota(p, size) })
+	return o.runModifyingStep("set limit", func() error { return o.setQuota(p, size) })
 }
 
-// clearProjectOfUserData removes the replica's quota project from data that belongs to the user
-// again, after an adoption that did not commit or a release that did. Files of other projects are
-// not changed.
-func (o *op) clearProjectOfUserData(m marker) error {
+// clearQuotaProjectOfUserData removes the replica's quota project from data that belongs to the
+// user again, after an adoption that did not commit or a release that did. Files of other projects
+// are not changed.
+func (o *op) clearQuotaProjectOfUserData(m marker) error {
 	name := m.Adopted
 	if m.State == stateReleasing {
 		name = m.Released
@@ -209,19 +209,19 @@ func (o *op) clearProjectOfUserData(m marker) error {
 	if m.Project == 0 || m.State == stateReady {
 		return nil
 	}
-	return o.setTreeProject(filepath.Join(o.path, name), m.Project, 0)
+	return o.setTreeQuotaProject(filepath.Join(o.path, name), m.Project, 0)
 }
 
-// setTreeProject assigns all files and directories of a tree to the project to, the root last. If
-// to is 0, it changes only those in the project from. It skips symbolic links and special files,
-// which hold no blocks and cannot be opened.
-func (o *op) setTreeProject(root string, from, to project) error {
+// setTreeQuotaProject sets the quota project of all files and directories in a tree, the root last.
+// When it clears the project (to == 0), it changes only entries whose project equals the from
+// parameter. It skips symbolic links and special files, which hold no blocks and cannot be opened.
+func (o *op) setTreeQuotaProject(root string, from, to project) error {
 	visit := func(at int, name string) error {
-		current, err := getProject(at, name)
+		current, err := getQuotaProject(at, name)
 		if err != nil || current == to || to == 0 && current != from {
 			return err
 		}
-		return o.runStep("set project", func() error { return setProject(at, name, to) })
+		return o.runModifyingStep("set project", func() error { return setQuotaProject(at, name, to) })
 	}
 	top, err := o.openTree(root)
 	if to == 0 && errors.Is(err, fs.ErrNotExist) {
@@ -249,14 +249,14 @@ func (o *op) setTreeProject(root string, from, to project) error {
 	return visit(top.FD(), ".")
 }
 
-// checkNoProject rejects a directory that already has a quota project of its own. A file system
-// that cannot report projects has none.
-func (o *op) checkNoProject(path string) error {
-	outer, err := getProject(unix.AT_FDCWD, o.path)
+// checkNoQuotaProject rejects a directory that already has a quota project of its own. A file
+// system that cannot report projects has none.
+func (o *op) checkNoQuotaProject(path string) error {
+	outer, err := getQuotaProject(unix.AT_FDCWD, o.path)
 	if err != nil {
 		return nil
 	}
-	p, err := getProject(unix.AT_FDCWD, path)
+	p, err := getQuotaProject(unix.AT_FDCWD, path)
 	if err == nil && p != outer {
 		err = fmt.Errorf("%s belongs to project %d, which is not Cairn's: %w", path, p, cairn.ErrPrecondition)
 	}
@@ -319,16 +319,16 @@ func (p *Pool) quotactl(what string, cmd uintptr, id project, q *dqblk) error {
 	return nil
 }
 
-// getProject returns the project of the named file or directory, relative to the directory
+// getQuotaProject returns the project of the named file or directory, relative to the directory
 // descriptor at.
-func getProject(at int, name string) (project, error) {
+func getQuotaProject(at int, name string) (project, error) {
 	x, err := withFsxattr(at, name, func(*fsxattr) bool { return false })
 	return x.Project, err
 }
 
-// setProject assigns a file or directory to a project. A directory passes a non-zero project on to
-// new entries.
-func setProject(at int, name string, p project) error {
+// setQuotaProject assigns a file or directory to a project. A directory passes a non-zero project
+// on to new entries.
+func setQuotaProject(at int, name string, p project) error {
 	_, err := withFsxattr(at, name, func(x *fsxattr) bool { x.Project = p; return true })
 	return err
 }

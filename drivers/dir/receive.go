@@ -46,8 +46,10 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		want.Order = []cairn.SnapshotID{spec.Snapshot}
 		_, err = o.ensureReplica(spec.CreateSpec, &want, func(data string) error {
 			snapshot := filepath.Join(filepath.Dir(data), "snapshots", string(spec.Snapshot))
-			if !o.reflink { // Space is needed twice: for the snapshot and for its copy in data.
-				if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamCost(spec).Bytes}); err != nil {
+			// Without reflinks the stream needs space twice: for the snapshot, and for its copy in
+			// the data directory.
+			if !o.reflink {
+				if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamSpaceNeeded(spec).Bytes}); err != nil {
 					return err
 				}
 			}
@@ -83,15 +85,15 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 	case err != nil:
 		return fmt.Errorf("base: %w", err)
 	}
-	// A standby has a full copy in its revert directory if its promotion was interrupted during the
-	// revert and another replica became active.
+	// Remove the full copy that an interrupted revert left. A standby has one if its promotion
+	// failed during the revert and another replica became active.
 	if _, err := os.Lstat(o.revertDir()); !errors.Is(err, fs.ErrNotExist) {
 		if err := o.cleanUpRevert(*f); err != nil {
 			return err
 		}
 	}
-	// A disk failure while the replica was active may have left unfinished uploads, and no exporter
-	// will remove them now.
+	// Remove unfinished uploads, which a disk failure may have left while the replica was active.
+	// No exporter serves a standby, so nothing else would remove them.
 	if err := o.removeContents(filepath.Join(o.replicaDir(o.id), "staging")); err != nil {
 		return err
 	}
@@ -107,7 +109,7 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 		err = o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, spec.Snapshot))
 	}
 	if err != nil {
-		return o.rollBack(err, func() error { return o.removeTree(work) })
+		return o.cleanUpAfterError(err, func() error { return o.removeTree(work) })
 	}
 	return nil
 }
@@ -133,24 +135,24 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 	})
 }
 
-// streamCost returns the space that a stream is known to need. A dir sender counts each changed
-// file in full, which is too much if the file shares blocks with the base. Other drivers estimate
-// differently.
-func (o *op) streamCost(spec drivers.ReceiveSpec) pooldir.Cost {
+// streamSpaceNeeded returns the sender's size estimate as the space that a stream needs, or zero if
+// the estimate is unreliable. Other drivers estimate differently. This driver counts each changed
+// file in full, which is too much if the file shares blocks with the base.
+func (o *op) streamSpaceNeeded(spec drivers.ReceiveSpec) pooldir.Cost {
 	if spec.Exchange || o.reflink && spec.Base != "" {
 		return pooldir.Cost{}
 	}
 	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
 }
 
-// unpackStream durably builds the directory tree at the path to, from the base and a stream, within
-// the space budget. It records in m which files are missing.
+// unpackStream durably builds a directory tree from the base snapshot and a stream, within the
+// space budget. It records in m the files that could not be transferred.
 func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
-	err := o.runWithinBudget(o.streamCost(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
+	err := o.runWithinBudget(o.streamSpaceNeeded(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
 	if err != nil {
 		return err
 	}
-	return o.syncAll()
+	return o.syncFileSystem()
 }
 
 func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
@@ -158,7 +160,7 @@ func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r
 	if err != nil {
 		return err
 	}
-	if err := o.createFromBase(base, to); err != nil {
+	if err := o.createDirLinkedToBase(base, to); err != nil {
 		return err
 	}
 	top, err := o.openTree(to)
@@ -166,7 +168,7 @@ func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r
 		return err
 	}
 	defer top.Release()
-	missing, err := stream.Apply(o.ctx, top, o.runStep)
+	missing, err := stream.Apply(o.ctx, top, o.runModifyingStep)
 	if err != nil {
 		return err
 	}
@@ -174,10 +176,10 @@ func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r
 	return nil
 }
 
-// createFromBase creates the directory that a stream is applied to, with hard links to the files of
-// the base.
-func (o *op) createFromBase(base, to string) error {
-	if err := o.runStep("make directory", func() error { return mkdirInProject(to, 0o700, 0) }); err != nil || base == "" {
+// createDirLinkedToBase creates the directory that a stream is applied to, with hard links to the
+// files of the base.
+func (o *op) createDirLinkedToBase(base, to string) error {
+	if err := o.runModifyingStep("make directory", func() error { return mkdirInQuotaProject(to, 0o700, 0) }); err != nil || base == "" {
 		return err
 	}
 	from, err := o.openTree(base)
@@ -207,7 +209,7 @@ func (l *hardLinker) Visit(n *tree.Node) (into bool, err error) {
 	if tree.IsDir(&n.Stat) {
 		return true, nil
 	}
-	return false, l.runStep("link file", func() error {
+	return false, l.runModifyingStep("link file", func() error {
 		if err := unix.Linkat(n.Dir.FD(), n.Name, l.cursor.Dir().FD(), n.Name, 0); err != nil {
 			return fmt.Errorf("link %s: %w", tree.Short(n.Path()), err)
 		}
@@ -221,7 +223,7 @@ func (l *hardLinker) Enter(name string, _ *tree.Dir, _ []string) error {
 		l.entered = true
 		return nil
 	}
-	if err := l.runStep("link directory", func() error { return l.cursor.Dir().Mkdir(name) }); err != nil {
+	if err := l.runModifyingStep("link directory", func() error { return l.cursor.Dir().Mkdir(name) }); err != nil {
 		return err
 	}
 	return l.cursor.Down(name)

@@ -24,7 +24,8 @@ func TestReflink(t *testing.T) {
 				disk := newLoopDisk(t, t.TempDir(), mkfs...)
 				disk.mount(t, "rw")
 				t.Run("conformance", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir)) })
-				if name == "xfs" { // The btrfs driver handles volumes on btrfs.
+				// Test volumes only on xfs, because the btrfs driver handles volumes on btrfs.
+				if name == "xfs" {
 					t.Run("conformance of volumes", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir).OfVolumes()) })
 				}
 				t.Run("blocks are shared", func(t *testing.T) { testBlocksAreShared(t, disk.dir) })

@@ -74,7 +74,7 @@ func (o *op) readReplicaDir(dir string) (replicaState, error) {
 		return replicaState{}, fmt.Errorf("%s has the marker file of replica %s: %w", dir, m.ID, cairn.ErrCorrupt)
 	}
 	f := replicaState{marker: m, hasData: true}
-	if err := f.statData(filepath.Join(dir, "data"), dir == o.replicaDir(o.id)); errors.Is(err, fs.ErrNotExist) {
+	if err := f.checkDataPresent(filepath.Join(dir, "data"), dir == o.replicaDir(o.id)); errors.Is(err, fs.ErrNotExist) {
 		f.hasData = false
 		// List reads replicas while other calls modify them. If the directory was moved after its
 		// marker file was read, the data moved with it and the replica is not damaged.
@@ -87,15 +87,17 @@ func (o *op) readReplicaDir(dir string) (replicaState, error) {
 		return replicaState{}, err
 	}
 	if f.hasData {
-		f.State = stateReady // The data is in place, so either an adoption has committed or a release has not.
+		// The data directory exists, so the replica is usable: an Adopt has committed, or a Release
+		// has not yet.
+		f.State = stateReady
 	}
 	return f, nil
 }
 
-// statData returns fs.ErrNotExist if the data is missing or truncated. A committed volume takes its
-// size from its disk image, so that growing is one atomic step. An image smaller than the size in
-// the marker file has lost data.
-func (f *replicaState) statData(data string, placed bool) error {
+// checkDataPresent returns fs.ErrNotExist if the data is missing or truncated. A committed volume
+// takes its size from its disk image, so that growing is one atomic step. An image smaller than the
+// size in the marker file has lost data.
+func (f *replicaState) checkDataPresent(data string, placed bool) error {
 	if !f.Volume || !placed {
 		_, err := os.Lstat(data)
 		return err
@@ -246,10 +248,10 @@ func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Obj
 	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		want := newMarker(spec, stateReady)
 		return o.ensureReplica(spec, &want, func(data string) error {
-			if err := o.runStep("make data", func() error { return mkdirInProject(data, 0o755, want.Project) }); err != nil || !want.Volume {
+			if err := o.runModifyingStep("make data", func() error { return mkdirInQuotaProject(data, 0o755, want.Project) }); err != nil || !want.Volume {
 				return err
 			}
-			return o.runStep("make disk", func() error { return image.Make(data, want.Size) })
+			return o.runModifyingStep("make disk", func() error { return image.Make(data, want.Size) })
 		})
 	})
 }
@@ -276,27 +278,28 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 			return drivers.Object{}, err
 		}
 		if f.isReady() || f.isDamaged() {
-			return o.statIfMatches(f, *want)
+			return o.statReplicaIfSpecMatches(f, *want)
 		}
 		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
 		}
-		if err := o.clearProjectOfUserData(f.marker); err != nil {
+		if err := o.clearQuotaProjectOfUserData(f.marker); err != nil {
 			return drivers.Object{}, err
 		}
 	}
 	want.Project = f.Project
-	if err := o.assignProject(want); err != nil {
+	if err := o.assignQuotaProject(want); err != nil {
 		return drivers.Object{}, err
 	}
 	if err := o.buildReplica(*want, fill); err != nil {
-		return drivers.Object{}, o.rollBack(err, o.removeWorkDir)
+		return drivers.Object{}, o.cleanUpAfterError(err, o.removeWorkDir)
 	}
 	return o.replicaToObject(replicaState{marker: *want, isCommitted: true, hasData: want.State == stateReady})
 }
 
-// statIfMatches returns the existing replica if it matches want, and cairn.ErrExists otherwise.
-func (o *op) statIfMatches(f replicaState, want marker) (drivers.Object, error) {
+// statReplicaIfSpecMatches returns the existing replica if it matches want, and cairn.ErrExists
+// otherwise.
+func (o *op) statReplicaIfSpecMatches(f replicaState, want marker) (drivers.Object, error) {
 	object, err := o.replicaToObject(f)
 	if err != nil {
 		return drivers.Object{}, err
@@ -324,7 +327,7 @@ func (o *op) buildReplica(want marker, fill func(data string) error) error {
 	if err := o.removeAllButMarker(work); err != nil {
 		return err
 	}
-	if err := o.runStep("make staging", func() error { return mkdirInProject(filepath.Join(work, "staging"), 0o700, want.Project) }); err != nil {
+	if err := o.runModifyingStep("make staging", func() error { return mkdirInQuotaProject(filepath.Join(work, "staging"), 0o700, want.Project) }); err != nil {
 		return err
 	}
 	for _, sub := range []string{"snapshots", "work"} {
@@ -339,11 +342,11 @@ func (o *op) buildReplica(want marker, fill func(data string) error) error {
 		if err := o.growImage(want, filepath.Join(work, "data")); err != nil {
 			return err
 		}
-		if err := o.setLimit(want.Project, want.Size); err != nil {
+		if err := o.setQuotaLimit(want.Project, want.Size); err != nil {
 			return err
 		}
 	}
-	if err := o.runStep("sync replica", func() error { return pooldir.Sync(work) }); err != nil {
+	if err := o.runModifyingStep("sync replica", func() error { return pooldir.Sync(work) }); err != nil {
 		return err
 	}
 	return o.rename("COMMIT place replica", work, o.replicaDir(o.id))
@@ -355,7 +358,7 @@ func (o *op) growImage(m marker, data string) error {
 	if !m.Volume {
 		return nil
 	}
-	return o.runStep("grow disk", func() error { return image.Grow(data, m.Size) })
+	return o.runModifyingStep("grow disk", func() error { return image.Grow(data, m.Size) })
 }
 
 // Delete removes a replica that has no snapshots.
@@ -371,8 +374,8 @@ func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
-		// Stat cannot list the snapshots of a damaged replica, so the caller cannot delete them
-		// first.
+		// A damaged replica is deleted with its snapshots. Stat cannot list them, so the caller
+		// cannot delete them first.
 		if err := o.checkNoSnapshots(); err != nil && !f.isDamaged() {
 			return err
 		}
@@ -411,22 +414,22 @@ func (o *op) removeWorkDir() error {
 	if err != nil && !errors.Is(err, pooldir.ErrNoMark) {
 		return err
 	}
-	if err := o.clearProjectOfUserData(m); err != nil {
+	if err := o.clearQuotaProjectOfUserData(m); err != nil {
 		return err
 	}
 	if err := o.removeAllButMarker(work); err != nil {
 		return err
 	}
-	if err := o.setLimit(m.Project, unlimited); err != nil {
+	if err := o.setQuotaLimit(m.Project, unlimited); err != nil {
 		return err
 	}
 	if err := o.removeTree(work); err != nil {
 		return err
 	}
-	if err := o.runStep("sync removal", func() error { return pooldir.Sync(o.workRoot()) }); err != nil {
+	if err := o.runModifyingStep("sync removal", func() error { return pooldir.Sync(o.workRoot()) }); err != nil {
 		return err
 	}
-	o.quota.releaseProject(m.Project)
+	o.quota.releaseQuotaProject(m.Project)
 	return nil
 }
 

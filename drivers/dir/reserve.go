@@ -55,7 +55,7 @@ func (r *reserve) allocate() {
 	r.isShort.Store(isDiskFull(err))
 }
 
-// refill retries the allocation of an incomplete reserve.
+// refill retries allocating the reserved disk space if the last attempt got only part of it.
 func (r *reserve) refill() {
 	if !r.isShort.Load() {
 		return
@@ -86,7 +86,8 @@ func (r *reserve) retryIfFull(change func() error) error {
 	if releaseErr != nil {
 		return errors.Join(err, releaseErr)
 	}
-	defer r.allocate() // Reallocate before clients use the freed space.
+	// Allocate the reserved space again, before clients can use it up.
+	defer r.allocate()
 	return change()
 }
 

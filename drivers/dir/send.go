@@ -54,7 +54,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 		}
 		defer release()
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
-		return o.withDiff(path, base, o.lookupsFromIndexes(spec), func(d archive.Diff) error {
+		return o.withDiff(path, base, o.fileVersionLookups(spec), func(d archive.Diff) error {
 			return d.Write(ctx, w, label, min(max(spec.Version, 1), archive.Version))
 		})
 	})
@@ -68,7 +68,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 			return 0, err
 		}
 		defer release()
-		return o.diffSize(path, base, o.lookupsFromIndexes(spec))
+		return o.diffSize(path, base, o.fileVersionLookups(spec))
 	})
 }
 
@@ -81,32 +81,33 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 			return 0, err
 		}
 		defer release()
-		// An interrupted revert must be repeated, at least to remove its leftovers.
+		// Report a change if a revert was interrupted, so that the caller repeats the revert, which
+		// removes its directory.
 		if _, err := os.Lstat(filepath.Join(p.replicaDir(id), "revert")); !errors.Is(err, fs.ErrNotExist) {
 			return 1, err
 		}
 		data, oldIndex := filepath.Join(p.replicaDir(id), "data"), p.indexes.getIndex(id, since)
-		n, err := o.diffSize(data, base, versionLookups{stableVersionFunc(time.Now()), oldIndex.lookUpVersion})
+		n, err := o.diffSize(data, base, versionLookups{newStableFileVersionFunc(time.Now()), oldIndex.lookUpFileVersion})
 		if err != nil || n > 0 || oldIndex.isComplete {
-			return countMissingAsChange(n, err)
+			return treatNotExistAsChange(n, err)
 		}
-		// The comparison had to read files, and found them unchanged. Index the data, then compare
-		// again. If there is still no change, the index is valid for the snapshot, and the next
-		// call need not read the files.
-		newIndex, err := o.buildIndex(since, data)
+		// The comparison had to read the files, and found them unchanged. Record their versions in
+		// a new index, then compare again. If there is still no change, the index is valid for the
+		// snapshot, and the next call need not read the files.
+		newIndex, err := o.buildFileVersionIndex(since, data)
 		if err == nil {
-			n, err = o.diffSize(data, base, versionLookups{stableVersionFunc(time.Now()), oldIndex.lookUpVersion})
+			n, err = o.diffSize(data, base, versionLookups{newStableFileVersionFunc(time.Now()), oldIndex.lookUpFileVersion})
 		}
 		if err == nil && n == 0 {
 			p.indexes.putIndex(id, newIndex)
 		}
-		return countMissingAsChange(n, err)
+		return treatNotExistAsChange(n, err)
 	})
 }
 
-// countMissingAsChange treats fs.ErrNotExist as a change instead of an error, because clients may
+// treatNotExistAsChange treats fs.ErrNotExist as a change instead of an error, because clients may
 // delete files during the walk.
-func countMissingAsChange(n int64, err error) (int64, error) {
+func treatNotExistAsChange(n int64, err error) (int64, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return max(n, 1), nil
 	}

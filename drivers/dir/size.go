@@ -39,7 +39,7 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 				return err
 			}
 		}
-		if err := o.setLimit(f.Project, size); err != nil {
+		if err := o.setQuotaLimit(f.Project, size); err != nil {
 			return err
 		}
 		f.Size = size

@@ -52,7 +52,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 			return object, err
 		}
 		if err := o.takeSnapshot(&f, snap); err != nil {
-			return drivers.SnapshotObject{}, o.rollBack(err, func() error { return o.removeTree(o.snapshotWorkDir(id, snap)) })
+			return drivers.SnapshotObject{}, o.cleanUpAfterError(err, func() error { return o.removeTree(o.snapshotWorkDir(id, snap)) })
 		}
 		object.Order = f.snapshotOrder(snap)
 		return object, nil
@@ -83,7 +83,7 @@ func (m *marker) snapshotOrder(snap cairn.SnapshotID) uint64 {
 
 func (o *op) takeSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	work, data := o.snapshotWorkDir(o.id, snap), filepath.Join(o.replicaDir(o.id), "data")
-	x, err := o.buildIndex(snap, data)
+	x, err := o.buildFileVersionIndex(snap, data)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (o *op) copyDurably(src, dst string, p project) error {
 	if err := o.copyWithinBudget(src, dst, p); err != nil {
 		return err
 	}
-	return o.syncAll()
+	return o.syncFileSystem()
 }
 
 func (o *op) copyWithinBudget(src, dst string, p project) error {
@@ -166,7 +166,7 @@ func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
 			return err
 		}
 	}
-	return o.runStep("sync removal", func() error { return pooldir.Sync(filepath.Dir(work)) })
+	return o.runModifyingStep("sync removal", func() error { return pooldir.Sync(filepath.Dir(work)) })
 }
 
 // Revert exchanges the data with a copy of the snapshot, after removing the leftovers of an
@@ -183,7 +183,7 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		}
 		// Lift the limit, because both the old and the new data count until the old data is
 		// removed.
-		err = o.setLimit(f.Project, unlimited)
+		err = o.setQuotaLimit(f.Project, unlimited)
 		if err == nil {
 			err = o.swapInSnapshot(&f, snap)
 		}
@@ -191,14 +191,14 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 			err = o.cleanUpRevert(f)
 		}
 		if err != nil {
-			return o.rollBack(err, func() error { return o.cleanUpRevert(f) })
+			return o.cleanUpAfterError(err, func() error { return o.cleanUpRevert(f) })
 		}
 		return nil
 	})
 }
 
-// revertDir returns the directory that holds the copy of the snapshot before the exchange, and the
-// old data after it.
+// revertDir returns the temporary directory of a revert. It first holds the copy of the snapshot,
+// and after the atomic swap with the data directory, the old data.
 func (o *op) revertDir() string { return filepath.Join(o.replicaDir(o.id), "revert") }
 
 func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
@@ -209,7 +209,7 @@ func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	if err := o.growImage(f.marker, revertPath); err != nil {
 		return err
 	}
-	err := o.runStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
+	err := o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
 	if err != nil {
 		return err
 	}
@@ -220,13 +220,13 @@ func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 // cleanUpRevert restores the quota limit and removes the revert directory. The directory is removed
 // last, because its presence shows that cleanup is pending.
 func (o *op) cleanUpRevert(f replicaState) error {
-	if err := o.setLimit(f.Project, f.Size); err != nil {
+	if err := o.setQuotaLimit(f.Project, f.Size); err != nil {
 		return err
 	}
 	if err := o.removeTree(o.revertDir()); err != nil {
 		return err
 	}
-	return o.runStep("sync removal", func() error { return pooldir.Sync(o.replicaDir(o.id)) })
+	return o.runModifyingStep("sync removal", func() error { return pooldir.Sync(o.replicaDir(o.id)) })
 }
 
 // Clone creates a replica whose data is an independent copy of a snapshot.

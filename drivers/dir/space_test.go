@@ -32,8 +32,8 @@ func TestFullDiskSweepOfVolumes(t *testing.T) {
 	drivertest.FullDiskSweep(t, newHarness(inMemoryDir(t)).OfVolumes())
 }
 
-// smallTree is test data with one file, directory and link. More of each would only repeat the same
-// steps.
+// smallTree is test data with one file, one directory and one link. More entries would only add
+// identical fault injection points.
 type smallTree struct{ drivertest.Tree }
 
 func (smallTree) Fill(root, seed string) error {
@@ -78,13 +78,14 @@ func openPoolAt(t *testing.T, mnt string, step drivertest.Step) *dir.Pool {
 	return p
 }
 
-func writeMiB(t *testing.T, object drivers.Object, name string, mebibytes int) {
+func writeFileOfMiB(t *testing.T, object drivers.Object, name string, mebibytes int) {
 	t.Helper()
 	must(t, os.WriteFile(filepath.Join(object.Root, name), bytes.Repeat([]byte("x"), mebibytes<<20), 0o600))
 }
 
 // A completely full pool must open with its previous features, and allow everything on it to be
-// deleted. With the reserve, this also works in a new epoch, which must be recorded first.
+// deleted. If the pool has reserved disk space, deletion also works in a new epoch, which must be
+// written to disk first.
 func TestFullPoolOpensAndDeletes(t *testing.T) {
 	loop := func(mkfs ...string) func(*testing.T) string {
 		return func(t *testing.T) string {
@@ -107,7 +108,7 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 			withMountNamespace(t, func(t *testing.T) {
 				mnt, ctx, epoch := test.mount(t), t.Context(), uint64(2)
 				p := openPoolAt(t, mnt, nil)
-				writeMiB(t, createReplica(t, p, "r1"), "file", 2)
+				writeFileOfMiB(t, createReplica(t, p, "r1"), "file", 2)
 				_, err := p.CreateSnapshot(ctx, "r1", 1, "s1")
 				must(t, err)
 				before, err := p.Info(ctx)
@@ -149,7 +150,7 @@ func TestCopiesLeaveHeadroom(t *testing.T) {
 		})
 		defer func() { must(t, p.Close()) }()
 		object := createReplica(t, p, "r1")
-		writeMiB(t, object, "file", 10)
+		writeFileOfMiB(t, object, "file", 10)
 		_, err := p.CreateSnapshot(ctx, "r1", 1, "s1")
 		must(t, err)
 		var stream bytes.Buffer
@@ -185,7 +186,7 @@ func TestCopiesLeaveHeadroom(t *testing.T) {
 				t.Errorf("%s: pool state (%v) =\n%s\nwant\n%s", name, err, after, before)
 			}
 		}
-		writeMiB(t, object, "more", 10)
+		writeFileOfMiB(t, object, "more", 10)
 	})
 }
 
@@ -197,7 +198,7 @@ func TestCopyIsCancelledWhenClientsNeedSpace(t *testing.T) {
 		p := openPoolAt(t, mnt, nil)
 		defer func() { must(t, p.Close()) }()
 		object := createReplica(t, p, "r1")
-		writeMiB(t, object, "file", 10)
+		writeFileOfMiB(t, object, "file", 10)
 		reader, writer := io.Pipe()
 		received := make(chan error, 1)
 		go func() {
@@ -209,7 +210,7 @@ func TestCopyIsCancelledWhenClientsNeedSpace(t *testing.T) {
 		_, err = p.CreateSnapshot(ctx, "r1", 1, "s1")
 		checkErrorIs(t, "snapshot during a receive", err, drivers.ErrOverBudget)
 
-		writeMiB(t, object, "more", 20)
+		writeFileOfMiB(t, object, "more", 20)
 		go func() { _, _ = writer.Write([]byte{0}) }()
 		checkErrorIs(t, "stream on a pool that clients have filled", <-received, drivers.ErrOverBudget)
 		must(t, reader.CloseWithError(context.Canceled))
@@ -235,9 +236,9 @@ func TestCappedPoolReportsItsUsage(t *testing.T) {
 		}
 		foreign, err := s.Plant("theirs")
 		must(t, err)
-		writeMiB(t, drivers.Object{Root: foreign}, "file", 2)
+		writeFileOfMiB(t, drivers.Object{Root: foreign}, "file", 2)
 		wantUsed("empty", 0)
-		writeMiB(t, createReplica(t, p, "r1"), "file", 4)
+		writeFileOfMiB(t, createReplica(t, p, "r1"), "file", 4)
 		wantUsed("with a file", 4)
 		_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 		must(t, err)

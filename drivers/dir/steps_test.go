@@ -17,10 +17,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/dir"
 )
 
-// TestStepOrder compares the steps of every operation with a golden file. A crash sweep cannot
-// observe durability, but a reader of that file can check that everything a COMMIT depends on is
-// synced before it. The steps of one copy run in any order, so they are sorted and counted.
-func TestStepOrder(t *testing.T) {
+// TestOrderOfFileSystemChanges compares the file system steps of every operation with a golden
+// file. Crash tests cannot observe durability, but a reviewer can check in that file that each
+// COMMIT step comes after the syncs that it depends on. The steps of one copy run in any order, so
+// they are sorted and counted.
+func TestOrderOfFileSystemChanges(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pool")
 	var recorded recorder
 	var p *dir.Pool

@@ -26,10 +26,10 @@ type versionLookups struct {
 	inTree, inBase func(*tree.Node) (fileVersion, bool)
 }
 
-// lookupsFromIndexes returns the file versions recorded when the stream's snapshot and base were
+// fileVersionLookups returns the file versions recorded when the stream's snapshot and base were
 // taken.
-func (o *op) lookupsFromIndexes(spec drivers.SendSpec) versionLookups {
-	return versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpVersion, o.indexes.getIndex(o.id, spec.Base).lookUpVersion}
+func (o *op) fileVersionLookups(spec drivers.SendSpec) versionLookups {
+	return versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpFileVersion, o.indexes.getIndex(o.id, spec.Base).lookUpFileVersion}
 }
 
 func (k versionLookups) isUnchanged(n *tree.Node, _ *unix.Stat_t) bool {

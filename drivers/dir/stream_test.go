@@ -80,9 +80,9 @@ func fingerprintTree(t *testing.T, root string) string {
 	return print
 }
 
-// TestSendDefaultsToFirstFormat checks that a receiver that specifies no stream version gets only
-// records that the first release understands.
-func TestSendDefaultsToFirstFormat(t *testing.T) {
+// TestSendDefaultsToOldestStreamVersion checks that a receiver that specifies no stream version
+// gets only records that the first release understands.
+func TestSendDefaultsToOldestStreamVersion(t *testing.T) {
 	p, _ := openTestPool(t, nil)
 	must(t, drivertest.Tree{}.FillStrange(createReplica(t, p, "r1").Root))
 	stream := tar.NewReader(bytes.NewReader(snapshotAndSend(t, p, drivers.SendSpec{Snapshot: "s1"})))
@@ -158,14 +158,15 @@ func TestHolesAreNotSent(t *testing.T) {
 	}
 }
 
-// TestIdleDataIsReadOnce checks that Changed stops rereading unchanged files. It must read them
-// once after a restart, and if they were written just before the snapshot.
-func TestIdleDataIsReadOnce(t *testing.T) {
-	t.Run("after a restart", func(t *testing.T) { testIdleDataIsReadOnce(t, true) })
-	t.Run("written right before the snapshot", func(t *testing.T) { testIdleDataIsReadOnce(t, false) })
+// TestUnchangedFilesAreReadOnlyOnce checks that the Changed method stops rereading unchanged files.
+// It must read them once in two cases: after a restart, and if they were written just before the
+// snapshot.
+func TestUnchangedFilesAreReadOnlyOnce(t *testing.T) {
+	t.Run("after a restart", func(t *testing.T) { testUnchangedFilesAreReadOnlyOnce(t, true) })
+	t.Run("written right before the snapshot", func(t *testing.T) { testUnchangedFilesAreReadOnlyOnce(t, false) })
 }
 
-func testIdleDataIsReadOnce(t *testing.T, restart bool) {
+func testUnchangedFilesAreReadOnlyOnce(t *testing.T, restart bool) {
 	const size = 8 << 20
 	config := dir.Config{Path: filepath.Join(t.TempDir(), "pool"), PoolID: poolID}
 	p, err := dir.Open(t.Context(), config)

@@ -24,14 +24,14 @@ func (o *op) openTree(path string) (*tree.Dir, error) {
 }
 
 // copyTree copies the directory src to the new directory dst with tree.Copier, and assigns the copy
-// to project p. The copy is not durable until the next syncAll.
+// to project p. The copy is not durable until the next syncFileSystem.
 func (o *op) copyTree(src, dst string, p project) error {
 	from, err := o.openTree(src)
 	if err != nil {
 		return err
 	}
 	defer from.Release()
-	if err := o.runStep("copy directory", func() error { return mkdirInProject(dst, 0o700, p) }); err != nil {
+	if err := o.runModifyingStep("copy directory", func() error { return mkdirInQuotaProject(dst, 0o700, p) }); err != nil {
 		return err
 	}
 	to, err := o.openTree(dst)
@@ -39,9 +39,9 @@ func (o *op) copyTree(src, dst string, p project) error {
 		return err
 	}
 	defer to.Release()
-	c := tree.Copier{Do: o.runStep, Reflink: o.reflink}
+	c := tree.Copier{Do: o.runModifyingStep, Reflink: o.reflink}
 	if p != 0 {
-		c.Made = func(dir *tree.Dir) error { return setProject(dir.FD(), ".", p) }
+		c.Made = func(dir *tree.Dir) error { return setQuotaProject(dir.FD(), ".", p) }
 	}
 	if err := c.Copy(o.ctx, from, to); err != nil {
 		return fmt.Errorf("copy %s: %w", src, err)
@@ -60,7 +60,7 @@ func (o *op) removeTree(path string) error {
 	if tree.IsDir(&st) && st.Dev != o.device {
 		return fmt.Errorf("%s: another file system is mounted there: %w", path, cairn.ErrInUse)
 	}
-	return tree.Remove(o.ctx, unix.AT_FDCWD, path, o.runStep)
+	return tree.Remove(o.ctx, unix.AT_FDCWD, path, o.runModifyingStep)
 }
 
 // removeContents removes everything inside a directory.
@@ -70,7 +70,7 @@ func (o *op) removeContents(path string) error {
 		return err
 	}
 	defer top.Release()
-	return tree.Empty(o.ctx, top, o.runStep)
+	return tree.Empty(o.ctx, top, o.runModifyingStep)
 }
 
 // apparentSize returns the sum of the apparent sizes of a tree's files, counting hard-linked files
@@ -80,10 +80,10 @@ func (o *op) apparentSize(path string) (int64, error) {
 	return size.Used, err
 }
 
-// mkdirInProject creates a directory and assigns it to project p.
-func mkdirInProject(path string, mode fs.FileMode, p project) error {
+// mkdirInQuotaProject creates a directory and assigns it to project p.
+func mkdirInQuotaProject(path string, mode fs.FileMode, p project) error {
 	if err := os.Mkdir(path, mode); err != nil || p == 0 {
 		return err
 	}
-	return setProject(unix.AT_FDCWD, path, p)
+	return setQuotaProject(unix.AT_FDCWD, path, p)
 }
