@@ -60,12 +60,13 @@ func NewBudget(dir *os.File) *Budget { return &Budget{dir: dir} }
 func (b *Budget) Check(cost Cost) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.checkLocked(cost)
+	return b.checkSpaceLocked(cost)
 }
 
-func (b *Budget) checkLocked(cost Cost) error {
+func (b *Budget) checkSpaceLocked(cost Cost) error {
 	st, err := statfs(b.dir)
-	if err != nil || st.Blocks == 0 { // Some file systems report no size.
+	// Skip the check on file systems that report no size.
+	if err != nil || st.Blocks == 0 {
 		return err
 	}
 	headroom := drivers.Headroom(int64(st.Blocks) * st.Frsize)
@@ -84,10 +85,10 @@ func (b *Budget) checkLocked(cost Cost) error {
 // write or the cost was underestimated, Run cancels the copy's context and returns
 // cairn.ErrNoSpace. The caller must remove the partial copy.
 func (b *Budget) Run(ctx context.Context, cost Cost, run func(context.Context) error) error {
-	if err := b.reserveCost(cost); err != nil {
+	if err := b.reserveSpace(cost); err != nil {
 		return err
 	}
-	defer b.releaseCost(cost)
+	defer b.releaseReservedSpace(cost)
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -100,17 +101,17 @@ func (b *Budget) Run(ctx context.Context, cost Cost, run func(context.Context) e
 	return err
 }
 
-func (b *Budget) reserveCost(cost Cost) error {
+func (b *Budget) reserveSpace(cost Cost) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.checkLocked(cost); err != nil {
+	if err := b.checkSpaceLocked(cost); err != nil {
 		return err
 	}
 	b.running = Cost{b.running.Bytes + cost.Bytes, b.running.Inodes + cost.Inodes}
 	return nil
 }
 
-func (b *Budget) releaseCost(cost Cost) {
+func (b *Budget) releaseReservedSpace(cost Cost) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.running = Cost{b.running.Bytes - cost.Bytes, b.running.Inodes - cost.Inodes}
@@ -133,15 +134,16 @@ func (b *Budget) watchFreeSpace(ctx context.Context) error {
 	}
 }
 
-// isExhausted reports whether less than half of the headroom is free. It ignores statfs errors,
-// because on a failing disk the copy reports its own.
+// isExhausted reports whether less than half of the space reserved for clients (drivers.Headroom)
+// is free. It ignores statfs errors, because on a failing disk the copy itself returns an error.
 func (b *Budget) isExhausted() bool {
 	st, err := statfs(b.dir)
 	return err == nil && int64(st.Bavail)*st.Frsize < drivers.Headroom(int64(st.Blocks)*st.Frsize)/2
 }
 
-// Limit returns a reader that fails with cairn.ErrNoSpace when half of the headroom is used up. It
-// stops a stream of unknown size sooner than Run does.
+// Limit returns a reader that fails with cairn.ErrNoSpace once half of the space reserved for
+// clients (drivers.Headroom) is used up. It stops a stream of unknown size sooner than the Run
+// method's periodic check.
 func (b *Budget) Limit(r io.Reader) io.Reader { return budgetReader{r, b} }
 
 type budgetReader struct {

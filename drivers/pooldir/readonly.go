@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// CheckWritable marks info as read-only if the pool's file system rejects writes, as it does after
-// disk errors. It opens the pool's mark for writing and writes nothing: newer kernels leave the
-// mount flags unchanged when ext4 turns read-only by itself.
+// CheckWritable sets info.ReadOnly if the pool's file system rejects writes, as it does after disk
+// errors. It tests this by opening the pool's marker file for writing, without writing. The mount
+// flags are unreliable: newer kernels leave them unchanged when ext4 turns read-only by itself.
 func CheckWritable(pool string, info *drivers.Info) {
 	file, err := os.OpenFile(filepath.Join(pool, PoolFile), os.O_WRONLY, 0)
 	if err == nil {

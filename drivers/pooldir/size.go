@@ -54,8 +54,9 @@ func NewSize(dir *os.File, pool cairn.PoolID, maxBytes int64) *Size {
 // Close cancels a background measurement of the used space, if one is running.
 func (s *Size) Close() { s.cancel() }
 
-// Read returns the size and the free bytes. If snapshots share blocks with their replicas, only the
-// replicas' data counts against a cap: a walk cannot tell which blocks are shared.
+// Read returns the pool's capacity and free bytes. If sharesBlocks is set, snapshots do not count
+// against the capacity cap, because walking the files cannot tell which blocks they share with
+// their replicas.
 func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	st, err := statfs(s.dir)
 	if err != nil {
@@ -65,7 +66,7 @@ func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	if s.max == 0 || s.max >= total {
 		return total, free, nil
 	}
-	if done := s.startCountIfDue(sharesBlocks); done != nil {
+	if done := s.startUsageCountIfDue(sharesBlocks); done != nil {
 		select {
 		case <-done:
 		case <-time.After(countWait):
@@ -81,9 +82,9 @@ func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	return s.max, max(0, min(free, s.max-used)), nil
 }
 
-// startCountIfDue starts counting the used space if a count is due. It returns a channel that is
-// closed when the count in progress ends, or nil if there is none.
-func (s *Size) startCountIfDue(sharesBlocks bool) <-chan struct{} {
+// startUsageCountIfDue starts counting the used space if a count is due. It returns a channel that
+// is closed when the count in progress ends, or nil if there is none.
+func (s *Size) startUsageCountIfDue(sharesBlocks bool) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.counting != nil || time.Now().Before(s.due) {
