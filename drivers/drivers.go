@@ -205,8 +205,8 @@ type Resizer interface {
 // extra specs. Every call that creates a replica applies the properties. Tune applies them to a
 // replica that was created without them.
 type Tuner interface {
-	// Tuning returns the Object.Tuning of a replica with the given specs, or "" if the specs set no
-	// properties.
+	// Tuning returns a string that identifies the properties that the extra specs request, or "" if
+	// they request none. A replica with these properties reports the same string in Object.Tuning.
 	Tuning(specs map[string]string) string
 	// Tune applies the properties in spec to an existing replica. It moves no data and does not
 	// interrupt clients.
@@ -307,8 +307,8 @@ type Foreign struct {
 	// not a snapshot.
 	Replica cairn.ReplicaID
 	Format  cairn.Format
-	// Size is the size of a volume, or the bytes that other data uses. It is -1 if counting would
-	// take too long.
+	// Size is the size of a volume, or the used bytes of any other object. It is -1 if counting
+	// would take too long.
 	Size int64
 	// Unfit is the reason why the object cannot be adopted in its current state, or "" if it can.
 	Unfit string
@@ -367,8 +367,8 @@ type Quiescer interface {
 	Quiesce(ctx context.Context, id ExportID) (resume func(), err error)
 }
 
-// Withholder is implemented by exporters whose server responds to clients without involving Cairn,
-// but whose responses the node can block.
+// Withholder is implemented by exporters that can block their server's responses to clients,
+// although that server responds without involving Cairn.
 type Withholder interface {
 	// Withhold blocks responses to all clients of all of the exporter's exports, and returns once
 	// the block is in effect. The block lasts until release is called or timeout elapses, even if
@@ -409,16 +409,16 @@ func (id ExportID) String() string {
 // ExportSpec holds the settings that an exporter needs to serve one replica or snapshot.
 type ExportSpec struct {
 	ID ExportID
-	// Share determines the export's path for clients, so renaming the share does not change the
-	// path.
+	// Share is the share's ID. The path that clients use is derived from it, so renaming the share
+	// does not change the path.
 	Share    cairn.ShareID
 	Root     string
 	Staging  string // directory for uploads in progress, on Root's file system; empty for snapshots
 	Epoch    uint64
 	ReadOnly bool // set for snapshots and for replicas that are not active
-	// Standby is set if the snapshot is a standby replica's sync point, which is served under that
-	// replica's path. If several are exported, new requests use the one with the greatest snapshot
-	// ID. A request in progress keeps the snapshot that it started with.
+	// Standby is set if the snapshot is one that a standby replica received by replication. It is
+	// served under that replica's path. If several are exported, new requests use the one with the
+	// greatest snapshot ID. A request in progress keeps the snapshot that it started with.
 	Standby bool `json:",omitempty"`
 	// Version, if nonzero, is the snapshot's creation time in Unix nanoseconds. The share's clients
 	// then see the snapshot as a previous version of their files. Other clients have access only if

@@ -45,7 +45,7 @@ type Sender interface {
 	Send(ctx context.Context, id cairn.ReplicaID, spec SendSpec, w io.Writer) error
 	// SendSize estimates the bytes that Send would write.
 	SendSize(ctx context.Context, id cairn.ReplicaID, spec SendSpec) (int64, error)
-	// Changed estimates the bytes written to the replica since the ready snapshot since. It returns
+	// Changed estimates the bytes written to the replica since the given ready snapshot. It returns
 	// 0 only if certainly nothing has changed, and a positive number if in doubt. It must be cheap,
 	// because it is called every few seconds.
 	Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error)
