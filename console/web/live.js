@@ -36,6 +36,7 @@ class WatchState {
 // It calls draw(answers, events) after a change, with the newest event first. It calls state(up)
 // when the connection is lost or restored, and ended() when the session has ended.
 export function subscribe(subscription, { draw, state, ended }) {
+  /** @type {WatchState[]} */
   const answers = subscription.calls.map(() => new WatchState());
   const events = new Map();
   let source = null, frame = 0, retry = 0, closed = false;
@@ -55,12 +56,12 @@ export function subscribe(subscription, { draw, state, ended }) {
     if (closed || source || document.hidden) return;
     source = new EventSource(`live?${query}`);
     source.addEventListener('open', () => {
-      answers.forEach(answer => answer.begin());
+      answers.forEach(answer => answer.restart());
       state(true);
     });
     source.addEventListener('update', message => {
       const update = JSON.parse(message.data);
-      answers[update.watch].take(update);
+      answers[update.watch].applyUpdate(update);
       redraw();
     });
     source.addEventListener('event', message => {
