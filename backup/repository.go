@@ -74,7 +74,7 @@ func (r *Repository) List(ctx context.Context) ([]Backup, error) {
 
 // ListWithWarnings is like List, but also returns a warning if some backups cannot be read. That is
 // not an error, because one damaged backup must not block the restore of the others.
-func (r *Repository) ListChecked(ctx context.Context) (all []Backup, warnings []string, err error) {
+func (r *Repository) ListWithWarnings(ctx context.Context) (all []Backup, warnings []string, err error) {
 	return r.listByTag(ctx, ownerTag)
 }
 
@@ -109,7 +109,7 @@ func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, w
 
 // findBackup returns the backup with the given ID.
 func (r *Repository) findBackup(ctx context.Context, id string) (Backup, error) {
-	all, warnings, err := r.ListChecked(ctx)
+	all, warnings, err := r.ListWithWarnings(ctx)
 	if err != nil {
 		return Backup{}, err
 	}
@@ -128,7 +128,7 @@ func (r *Repository) findBackupInList(all []Backup, warnings []string, id string
 
 // Delete removes backups, and prunes the data that no other backup needs.
 func (r *Repository) Delete(ctx context.Context, ids ...string) error {
-	all, warnings, err := r.ListChecked(ctx)
+	all, warnings, err := r.ListWithWarnings(ctx)
 	if err != nil {
 		return err
 	}

@@ -149,7 +149,7 @@ func TestDamagedBackupDoesNotBlockOthers(t *testing.T) {
 	content := bytes.Repeat([]byte("x"), 100)
 	id := fmt.Sprintf("%x", sha256.Sum256(content))
 	must(t, os.WriteFile(filepath.Join(r.Location, "snapshots", id), content, 0o600))
-	if all, warnings, err := r.ListChecked(ctx); err != nil || len(all) != 1 || len(warnings) != 1 {
+	if all, warnings, err := r.ListWithWarnings(ctx); err != nil || len(all) != 1 || len(warnings) != 1 {
 		t.Errorf("list: %v, %q, %v", all, warnings, err)
 	}
 	if err := r.RestoreFiles(ctx, id[:shortIDLength], t.TempDir()); !errors.Is(err, cairn.ErrCorrupt) {

@@ -172,7 +172,7 @@ func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, [
 	if err != nil {
 		return nil, nil, err
 	}
-	all, warnings, err := r.ListChecked(ctx)
+	all, warnings, err := r.ListWithWarnings(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -153,7 +153,7 @@ func (n *node) start() {
 		servers.Go(func() { serve(listener) })
 	}
 	p.wake = func() {
-		runtime.WakeAll(replica.Keys(n.View(), n.id))
+		runtime.WakeAll(replica.StartupKeys(n.View(), n.id))
 		runtime.WakeAll(group.KeysToWake(n.View(), n.id, nil))
 	}
 	p.wake()

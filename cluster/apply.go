@@ -21,7 +21,7 @@ import (
 // not decided: cairn.ErrUnavailable and cairn.ErrUpgrade guarantee that it had no effect. After
 // cairn.ErrUnknownOutcome it may have been applied, so retry with the same idempotency token.
 func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
-	if old := n.View().Outdated(fsm.Version(c)); len(old) > 0 {
+	if old := n.View().OutdatedNodeNames(fsm.Version(c)); len(old) > 0 {
 		return fsm.Result{}, fmt.Errorf("%s: runs an older version of Cairn that does not know this request; upgrade it first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
 	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)

@@ -164,10 +164,10 @@ func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
 		// Reject a request from a former leader that was paused while a newer CA rotation started.
 		return fmt.Errorf("CA: is being replaced by another one: %w", cairn.ErrExists)
 	}
-	if err := n.identity.Prepare(next); err != nil || !request.GetAdopt() {
+	if err := n.identity.TrustSuccessorCA(next); err != nil || !request.GetAdopt() {
 		return err
 	}
-	return n.identity.Adopt(n.certificateHosts(), n.config.Now())
+	return n.identity.RenewWithSuccessorCA(n.certificateHosts(), n.config.Now())
 }
 
 // watchCA keeps the node's trusted CAs in sync with the replicated state until the node stops.

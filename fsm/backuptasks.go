@@ -69,7 +69,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	planned := c.Node != ""
-	switch running := tx.BackupsOf(c.Share); {
+	switch running := tx.RunningBackupsOf(c.Share); {
 	case planned && (tx.Replica(share.Active).Node != c.Node || share.Backups.Repository != c.Repository):
 		return "", wrapf(cairn.ErrStale, "%s: node %s has no scheduled backup of it to %s", share.Ref(), c.Node, c.Repository)
 	case len(running) >= maxBackups || planned && len(running) > 0:
@@ -81,7 +81,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 
 // RunningBackupsOf returns the running backups of a share, in the order in which its node processes
 // them.
-func (v *View) BackupsOf(id cairn.ShareID) []*cairn.Task {
+func (v *View) RunningBackupsOf(id cairn.ShareID) []*cairn.Task {
 	return slices.Collect(v.running.scanIndex(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
 }
 

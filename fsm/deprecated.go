@@ -13,8 +13,8 @@ func Counted(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
 // Deprecated: Use [View.UsersWithOldCA].
 func (v *View) Behind(at int64) (names []string) { return v.UsersWithOldCA(at) }
 
-// Deprecated: Use [View.CanPlaceElsewhere].
-func (v *View) Misplaced(s *cairn.Share) bool { return v.CanPlaceElsewhere(s) }
+// Deprecated: Use [View.CanRetryInAnotherPool].
+func (v *View) Misplaced(s *cairn.Share) bool { return v.CanRetryInAnotherPool(s) }
 
 // Deprecated: Use [View.GroupCoordinator].
 func (v *View) HomeOfGroup(id cairn.GroupID) cairn.NodeID { return v.GroupCoordinator(id) }
@@ -38,3 +38,12 @@ func (v *View) Exchange(a, b *cairn.Replica) bool { return v.IsCrossDriver(a, b)
 func (v *View) MadeOtherwise(share *cairn.Share, t *cairn.ShareType) string {
 	return v.ImmutableSpecChange(share, t)
 }
+
+// Deprecated: Use [View.SharesBeingCreated].
+func (v *View) Creating() func(yield func(*cairn.Share) bool) { return v.SharesBeingCreated() }
+
+// Deprecated: Use [View.NameAfterUnmanage].
+func (v *View) ObjectOf(s *cairn.Snapshot) string { return v.NameAfterUnmanage(s) }
+
+// Deprecated: Use [View.OutdatedNodeNames].
+func (v *View) Outdated(version uint32) (names []string) { return v.OutdatedNodeNames(version) }

@@ -66,7 +66,7 @@ func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.E
 
 // LastEvictedEvent returns the Seq after which no event of the project has been evicted. "" selects
 // all projects and the cluster.
-func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
+func (v *View) LastEvictedEvent(project cairn.ProjectID) uint64 {
 	seq := max(v.FirstEvent(), 1) - 1
 	if project == "" {
 		newest, _ := v.horizons.indexes[horizonsBySeq].last()

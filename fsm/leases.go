@@ -59,7 +59,7 @@ func isImportOrExport(t *cairn.Task) bool {
 }
 
 // ImportsAndExportsOf returns the running imports and exports of a share.
-func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
+func (v *View) ImportsAndExportsOf(s *cairn.Share) []*cairn.Task {
 	if !s.IsVolume() {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (c *ExpireLease) apply(tx *Tx) (string, error) {
 // node cannot expire their leases.
 func (tx *Tx) failImportsAndExports(id cairn.ShareID, fault cairn.Fault) {
 	fault.At = tx.meta.At
-	for _, task := range tx.LeasesOf(tx.Share(id)) {
+	for _, task := range tx.ImportsAndExportsOf(tx.Share(id)) {
 		tx.abortTask(task, cairn.TaskFailed, fault)
 	}
 }
@@ -221,7 +221,7 @@ func (tx *Tx) advanceImportsAndExports(replica *cairn.Replica) {
 	if share == nil || share.Active != replica.ID {
 		return
 	}
-	for _, task := range tx.LeasesOf(share) {
+	for _, task := range tx.ImportsAndExportsOf(share) {
 		row, rule, fault := *task, tx.Rule(cairn.RuleID(task.Subject)), tx.importOrExportFault(task)
 		switch {
 		case replica.Have.Fault.Code.IsPermanent():

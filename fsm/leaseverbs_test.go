@@ -41,7 +41,7 @@ func (h *history) randomImportOrExportCommand() Command {
 		c.Share.Type, c.Share.Format, c.Share.Protocol, c.Replicas[0].Pool = "disks", cairn.FormatBlock, cairn.ProtocolNBD, h.randomPool()
 		return &StartImport{CreateFencedShare{Create: *c}, lease}
 	}
-	tasks, active := v.LeasesOf(share), v.Replica(share.Active)
+	tasks, active := v.ImportsAndExportsOf(share), v.Replica(share.Active)
 	if len(tasks) == 0 {
 		return &StartExport{id, lease}
 	}

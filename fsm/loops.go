@@ -33,7 +33,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
 			continue // The loop stopped because its schedule was removed, so emit no recovery event.
 		}
-		if ref, project, ok := tx.LoopOwner(old.Owner); ok {
+		if ref, project, ok := tx.ResourceByID(old.Owner); ok {
 			tx.emitEvent("loop.recovered", project, ref, ref, id.Loop, node.Name)
 		}
 	}
@@ -41,7 +41,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		if row.Node != c.Node {
 			return "", wrapf(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
 		}
-		ref, project, ok := tx.LoopOwner(row.Owner)
+		ref, project, ok := tx.ResourceByID(row.Owner)
 		if !ok { // The loop's resource was deleted after the node observed the failure.
 			continue
 		}
@@ -78,7 +78,7 @@ func (v *View) LoopFailure(node cairn.NodeID, id cairn.LoopID) *cairn.LoopFailur
 }
 
 // ResourceByID returns the share, group, pool or node with the given ID, and its project.
-func (v *View) LoopOwner(id string) (ref cairn.Ref, project cairn.ProjectID, ok bool) {
+func (v *View) ResourceByID(id string) (ref cairn.Ref, project cairn.ProjectID, ok bool) {
 	if s := v.Share(cairn.ShareID(id)); s != nil {
 		return s.Ref(), s.Project, true
 	}

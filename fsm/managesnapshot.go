@@ -81,7 +81,7 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 	}
 	tx.startSnapshotRemoval(old, cairn.Released)
 	tx.updateAllDesiredStates(old.Share, nil)
-	tx.emitEvent("snapshot.unmanaging", old.Project, old.Ref(), old.Name, share.Name, tx.ObjectOf(old))
+	tx.emitEvent("snapshot.unmanaging", old.Project, old.Ref(), old.Name, share.Name, tx.NameAfterUnmanage(old))
 	return string(c.ID), nil
 }
 
@@ -109,7 +109,7 @@ func (tx *Tx) isBeingUnmanaged(s *cairn.Snapshot) bool {
 }
 
 // NameAfterUnmanage returns the name that a snapshot gets on its pool when it is unmanaged.
-func (v *View) ObjectOf(s *cairn.Snapshot) string {
+func (v *View) NameAfterUnmanage(s *cairn.Snapshot) string {
 	if origin := v.SnapshotOrigin(s.ID); origin != "" {
 		return origin
 	}

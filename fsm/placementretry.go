@@ -24,7 +24,7 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	switch {
 	case share == nil:
 		return "", notFoundError(cairn.KindShare, c.Share)
-	case share.Active != c.From || !tx.CanPlaceElsewhere(share):
+	case share.Active != c.From || !tx.CanRetryInAnotherPool(share):
 		return "", wrapf(cairn.ErrStale, "%s: no longer needs another pool", share.Ref())
 	}
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
@@ -60,13 +60,13 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 
 // CanRetryInAnotherPool reports whether the creation of a share is failing in its pool, and nothing
 // ties the share to that pool.
-func (v *View) CanPlaceElsewhere(s *cairn.Share) bool {
+func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
 	active := v.Replica(s.Active)
 	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && s.Source == "" &&
 		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()
 }
 
 // SharesBeingCreated yields the shares that are being created.
-func (v *View) Creating() func(yield func(*cairn.Share) bool) {
+func (v *View) SharesBeingCreated() func(yield func(*cairn.Share) bool) {
 	return v.shares.scanIndex(sharesCreating, "")
 }

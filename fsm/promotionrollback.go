@@ -17,7 +17,7 @@ import (
 
 // CheckPoolCanExport returns an error if the replica's pool is known to be unable to serve its
 // share.
-func (v *View) CheckCanServe(r *cairn.Replica) error {
+func (v *View) CheckPoolCanExport(r *cairn.Replica) error {
 	share, pool := v.Share(r.Share), v.Pool(r.Pool)
 	fit := Fit{Type: v.Type(share.Type), Protocol: share.Protocol}
 	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool)); reason != "" {
@@ -31,7 +31,7 @@ func (v *View) checkPromotionCanSucceed(share *cairn.Share, to *cairn.Replica) e
 	if !v.hasVersion(rollbackVersion) {
 		return nil
 	}
-	if err := v.CheckCanServe(to); err != nil {
+	if err := v.CheckPoolCanExport(to); err != nil {
 		return wrapf(cairn.ErrPrecondition, "%s: cannot be promoted: %v", share.Ref(), err)
 	}
 	if code := share.Fault.Code; code == cairn.FaultPool || code == cairn.FaultMissing {
@@ -85,7 +85,7 @@ func (v *View) targetWasNeverExported(task *cairn.Task) bool {
 // CanRollBackPromotion reports whether a running promotion whose roles have changed can return the
 // share to the previous replica. A healthy target that may already be exported is not rolled back,
 // because its promotion is about to succeed.
-func (v *View) CanRollBack(task *cairn.Task) bool {
+func (v *View) CanRollBackPromotion(task *cairn.Task) bool {
 	to, previous := v.Replica(task.Replica), v.Replica(task.Previous)
 	if !task.Rollback.Healthy() || previous == nil || previous.State != cairn.ReplicaInSync {
 		return false
@@ -97,7 +97,7 @@ func (v *View) CanRollBack(task *cairn.Task) bool {
 // promotion. It reports false if that is not possible. The task fails once the previous replica
 // serves clients again.
 func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
-	if !tx.CanRollBack(task) {
+	if !tx.CanRollBackPromotion(task) {
 		return false
 	}
 	share, previous := tx.Share(task.Share), tx.Replica(task.Previous)

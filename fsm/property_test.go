@@ -196,7 +196,7 @@ func checkNothingPending(t rapid.TB, v *View) {
 		}
 	}
 	for m := range v.Moves("") {
-		if m.Running() && v.CheckCanServe(v.Replica(m.To)) != nil && v.CheckMoveCanAdvance(m) != nil {
+		if m.Running() && v.CheckPoolCanExport(v.Replica(m.To)) != nil && v.CheckMoveCanAdvance(m) != nil {
 			// The move cannot advance because its target pool has failed.
 			continue
 		}

@@ -55,7 +55,7 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 		t.Errorf("the noisy project has %d events", n)
 	}
 	for project, want := range map[cairn.ProjectID]uint64{"": evicted, "noisy": evicted, "web": 0} {
-		if got := v.EventHorizon(project); got != want {
+		if got := v.LastEvictedEvent(project); got != want {
 			t.Errorf("horizon of %q: %d, want %d", project, got, want)
 		}
 	}

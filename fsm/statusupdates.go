@@ -21,7 +21,7 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
 		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))
 		if firstRow(r.InstancesOf(snap.ID)) == nil {
-			object := r.ObjectOf(snap)
+			object := r.NameAfterUnmanage(snap)
 			r.dropSnapshot(snap)
 			if old.Want == cairn.Released {
 				r.emitEventForShare(snap.Share, "snapshot.unmanaged", snap.Project, snap.Ref(), snap.Name, r.share.Name, object)

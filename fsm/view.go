@@ -332,7 +332,7 @@ func (v *View) CommandVersion() uint32 {
 }
 
 // OutdatedNodeNames returns the names of the nodes that do not support the command version.
-func (v *View) Outdated(version uint32) (names []string) {
+func (v *View) OutdatedNodeNames(version uint32) (names []string) {
 	if v.hasVersion(version) {
 		return nil
 	}

@@ -84,7 +84,7 @@ func (f Index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (f Index) listReadableShares(r *http.Request) listing {
 	view, seen := f.State.View(), listing{}
 	for share := range view.Shares("") {
-		if share.Deleted() || !share.Protocol.Traits().Relayed || !f.MayRead(RulesOf(view, share.ID), r) {
+		if share.Deleted() || !share.Protocol.Traits().Relayed || !f.MayRead(ShareAccessRules(view, share.ID), r) {
 			continue
 		}
 		created := time.Unix(0, share.CreatedAt)
@@ -95,7 +95,7 @@ func (f Index) listReadableShares(r *http.Request) listing {
 }
 
 // ShareAccessRules returns the access rules of a share, without those of its snapshots.
-func RulesOf(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
+func ShareAccessRules(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
 	for rule := range view.RulesOf(share, "") {
 		rules = append(rules, *rule)
 	}

@@ -49,12 +49,12 @@ func slotForTime(at time.Time) int64 { return at.UnixNano() / int64(Step) }
 func ringIndex(slot int64) int64 { return (slot%slots + slots) % slots }
 
 // RecordLatest records a value, replacing any earlier value in the same step.
-func (r *Recorder) Last(name string, at time.Time, value float64) {
+func (r *Recorder) RecordLatest(name string, at time.Time, value float64) {
 	r.record(name, at, func(float32) float32 { return float32(value) })
 }
 
 // RecordPeak records a value, keeping the maximum of each step.
-func (r *Recorder) Peak(name string, at time.Time, value float64) {
+func (r *Recorder) RecordPeak(name string, at time.Time, value float64) {
 	r.record(name, at, func(old float32) float32 {
 		if old > float32(value) { // The comparison is false if old is NaN.
 			return old

@@ -27,7 +27,7 @@ func TestRecorderMatchesModel(t *testing.T) {
 			if now > newest-slots {
 				want[now] = max(want[now], float32(value))
 			}
-			r.Peak("a", timeOfStep(now).Add(time.Minute), value)
+			r.RecordPeak("a", timeOfStep(now).Add(time.Minute), value)
 			if rapid.IntRange(0, 9).Draw(t, "restart") == 0 {
 				if err := r.Save(path, timeOfStep(now)); err != nil {
 					t.Fatal(err)
@@ -57,8 +57,8 @@ func TestLatestValueWinsAndOldSeriesExpires(t *testing.T) {
 	if _, known := r.Read("a", timeOfStep(9)); known {
 		t.Error("the series exists before any value was recorded")
 	}
-	r.Last("a", timeOfStep(9), 7)
-	r.Last("a", timeOfStep(9), 3)
+	r.RecordLatest("a", timeOfStep(9), 7)
+	r.RecordLatest("a", timeOfStep(9), 3)
 	if got, _ := r.Read("a", timeOfStep(9)); got.Values[slots-1] != 3 {
 		t.Errorf("last value = %v", got.Values[slots-1])
 	}
@@ -74,7 +74,7 @@ func TestLoadRejectsDamagedFile(t *testing.T) {
 	if err := r.Load(path); err != nil {
 		t.Errorf("without a file: %v", err)
 	}
-	r.Last("a", timeOfStep(9), 7)
+	r.RecordLatest("a", timeOfStep(9), 7)
 	if err := r.Save(path, timeOfStep(9)); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func Check(s cairn.Schedule) error {
 	if _, zone, named := strings.Cut(strings.Fields(s.When)[0], "TZ="); named && slices.Contains([]string{"Local", "localtime"}, strings.Trim(zone, `"'`)) {
 		return fmt.Errorf("schedule %q: the local time zone can differ between nodes; name one, such as CRON_TZ=Europe/Berlin: %w", s.When, cairn.ErrInvalid)
 	}
-	return keep.CheckPeriod(when)
+	return keep.CheckPeriodsFitSchedule(when)
 }
 
 // UsesMonths reports whether a valid schedule uses the unit "mo", which nodes of older releases
@@ -34,7 +34,7 @@ func UsesMonths(s cairn.Schedule) bool {
 // CheckPeriodsFitSchedule rejects a retention rule whose period is shorter than the time between
 // two runs of the schedule. Such a rule would retain only the newest snapshots, instead of covering
 // the time span that it specifies.
-func (k Keep) CheckPeriod(w When) error {
+func (k Keep) CheckPeriodsFitSchedule(w When) error {
 	gap := w.shortestGap()
 	for _, r := range k {
 		if r.period.count == 0 || r.period.maxLength() >= gap {
@@ -52,7 +52,7 @@ func (k Keep) CheckPeriod(w When) error {
 // CheckMinutesNotMeantAsMonths rejects a rule in minutes that follows a rule in days or longer, as
 // in "7x1d,4x1w,12x1m", where the user most likely means months. Use it for rules that delete
 // snapshots immediately, where there may be no schedule to compare with.
-func (k Keep) CheckUnits() error {
+func (k Keep) CheckMinutesNotMeantAsMonths() error {
 	for i, r := range k {
 		if i > 0 && r.period.unit == minute && k[i-1].period.maxLength() >= day {
 			return fmt.Errorf("keep %dx%s: m is minutes; for months write %s, or put the rule first if you mean minutes: %w", r.count, r.period, r.formatAsMonths(), cairn.ErrInvalid)

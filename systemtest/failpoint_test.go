@@ -279,7 +279,7 @@ func (b *bootstrapScenario) runWorkload(context.Context) error {
 	// retried.
 	ctx := b.t.Context()
 	if err := b.retryAfterKill(func() error {
-		return b.c.Tool(ctx, nil, "cluster", "init", "--config", first.File, "--out", filepath.Join(dir, "admin.toml"))
+		return b.c.RunWithoutClientConfig(ctx, nil, "cluster", "init", "--config", first.File, "--out", filepath.Join(dir, "admin.toml"))
 	}); err != nil {
 		return err
 	}

@@ -156,7 +156,7 @@ func (c *cluster) runLocalCommand(stdin string, args ...string) cliResult {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
 	startedAt := time.Now()
-	return c.newCLIResult(args, "", c.Tool(ctx, []byte(stdin), args...), time.Since(startedAt))
+	return c.newCLIResult(args, "", c.RunWithoutClientConfig(ctx, []byte(stdin), args...), time.Since(startedAt))
 }
 
 func (c *cluster) newCLIResult(args []string, stdout string, err error, took time.Duration) cliResult {

@@ -154,7 +154,7 @@ func mountBtrfs(t *testing.T, dir string) {
 // exposeSubvolumesToGanesha makes the subvolumes of the btrfs pools visible to Ganesha.
 func exposeSubvolumesToGanesha(t *testing.T, pools []string) {
 	t.Helper()
-	listed, err := nfs.ListSubvolumes(t.Context(), t.TempDir(), pools)
+	listed, err := nfs.PublishSubvolumes(t.Context(), t.TempDir(), pools)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -58,11 +58,11 @@ const maxTraceDuration = 10 * time.Minute
 
 // New returns a Tracer. It connects to the collector when it first exports spans.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
-	return NewObserved(ctx, cfg, func(error) {})
+	return NewWithExportCallback(ctx, cfg, func(error) {})
 }
 
 // NewWithExportCallback is New with a function that receives the result of each export of spans.
-func NewObserved(ctx context.Context, cfg Config, observe func(error)) (*Tracer, error) {
+func NewWithExportCallback(ctx context.Context, cfg Config, observe func(error)) (*Tracer, error) {
 	collector, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(cfg.URL))
 	if err != nil {
 		return nil, fmt.Errorf("traces: %w", err)

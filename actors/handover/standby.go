@@ -23,7 +23,7 @@ func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
 	for row := range view.ReplicasOf(share.ID) {
 		if row.ID != share.Active {
 			s := Standby{Row: row, Node: view.Node(row.Node)}
-			if err := view.CheckCanServe(row); err != nil {
+			if err := view.CheckPoolCanExport(row); err != nil {
 				s.Obstacle = "cannot be served: " + err.Error()
 			}
 			out = append(out, s)

@@ -23,7 +23,7 @@ type deputy struct {
 // cancellation. A stale view is harmless, because each command identifies the exact task or
 // deletion that it applies to.
 func (d *deputy) expireTasksAndPurgeShares(ctx context.Context) {
-	running := d.watch.tasks.Running()
+	running := d.watch.tasks.RunningTasks()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
 		view, seen, in := d.Viewer.View(), running[id], d.planInput(share.ByDeputy)
 		if task := view.Task(id); task == nil || task.ID != seen.Task.ID || task.Replica != seen.Task.Replica {

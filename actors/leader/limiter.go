@@ -65,8 +65,8 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 			seen[s.ID], shares = true, append(shares, s)
 		}
 	}
-	for s := range view.Creating() {
-		add(s, view.CanPlaceElsewhere(s))
+	for s := range view.SharesBeingCreated() {
+		add(s, view.CanRetryInAnotherPool(s))
 	}
 	for node := range view.Nodes() {
 		if !node.Draining && node.State != cairn.NodeDown {
@@ -74,7 +74,7 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 		}
 		for row := range view.ReplicasOn(node.ID) {
 			s := view.Share(row.Share)
-			add(s, s.Active == row.ID && share.IsLeaving(view, s) || node.State == cairn.NodeDown && view.Type(s.Type).RebuildAfter > 0)
+			add(s, s.Active == row.ID && share.IsActiveOnDrainingNode(view, s) || node.State == cairn.NodeDown && view.Type(s.Type).RebuildAfter > 0)
 		}
 	}
 	return shares
@@ -87,7 +87,7 @@ func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 			l.moves++
 		}
 	}
-	for _, seen := range l.watch.tasks.Running() {
+	for _, seen := range l.watch.tasks.RunningTasks() {
 		if seen.Task.Kind == cairn.TaskPromote {
 			l.promotions++
 		}
@@ -134,7 +134,7 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 	all := make(map[cairn.ShareID][]handover.Standby)
 	var queried []*handover.Standby
 	for _, s := range shares {
-		if !share.IsLeaving(view, s) {
+		if !share.IsActiveOnDrainingNode(view, s) {
 			continue
 		}
 		all[s.ID] = handover.Standbys(view, s)

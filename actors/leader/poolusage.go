@@ -25,7 +25,7 @@ func (l *limiter) reportPoolUsage(ctx context.Context, view *fsm.View) {
 		}
 		percent := int64(100 * (1 - float64(free)/float64(pool.Total)))
 		command := &fsm.ReportFill{Pool: pool.ID, Percent: usageLevel(percent, pool.Filled)}
-		if command.Percent == pool.Filled || len(view.Outdated(fsm.Version(command))) > 0 {
+		if command.Percent == pool.Filled || len(view.OutdatedNodeNames(fsm.Version(command))) > 0 {
 			continue
 		}
 		if err := cmp.Or(l.propose(ctx, command)); err != nil && ctx.Err() == nil {

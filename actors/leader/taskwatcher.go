@@ -37,7 +37,7 @@ func (w *taskWatcher) handleChanges(changes []fsm.Change) (wakeLimiter bool) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	view, running := w.viewer.View(), w.tasks.Running()
+	view, running := w.viewer.View(), w.tasks.RunningTasks()
 	if changes == nil {
 		for id := range running {
 			shares = append(shares, id)

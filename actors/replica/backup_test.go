@@ -47,7 +47,7 @@ func (h *scheduleFixture) runBackupSteps() error {
 		return fmt.Sprint("id-", h.minted)
 	}}
 	store := &backup.Store{Node: "n1", Repositories: map[string]backup.Repository{"offsite": *h.repository}, Replicas: faultyReplicas{h}}
-	saver.Register(shares, faultyStore{store, h.faults}, nil)
+	saver.RegisterWorkers(shares, faultyStore{store, h.faults}, nil)
 	for range 20 {
 		before := h.View().Digest()
 		for s := range h.View().Shares("") {

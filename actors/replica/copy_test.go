@@ -169,7 +169,7 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 		t.Fatalf("left behind:\n%s\nbefore:\n%s", left, before)
 	}
 	source := clean.disks.listContents(t, "node-1")
-	seed, every := testseed.Get(t), drivertest.Every(t, sampleEvery)
+	seed, every := testseed.Get(t), drivertest.SweepSampleInterval(t, sampleEvery)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

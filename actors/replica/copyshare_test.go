@@ -57,7 +57,7 @@ func sweepShareCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, 
 	if err := clean.verifyShareCopy(pool); err != nil {
 		t.Fatal(err)
 	}
-	seed, every := testseed.Get(t), drivertest.Every(t, sampleEvery)
+	seed, every := testseed.Get(t), drivertest.SweepSampleInterval(t, sampleEvery)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

@@ -123,7 +123,7 @@ var errNotReached = errors.New("was not reached")
 // sampleEvery, unless a full sweep is requested.
 func sweepCrashPoints(t *testing.T, points, sampleEvery int, play func(at int) error) {
 	t.Helper()
-	seed, every, covered := testseed.Get(t), drivertest.Every(t, sampleEvery), 0
+	seed, every, covered := testseed.Get(t), drivertest.SweepSampleInterval(t, sampleEvery), 0
 	t.Logf("seed %d, one crash point in %d", seed, every)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for at := 1; at <= points; at++ {

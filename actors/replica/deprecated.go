@@ -2,8 +2,11 @@ package replica
 
 import (
 	"context"
+	"iter"
+	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -97,4 +100,17 @@ func (v *Locker) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (*Ex
 // Deprecated: Use [Locker.WriteDirectly].
 func (v *Locker) Fill(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
 	return v.WriteDirectly(ctx, id, write)
+}
+
+// Deprecated: Use [KeysToWake].
+func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
+	return KeysToWake(v, node, changes)
+}
+
+// Deprecated: Use [StartupKeys].
+func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] { return StartupKeys(v, node) }
+
+// Deprecated: Use [WaitForLogCatchUp].
+func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
+	WaitForLogCatchUp(ctx, viewer, every)
 }

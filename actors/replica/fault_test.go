@@ -353,7 +353,7 @@ func (f *fixture) startRuntime() *actors.Runtime {
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(cairn.KindReplica, f.actor)
 	runtime.Handle(cairn.KindPool, &Sweeper{Actor: f.actor, Wake: runtime.Wake})
-	dispatcher := &wake.Dispatcher{Node: node1, Machine: f.machine, Sources: []wake.Source{Woken}, Wake: runtime.Wake}
+	dispatcher := &wake.Dispatcher{Node: node1, Machine: f.machine, Sources: []wake.Source{KeysToWake}, Wake: runtime.Wake}
 	go dispatcher.Run(f.Context())
 	f.Cleanup(func() {
 		if err := runtime.Close(context.Background()); err != nil {

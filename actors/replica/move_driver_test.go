@@ -54,7 +54,7 @@ func sweepMoveCrashPoints(t *testing.T, from, to func(*testing.T) *testDisks, sa
 	if err := check(); err != nil {
 		t.Fatal(err)
 	}
-	seed, every := testseed.Get(t), drivertest.Every(t, sampleEvery)
+	seed, every := testseed.Get(t), drivertest.SweepSampleInterval(t, sampleEvery)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

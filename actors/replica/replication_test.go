@@ -181,14 +181,14 @@ func TestFirstStandbyWakesItsSource(t *testing.T) {
 	f.addNode("node-2", drivers.CapabilitiesOf(&memoryPool{}))
 	f.mustApply(t, &fsm.AddReplica{Share: fleetShare, Replica: fsm.Placement{ID: "r2", Pool: cairn.MakePoolID("node-2", "data")}})
 	changes := []fsm.Change{{Table: fsm.TableReplicas, Key: "r2"}}
-	before := slices.Collect(Woken(f.View(), node1, changes))
+	before := slices.Collect(KeysToWake(f.View(), node1, changes))
 	if len(before) != 1 || before[0].ID != "r1" {
 		t.Errorf("a new standby wakes %v, want r1", before)
 	}
 	f.advanceInterval()
 	f.advanceInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "")
-	if after := slices.Collect(Woken(f.View(), node1, changes)); len(after) != 0 {
+	if after := slices.Collect(KeysToWake(f.View(), node1, changes)); len(after) != 0 {
 		t.Errorf("a standby in sync wakes %v", after)
 	}
 }

@@ -58,7 +58,7 @@ func newSimulation(t testing.TB, seed uint64, actions int) *simulation {
 	s.runtime = actors.New(actors.Config{Clock: s.World, Executor: s.World, Random: rand.NewPCG(seed, 1), Parallel: 3})
 	s.runtime.Handle(cairn.KindReplica, actor)
 	s.runtime.Handle(cairn.KindPool, &Sweeper{Actor: actor, Wake: s.runtime.Wake})
-	dispatcher := &wake.Dispatcher{Node: node1, Machine: s.machine, Sources: []wake.Source{Woken}, Wake: s.runtime.Wake}
+	dispatcher := &wake.Dispatcher{Node: node1, Machine: s.machine, Sources: []wake.Source{KeysToWake}, Wake: s.runtime.Wake}
 	s.machine.Subscribe(dispatcher.Dispatch) // Dispatcher.Run would start a goroutine that the seed does not control.
 	dispatcher.Dispatch(nil)
 	s.Go(s.runUsers)

@@ -13,7 +13,7 @@ import (
 // WaitForLogCatchUp blocks until the node has applied everything committed before the call,
 // retrying at the given interval. The caller should then wake all actors: they could not act
 // before, and their backoff has grown in the meantime.
-func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
+func WaitForLogCatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 	pause := time.NewTicker(every)
 	defer pause.Stop()
 	for {
@@ -30,7 +30,7 @@ func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 
 // StartupKeys yields the actors that a node must wake at startup: one for each of its replicas and
 // pools.
-func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
+func StartupKeys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for r := range v.ReplicasOn(node) {
 			if !yield(actors.Key{Kind: cairn.KindReplica, ID: string(r.ID)}) {
@@ -56,9 +56,9 @@ func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 // A deleted row wakes no actor, because the actor has normally removed the storage object already.
 // After a forced removal, Guard rejects the exports immediately, and the next Sweeper run finds the
 // object.
-func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
+func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	if changes == nil {
-		return Keys(v, node)
+		return StartupKeys(v, node)
 	}
 	return func(yield func(actors.Key) bool) {
 		for _, change := range changes {

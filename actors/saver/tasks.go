@@ -61,7 +61,7 @@ type Workers struct {
 
 // RegisterWorkers adds the backup and restore workers to a share actor. observe, which may be nil,
 // is called when a scheduled run starts. The function that it returns receives the run's error.
-func Register(shares *share.Actor, copier Copier, observe func(cairn.ShareID) (done func(error))) *Workers {
+func RegisterWorkers(shares *share.Actor, copier Copier, observe func(cairn.ShareID) (done func(error))) *Workers {
 	if observe == nil {
 		observe = func(cairn.ShareID) func(error) { return func(error) {} }
 	}

@@ -73,7 +73,7 @@ func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
 	n := &node{machine: newMachine(t), fail: fail}
 	n.mustApply(commands...)
 	shares := &share.Actor{Node: "n1", Viewer: n, Applier: n, Now: time.Now, NewID: func() string { return fmt.Sprint("t", n.View().Index()) }}
-	Register(shares, n, func(cairn.ShareID) func(error) {
+	RegisterWorkers(shares, n, func(cairn.ShareID) func(error) {
 		return func(err error) { n.withLock(func() { n.health = err }) }
 	})
 	runtime := actors.New(actors.Config{})
@@ -148,7 +148,7 @@ func TestCancelledScheduledBackupIsNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNode(t, nil, dailyPlanCommand())
 		n.wantBackupsAfter(time.Second, 1, 0, true)
-		result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.StopTask{Share: "s", Task: n.View().BackupsOf("s")[0].ID})
+		result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.StopTask{Share: "s", Task: n.View().RunningBackupsOf("s")[0].ID})
 		if result.Err != nil {
 			t.Fatal(result.Err)
 		}

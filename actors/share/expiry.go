@@ -94,7 +94,7 @@ func (p *planner) taskTimeout(task *cairn.Task) time.Duration {
 		return 0
 	case active.ID != task.Replica:
 		return p.Timeout
-	case !p.view.CanRollBack(task):
+	case !p.view.CanRollBackPromotion(task):
 		return 0
 	case !task.Fault.Healthy(): // The target has a fault, so cancel early to leave time for the rollback.
 		return p.Timeout / 4
@@ -136,7 +136,7 @@ func (w *Stopwatch) Observe(id cairn.ShareID, task *cairn.Task) time.Duration {
 }
 
 // RunningTasks returns the tasks that were running when they were last observed.
-func (w *Stopwatch) Running() map[cairn.ShareID]ObservedTask {
+func (w *Stopwatch) RunningTasks() map[cairn.ShareID]ObservedTask {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.seen)

@@ -24,7 +24,7 @@ const importPollInterval = 50 * time.Millisecond
 // planLeaseExpiry plans to fail the imports and exports whose clients have stopped renewing their
 // leases.
 func (p *planner) planLeaseExpiry() {
-	for _, task := range p.view.LeasesOf(p.share) {
+	for _, task := range p.view.ImportsAndExportsOf(p.share) {
 		if due := time.Unix(0, task.Deadline); due.After(p.Now) {
 			p.replanAt(due)
 		} else {

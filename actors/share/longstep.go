@@ -51,7 +51,7 @@ func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	// Delay backups during a revert or failover, because the replica does not yet hold the share's
 	// data.
 	if view.Replica(share.Active).Want.Revert == "" {
-		for _, task := range view.BackupsOf(share.ID) {
+		for _, task := range view.RunningBackupsOf(share.ID) {
 			steps = append(steps, Step{Action: Backup, Task: task.ID})
 		}
 	}

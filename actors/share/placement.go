@@ -55,7 +55,7 @@ func (p *planner) planPlacement() {
 // planCreationInOtherPool plans to retry a failed share creation in another pool.
 func (p *planner) planCreationInOtherPool() {
 	age, failing := p.Now.Sub(time.Unix(0, p.share.CreatedAt)), p.Now.Sub(time.Unix(0, p.share.Fault.At))
-	if p.view.CanPlaceElsewhere(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
+	if p.view.CanRetryInAnotherPool(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
 		p.addStep(Relocate, &fsm.PlaceElsewhere{
 			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: p.share.Active, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())},
 		})
@@ -65,7 +65,7 @@ func (p *planner) planCreationInOtherPool() {
 // IsActiveOnDrainingNode reports whether the share's active replica is on a draining node and no
 // promotion is running yet. It returns false if that node is down, because the share then fails
 // over instead.
-func IsLeaving(view *fsm.View, share *cairn.Share) bool {
+func IsActiveOnDrainingNode(view *fsm.View, share *cairn.Share) bool {
 	if share.Deleted() {
 		return false
 	}
@@ -76,7 +76,7 @@ func IsLeaving(view *fsm.View, share *cairn.Share) bool {
 // planDrain plans to take a share off a draining node, by promoting a standby or, if there is none,
 // by moving the replica.
 func (p *planner) planDrain() {
-	if !IsLeaving(p.view, p.share) {
+	if !IsActiveOnDrainingNode(p.view, p.share) {
 		return
 	}
 	from, t := p.view.Replica(p.share.Active), p.Telemetry

@@ -32,7 +32,7 @@ func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return HasSnapshotSchedule(v, s, node) ||
 		isRecycled(s) ||
 		HasDeadline(v.Task(s.ID)) ||
-		len(v.LeasesOf(s)) > 0 ||
+		len(v.ImportsAndExportsOf(s)) > 0 ||
 		HasRunningMove(v, s, node)
 }
 
@@ -74,7 +74,7 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 				shares = append(shares, task.Share)
 			}
 		case fsm.TableReplicas: // The next step of a move or backup depends on the replicas.
-			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (v.Move(r.Share).Running() || len(v.BackupsOf(r.Share)) > 0) {
+			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (v.Move(r.Share).Running() || len(v.RunningBackupsOf(r.Share)) > 0) {
 				shares = append(shares, r.Share)
 			}
 		}

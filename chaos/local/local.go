@@ -144,7 +144,7 @@ const (
 // the cluster instead of joining.
 func (c *Cluster) addMember(ctx context.Context, s *Server, first bool) error {
 	if first {
-		if err := c.Tool(ctx, nil, "cluster", "init", "--config", s.File, "--out", c.AdminFile(), "--patience", strconv.Itoa(max(1, c.config.Patience))); err != nil {
+		if err := c.RunWithoutClientConfig(ctx, nil, "cluster", "init", "--config", s.File, "--out", c.AdminFile(), "--patience", strconv.Itoa(max(1, c.config.Patience))); err != nil {
 			return err
 		}
 	} else {
@@ -233,12 +233,12 @@ func (c *Cluster) Token(ctx context.Context, name string) (string, error) {
 
 // Enrol joins a prepared server to the cluster with a token. It does not start the server.
 func (c *Cluster) Enrol(ctx context.Context, s *Server, token string) error {
-	return c.Tool(ctx, []byte(token), "node", "join", "-", "--config", s.File)
+	return c.RunWithoutClientConfig(ctx, []byte(token), "node", "join", "-", "--config", s.File)
 }
 
 // RunWithoutClientConfig runs a CLI command without a client configuration. It is for commands that
 // take a server's configuration instead.
-func (c *Cluster) Tool(ctx context.Context, stdin []byte, args ...string) error {
+func (c *Cluster) RunWithoutClientConfig(ctx context.Context, stdin []byte, args ...string) error {
 	name, args := withLauncher(c.config.Launcher, c.config.Executable, args)
 	_, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args, Stdin: stdin})
 	return err

@@ -18,7 +18,7 @@ const ClientInterface = "clients"
 
 // CreateClientNetwork connects the servers and this process to a separate client network. Addresses
 // in it can move between servers, and faults between servers do not affect it.
-func (n *Network) Clients(ctx context.Context, servers int) error {
+func (n *Network) CreateClientNetwork(ctx context.Context, servers int) error {
 	const bridge = "clients"
 	commands := [][]string{
 		{"ip", "link", "add", bridge, "type", "bridge"},

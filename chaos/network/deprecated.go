@@ -11,3 +11,8 @@ func Around(server string, others []string, outgoing, incoming bool) []Wire {
 func (n *Network) All(ctx context.Context, commands [][]string) error {
 	return n.RunCommands(ctx, commands)
 }
+
+// Deprecated: Use [Network.CreateClientNetwork].
+func (n *Network) Clients(ctx context.Context, servers int) error {
+	return n.CreateClientNetwork(ctx, servers)
+}

@@ -31,7 +31,7 @@ const refreshInterval = 10 * time.Millisecond
 // PublishSubvolumes keeps /etc/mtab up to date with the replicas in the given btrfs pools. It
 // copies /etc to dir and mounts the copy over /etc, so the caller must run in a private mount
 // namespace.
-func ListSubvolumes(ctx context.Context, dir string, pools []string) (*Subvolumes, error) {
+func PublishSubvolumes(ctx context.Context, dir string, pools []string) (*Subvolumes, error) {
 	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "cp", Args: []string{"-a", "/etc/.", dir}}); err != nil {
 		return nil, fmt.Errorf("copy of /etc: %w", err)
 	}

@@ -167,7 +167,7 @@ func (r *run) listUnconvergedResources(ctx context.Context) (map[string]string, 
 }
 
 func (r *run) addUnconvergedRules(ctx context.Context, unsettled map[string]string) error {
-	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.Rules()}})
+	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.AccessRuleShareID()}})
 	for _, rule := range rules.GetRules() {
 		if rule.GetState() != "active" {
 			unsettled["rule/"+rule.GetId()] = rule.GetState()

@@ -55,7 +55,7 @@ func (r *run) checkNFSSupport(ctx context.Context) error {
 // setUpClientNetwork creates the client network and configures the servers to serve NFS on it.
 func (r *run) setUpClientNetwork(ctx context.Context, config *local.Config) error {
 	config.Clients = netip.MustParseAddr(network.ClientBase)
-	return r.world.Network.Clients(ctx, r.Nodes)
+	return r.world.Network.CreateClientNetwork(ctx, r.Nodes)
 }
 
 // publishSubvolumesInMtab starts listing the pools' subvolumes in /etc/mtab, so that Ganesha can
@@ -70,7 +70,7 @@ func (r *run) publishSubvolumesInMtab(ctx context.Context) error {
 		pools = append(pools, s.PoolDir())
 	}
 	var err error
-	r.subvolumes, err = nfs.ListSubvolumes(ctx, dir, pools)
+	r.subvolumes, err = nfs.PublishSubvolumes(ctx, dir, pools)
 	return err
 }
 

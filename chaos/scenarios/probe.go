@@ -23,7 +23,7 @@ type probeTarget struct {
 // readable standby. It stops at the first target that does not respond and records it as not
 // converged.
 func (r *run) probeAccess(ctx context.Context, healed time.Duration, f *model.Final) error {
-	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.Rules()}})
+	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.AccessRuleShareID()}})
 	if err != nil {
 		return err
 	}
@@ -60,9 +60,9 @@ func (r *run) probeAccess(ctx context.Context, healed time.Duration, f *model.Fi
 func (r *run) listProbeTargets(ctx context.Context) ([]probeTarget, error) {
 	var all []probeTarget
 	for _, server := range r.world.Cluster.Servers() {
-		all = append(all, probeTarget{name: "through " + server.Name, url: "https://" + server.HTTPAddress() + "/shares/" + r.traffic.Rules()})
+		all = append(all, probeTarget{name: "through " + server.Name, url: "https://" + server.HTTPAddress() + "/shares/" + r.traffic.AccessRuleShareID()})
 	}
-	resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: r.traffic.Rules()})
+	resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: r.traffic.AccessRuleShareID()})
 	for _, replica := range resp.GetShare().GetReplicas() {
 		for _, location := range replica.GetLocations() {
 			all = append(all, probeTarget{name: "the standby on " + replica.GetNode(), url: location.GetUrl(), readOnly: true})

@@ -27,3 +27,6 @@ func (t *Traffic) Rest(ctx context.Context) error { return t.StopBackgroundWork(
 
 // Deprecated: Use [Traffic.Snapshots].
 func (t *Traffic) Cuts(share *Share) []string { return t.Snapshots(share) }
+
+// Deprecated: Use [Traffic.AccessRuleShareID].
+func (t *Traffic) Rules() string { return t.AccessRuleShareID() }

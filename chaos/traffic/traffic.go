@@ -224,7 +224,7 @@ func (t *Traffic) Streams(ctx context.Context) ([]model.Stream, error) {
 func (t *Traffic) Shares() []*Share { return t.shares }
 
 // AccessRuleShareID returns the ID of the share whose access rules the clients changed.
-func (t *Traffic) Rules() string { return t.rules }
+func (t *Traffic) AccessRuleShareID() string { return t.rules }
 
 // Sources returns the addresses used in access rules.
 func (t *Traffic) Sources() []string { return t.config.Sources }

@@ -166,9 +166,9 @@ func TestSnapshotCheckComparesReplicas(t *testing.T) {
 }
 
 func TestDiskCheckReportsOrphanedAndMissingObjects(t *testing.T) {
-	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: []string{"a"}, Want: []string{"a"}}}))
-	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: []string{"a", "b"}, Want: []string{"a"}}}), "n1", "b is on its disk")
-	expectViolation(t, DisksAndRows([]model.Pool{{Node: "n1", Have: nil, Want: []string{"a"}}}), "a is not on its disk")
+	expectViolation(t, CheckDisksMatchState([]model.Pool{{Node: "n1", Have: []string{"a"}, Want: []string{"a"}}}))
+	expectViolation(t, CheckDisksMatchState([]model.Pool{{Node: "n1", Have: []string{"a", "b"}, Want: []string{"a"}}}), "n1", "b is on its disk")
+	expectViolation(t, CheckDisksMatchState([]model.Pool{{Node: "n1", Have: nil, Want: []string{"a"}}}), "a is not on its disk")
 }
 
 func TestSameStateComparesDigests(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 // CheckDisksMatchState checks that the objects on each disk are exactly those that the replicated
 // state expects.
-func DisksAndRows(pools []model.Pool) []Violation {
+func CheckDisksMatchState(pools []model.Pool) []Violation {
 	var found []Violation
 	for _, pool := range pools {
 		for _, name := range setDifference(pool.Have, pool.Want) {

@@ -52,7 +52,7 @@ func All(h model.History, f model.Final, l Limits) []Verdict {
 		{"locks hold", len(h.Holds), LocksHold(h.Holds, h.Takeovers)},
 		{"snapshots whole", len(f.Copies), SnapshotsWhole(f.Copies)},
 		{"groups whole", len(f.Groups), GroupSnapshotsConsistent(f.Groups)},
-		{"disks and rows", rows, DisksAndRows(f.Pools)},
+		{"disks and rows", rows, CheckDisksMatchState(f.Pools)},
 		{"same state", len(f.States), SameState(f.States)},
 		{"settled", len(f.Transient), Settled(f.Transient, l.Settle)},
 		{"lists whole", len(f.Lists), ListsWhole(f.Lists)},

@@ -163,7 +163,7 @@ func (m *machine) startProcess() *process {
 		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.newToken, Patience: scale,
 		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.ReadyConn, Patience: scale},
 	})
-	saver.Register(shares, backupCopier{p}, nil)
+	saver.RegisterWorkers(shares, backupCopier{p}, nil)
 	shares.Workers[share.Import] = shares.Importer(p.receiveImport)
 	p.runtime.Handle(share.KindWork, shares.LongStepActor())
 	p.replicationServer = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
@@ -179,10 +179,10 @@ func (m *machine) startProcess() *process {
 	p.running.Go(func() { _ = p.grpc.Serve(p.member.APIListener()) })
 	p.running.Go(func() { watcher.Run(ctx) })
 	p.running.Go(func() {
-		replica.CatchUp(ctx, p.member, scale*500*time.Millisecond)
+		replica.WaitForLogCatchUp(ctx, p.member, scale*500*time.Millisecond)
 		(&wake.Dispatcher{
 			Node: p.self, Machine: p.member.Machine(), Wake: p.wakeActor,
-			Sources:   []wake.Source{replica.Woken, share.KeysToWake, group.KeysToWake},
+			Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake},
 			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
 		}).Run(ctx)
 	})

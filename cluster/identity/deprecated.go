@@ -25,3 +25,11 @@ func (i *Identity) Settle(fingerprint string) error { return i.CommitAuthority(f
 
 // Deprecated: Use [Identity.WithClientCAs].
 func (i *Identity) Trusting(config *tls.Config) *tls.Config { return i.WithClientCAs(config) }
+
+// Deprecated: Use [Identity.TrustSuccessorCA].
+func (i *Identity) Prepare(next *Authority) error { return i.TrustSuccessorCA(next) }
+
+// Deprecated: Use [Identity.RenewWithSuccessorCA].
+func (i *Identity) Adopt(hosts []string, now time.Time) error {
+	return i.RenewWithSuccessorCA(hosts, now)
+}

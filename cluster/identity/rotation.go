@@ -92,9 +92,9 @@ func (i *Identity) Secret() []byte {
 	return i.ClusterKey
 }
 
-// Prepare stores next as the successor of the cluster's CA and starts trusting it. It discards an
+// TrustSuccessorCA stores next as the successor of the cluster's CA and starts trusting it. It discards an
 // earlier successor that never became the cluster's CA.
-func (i *Identity) Prepare(next *Authority) error {
+func (i *Identity) TrustSuccessorCA(next *Authority) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
 	if err := i.makeSuccessorCAFilesCurrent(); err != nil {
@@ -111,8 +111,8 @@ func (i *Identity) Prepare(next *Authority) error {
 	return nil
 }
 
-// Adopt gives the node a new key and a certificate signed by the successor CA.
-func (i *Identity) Adopt(hosts []string, now time.Time) error {
+// RenewWithSuccessorCA gives the node a new key and a certificate signed by the successor CA.
+func (i *Identity) RenewWithSuccessorCA(hosts []string, now time.Time) error {
 	next := i.Successor()
 	if next == nil {
 		return fmt.Errorf("certificate authority: this node has no successor CA: %w", cairn.ErrPrecondition)

@@ -24,10 +24,10 @@ func TestReplaceAuthority(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := id.Adopt(nil, time.Now()); !errors.Is(err, cairn.ErrPrecondition) {
+	if err := id.RenewWithSuccessorCA(nil, time.Now()); !errors.Is(err, cairn.ErrPrecondition) {
 		t.Errorf("Adopt() without a successor CA = %v", err)
 	}
-	if err := id.Prepare(next); err != nil {
+	if err := id.TrustSuccessorCA(next); err != nil {
 		t.Fatal(err)
 	}
 	if id.Authority() != first || id.Issuer() != first || !bytes.Equal(id.Secret(), secret) || !trustsCA(id, first) || !trustsCA(id, next) {
@@ -37,7 +37,7 @@ func TestReplaceAuthority(t *testing.T) {
 		t.Errorf("CommitAuthority() with the old fingerprint = %v, successor %v", err, id.Successor())
 	}
 	before := issueNodeCert(t, first, id)
-	if err := id.Adopt([]string{"127.0.0.1"}, time.Now()); err != nil || id.Issuer() != next {
+	if err := id.RenewWithSuccessorCA([]string{"127.0.0.1"}, time.Now()); err != nil || id.Issuer() != next {
 		t.Fatalf("%v, issuer %v", err, id.Issuer())
 	}
 	if err := id.Renew(before.der, before.key); !errors.Is(err, cairn.ErrUnavailable) {
@@ -79,10 +79,10 @@ func TestCrashDuringCARotation(t *testing.T) {
 	id, _ := bootstrapIdentity(t, dir)
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err == nil {
-		err = id.Prepare(next)
+		err = id.TrustSuccessorCA(next)
 	}
 	if err == nil {
-		err = id.Adopt(nil, time.Now())
+		err = id.RenewWithSuccessorCA(nil, time.Now())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -176,7 +176,7 @@ func TestRestoreDuringCARotation(t *testing.T) {
 	id, _ := bootstrapIdentity(t, t.TempDir())
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err == nil {
-		err = id.Prepare(next)
+		err = id.TrustSuccessorCA(next)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestRestoreDuringCARotation(t *testing.T) {
 	if loaded.Authority().Fingerprint() != id.Authority().Fingerprint() || loaded.Successor() == nil {
 		t.Fatalf("the successor is %v", loaded.Successor())
 	}
-	if err := loaded.Adopt(nil, time.Now()); err != nil {
+	if err := loaded.RenewWithSuccessorCA(nil, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	if err := loaded.CommitAuthority(next.Fingerprint()); err != nil || loaded.Authority().Fingerprint() != next.Fingerprint() || bytes.Equal(loaded.Secret(), id.Secret()) {

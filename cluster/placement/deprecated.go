@@ -15,3 +15,9 @@ type Turn = RoleChange
 
 // Deprecated: Use [BalanceRoles].
 func Roles(v *fsm.View) []RoleChange { return BalanceRoles(v) }
+
+// Deprecated: Use [IncompatibilityReason].
+func Unfit(req Request, c Candidate) (string, error) { return IncompatibilityReason(req, c) }
+
+// Deprecated: Use [Loss.SurvivesWithoutOperator].
+func (l *Loss) Automatic(v *fsm.View) bool { return l.SurvivesWithoutOperator(v) }

@@ -19,9 +19,9 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	return req
 }
 
-// Unfit returns why the request's type is incompatible with a pool, or "" if it is compatible. It
+// IncompatibilityReason returns why the request's type is incompatible with a pool, or "" if it is compatible. It
 // ignores whether the pool currently accepts new replicas.
-func Unfit(req Request, c Candidate) (string, error) {
+func IncompatibilityReason(req Request, c Candidate) (string, error) {
 	exprs, err := compileTypeExpressions(req.Type)
 	if err != nil {
 		return "", err

@@ -19,8 +19,8 @@ const measureInterval = 2 * time.Second
 
 // Tracker records the results of background loops.
 type Tracker interface {
-	Begin(id cairn.LoopID, limit time.Duration) (done func(error))
-	Record(id cairn.LoopID, err error)
+	BeginRun(id cairn.LoopID, limit time.Duration) (done func(error))
+	RecordResult(id cairn.LoopID, err error)
 }
 
 // FreeSpace periodically measures the free space of the node's pools. It omits a pool that does not
@@ -59,7 +59,7 @@ func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 func (f *FreeSpace) Measure(ctx context.Context) {
 	for _, p := range f.pools {
 		ctx, cancel := context.WithTimeout(ctx, f.interval)
-		done := f.loops.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.ID)}, 2*f.interval)
+		done := f.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.ID)}, 2*f.interval)
 		info, err := p.Driver().Info(ctx)
 		done(err)
 		cancel()
@@ -72,7 +72,7 @@ func (f *FreeSpace) Measure(ctx context.Context) {
 		f.mu.Unlock()
 		if err == nil {
 			f.reportChangedPoolStatus(p, info.Notes)
-			f.loops.Record(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsToError(info.Notes))
+			f.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsToError(info.Notes))
 		}
 	}
 }

@@ -23,8 +23,8 @@ func (n *poolWithNotes) Info(context.Context) (drivers.Info, error) {
 
 type nopTracker struct{}
 
-func (nopTracker) Begin(cairn.LoopID, time.Duration) func(error) { return func(error) {} }
-func (nopTracker) Record(cairn.LoopID, error)                    {}
+func (nopTracker) BeginRun(cairn.LoopID, time.Duration) func(error) { return func(error) {} }
+func (nopTracker) RecordResult(cairn.LoopID, error)                 {}
 
 // A driver's new status message must be logged once. Both its appearance and its disappearance must
 // make the node register with the cluster again.

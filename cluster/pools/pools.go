@@ -41,12 +41,12 @@ type Pool struct {
 func (p *Pool) Driver() drivers.Pool { return p.storage.currentDriver() }
 
 // Missing returns an error that explains why the disk is missing, or nil if it is available.
-func (p *Pool) Missing() error { return p.storage.Missing() }
+func (p *Pool) MissingDiskError() error { return p.storage.Missing() }
 
 // Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks the
 // preconditions.
 func (p *Pool) Replace(ctx context.Context, dry bool) error {
-	if p.Missing() == nil {
+	if p.MissingDiskError() == nil {
 		return fmt.Errorf("its disk is available, so it is not replaced: %w", cairn.ErrPrecondition)
 	}
 	if err := p.checkMounted(); err != nil || dry {
@@ -58,7 +58,7 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 // checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
 // pool in an empty mount point would fill the system disk.
 func (p *Pool) checkMounted() error {
-	_, own, err := WasUsed(p.dataDir, p.Config.Name)
+	_, own, err := WasOpenedBefore(p.dataDir, p.Config.Name)
 	if err != nil || !own {
 		return err
 	}
@@ -93,7 +93,7 @@ type Set []*Pool
 // added it will see the message. The caller must close the set even after an error.
 func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Config, logger *slog.Logger) (pools Set, err error) {
 	for _, config := range configs {
-		used, _, err := WasUsed(dataDir, config.Name)
+		used, _, err := WasOpenedBefore(dataDir, config.Name)
 		if err != nil {
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}
@@ -161,7 +161,7 @@ func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
 
 // AwaitMissingDisks waits for the disks that were missing when Drivers was called. It calls found
 // for each pool whose disk returns.
-func (s Set) AwaitMissing(ctx context.Context, found func(*Pool)) {
+func (s Set) AwaitMissingDisks(ctx context.Context, found func(*Pool)) {
 	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.wasMissing })
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -172,7 +172,7 @@ func (s Set) AwaitMissing(ctx context.Context, found func(*Pool)) {
 			return
 		}
 		missing = slices.DeleteFunc(missing, func(p *Pool) bool {
-			if p.Missing() != nil {
+			if p.MissingDiskError() != nil {
 				return false
 			}
 			found(p)

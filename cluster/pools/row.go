@@ -38,7 +38,7 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 
 // DescribeMissing returns the record to store in the replicated state for a pool whose disk is
 // missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
-func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Pool {
+func (p *Pool) DescribeMissing(nodeName string, old *cairn.Pool, why error) cairn.Pool {
 	node, name := p.ID.Split()
 	row := cairn.Pool{ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver}
 	if old != nil {
@@ -51,7 +51,7 @@ func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Poo
 }
 
 // Describe queries the driver, and returns the pool's record for the replicated state.
-func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.FencedExporter) (cairn.Pool, error) {
+func (p *Pool) Describe(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.FencedExporter) (cairn.Pool, error) {
 	driver := p.Driver()
 	info, err := driver.Info(ctx)
 	if err != nil {

@@ -184,11 +184,11 @@ func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { retur
 // has its own file system. The file is empty otherwise, and for pools recorded by earlier releases.
 const ownFileSystem = "own file system\n"
 
-// WasUsed reports whether this node has opened a pool of that name before, and whether the pool had
-// its own file system. A node that lost its data directory and rejoined has no marker file. WasUsed
+// WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the pool had
+// its own file system. A node that lost its data directory and rejoined has no marker file. WasOpenedBefore
 // then consults the pools that the cluster reported at the join. Otherwise the node would mistake
 // an empty mount point for a new pool.
-func WasUsed(dataDir, name string) (used, own bool, err error) {
+func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {
 		return err == nil, string(data) == ownFileSystem, err

@@ -14,7 +14,7 @@ import (
 )
 
 func main() {
-	process.Normalize()
+	process.NormalizeEnvironment()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // A second signal terminates the process immediately.
 	os.Exit(cli.Main(ctx, os.Args[1:], os.Getenv, os.Stdin, os.Stdout, os.Stderr))

@@ -69,7 +69,7 @@ func (s storage) Plant(name string) (string, error) {
 // does not allow. It allows the metadata's temporary file, because there is at most one and the
 // next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
-	foreign, debris, err := s.Account(objects, func(object drivers.Object) (known, dirs []string) {
+	foreign, debris, err := s.ClassifyEntries(objects, func(object drivers.Object) (known, dirs []string) {
 		if !object.Ready {
 			return nil, nil
 		}

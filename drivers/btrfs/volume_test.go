@@ -25,7 +25,9 @@ func TestCrashSweepOfVolumes(t *testing.T) {
 }
 
 func TestVolumeSendReadsOnlyChanges(t *testing.T) {
-	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.ReadsChanges(t, newFixture(t, disks[0], nil).p) })
+	withDisks(t, 1, func(t *testing.T, disks ...disk) {
+		drivertest.CheckSendReadsOnlyChanges(t, newFixture(t, disks[0], nil).p)
+	})
 }
 
 // TestVolumeIsFullyWritable checks that every byte of a volume can be written repeatedly, despite

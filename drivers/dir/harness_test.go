@@ -68,7 +68,7 @@ func (s storage) Close(p drivers.Pool) error { return p.(*dir.Pool).Close() }
 // Survey reports every name that the layout in the package comment does not allow. A temporary
 // marker file is allowed, because there is at most one and the next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
-	return s.Account(objects, func(object drivers.Object) (known, dirs []string) {
+	return s.ClassifyEntries(objects, func(object drivers.Object) (known, dirs []string) {
 		known = []string{".cairn-replica", ".cairn-replica.tmp", "staging", "snapshots", "work"}
 		if object.Ready {
 			known = append(known, "data")

@@ -67,7 +67,7 @@ func TestLabQuotaCrashSweep(t *testing.T) {
 // newQuotaHarness is like newHarness, but its surveys also check the quotas.
 func newQuotaHarness(base string) drivertest.Harness {
 	h := newHarness(base)
-	h.Data = drivertest.Ordinary(h.Data)
+	h.Data = drivertest.WithoutEdgeCases(h.Data)
 	h.New = func(t *testing.T) (drivertest.Storage, func()) {
 		s, remove := newStorage(t, base)
 		return quotaStorage{s.(storage)}, remove

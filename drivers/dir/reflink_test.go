@@ -78,5 +78,5 @@ func testOnlyChangesAreRead(t *testing.T, mnt string) {
 	p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "volumes"), PoolID: poolID})
 	must(t, err)
 	defer func() { must(t, p.Close()) }()
-	drivertest.ReadsChanges(t, p)
+	drivertest.CheckSendReadsOnlyChanges(t, p)
 }

@@ -13,7 +13,7 @@ import (
 
 // CheckSendReadsOnlyChanges checks that an incremental send of a volume reads and sends only the
 // changed blocks. It is for pools whose snapshots share blocks.
-func ReadsChanges(t *testing.T, p drivers.Pool) {
+func CheckSendReadsOnlyChanges(t *testing.T, p drivers.Pool) {
 	const size, changed = 64 << 20, 1 << 20
 	object, err := p.Create(t.Context(), drivers.CreateSpec{ID: "v1", Epoch: 1, Size: size, Format: cairn.FormatBlock})
 	failOnError(t, err)

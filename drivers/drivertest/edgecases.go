@@ -25,7 +25,7 @@ type Stranger interface {
 
 // WithoutEdgeCases wraps data to hide its FillStrange method. The suite then skips the tests of
 // edge case files, which take 15 minutes on an emulated CPU.
-func Ordinary(data Data) Data { return struct{ Data }{data} }
+func WithoutEdgeCases(data Data) Data { return struct{ Data }{data} }
 
 // FillStrange implements Stranger. It replaces the contents of root with edge case files, such as
 // those with very long paths.

@@ -30,7 +30,7 @@ func (f Folder) Break() (func() error, error) {
 // ClassifyEntries is a helper for implementing Storage.Survey. For each replica, layout returns the
 // expected paths and the directories to scan, relative to the replica's directory. Any unexpected
 // entry in those directories is debris.
-func (f Folder) Account(objects []drivers.Object, layout func(drivers.Object) (known, dirs []string)) (foreign map[string]string, debris []string, err error) {
+func (f Folder) ClassifyEntries(objects []drivers.Object, layout func(drivers.Object) (known, dirs []string)) (foreign map[string]string, debris []string, err error) {
 	known, dirs := map[string]bool{".cairn-pool": true, ".cairn-work": true}, []string{".", ".cairn-work"}
 	for _, object := range objects {
 		id := string(object.ID)

@@ -66,7 +66,7 @@ func (d *FullDisk) shouldFail(name string) bool {
 // space, it must succeed in the same process. CAIRN_SWEEP_EVERY and CAIRN_SEED choose the sample.
 func FullDiskSweep(t *testing.T, h Harness) {
 	seed := testseed.Get(t)
-	h.Every = Every(t, cmp.Or(h.Every, defaultEvery))
+	h.Every = SweepSampleInterval(t, cmp.Or(h.Every, defaultEvery))
 	t.Logf("full-disk sweep CAIRN_SEED=%d, one step in %d", seed, h.Every)
 	report := sweepScenarios(t, h, seed, (*sweeper).fillDiskAtEachStep)
 	t.Logf("steps covered: %d of %d in %d scenarios", report.Covered, report.Points, report.Scenarios)

@@ -138,7 +138,7 @@ const everyEnv = "CAIRN_SWEEP_EVERY"
 // SweepSampleInterval returns N such that a sweep should test one in N crash points: the value of
 // CAIRN_SWEEP_EVERY if it is set, otherwise fallback. The fallback should be suitable for a quick
 // test run.
-func Every(t *testing.T, fallback int) int {
+func SweepSampleInterval(t *testing.T, fallback int) int {
 	t.Helper()
 	set, ok := os.LookupEnv(everyEnv)
 	if !ok {
@@ -154,7 +154,7 @@ func Every(t *testing.T, fallback int) int {
 // CrashSweep runs Sweep and reports each failure as a test error.
 func CrashSweep(t *testing.T, h Harness) {
 	seed := testseed.Get(t)
-	h.Every = Every(t, cmp.Or(h.Every, defaultEvery))
+	h.Every = SweepSampleInterval(t, cmp.Or(h.Every, defaultEvery))
 	scenarioRate, pointRate := splitSampleRate(h.Every)
 	t.Logf("crash sweep CAIRN_SEED=%d, one crash point in %d, of one scenario in %d", seed, pointRate, scenarioRate)
 	report := Sweep(t, h, seed)

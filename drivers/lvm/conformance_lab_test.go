@@ -95,7 +95,7 @@ func TestLabConformance(t *testing.T) {
 // TestLabConformanceSweep runs the whole conformance suite. It takes minutes under emulation, so it
 // runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabConformanceSweep(t *testing.T) {
-	if drivertest.Every(t, 2) > 1 {
+	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
 	drivertest.Conformance(t, newLabMachine(t).newHarness())

@@ -146,7 +146,7 @@ func (s shareStorage) newHarness() drivertest.Harness {
 				}
 			}
 		},
-		Data: drivertest.Ordinary(shareData{drivertest.Tree{Except: "lost+found"}, s}), Patience: s.patience, Every: s.every,
+		Data: drivertest.WithoutEdgeCases(shareData{drivertest.Tree{Except: "lost+found"}, s}), Patience: s.patience, Every: s.every,
 	}
 }
 
@@ -176,7 +176,7 @@ func TestLabShares(t *testing.T) {
 // TestLabSharesSweep runs the whole conformance suite on file shares. It takes many minutes under
 // emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabSharesSweep(t *testing.T) {
-	if drivertest.Every(t, 2) > 1 {
+	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
 	for _, kind := range []string{"xfs", "ext4"} {
@@ -248,7 +248,7 @@ func TestLabExchangeWithDirPool(t *testing.T) {
 			s := newLabShareStorage(t, kind)
 			p, err := s.Open(t.Context(), nil)
 			must(t, err)
-			shares, files := p.(*lvm.Shares), drivertest.Ordinary(mixedShareData{shareData{drivertest.Tree{Except: "lost+found"}, s}})
+			shares, files := p.(*lvm.Shares), drivertest.WithoutEdgeCases(mixedShareData{shareData{drivertest.Tree{Except: "lost+found"}, s}})
 			drivertest.Exchange(t, files, shares, other, "a")
 			drivertest.Exchange(t, files, other, shares, "b")
 			must(t, errors.Join(s.Close(p), s.unmountAndReset(), other.Close()))

@@ -48,7 +48,7 @@ func newThickLabMachine(t *testing.T) (m machine, file string, createGroup func(
 // TestLabThickSweep runs the whole conformance suite on thick volumes. It takes 15 minutes under
 // emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
 func TestLabThickSweep(t *testing.T) {
-	if drivertest.Every(t, 2) > 1 {
+	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
 	m, _, createGroup, remove := newThickLabMachine(t)

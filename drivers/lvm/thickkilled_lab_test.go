@@ -42,7 +42,7 @@ func (k *killingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 // volume's users hang for ever. It takes two minutes under emulation, so it runs only with
 // CAIRN_SWEEP_EVERY=1.
 func TestLabThickKilledSweep(t *testing.T) {
-	if drivertest.Every(t, 2) > 1 {
+	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
 	m, _, group, remove := newThickLabMachine(t)

@@ -105,7 +105,7 @@ func isTransient(err error) bool {
 
 // connect opens the volume on its node with the client's own secret.
 func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, error) {
-	server, err := nbdclient.DialFor(ctx, q.Forwarded, route.Address, q.volume+"/"+q.secret, f.TLS(route.Node), dialTimeout)
+	server, err := nbdclient.DialOnBehalfOf(ctx, q.Forwarded, route.Address, q.volume+"/"+q.secret, f.TLS(route.Node), dialTimeout)
 	var rejected *nbdclient.RejectedError
 	switch {
 	case errors.As(err, &rejected) && optionReply(rejected.Reply) == repErrUnsup:

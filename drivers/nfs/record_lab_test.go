@@ -24,7 +24,7 @@ func TestLabRecordTools(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	recorder := &transcript.Recorder{Tools: machine, Names: &transcript.Names{Order: sim.Order}, Header: strings.Split(strings.ReplaceAll(strings.TrimSpace(string(version.Stdout)), "\t", " "), "\n")}
+	recorder := &transcript.Recorder{Tools: machine, Names: &transcript.Names{Order: sim.SortUnorderedOutput}, Header: strings.Split(strings.ReplaceAll(strings.TrimSpace(string(version.Stdout)), "\t", " "), "\n")}
 	var busy *os.File
 	runAllToolCommands(t, recorder, func() {
 		if busy, err = os.Create(filepath.Join(sharePath, "busy")); err != nil {

@@ -131,7 +131,7 @@ func isAllocationDependentSize(name string) bool {
 // SortUnorderedOutput sorts the output of zfs and exportfs whose order depends on a kernel hash
 // table: holds, the export table, the datasets listed in an error, and "zfs get all". Use it as
 // transcript.Names.Order.
-func Order(argv []string, output string) string {
+func SortUnorderedOutput(argv []string, output string) string {
 	if len(argv) < 2 {
 		return output
 	}

@@ -20,7 +20,7 @@ func TestOrderSortsUnorderedOutput(t *testing.T) {
 		{"zfs destroy a", "", ""},
 	}
 	for _, tt := range tests {
-		if got := sim.Order(strings.Fields(tt.command), tt.output); got != tt.want {
+		if got := sim.SortUnorderedOutput(strings.Fields(tt.command), tt.output); got != tt.want {
 			t.Errorf("%s: %q; want %q", tt.command, got, tt.want)
 		}
 	}

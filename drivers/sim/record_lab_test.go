@@ -82,7 +82,7 @@ func runUnrecorded(t *testing.T, argv ...string) string {
 func newRecorder(t *testing.T, dir string, version ...string) *transcript.Recorder {
 	return &transcript.Recorder{
 		Tools:  tool.NewMachine(),
-		Names:  &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.Order},
+		Names:  &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.SortUnorderedOutput},
 		Header: []string{strings.Join(strings.Fields(runUnrecorded(t, version...)), " ")},
 	}
 }

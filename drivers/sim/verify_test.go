@@ -46,7 +46,7 @@ func TestOutputMatchesTranscripts(t *testing.T) {
 			tr.Exchanges = slices.DeleteFunc(tr.Exchanges, func(x transcript.Exchange) bool {
 				return notSimulated[strings.Join(x.Argv, " ")]
 			})
-			names := &transcript.Names{Fixed: map[string]string{"/dir": m.dir, "/srv": m.srv}, Cells: sim.Cells, Order: sim.Order}
+			names := &transcript.Names{Fixed: map[string]string{"/dir": m.dir, "/srv": m.srv}, Cells: sim.Cells, Order: sim.SortUnorderedOutput}
 			transcript.Verify(t, tr, m, names)
 		})
 	}

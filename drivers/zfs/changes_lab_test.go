@@ -13,6 +13,6 @@ func TestLabSendReadsOnlyChanges(t *testing.T) {
 	defer remove()
 	p, err := s.Open(t.Context(), func(_ string, do func() error) error { return do() })
 	must(t, err)
-	drivertest.ReadsChanges(t, p)
+	drivertest.CheckSendReadsOnlyChanges(t, p)
 	must(t, s.Close(p))
 }

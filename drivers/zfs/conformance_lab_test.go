@@ -38,7 +38,7 @@ func newLabMachine(t *testing.T) machine {
 
 func TestLabConformance(t *testing.T) {
 	h := newLabMachine(t).newHarness()
-	h.Data = drivertest.Ordinary(h.Data)
+	h.Data = drivertest.WithoutEdgeCases(h.Data)
 	drivertest.Conformance(t, h)
 }
 

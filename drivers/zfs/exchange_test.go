@@ -11,7 +11,7 @@ import (
 
 func TestExchangeWithDirPool(t *testing.T) {
 	m, _ := newSimMachine(t)
-	testExchangeWithDir(t, m, drivertest.Ordinary(automountTree{drivertest.Tree{Except: ".zfs"}}))
+	testExchangeWithDir(t, m, drivertest.WithoutEdgeCases(automountTree{drivertest.Tree{Except: ".zfs"}}))
 }
 
 // testExchangeWithDir replicates volumes, and shares with the given files, between ZFS and a dir

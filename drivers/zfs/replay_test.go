@@ -115,5 +115,5 @@ func TestSimulatedLifecycle(t *testing.T) {
 }
 
 func newTranscriptNames(dir string) *transcript.Names {
-	return &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.Order}
+	return &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.SortUnorderedOutput}
 }

@@ -26,7 +26,7 @@ type Storage struct {
 
 // ClusterWideStorage returns the functions through which the API server reaches the disks of any
 // node.
-func (s *Storage) Routes(peers Dialer, self cairn.NodeID) server.Storage {
+func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Storage {
 	replace := localOrRemote(peers, self, s.replacePool, peerv1.StorageServiceClient.ReplaceStorage)
 	survey := localOrRemote(peers, self, s.listUnmanaged, peerv1.StorageServiceClient.SurveyStorage)
 	return server.Storage{

@@ -28,7 +28,7 @@ func (s *Storage) listUnmanaged(ctx context.Context, request *peerv1.SurveyStora
 	if local == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node: %w", cairn.ErrPrecondition)
 	}
-	if err := local.Missing(); err != nil {
+	if err := local.MissingDiskError(); err != nil {
 		return nil, err
 	}
 	pool := local.Driver()

@@ -185,7 +185,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		out, err = s.commitChange(ctx, change{
 			mutation: req.GetMutation(),
 			build: func(v *fsm.View) (fsm.Command, error) {
-				if old := v.Outdated(fsm.Version(start)); len(old) > 0 {
+				if old := v.OutdatedNodeNames(fsm.Version(start)); len(old) > 0 {
 					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of the previous release: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 				}
 				cmd, err := s.planCreateShare(v, c)

@@ -130,7 +130,7 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 		response.Resource = kind + "/" + want.id
 	}
 	want.since = since
-	response.CompleteAfter = v.EventHorizon(want.project)
+	response.CompleteAfter = v.LastEvictedEvent(want.project)
 	// Skip the check for discarded events when a list across all projects continues from a retained
 	// event. Events expire per project, so gaps in such a list are normal.
 	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
@@ -154,7 +154,7 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 // discarded, because resuming there would skip them. Zero means the oldest retained event and is
 // always valid.
 func (s eventFilter) checkEventsRetained(v *fsm.View, after uint64) error {
-	if first := v.EventHorizon(s.project) + 1; after != 0 && first > after+1 {
+	if first := v.LastEvictedEvent(s.project) + 1; after != 0 && first > after+1 {
 		return fmt.Errorf("events: those after %d are no longer retained; the oldest is %d, so check the resources themselves and continue after %d: %w",
 			after, first, first-1, cairn.ErrStale)
 	}

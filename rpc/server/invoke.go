@@ -15,8 +15,8 @@ import (
 // Limiter limits the resources that one user can consume through Invoke and InvokeStream. The gRPC
 // port applies the same limits to its connections.
 type Limiter interface {
-	// Acquire reserves one of the user's concurrent calls until release is called.
-	Acquire(user string) (release func(), err error)
+	// AcquireCallSlot reserves one of the user's concurrent calls until release is called.
+	AcquireCallSlot(user string) (release func(), err error)
 	// AdmitRequest rejects a message that is too large, and blocks while the user exceeds the rate
 	// limit.
 	AdmitRequest(ctx context.Context, user string, request proto.Message) error
@@ -24,7 +24,7 @@ type Limiter interface {
 
 type unlimited struct{}
 
-func (unlimited) Acquire(string) (func(), error)                            { return func() {}, nil }
+func (unlimited) AcquireCallSlot(string) (func(), error)                    { return func() {}, nil }
 func (unlimited) AdmitRequest(context.Context, string, proto.Message) error { return nil }
 
 // endpoint is the generated handler of one method. Either unary or stream is set.
@@ -85,7 +85,7 @@ func (s *Server) beginInProcessCall(ctx context.Context, p Principal, method str
 	if err := p.validate(); err != nil {
 		return nil, nil, err
 	}
-	if release, err = s.cfg.Limiter.Acquire(p.User); err != nil {
+	if release, err = s.cfg.Limiter.AcquireCallSlot(p.User); err != nil {
 		return nil, nil, err
 	}
 	ctx = metadata.NewOutgoingContext(metadata.NewIncomingContext(ctx, nil), nil)

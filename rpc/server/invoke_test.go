@@ -119,7 +119,7 @@ func TestOldLeaderCannotIgnoreRestrictions(t *testing.T) {
 // countingLimiter admits one call at a time.
 type countingLimiter struct{ slots chan struct{} }
 
-func (l countingLimiter) Acquire(string) (func(), error) {
+func (l countingLimiter) AcquireCallSlot(string) (func(), error) {
 	select {
 	case l.slots <- struct{}{}:
 		return func() { <-l.slots }, nil

@@ -105,7 +105,7 @@ func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossR
 	for _, loss := range placement.SimulateNodeLoss(v, nodes, s.placementCandidates(v)) {
 		row := &pb.LostReplica{
 			Project: string(loss.Share.Project), Share: loss.Share.Name, Format: string(loss.Share.Format), Pool: poolName(v, loss.Lost.Pool),
-			Automatic: loss.Automatic(v), Reason: loss.Reason,
+			Automatic: loss.SurvivesWithoutOperator(v), Reason: loss.Reason,
 		}
 		if loss.Active != nil {
 			row.Active = poolName(v, loss.Active.Pool)

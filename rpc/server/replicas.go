@@ -288,7 +288,7 @@ func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *
 // promotionBlocker returns why a standby could not take over even if it were in sync, or "" if it
 // could.
 func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
-	switch err := v.CheckCanServe(r); {
+	switch err := v.CheckPoolCanExport(r); {
 	case !r.Corrupt.Healthy():
 		return "is corrupt"
 	case err != nil:

@@ -66,7 +66,7 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 		if at < 0 {
 			continue
 		}
-		if why, err := placement.Unfit(req, candidates[at]); err != nil || why != "" {
+		if why, err := placement.IncompatibilityReason(req, candidates[at]); err != nil || why != "" {
 			return "pool " + poolName(v, r.Pool) + ": " + why, err
 		}
 	}

@@ -97,7 +97,7 @@ func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err erro
 		return plan, err
 	}
 	// A node that does not know the month unit would silently skip the schedule.
-	if old := s.cfg.State.View().Outdated(fsm.MonthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
+	if old := s.cfg.State.View().OutdatedNodeNames(fsm.MonthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
 		return plan, fmt.Errorf("schedule: the unit mo needs a newer version on %s; upgrade first, or use 30d: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
 	return plan, nil

@@ -169,7 +169,7 @@ func (s *snapshotService) UnmanageSnapshot(ctx context.Context, req *pb.Unmanage
 			if err != nil {
 				return nil, err
 			}
-			object = v.ObjectOf(snap)
+			object = v.NameAfterUnmanage(snap)
 			return &fsm.UnmanageSnapshot{ID: snap.ID}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.UnmanageSnapshot{ID: cairn.SnapshotID(id)} },

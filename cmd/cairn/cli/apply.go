@@ -173,7 +173,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 		}
 	}
 	for _, c := range plan.Changes {
-		if _, err := r.sendManifestChange(ctx, c, true); err != nil && !c.IsExpectedError(err) {
+		if _, err := r.sendManifestChange(ctx, c, true); err != nil && !c.MayBeResolvedByEarlierChange(err) {
 			return wrapChangeError(c, err)
 		}
 	}

@@ -186,7 +186,7 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 // checkRetentionRules rejects retention rules that would delete snapshots that the user probably
 // means to keep.
 func (r *runner) checkRetentionRules(ctx context.Context, share string, keep schedule.Keep) error {
-	if err := keep.CheckUnits(); err != nil {
+	if err := keep.CheckMinutesNotMeantAsMonths(); err != nil {
 		return err
 	}
 	resp, err := r.ListSchedules(ctx, &pb.ListSchedulesRequest{Share: share})
@@ -202,7 +202,7 @@ func (r *runner) checkRetentionRules(ctx context.Context, share string, keep sch
 		if err != nil {
 			return err
 		}
-		return keep.CheckPeriod(when)
+		return keep.CheckPeriodsFitSchedule(when)
 	}
 	return nil
 }

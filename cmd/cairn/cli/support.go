@@ -142,13 +142,13 @@ func (a *App) localSupportBundleParts(in *bundleOptions) []support.Part {
 		}},
 		{Name: "log.txt", About: "the end of the server's log", Get: func(context.Context) ([]byte, error) {
 			if in.log != "" {
-				return support.Log(in.log)
+				return support.ReadRedactedLog(in.log)
 			}
 			path, err := doctor.LogFile(config.DataDir)
 			if err != nil {
 				return nil, err
 			}
-			return support.Log(path)
+			return support.ReadRedactedLog(path)
 		}},
 	}
 }

@@ -23,7 +23,7 @@ func (r *runner) clusterSupportBundleParts() []support.Part {
 			if err != nil {
 				return nil, err
 			}
-			return support.Lines([]*pb.GetClusterStatusResponse{status})
+			return support.RedactedJSONLines([]*pb.GetClusterStatusResponse{status})
 		}},
 		{Name: "nodes.json", About: "nodes", Get: newListCollector(r.listNodesInScope)},
 		{Name: "pools.json", About: "pools", Get: newListCollector(r.listPoolsInScope)},
@@ -50,7 +50,7 @@ const consistentReadTimeout = 10 * time.Second
 func newListCollector[M proto.Message](list func(context.Context, listScope) ([]M, error)) func(context.Context) ([]byte, error) {
 	return func(ctx context.Context) ([]byte, error) {
 		items, problem := listWithStaleFallback(ctx, list)
-		lines, err := support.Lines(items)
+		lines, err := support.RedactedJSONLines(items)
 		return lines, errors.Join(err, problem)
 	}
 }

@@ -90,7 +90,7 @@ func (d attachedDisk) writeImage(ctx context.Context, image *diskimage.Image, si
 		}
 		return image.CopyTo(ctx, d.Disk, padded)
 	}
-	tail, err := image.Tail()
+	tail, err := image.TrailingPartialSector()
 	if err != nil {
 		return err
 	}

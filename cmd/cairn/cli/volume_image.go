@@ -125,7 +125,7 @@ Without --format, the extension of FILE selects the format: .raw, .img or .iso (
 }
 
 func exportVolume(ctx context.Context, r *runner, ref, file, declared string) error {
-	format, err := diskimage.FormatFor(filepath.Base(file), declared)
+	format, err := diskimage.ChooseExportFormat(filepath.Base(file), declared)
 	if err != nil {
 		return err
 	}

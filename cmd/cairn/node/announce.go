@@ -56,7 +56,7 @@ func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.Fen
 // appears to the replica actor, and has the node's pools published to the cluster again, which then
 // wakes the actors.
 func (n *Node) waitForMissingPools(ctx context.Context) {
-	n.pools.AwaitMissing(ctx, func(p *pools.Pool) {
+	n.pools.AwaitMissingDisks(ctx, func(p *pools.Pool) {
 		n.logger.Info("pool is available again", "pool", p.Config.Name)
 		n.actor.SetPool(p.ID, p.Driver())
 		select {
@@ -110,9 +110,9 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	for _, p := range n.pools {
 		var row cairn.Pool
 		var err error
-		if cause := p.Missing(); cause != nil {
-			row = p.MissingRow(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
-		} else if row, err = p.Row(ctx, n.exporters, n.fences); err != nil {
+		if cause := p.MissingDiskError(); cause != nil {
+			row = p.DescribeMissing(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
+		} else if row, err = p.Describe(ctx, n.exporters, n.fences); err != nil {
 			return err
 		}
 		config := live.findPool(p.Config.Name)

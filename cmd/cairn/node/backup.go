@@ -49,8 +49,8 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 			Name: name, Node: id.Name, Location: config.Repository, PasswordFile: config.PasswordFile, Cache: filepath.Join(n.config.DataDir, "restic"),
 		}
 	}
-	workers := saver.Register(shares, store, func(id cairn.ShareID) func(error) {
-		return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(id)}, n.backupTimeLimit(string(id)))
+	workers := saver.RegisterWorkers(shares, store, func(id cairn.ShareID) func(error) {
+		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(id)}, n.backupTimeLimit(string(id)))
 	})
 	return &backup.Service{Self: id.Node, Cluster: n.member, Store: store, Workers: workers, TimeoutScale: id.Patience}
 }

@@ -36,7 +36,7 @@ func newConsole(n *Node, api *server.Server) (*console.Console, error) {
 // newJSONAPI creates the handler of JSON over HTTPS.
 func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*jsonapi.Handler, error) {
 	return jsonapi.New(jsonapi.Config{
-		API: api, Reserve: limits.Reserve,
+		API: api, Reserve: limits.ReserveBufferMemory,
 		Certificate: func(r *http.Request) (user, serial string, ok bool) {
 			person, ok := n.authenticateRequest(r)
 			return person.User, person.Serial, ok

@@ -199,7 +199,7 @@ const fencerCatchUpTimeout = 10 * time.Second
 // one.
 func (n *Node) withdrawStaleExportsLoop(ctx context.Context) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
-	replica.CatchUp(catchUpCtx, n.member, announceInterval)
+	replica.WaitForLogCatchUp(catchUpCtx, n.member, announceInterval)
 	cancel()
 	n.fencer.Run(ctx)
 }

@@ -27,14 +27,14 @@ func (n *Node) recordUsageHistory(ctx context.Context) {
 func (n *Node) recordUsageSample(now time.Time) {
 	source, view := n.storageMetricsSources(), n.member.View()
 	for pool, free := range n.free.Bytes() {
-		n.history.Last("free/"+string(pool), now, float64(free))
+		n.history.RecordLatest("free/"+string(pool), now, float64(free))
 	}
 	for replica := range view.ReplicasOn(source.ID) {
 		if used, known := n.meter.Read(replica.Pool, usage.Place{Replica: replica.ID}); known {
-			n.history.Last("used/"+string(replica.ID), now, float64(used.Bytes))
+			n.history.RecordLatest("used/"+string(replica.ID), now, float64(used.Bytes))
 		}
 	}
 	for replica, lag := range source.Lags() {
-		n.history.Peak("lag/"+string(replica), now, lag.Seconds())
+		n.history.RecordPeak("lag/"+string(replica), now, lag.Seconds())
 	}
 }

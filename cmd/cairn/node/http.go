@@ -68,7 +68,7 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       2 * time.Minute,
 		// The error log mostly reports handshakes that clients abort, so it uses the debug level.
-		ErrorLog: slog.NewLogLogger(admission.Logger(logger, "http").Handler(), slog.LevelDebug),
+		ErrorLog: slog.NewLogLogger(admission.NewRateLimitedLogger(logger, "http").Handler(), slog.LevelDebug),
 	}
 	admission.LimitHTTP(server, func(r *http.Request) string {
 		if r.URL.Path == "/healthz" {

@@ -28,7 +28,7 @@ const checkInterval = 5 * time.Second
 
 // newLoopResultRecorder returns a function that records the results of a background loop.
 func (n *Node) newLoopResultRecorder(loop cairn.Loop) func(error) {
-	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
+	return func(err error) { n.loops.RecordResult(cairn.LoopID{Loop: loop}, err) }
 }
 
 // backupTimeLimit returns how long a scheduled backup of a share may take.
@@ -55,7 +55,7 @@ func scheduleTimeLimit(text string, now time.Time) time.Duration {
 // reportFailingBackgroundLoops reports failing background loops to the cluster until the context is
 // cancelled.
 func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
-	replica.CatchUp(ctx, n.member, announceInterval)
+	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
 	id := n.member.Identity()
 	var running sync.WaitGroup
 	defer running.Wait()

@@ -90,7 +90,7 @@ func routeToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Rou
 	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
 		return nbd.Route{}
 	}
-	route := nbd.Route{Rules: gateway.RulesOf(v, volume)}
+	route := nbd.Route{Rules: gateway.ShareAccessRules(v, volume)}
 	active := v.Replica(share.Active)
 	if active == nil || active.Node == self {
 		return route

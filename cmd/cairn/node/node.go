@@ -151,9 +151,9 @@ func openClusterMember(ctx context.Context, config Config, free *pools.FreeSpace
 		return nil, err
 	}
 	return cluster.Open(ctx, cluster.Config{
-		DataDir: config.DataDir, Listener: admission.APIPort(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
+		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
-		Free:   free.Bytes, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.Logger(logger, "cluster"),
+		Free:   free.Bytes, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
 	})
 }
 
@@ -165,7 +165,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.credentials.cluster = id
 	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
 	files := webdav.New(webdav.Config{
-		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
+		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
 	})
 	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.FencedExporter)
 	nfsExporter, err := openNFS(n.config, guard, n.logger)
@@ -193,7 +193,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		}
 	}
 	if n.config.NBD != nil {
-		if n.volumes, err = openNBD(n.config, n.member, &n.credentials, guard, admission.Logger(n.logger, "nbd")); err != nil {
+		if n.volumes, err = openNBD(n.config, n.member, &n.credentials, guard, admission.NewRateLimitedLogger(n.logger, "nbd")); err != nil {
 			return err
 		}
 		n.exporters[cairn.ProtocolNBD] = n.volumes
@@ -203,7 +203,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
 		Exporters: n.exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
-			n.loops.Record(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
+			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
 		},
 	})
 	n.actor = actor
@@ -212,19 +212,19 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return prefixError("log", err)
 	}
 	n.runtime = actors.New(actors.Config{Logger: n.logger, PassTimeout: saver.MaxDuration})
-	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.FixedLimit(copyLimit), actor), n.shareOfReplica))
-	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.FixedLimit(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
+	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.WrapActor(cairn.LoopReconcile, loops.FixedTimeLimit(copyLimit), actor), n.shareOfReplica))
+	n.runtime.Handle(cairn.KindPool, n.loops.WrapActor(cairn.LoopSweep, loops.FixedTimeLimit(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
 	shares := &share.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: id.Patience,
 		Workers: make(map[share.Action]share.Worker),
 	}
 	n.runtime.Handle(share.KindWork, shares.LongStepActor())
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.FixedLimit(decisionLimit), shares),
+	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.WrapActor(cairn.LoopSchedule, loops.FixedTimeLimit(decisionLimit), shares),
 		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Locker{Actor: actor, Wake: n.runtime.Wake}
 	shares.Workers[share.Import] = shares.Importer(visitor.ReceiveVolume)
 	coordinator, barrierServer := newSnapshotBarrier(n.member, visitor)
-	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.FixedLimit(decisionLimit), &group.Actor{
+	n.runtime.Handle(cairn.KindGroup, n.loops.WrapActor(cairn.LoopSchedule, loops.FixedTimeLimit(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
 	}))
@@ -233,7 +233,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.traces = traces
 	n.waker = &wake.Dispatcher{
 		Node: self, Machine: n.member.Machine(),
-		Sources:   []wake.Source{replica.Woken, share.KeysToWake, group.KeysToWake},
+		Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake},
 		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt},
 		Wake: func(key actors.Key) {
 			actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
@@ -244,17 +244,17 @@ func (n *Node) createComponents(ctx context.Context) error {
 		Viewer: n.member, Applier: n.member, Asker: n.replicator.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
 	}, func(job string) func(error) {
-		return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
+		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
 	})
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.fences))}
-	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))
+	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
 	registry := newRegistry(n, files)
 	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history}
-	storage := disks.Routes(n.member, self)
+	storage := disks.ClusterWideStorage(n.member, self)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
@@ -268,7 +268,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 			},
 		},
 		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)},
-		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
+		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.NewRateLimitedLogger(n.logger, "api"), Registry: registry,
 	})
 	if n.console, err = newConsole(n, api); err != nil {
 		return err
@@ -305,9 +305,9 @@ func (n *Node) Serve(ctx context.Context) error {
 	context.AfterFunc(serving, n.console.Close) // A graceful stop must not wait for the console's streams.
 	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
-	group.Go(func() error { return serveHTTP(serving, n.http, admission.HTTPPort(n.httpListener)) })
+	group.Go(func() error { return serveHTTP(serving, n.http, admission.LimitHTTPListener(n.httpListener)) })
 	group.Go(func() error {
-		replica.CatchUp(serving, n.member, announceInterval)
+		replica.WaitForLogCatchUp(serving, n.member, announceInterval)
 		n.waker.Run(serving)
 		return nil
 	})

@@ -94,4 +94,6 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 
 // PoolUsed reports whether this node has opened the named pool before, and whether the pool had its
 // own file system. See [pools.WasUsed].
-func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.WasUsed(dataDir, name) }
+func PoolUsed(dataDir, name string) (used, own bool, err error) {
+	return pools.WasOpenedBefore(dataDir, name)
+}

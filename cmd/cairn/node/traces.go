@@ -32,7 +32,7 @@ func openTracer(ctx context.Context, n *Node) (*tracing.Tracer, error) {
 		return nil, nil
 	}
 	version, commit := program.Version()
-	return tracing.NewObserved(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.newLoopResultRecorder(cairn.LoopTraces))
+	return tracing.NewWithExportCallback(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.newLoopResultRecorder(cairn.LoopTraces))
 }
 
 // shareOfReplica returns the ID of a replica's share, or "" if the replica no longer exists.

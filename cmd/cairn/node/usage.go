@@ -35,7 +35,7 @@ func newUsageMeter(local pools.Set, state interface{ View() *fsm.View }, tracker
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
 		Wanted: func(id cairn.SnapshotID) bool { return state.View().Snapshot(id) != nil },
 		Observe: func(id cairn.PoolID, err error) {
-			tracker.Record(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
+			tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
 		},
 		Logger: logger,
 	}

@@ -79,7 +79,7 @@ func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 			Data: func(e *cairn.Event) ([]byte, error) {
 				return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(server.EventPB(e))
 			},
-			Report: func(err error) { n.loops.Record(cairn.LoopID{Loop: cairn.LoopWebhook, Instance: name}, err) },
+			Report: func(err error) { n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopWebhook, Instance: name}, err) },
 			Pause:  time.Second, Logger: n.logger.With("webhook", name),
 		})
 		if err != nil {
@@ -93,7 +93,7 @@ func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 // runWebhook starts a webhook's sender once the node has caught up with the events that happened
 // while it was stopped.
 func (n *Node) runWebhook(ctx context.Context, hook *webhook.Sender) {
-	replica.CatchUp(ctx, n.member, announceInterval)
+	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
 	defer n.member.Machine().Subscribe(func([]fsm.Change) { hook.Wake() })()
 	hook.Run(ctx)
 }

@@ -30,7 +30,7 @@ var allowedFields = map[protoreflect.FullName]string{
 }
 
 // RedactedJSONLines encodes messages as JSON lines, with only the allowed fields that are set.
-func Lines[M proto.Message](messages []M) ([]byte, error) {
+func RedactedJSONLines[M proto.Message](messages []M) ([]byte, error) {
 	var out bytes.Buffer
 	for _, message := range messages {
 		listed := proto.Clone(message)

@@ -31,7 +31,7 @@ var safeErrorPrefixes = []string{
 
 // ReadRedactedLog reads the end of a server's log and returns its records as text, with only the
 // allowed attributes. It omits lines that are not Cairn log records.
-func Log(path string) ([]byte, error) {
+func ReadRedactedLog(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("log: %w", err)

@@ -81,7 +81,7 @@ func TestLinesOmitsDisallowedFields(t *testing.T) {
 		Replicas: []*pb.Replica{{Node: "n1", Locations: []*pb.ExportLocation{{Url: "hunter2"}}}},
 	}
 	share.ProtoReflect().SetUnknown(protoreflect.RawFields("\xfa\x3f\x07hunter2")) // unknown field number 1023
-	got, err := Lines([]*pb.Share{share, {Name: "db"}})
+	got, err := RedactedJSONLines([]*pb.Share{share, {Name: "db"}})
 	if want := `{"name":"docs","fault":{"code":"full"},"replicas":[{"node":"n1"}]}` + "\n" + `{"name":"db"}` + "\n"; err != nil || string(got) != want {
 		t.Errorf("%v\ngot  %s\nwant %s", err, got, want)
 	}
@@ -129,7 +129,7 @@ lines left out, because they are not records of Cairn's log: 3
 			if err := os.WriteFile(path, log.Bytes(), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			got, err := Log(path)
+			got, err := ReadRedactedLog(path)
 			if err != nil || strings.ReplaceAll(string(got), "00:00Z", "00:00.000Z") != want {
 				t.Errorf("%v\ngot:\n%s\nwant:\n%s", err, got, want)
 			}

@@ -100,7 +100,7 @@ func Dial(ctx context.Context, address string, ca *x509.CertPool, timeout time.D
 
 // DialOnBehalfOf opens an export for a forwarded client. The server does not forward the connection
 // again. Only Conn and Close can be used afterwards.
-func DialFor(ctx context.Context, origin Forwarded, hostPort, name string, secure *tls.Config, timeout time.Duration) (*Client, error) {
+func DialOnBehalfOf(ctx context.Context, origin Forwarded, hostPort, name string, secure *tls.Config, timeout time.Duration) (*Client, error) {
 	return dial(ctx, hostPort, name, secure, timeout, &origin)
 }
 

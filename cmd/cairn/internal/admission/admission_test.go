@@ -87,7 +87,7 @@ func TestBodyThatNeverArrivesIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port, server := bufconn.Listen(1<<16), &http.Server{Handler: http.NotFoundHandler()}
 		LimitHTTP(server, func(*http.Request) string { return "a" })
-		go func() { _ = server.Serve(HTTPPort(port)) }()
+		go func() { _ = server.Serve(LimitHTTPListener(port)) }()
 		defer server.Close()
 		conn := must(port.Dial())
 		defer conn.Close()
@@ -248,7 +248,7 @@ func TestDecodingIsBounded(t *testing.T) {
 func TestLogOutputIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		logger := Logger(slog.New(slog.NewTextHandler(&out, nil)), "webdav")
+		logger := NewRateLimitedLogger(slog.New(slog.NewTextHandler(&out, nil)), "webdav")
 		long := errors.New(strings.Repeat("x", 64<<10) + ": the cause")
 		for range 10_000 {
 			logger.With("share", "a").Warn("failed", "err", long)

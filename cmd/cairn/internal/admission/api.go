@@ -38,7 +38,7 @@ const (
 
 // LimitAPIListener limits the connections of the gRPC port. Its server must be set up with
 // APICredentials and APIOptions.
-func APIPort(inner net.Listener) net.Listener {
+func LimitAPIListener(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 

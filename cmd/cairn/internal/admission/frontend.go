@@ -37,7 +37,7 @@ func (f *FrontEnds) getOrAddUserLocked(name string) *frontEndUser {
 }
 
 // AcquireCallSlot reserves a slot for one call. The caller must call release exactly once.
-func (f *FrontEnds) Acquire(name string) (release func(), err error) {
+func (f *FrontEnds) AcquireCallSlot(name string) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	user := f.getOrAddUserLocked(name)
@@ -86,7 +86,7 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 
 // ReserveBufferMemory counts a request or response buffer against the user's memory budget. The
 // caller must call release exactly once.
-func (f *FrontEnds) Reserve(name string, bytes int64) (release func(), err error) {
+func (f *FrontEnds) ReserveBufferMemory(name string, bytes int64) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	user := f.getOrAddUserLocked(name)

@@ -17,8 +17,8 @@ func TestFrontEndsAreLimitedPerUser(t *testing.T) {
 		count   int
 		acquire func(user string) (func(), error)
 	}{
-		"calls":   {maxCallsPerUser, limits.Acquire},
-		"buffers": {4, func(user string) (func(), error) { return limits.Reserve(user, maxUnsentBytes/4) }},
+		"calls":   {maxCallsPerUser, limits.AcquireCallSlot},
+		"buffers": {4, func(user string) (func(), error) { return limits.ReserveBufferMemory(user, maxUnsentBytes/4) }},
 	} {
 		var release func()
 		for range test.count {

@@ -23,7 +23,7 @@ const (
 
 // LimitHTTPListener limits the connections of the HTTP port. Its server must be set up with
 // LimitHTTP.
-func HTTPPort(inner net.Listener) net.Listener {
+func LimitHTTPListener(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: 2048, PerClient: 1024})
 }
 

@@ -20,7 +20,7 @@ const (
 // NewRateLimitedLogger returns a logger for a component in which clients can trigger log lines. It
 // limits the length of values and the lines per minute, and reports how many lines it dropped. Each
 // level has its own limit, so that noise cannot hide errors.
-func Logger(inner *slog.Logger, component string) *slog.Logger {
+func NewRateLimitedLogger(inner *slog.Logger, component string) *slog.Logger {
 	budget := &logBudget{logger: inner, component: component, windows: make(map[slog.Level]int)}
 	return slog.New(limitedHandler{inner.Handler(), budget})
 }

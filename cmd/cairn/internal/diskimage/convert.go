@@ -26,7 +26,7 @@ func (d Disk) qemuImgArgs(name string, args ...string) []string {
 }
 
 // EscapeQEMUOption quotes a value in a list of QEMU options.
-func Escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
+func EscapeQEMUOption(value string) string { return strings.ReplaceAll(value, ",", ",,") }
 
 // CopyTo writes the first size bytes of the image to a disk that must read as zeros. It skips
 // zeros, so a thin disk stays thin. size must be a multiple of SectorSize, and may be less than the
@@ -47,7 +47,7 @@ func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64) error {
 
 // TrailingPartialSector returns the bytes after the last complete sector. Only raw images can have
 // any.
-func (i *Image) Tail() ([]byte, error) {
+func (i *Image) TrailingPartialSector() ([]byte, error) {
 	tail := make([]byte, i.Size%SectorSize)
 	if _, err := i.file.ReadAt(tail, i.Size-int64(len(tail))); err != nil {
 		return nil, fmt.Errorf("image %s: %w", i.label, err)

@@ -114,7 +114,7 @@ func (f *fixture) openImage(name string, content []byte, options Options) (*Imag
 }
 
 func (f *fixture) rawDisk(name string) Disk {
-	return Disk{Options: "driver=raw,file.filename=" + Escape(f.path(name))}
+	return Disk{Options: "driver=raw,file.filename=" + EscapeQEMUOption(f.path(name))}
 }
 
 // expectImportedDisk imports the image into a new disk and compares that disk with want.

@@ -161,7 +161,7 @@ func chooseImportFormat(detected, name, declared string) (string, error) {
 
 // ChooseExportFormat returns the image format for an export to the named file. It uses the declared
 // format if set, then the file's extension, and defaults to qcow2.
-func FormatFor(name, declared string) (string, error) {
+func ChooseExportFormat(name, declared string) (string, error) {
 	named := formatFromName(name)
 	if named != "" && !slices.Contains(Formats(), named) {
 		return "", invalidf("image %s: cannot export a %s file; use one of the extensions .raw, .img, .qcow2, .vdi, .vhd, .vhdx, .vmdk", name, lowerExtension(name))

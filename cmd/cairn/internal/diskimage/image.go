@@ -192,7 +192,7 @@ func (i *Image) qemuOptions() string {
 	if info, err := i.file.Stat(); err == nil && info.Mode()&fs.ModeDevice != 0 {
 		protocol = "host_device"
 	}
-	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, Escape(i.path))
+	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, EscapeQEMUOption(i.path))
 	if i.Format == VPC { // Override QEMU's default, which truncates some VHD disks to their CHS geometry.
 		options += ",force_size_calc=current_size"
 	}

@@ -201,7 +201,7 @@ func TestRawDiskIsNotMistakenForImageOnIt(t *testing.T) {
 
 func (f *fixture) exportImage(name, source string) *Export {
 	f.Helper()
-	format, err := FormatFor(name, "")
+	format, err := ChooseExportFormat(name, "")
 	f.must(err)
 	out, err := NewExport(f.path(name), format)
 	f.must(err)
@@ -233,7 +233,7 @@ func TestExportImportRoundTrip(t *testing.T) {
 	if f.must(syscall.Stat(f.path("target"), &stat)); stat.Blocks*512 > diskSize/2 {
 		t.Errorf("the imported disk occupies %d bytes: its hole was written", stat.Blocks*512)
 	}
-	if _, err := FormatFor("a.raw.gz", Raw); !errors.Is(err, cairn.ErrInvalid) {
+	if _, err := ChooseExportFormat("a.raw.gz", Raw); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("export to a .gz file: %v", err)
 	}
 }

@@ -127,16 +127,16 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 
 	for name, test := range map[string]func(*fixture){
 		"a lasting failure is a condition until the loop succeeds": func(f *fixture) {
-			f.tracker.Record(webhook, nil)
+			f.tracker.RecordResult(webhook, nil)
 			succeeded := time.Now()
 			f.expectConditionsAfter(time.Hour)
-			f.tracker.Record(webhook, broken)
+			f.tracker.RecordResult(webhook, broken)
 			began := time.Now()
 			f.expectConditionsAfter(grace+reportInterval, webhookFails)
 			if row := f.View().LoopFailure("n1", webhook); row.Since != began.UnixNano() || row.LastSuccess != succeeded.UnixNano() {
 				f.Errorf("row %+v, want failure at %s and success at %s", row, began, succeeded)
 			}
-			f.tracker.Record(webhook, nil)
+			f.tracker.RecordResult(webhook, nil)
 			f.expectConditionsAfter(reportInterval)
 			if got := f.loopEvents(); !slices.Equal(got, []string{"loop.failing", "loop.recovered"}) {
 				f.Errorf("events %q", got)
@@ -144,9 +144,9 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 		},
 		"an error that a retry fixes writes nothing": func(f *fixture) {
 			before := f.View().Index()
-			f.tracker.Record(webhook, broken)
+			f.tracker.RecordResult(webhook, broken)
 			f.expectConditionsAfter(grace - reportInterval)
-			f.tracker.Record(webhook, nil)
+			f.tracker.RecordResult(webhook, nil)
 			if f.expectConditionsAfter(time.Hour); f.View().Index() != before {
 				f.Errorf("%d log entries", f.View().Index()-before)
 			}
@@ -154,7 +154,7 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 		"changing messages cost one entry a minute and one event": func(f *fixture) {
 			before := f.View().Index()
 			for i := range 600 {
-				f.tracker.Record(webhook, fmt.Errorf("attempt %d", i))
+				f.tracker.RecordResult(webhook, fmt.Errorf("attempt %d", i))
 				<-time.After(time.Second)
 			}
 			if entries := f.View().Index() - before; entries != 10 || len(f.loopEvents()) != 1 {
@@ -162,18 +162,18 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 			}
 		},
 		"a run that does not finish is a failure": func(f *fixture) {
-			done := f.tracker.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: "n1/data"}, time.Minute)
+			done := f.tracker.BeginRun(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: "n1/data"}, time.Minute)
 			f.expectConditionsAfter(time.Minute)
 			f.expectConditionsAfter(grace+reportInterval, "pool/n1/data degraded: capacity fails on node n1: a run has not finished within 1m0s")
 			done(nil)
 			f.expectConditionsAfter(reportInterval)
 		},
 		"a restart does not hide a failure": func(f *fixture) {
-			f.tracker.Record(backup, broken)
+			f.tracker.RecordResult(backup, broken)
 			f.expectConditionsAfter(time.Minute, backupFails)
 			since := f.View().LoopFailure("n1", backup).Since
 			f.restart()
-			done := f.tracker.Begin(backup, time.Hour)
+			done := f.tracker.BeginRun(backup, time.Hour)
 			f.expectConditionsAfter(10*time.Minute, backupFails)
 			done(errors.New("still broken"))
 			f.expectConditionsAfter(time.Minute, "share/docs at_risk: backup fails on node n1: still broken")
@@ -182,14 +182,14 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 			}
 		},
 		"a failure clears if its loop is gone after a restart": func(f *fixture) {
-			f.tracker.Record(webhook, broken)
+			f.tracker.RecordResult(webhook, broken)
 			f.expectConditionsAfter(time.Minute, webhookFails)
 			f.restart()
 			f.expectConditionsAfter(startTimeout + 2*reportInterval)
 		},
 		"deleting a schedule clears its failure": func(f *fixture) {
-			f.tracker.Record(backup, nil)
-			f.tracker.Record(backup, broken)
+			f.tracker.RecordResult(backup, nil)
+			f.tracker.RecordResult(backup, broken)
 			f.expectConditionsAfter(backupGrace+reportInterval, backupFails)
 			if row := f.View().LoopFailure("n1", backup); row.LastSuccess != 0 {
 				f.Errorf("failure row = %+v, want LastSuccess 0", row)
@@ -199,7 +199,7 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 		},
 		"errors during a loss of the leader get time for a retry": func(f *fixture) {
 			f.offline.Store(true)
-			f.tracker.Record(webhook, broken)
+			f.tracker.RecordResult(webhook, broken)
 			f.expectConditionsAfter(time.Hour)
 			f.offline.Store(false)
 			f.expectConditionsAfter(time.Minute)
@@ -207,11 +207,11 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 		},
 		"a replica's fault is not reported twice": func(f *fixture) {
 			f.reportReplicaFault(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
-			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: resize: no space")
 		},
 		"a blocked actor is reported as failing": func(f *fixture) {
-			actor := f.tracker.Actor(cairn.LoopSchedule, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
+			actor := f.tracker.WrapActor(cairn.LoopSchedule, FixedTimeLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
 			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
 				f.Fatal(err)
 			}
@@ -220,13 +220,13 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 		"a panicking actor is reported as failing": func(f *fixture) {
 			func() {
 				defer func() { _ = recover() }()
-				_, _ = f.tracker.Actor(cairn.LoopReconcile, FixedLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
+				_, _ = f.tracker.WrapActor(cairn.LoopReconcile, FixedTimeLimit(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
 			}()
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
 		},
 		"loops of deleted replicas are forgotten": func(f *fixture) {
-			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}, nil)
-			f.tracker.Record(backup, nil)
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}, nil)
+			f.tracker.RecordResult(backup, nil)
 			f.expectConditionsAfter(pruneInterval + reportInterval)
 			if all := f.tracker.Summaries(); len(all) != 1 || all[cairn.LoopBackup].LastSuccess.IsZero() {
 				f.Errorf("summaries %+v", all)

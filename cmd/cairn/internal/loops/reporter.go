@@ -185,7 +185,7 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 			return id.Instance
 		}
 	case cairn.LoopSchedule, cairn.LoopSweep, cairn.LoopCapacity, cairn.LoopPoolCheck, cairn.LoopUsage:
-		if _, _, exists := view.LoopOwner(id.Instance); exists {
+		if _, _, exists := view.ResourceByID(id.Instance); exists {
 			return id.Instance
 		}
 	default:

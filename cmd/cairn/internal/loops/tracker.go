@@ -56,7 +56,7 @@ func (t *Tracker) update(id cairn.LoopID, change func(*loopState)) {
 }
 
 // RecordResult records the result of one run of a background loop.
-func (t *Tracker) Record(id cairn.LoopID, err error) {
+func (t *Tracker) RecordResult(id cairn.LoopID, err error) {
 	now := time.Now()
 	t.update(id, func(s *loopState) {
 		s.started = time.Time{}
@@ -73,10 +73,10 @@ func (t *Tracker) Record(id cairn.LoopID, err error) {
 
 // BeginRun records the start of a loop's run, which counts as stalled once the given limit has
 // elapsed. Call the returned function with the run's result.
-func (t *Tracker) Begin(id cairn.LoopID, limit time.Duration) (done func(error)) {
+func (t *Tracker) BeginRun(id cairn.LoopID, limit time.Duration) (done func(error)) {
 	now := time.Now()
 	t.update(id, func(s *loopState) { s.started, s.limit = now, limit })
-	return func(err error) { t.Record(id, err) }
+	return func(err error) { t.RecordResult(id, err) }
 }
 
 // Poll runs check at an interval until the context is cancelled, and records its results.
@@ -84,7 +84,7 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
-		done := t.Begin(id, 2*interval)
+		done := t.BeginRun(id, 2*interval)
 		attempt, cancel := context.WithTimeout(ctx, interval)
 		done(check(attempt))
 		cancel()
@@ -98,12 +98,12 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 
 // WrapActor returns an actor that records each of actor's Reconcile calls as a run of the loop. The
 // limit function returns how long a run for the given ID may take.
-func (t *Tracker) Actor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
+func (t *Tracker) WrapActor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
 	return &trackedActor{t, loop, limit, actor}
 }
 
 // FixedTimeLimit returns a function for Tracker.WrapActor that gives every ID the same time limit.
-func FixedLimit(limit time.Duration) func(id string) time.Duration {
+func FixedTimeLimit(limit time.Duration) func(id string) time.Duration {
 	return func(string) time.Duration { return limit }
 }
 
@@ -116,7 +116,7 @@ type trackedActor struct {
 
 // Reconcile implements actors.Actor.
 func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit(id))
+	done := a.tracker.BeginRun(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit(id))
 	// If Reconcile panics, this error is recorded as the result of the run.
 	result := errors.New("the actor panicked; the server's log has the stack")
 	defer func() { done(result) }()

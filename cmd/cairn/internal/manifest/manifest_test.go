@@ -82,7 +82,7 @@ func TestGolden(t *testing.T) {
 			var out strings.Builder
 			for _, c := range plan.Changes {
 				mark := ""
-				if c.IsExpectedError(cairn.ErrNotFound) {
+				if c.MayBeResolvedByEarlierChange(cairn.ErrNotFound) {
 					mark = " ?"
 				}
 				fmt.Fprintf(&out, "stage %d, line %d: %s%s\n", c.Stage, c.Line, c, mark)

@@ -68,7 +68,7 @@ func (c Change) Object() string {
 
 // MayBeResolvedByEarlierChange reports whether err, from a dry run of this change, may disappear
 // once the plan's earlier changes are applied.
-func (c Change) IsExpectedError(err error) bool {
+func (c Change) MayBeResolvedByEarlierChange(err error) bool {
 	return slices.ContainsFunc(c.dependsOn, func(target error) bool { return errors.Is(err, target) })
 }
 

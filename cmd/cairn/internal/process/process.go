@@ -19,7 +19,7 @@ import (
 
 // NormalizeEnvironment corrects unusable values of PATH, HOME, TMPDIR and the umask. It keeps every
 // setting that is usable.
-func Normalize() {
+func NormalizeEnvironment() {
 	// Setenv and Unsetenv fail only for NUL bytes and malformed names.
 	_ = os.Setenv("PATH", normalizeSearchPath(os.Getenv("PATH")))
 	if os.Getenv("HOME") == "" {

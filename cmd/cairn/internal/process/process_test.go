@@ -15,7 +15,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) != 3 || os.Args[1] != "command" && os.Args[1] != "server" {
 		os.Exit(m.Run())
 	}
-	Normalize()
+	NormalizeEnvironment()
 	if os.Args[1] == "server" {
 		if err := PrepareServer(); err != nil {
 			panic(err)

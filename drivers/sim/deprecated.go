@@ -1,0 +1,4 @@
+package sim
+
+// Deprecated: Use [SortUnorderedOutput].
+func Order(argv []string, output string) string { return SortUnorderedOutput(argv, output) }
