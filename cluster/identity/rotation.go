@@ -92,8 +92,8 @@ func (i *Identity) Secret() []byte {
 	return i.ClusterKey
 }
 
-// TrustSuccessorCA stores next as the successor of the cluster's CA and starts trusting it. It discards an
-// earlier successor that never became the cluster's CA.
+// TrustSuccessorCA stores next as the successor of the cluster's CA and starts trusting it. It
+// discards an earlier successor that never became the cluster's CA.
 func (i *Identity) TrustSuccessorCA(next *Authority) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()

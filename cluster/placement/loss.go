@@ -47,7 +47,8 @@ func SimulateNodeLoss(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate)
 	return losses
 }
 
-// SurvivesWithoutOperator reports whether the share stays available, or fails over, without an operator.
+// SurvivesWithoutOperator reports whether the share stays available, or fails over, without an
+// operator.
 func (l *Loss) SurvivesWithoutOperator(v *fsm.View) bool {
 	return l.Active != nil && (l.Active.State == cairn.ReplicaActive || l.Active.State == cairn.ReplicaInSync && v.Type(l.Share.Type).Failover == cairn.FailoverAuto)
 }

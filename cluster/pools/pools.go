@@ -40,7 +40,8 @@ type Pool struct {
 // all fail with the reason.
 func (p *Pool) Driver() drivers.Pool { return p.storage.currentDriver() }
 
-// Missing returns an error that explains why the disk is missing, or nil if it is available.
+// MissingDiskError returns an error that explains why the disk is missing, or nil if it is
+// available.
 func (p *Pool) MissingDiskError() error { return p.storage.Missing() }
 
 // Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks the

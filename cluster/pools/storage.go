@@ -184,10 +184,10 @@ func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { retur
 // has its own file system. The file is empty otherwise, and for pools recorded by earlier releases.
 const ownFileSystem = "own file system\n"
 
-// WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the pool had
-// its own file system. A node that lost its data directory and rejoined has no marker file. WasOpenedBefore
-// then consults the pools that the cluster reported at the join. Otherwise the node would mistake
-// an empty mount point for a new pool.
+// WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the
+// pool had its own file system. A node that lost its data directory and rejoined has no marker
+// file. WasOpenedBefore then consults the pools that the cluster reported at the join. Otherwise
+// the node would mistake an empty mount point for a new pool.
 func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {

@@ -93,7 +93,7 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 }
 
 // PoolUsed reports whether this node has opened the named pool before, and whether the pool had its
-// own file system. See [pools.WasUsed].
+// own file system. See [pools.WasOpenedBefore].
 func PoolUsed(dataDir, name string) (used, own bool, err error) {
 	return pools.WasOpenedBefore(dataDir, name)
 }
