@@ -45,7 +45,7 @@ func ruleIdempotencyTarget(share cairn.ShareID, snapshot cairn.SnapshotID) strin
 // ruleTarget is the share or snapshot whose access rules a command changes.
 type ruleTarget struct {
 	share    *cairn.Share
-	snapshot *cairn.Snapshot // nil if the target is the share itself
+	snapshot *cairn.Snapshot // snapshot whose rules change; nil if the share's own rules change
 }
 
 func (to ruleTarget) ref() cairn.Ref {
@@ -79,7 +79,9 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 	switch {
 	case to.share == nil:
 		return to, notFoundError(cairn.KindShare, share)
-	case to.share.Protocol == "": // Volumes of the first release have no protocol.
+	case to.share.Protocol == "":
+		// Only volumes that the first release created have no protocol. They cannot have access
+		// rules.
 		return to, wrapf(cairn.ErrNotSupported, "%s: access rules are for file shares", to.share.Ref())
 	case to.share.Deleted():
 		return to, wrapf(cairn.ErrPrecondition, "%s: is being deleted", to.share.Ref())
@@ -155,14 +157,14 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrExists, "%s: %s %s has %s; its level can be changed when every node is upgraded", to.ref(), rule.Kind, rule.Who, old.Level)
 	}
 	count := tx.rules.len()
-	id, changed, err := tx.setRule(to, &rule)
+	id, changed, err := tx.grantOrUpdateRule(to, &rule)
 	if err != nil {
 		return "", err
 	}
 	if changed {
 		tx.updateAllDesiredStates(to.share.ID, nil)
 	}
-	return string(id), tx.checkRuleCount(to.share, count)
+	return string(id), tx.checkRulesPerShareLimit(to.share, count)
 }
 
 // checkRule rejects a rule that can never be applied, and converts Who to its canonical form.
@@ -229,7 +231,7 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 	if !row.Kind.HasSecret() {
 		row.Secret = cairn.Secret{}
 	}
-	tx.applyUserLogin(to.share.Project, &row)
+	tx.fillRuleLoginAndPassword(to.share.Project, &row)
 	if tx.hasVersion(tenancyVersion) {
 		row.Project = to.share.Project
 	}
@@ -290,7 +292,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 		if err := checkRule(to, &rule); err != nil {
 			return "", err
 		}
-		id, changed, err := tx.setRule(to, &rule)
+		id, changed, err := tx.grantOrUpdateRule(to, &rule)
 		if err != nil {
 			return "", err
 		}
@@ -309,14 +311,14 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	if anyChanged {
 		tx.updateAllDesiredStates(c.Share, nil)
 	}
-	return string(c.Share), tx.checkRuleCount(to.share, count)
+	return string(c.Share), tx.checkRulesPerShareLimit(to.share, count)
 }
 
-// setRule grants a new rule or changes the level of an existing one. It returns the rule's ID and
-// whether anything changed.
-func (tx *Tx) setRule(to ruleTarget, rule *cairn.AccessRule) (cairn.RuleID, bool, error) {
+// grantOrUpdateRule grants a new rule or changes the level of an existing one. It returns the
+// rule's ID and whether anything changed.
+func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.RuleID, bool, error) {
 	old := tx.findRule(to, rule)
-	if err := tx.checkAttachment(to, old, rule); err != nil {
+	if err := tx.checkHostMayAttach(to, old, rule); err != nil {
 		return "", false, err
 	}
 	if old == nil || old.State.Denied() || old.State == cairn.RuleError || old.Level == rule.Level {

@@ -86,7 +86,9 @@ func (c *DeleteAPIToken) apply(tx *Tx) (string, error) {
 
 func (tx *Tx) removeAPITokens(user string, isSelected func(*cairn.APIToken) bool) {
 	for _, token := range slices.Collect(tx.APITokens(user)) {
-		if isSelected(token) && tx.APIToken(token.ID) != nil { // The token may have been removed with its parent.
+		// Check that the token still exists: removing its parent token earlier in the loop removes
+		// it too.
+		if isSelected(token) && tx.APIToken(token.ID) != nil {
 			tx.removeAPIToken(token)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 // The steps of a restore. The share's stored status is "creating" until it is exported, and its
 // replica is exported only when the data is complete.
 const (
-	RestoreCreating  = "creating"  // the replica's node creates empty storage for it
+	RestoreCreating  = "creating"  // the replica's node creates empty storage for the share
 	RestoreReady     = "starting"  // the storage is empty and ready for the copy
 	RestoreCopying   = "copying"   // the storage may contain partial data
 	RestoreCleaning  = "cleaning"  // the replica's node deletes partial data; then RestoreCreating follows

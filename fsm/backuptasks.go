@@ -30,13 +30,15 @@ type StartAttempt struct {
 
 // EndAttempt reports the result of one attempt of a backup or restore.
 type EndAttempt struct {
-	Node     cairn.NodeID
-	Task     cairn.TaskID
-	Attempt  int64
-	Fault    cairn.Fault
-	Retry    bool               // restore only: another attempt may succeed despite Fault
-	Warnings string             // restore only: one warning per line
-	Saved    cairn.BackupResult // backup only: the backup that was created
+	Node    cairn.NodeID
+	Task    cairn.TaskID
+	Attempt int64
+	Fault   cairn.Fault
+	// Retry is true if a restore may succeed in another attempt despite Fault. Backups do not use
+	// it.
+	Retry    bool
+	Warnings string             // warnings of a restore, one per line; unused for backups
+	Saved    cairn.BackupResult // backup that the attempt created; unused for restores
 }
 
 func (*StartBackup) opCode() Op { return OpStartBackup }

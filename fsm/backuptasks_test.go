@@ -24,7 +24,7 @@ func (h *history) randomBackupCommand() Command {
 			c.Fault.Code, c.Retry = cairn.FaultCode(h.pickOne("", "", "no_space", "unknown")), h.withProbability(50)
 			return c
 		case nil:
-			return convergedReport(v, v.Replica(v.Share(task.Share).Active))
+			return newReportOfDesiredState(v, v.Replica(v.Share(task.Share).Active))
 		default:
 			return c
 		}
@@ -33,7 +33,7 @@ func (h *history) randomBackupCommand() Command {
 		return &StartBackup{Share: h.randomShare(), Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite"}
 	}
 	c := &StartRestore{Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite", Backup: "b1", Size: 1 << 30, Fallback: h.rng.Int64N(2) * 3 << 30}
-	c.Create.Create = *newCreateShare(h.pickOne("s2", "s3"), (1+h.rng.Int64N(2))<<30)
+	c.Create.Create = *newCreateShareCommand(h.pickOne("s2", "s3"), (1+h.rng.Int64N(2))<<30)
 	c.Create.Create.Replicas[0].Pool = h.randomPool()
 	return c
 }
@@ -44,8 +44,8 @@ func runningBackupsAndRestores(v *View) []*cairn.Task {
 	})
 }
 
-// nextAttemptCommand returns the command that the share's actor proposes next for a backup or
-// restore without failures, or nil if the task waits for a report.
+// nextAttemptCommand returns the next command of a backup or restore that runs without failures. It
+// returns nil if the task waits for a replica report.
 func nextAttemptCommand(v *View, task *cairn.Task) Command {
 	node := v.Replica(v.Share(task.Share).Active).Node
 	switch task.Step {

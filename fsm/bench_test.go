@@ -23,7 +23,7 @@ func newLargeMachine(b *testing.B) *Machine {
 // encodeCreateShare returns a realistic log entry that creates share number i.
 func encodeCreateShare(b *testing.B, i int) []byte {
 	b.Helper()
-	c := newCreateShare(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i), 1<<20)
+	c := newCreateShareCommand(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i), 1<<20)
 	c.Share.Metadata = map[string]string{"owner": "alice"}
 	data := Encode(Meta{Token: fmt.Sprintf("3f0e4a52-94f5-4f55-8d4c-%012x", i), At: int64(i), Actor: "user/alice"}, c)
 	return data

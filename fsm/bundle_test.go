@@ -72,7 +72,7 @@ func TestBundleFormat(t *testing.T) {
 // FuzzEntry checks that any log entry is either rejected or applied, that a bundle has only one
 // encoding, and that a bundle of rejected commands changes nothing.
 func FuzzEntry(f *testing.F) {
-	one := encodeCommand(f, newCreateShare("s2", 1))
+	one := encodeCommand(f, newCreateShareCommand("s2", 1))
 	two := encodeCommand(f, &DeleteShare{ID: "s1"})
 	f.Add(one)
 	f.Add(Bundle([][]byte{one, two}))
@@ -189,7 +189,7 @@ func TestBundleReturnsResultPerCommand(t *testing.T) {
 	var commands [][]byte
 	var want []Result
 	for _, c := range []Command{
-		newCreateShare("s2", 1), newCreateShare("s3", 1), &DeleteShare{ID: "none"}, newCreateShare("s4", -1), &CreateUser{cairn.User{Name: "bob", Role: cairn.UserAdmin}},
+		newCreateShareCommand("s2", 1), newCreateShareCommand("s3", 1), &DeleteShare{ID: "none"}, newCreateShareCommand("s4", -1), &CreateUser{cairn.User{Name: "bob", Role: cairn.UserAdmin}},
 	} {
 		data := encodeCommand(t, c)
 		commands = append(commands, data)
@@ -247,7 +247,7 @@ func TestBundleIsAtomic(t *testing.T) {
 	const bundles = 200
 	for i := range bundles {
 		m.Apply(m.live.index+1, Bundle([][]byte{
-			encodeCommand(t, newCreateShare(fmt.Sprintf("a%d", i), 1)), encodeCommand(t, newCreateShare(fmt.Sprintf("b%d", i), 1)),
+			encodeCommand(t, newCreateShareCommand(fmt.Sprintf("a%d", i), 1)), encodeCommand(t, newCreateShareCommand(fmt.Sprintf("b%d", i), 1)),
 		}))
 	}
 	close(done)
@@ -258,13 +258,13 @@ func TestBundleIsAtomic(t *testing.T) {
 	checkMachineInvariants(t, m)
 }
 
-// TestBundledCheckpointDigestsWholeLogEntry checks that a checkpoint records the digest after the
-// whole entry, even if the entry has two checkpoints.
-func TestBundledCheckpointDigestsWholeLogEntry(t *testing.T) {
+// TestCheckpointDigestCoversWholeBundle checks that a checkpoint records the digest after the whole
+// log entry, even if the entry has two checkpoints.
+func TestCheckpointDigestCoversWholeBundle(t *testing.T) {
 	m := newSmallMachine(t)
 	check := encodeCommand(t, &Checkpoint{})
 	index := m.live.index + 1
-	m.Apply(index, Bundle([][]byte{encodeCommand(t, newCreateShare("s2", 1)), check, encodeCommand(t, newCreateShare("s3", 1)), check}))
+	m.Apply(index, Bundle([][]byte{encodeCommand(t, newCreateShareCommand("s2", 1)), check, encodeCommand(t, newCreateShareCommand("s3", 1)), check}))
 	at, digest := m.LastCheckpoint()
 	if at != index || digest != m.View().Digest() {
 		t.Errorf("LastCheckpoint() = digest %016x at %d, want %016x at %d", digest, at, m.View().Digest(), index)
@@ -273,7 +273,7 @@ func TestBundledCheckpointDigestsWholeLogEntry(t *testing.T) {
 	if at, diverged := m.Divergence(); diverged {
 		t.Errorf("false divergence reported at entry %d", at)
 	}
-	m.Apply(m.live.index+1, Bundle([][]byte{encodeCommand(t, newCreateShare("s4", 1)), encodeCommand(t, &Checkpoint{PrevIndex: index, PrevDigest: digest + 1})}))
+	m.Apply(m.live.index+1, Bundle([][]byte{encodeCommand(t, newCreateShareCommand("s4", 1)), encodeCommand(t, &Checkpoint{PrevIndex: index, PrevDigest: digest + 1})}))
 	if at, diverged := m.Divergence(); !diverged || at != index {
 		t.Errorf("Divergence() = %v at %d, want a divergence at %d", diverged, at, index)
 	}

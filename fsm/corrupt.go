@@ -34,7 +34,7 @@ func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 	row.Generation++
 	putRow(tx, tx.replicas, &row)
 	tx.emitEvent("replica.corrupt", share.Project, row.Ref(), share.Name, tx.poolLabelByID(row.Pool), row.Corrupt.Message)
-	tx.updateStandbyState(row.ID, false)
+	tx.updateStandbySyncState(row.ID, false)
 	if tx.isPromotionTarget(&row) {
 		fault := row.Corrupt
 		fault.Message = "the replica on node " + node + " " + fault.Message

@@ -291,9 +291,9 @@ func (tx *Tx) purgeRecycledToFreeSpace(pool *cairn.Pool) {
 	}
 }
 
-// purgeRecycledOnLostReplicas purges the recycled shares whose active replica is among the given
-// replicas, which are about to be lost. It reports whether all those replicas belong to deleted
-// shares and can be dropped.
+// purgeRecycledOnLostReplicas is called for replicas that are about to be lost. It purges each
+// share in the recycle bin whose active replica is one of them. It reports whether all the replicas
+// belong to deleted shares and can be dropped.
 func (tx *Tx) purgeRecycledOnLostReplicas(replicas iter.Seq[*cairn.Replica]) bool {
 	all := slices.Collect(replicas)
 	for _, r := range all {

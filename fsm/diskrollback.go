@@ -7,22 +7,26 @@ import (
 )
 
 // A pool's data is rolled back when its machine or disk is restored from an older image. Standbys
-// may then have newer data than the active replica, within the same epoch. Two commands protect
-// that data: GiveWay before the active replica is exported, and PutAside afterwards.
+// may then have newer data than the active replica, within the same epoch. Two commands protect the
+// newer data. Before the share is exported, GiveWay makes the standby active. After it is exported,
+// PutAside preserves the standby's data in a snapshot.
 
 // GiveWay hands the active role to a standby that has newer data than the active replica. The
 // active replica's node proposes it before serving the share. No operator is needed, because no
 // client is being served and the older data is preserved too.
 type GiveWay struct {
 	Node cairn.NodeID // node of the active replica
-	// To names the standby that takes over and its sync point. To.Keep names the snapshot that
-	// preserves the older data, or is "" if there is none.
+	// To specifies the standby that becomes active, and that standby's sync point. To.Keep is the
+	// ID of the snapshot that will preserve the active replica's older data, or "" for no snapshot.
 	To Failover
 }
 
-// PutAside makes a replica preserve its data as a diverged snapshot. A standby does so before it
-// follows an active replica that lacks some of that data. An active replica does so if its data
-// dates from when it was a standby, and then continues from Keep.Base, its newest sync point.
+// PutAside makes a replica preserve its data as a diverged snapshot, which exists only on that
+// replica. There are two cases:
+//   - A standby has data that the active replica lacks. It preserves the data and then resumes
+//     replication.
+//   - An active replica has outdated data from its time as a standby. It preserves the data and
+//     then continues from Keep.Base, its newest sync point.
 type PutAside struct {
 	Node    cairn.NodeID // node that hosts the replica
 	Replica cairn.ReplicaID
@@ -57,7 +61,7 @@ func (c *GiveWay) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if f.Keep == "" {
-		tx.setStandbyState(tx.Share(share.ID), tx.Replica(from.ID), cairn.ReplicaOutOfSync)
+		tx.setStandbySyncState(tx.Share(share.ID), tx.Replica(from.ID), cairn.ReplicaOutOfSync)
 	}
 	tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(from.Node).Name, tx.Node(to.Node).Name)
 	return string(share.ID), nil
@@ -73,7 +77,7 @@ func (c *PutAside) apply(tx *Tx) (string, error) {
 	case row.Want.Keep != (cairn.Divergence{}):
 		return string(c.Replica), nil
 	case row.Role == cairn.RoleActive:
-		return string(c.Replica), c.rollForwardActive(tx, row)
+		return string(c.Replica), c.rollActiveReplicaForward(tx, row)
 	}
 	share := tx.Share(row.Share)
 	found := tx.preserveLostSnapshots(share, row)
@@ -87,14 +91,14 @@ func (c *PutAside) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	tx.updateDesiredState(row, func(w *cairn.ReplicaWant) { w.Keep = c.Keep })
-	tx.setStandbyState(share, tx.Replica(row.ID), cairn.ReplicaOutOfSync)
+	tx.setStandbySyncState(share, tx.Replica(row.ID), cairn.ReplicaOutOfSync)
 	tx.emitEvent("share.restored/kept", share.Project, share.Ref(), share.Name, tx.Node(tx.Replica(share.Active).Node).Name, tx.Node(row.Node).Name)
 	return string(c.Replica), nil
 }
 
-// rollForwardActive makes an active replica preserve its data and then continue from a newer sync
-// point.
-func (c *PutAside) rollForwardActive(tx *Tx, row *cairn.Replica) error {
+// rollActiveReplicaForward makes an active replica preserve its data and then continue from a newer
+// sync point.
+func (c *PutAside) rollActiveReplicaForward(tx *Tx, row *cairn.Replica) error {
 	for _, id := range []cairn.SnapshotID{c.Keep.Snapshot, c.Keep.Base} {
 		if err := checkID(cairn.KindSnapshot, id); err != nil {
 			return err
@@ -109,8 +113,8 @@ func (c *PutAside) rollForwardActive(tx *Tx, row *cairn.Replica) error {
 	return nil
 }
 
-// preserveLostSnapshots marks as diverged the snapshots that the standby has but the active replica
-// has lost, so that the standby retains them. It reports whether there were any.
+// preserveLostSnapshots finds the standby's snapshots that the active replica has lost. It marks
+// them as diverged, so that the standby retains them, and reports whether it found any.
 func (tx *Tx) preserveLostSnapshots(share *cairn.Share, standby *cairn.Replica) (found bool) {
 	for _, i := range slices.Collect(tx.InstancesOn(standby.ID)) {
 		snap, lost := tx.Snapshot(i.Snapshot), tx.Instance(i.Snapshot, share.Active)

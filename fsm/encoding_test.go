@@ -224,15 +224,14 @@ func FuzzDecode(f *testing.F) {
 }
 
 // newSmallMachine returns a machine with one node, pool, share, snapshot and access rule. Where
-// possible, their IDs are those that fillWithDistinctValues gives to the commands of the fuzz
-// corpus.
+// possible, their IDs match the IDs in the fuzz corpus, which come from fillWithDistinctValues.
 func newSmallMachine(t rapid.TB) *Machine {
 	t.Helper()
 	m := New()
 	mustApply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c1", Name: "lab"}, Admin: cairn.User{Name: "alice", Role: cairn.UserAdmin}})
 	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: 1}})
 	mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{newBigPool("n1", "fast")}})
-	mustApply(t, m, newCreateShare("s1", 1<<30))
+	mustApply(t, m, newCreateShareCommand("s1", 1<<30))
 	mustApply(t, m, &ReportReplica{Node: "n1", Replica: "r-s1", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 1 << 30}})
 	mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}})
 	mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "a1", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
@@ -247,7 +246,7 @@ func newBigPool(node cairn.NodeID, name string) cairn.Pool {
 	}
 }
 
-func newCreateShare(name string, size int64) *CreateShare {
+func newCreateShareCommand(name string, size int64) *CreateShare {
 	return &CreateShare{
 		Share: cairn.Share{
 			ID: cairn.ShareID(name), Project: "web", Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV,

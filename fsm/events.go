@@ -17,7 +17,7 @@ const (
 
 // horizon records the newest evicted event of a project.
 type horizon struct {
-	Project cairn.ProjectID // "" for events of the cluster itself
+	Project cairn.ProjectID // project of the evicted event; "" for events of the cluster itself
 	Seq     uint64
 }
 
@@ -64,8 +64,8 @@ func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.E
 	return v.events.scanIndexFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), sortableNumberKey(after+1)))
 }
 
-// LastEvictedEvent returns the Seq after which no event of the project has been evicted. "" selects
-// all projects and the cluster.
+// LastEvictedEvent returns a sequence number such that all later events of the project are still
+// retained. "" selects all projects and the cluster.
 func (v *View) LastEvictedEvent(project cairn.ProjectID) uint64 {
 	seq := max(v.FirstEvent(), 1) - 1
 	if project == "" {

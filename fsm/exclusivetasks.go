@@ -105,7 +105,7 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	// Reject the resize, because a pending copy of the share was created with the current size.
-	if clone := tx.copyAwaitingSnapshot(share); clone != nil {
+	if clone := tx.findCopyAwaitingSnapshot(share); clone != nil {
 		return "", tx.copyInProgressError(share, clone)
 	}
 	if share.IsVolume() && c.Kind == cairn.TaskShrink {
@@ -169,7 +169,8 @@ func (tx *Tx) reserveSpaceForExtension(s *cairn.Share, growth int64) error {
 	return nil
 }
 
-// releaseReservedBytes releases growth bytes of quota and capacity for each replica of a share.
+// releaseReservedBytes releases quota and capacity for each replica of a share. The argument
+// "growth" is the number of bytes per replica.
 func (tx *Tx) releaseReservedBytes(s *cairn.Share, growth int64) {
 	for r := range tx.ReplicasOf(s.ID) {
 		if tx.countsAgainstQuota(r) {
@@ -277,7 +278,7 @@ func (c *RevertShare) apply(tx *Tx) (string, error) {
 	case snap.Size > share.Size:
 		return "", wrapf(cairn.ErrPrecondition, "%s: snapshot %s has size %s; extend the share to that size first", share.Ref(), snap.Name, cairn.FormatSize(snap.Size))
 	}
-	if err := tx.checkRevert(share, snap); err != nil {
+	if err := tx.checkRevertIsPossible(share, snap); err != nil {
 		return "", err
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskRevert, Snapshot: snap.ID})
@@ -304,7 +305,8 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if err := tx.checkNoSnapshots(share); err != nil {
 		return "", err
 	}
-	if firstRow(tx.InstancesOn(share.Active)) != nil { // The temporary snapshot of a copy is still being deleted.
+	// Reject the request while the temporary snapshot of a share copy is still being deleted.
+	if firstRow(tx.InstancesOn(share.Active)) != nil {
 		return "", wrapf(cairn.ErrBusy, "%s: was copied just now; try again in a moment", share.Ref())
 	}
 	if err := tx.checkDetached(share); err != nil {

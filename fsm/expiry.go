@@ -16,10 +16,10 @@ type ExpireShare struct {
 	Binned int64
 }
 
-// ExpireTask fails a promotion, or a revert in its check phase, that has run for Overdue
-// nanoseconds. Node is the node that reconciles the share or its group, or "" for the leader.
-// Replica must match the task's target replica. A rollback changes that target, so a repeated
-// ExpireTask cannot cancel the rollback.
+// ExpireTask fails a task that has timed out after Overdue nanoseconds. The task is a promotion, or
+// a revert in its check phase (the dry run). Node is the node that reconciles the share or its
+// group, or "" for the leader. Replica must match the task's target replica. Rolling a promotion
+// back changes the target, so a repeated ExpireTask cannot cancel the rollback.
 type ExpireTask struct {
 	Node    cairn.NodeID
 	Share   cairn.ShareID

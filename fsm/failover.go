@@ -15,8 +15,8 @@ type FailoverShares struct{ Failovers []Failover }
 type Failover struct {
 	Share   cairn.ShareID
 	Replica cairn.ReplicaID // standby that becomes active
-	// Epoch is the share's epoch when the leader queried the candidates. Their responses are
-	// invalid in any other epoch.
+	// Epoch is the share's epoch at the time when the leader asked the standbys for their sync
+	// points. The failover is rejected if the epoch has changed since.
 	Epoch uint64
 	// Snapshot is the standby's newest sync point, taken Window nanoseconds before the decision.
 	// Later writes exist only on the old active replica, which preserves them as the snapshot Keep
@@ -27,9 +27,9 @@ type Failover struct {
 	// Forced is set by an operator. It ignores the failover policy, whether the standby is in sync,
 	// and whether the active replica's node is up.
 	Forced bool
-	// Missing is set if the active replica's node reports its pool as missing; the node itself may
-	// be up. The failover is safe: the node must report the pool's return before using it again,
-	// and by then has seen the failover.
+	// Missing is set if the active replica's pool is reported missing; its node may still be up.
+	// Such a failover is safe. The node must report that the pool is back before it uses the pool
+	// again, and by then it has learned of the failover.
 	Missing bool `since:"3"`
 	// Back, if set, reverts the share to the user snapshot Back.Base before it is served. Newer
 	// data is preserved as the snapshot Back.Snapshot.
@@ -86,10 +86,10 @@ func (f *Failover) findShareAndTarget(tx *Tx) (share *cairn.Share, to *cairn.Rep
 
 // promoteTarget validates the failover and makes the target replica active.
 func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) error {
-	if err := f.checkFailoverSnapshots(tx, share); err != nil {
+	if err := f.checkFailoverSnapshotIDs(tx, share); err != nil {
 		return err
 	}
-	if err := f.checkAllowed(tx, share, tx.Replica(share.Active), to); err != nil {
+	if err := f.checkFencingAndPolicy(tx, share, tx.Replica(share.Active), to); err != nil {
 		return err
 	}
 	if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskPromote {
@@ -98,17 +98,17 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	tx.switchActiveReplica(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.detachAllHosts(tx.Share(f.Share))
-	// Skip the failover's rollback if a task is still running. That task is a user's revert to
-	// another snapshot, which takes precedence.
+	// Request the rollback to f.Back unless a task is still running. A running task here is a
+	// user's revert to another snapshot, which takes precedence.
 	if task := tx.Task(share.ID); f.Back != (cairn.Divergence{}) && !task.Running() {
 		tx.updateDesiredState(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
 }
 
-// checkFailoverSnapshots rejects a failover that lacks a valid sync point to start from, or an
-// unused ID for a snapshot that preserves newer data.
-func (f *Failover) checkFailoverSnapshots(tx *Tx, share *cairn.Share) error {
+// checkFailoverSnapshotIDs validates the snapshots that a failover names. The sync point to start
+// from must be valid. A snapshot that will preserve newer data must have an unused ID.
+func (f *Failover) checkFailoverSnapshotIDs(tx *Tx, share *cairn.Share) error {
 	if err := checkID(cairn.KindSnapshot, f.Snapshot); err != nil {
 		return err
 	}
@@ -132,9 +132,10 @@ func (v *View) replicaHasUsableSnapshot(id cairn.ReplicaID, snapshot cairn.Snaps
 	return snap != nil && snap.Status == cairn.StatusAvailable && !snap.Diverged && instance != nil && instance.Have == cairn.Present
 }
 
-// checkAllowed checks the fencing conditions and the failover policy. An active replica on a node
-// that is up could still write, so replacing it requires a forced failover or a missing pool.
-func (f *Failover) checkAllowed(tx *Tx, share *cairn.Share, from, to *cairn.Replica) error {
+// checkFencingAndPolicy checks the fencing conditions and the failover policy. An active replica on
+// a node that is up could still write, so replacing it requires a forced failover or a missing
+// pool.
+func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *cairn.Replica) error {
 	t, node := tx.Type(share.Type), tx.Node(to.Node)
 	switch {
 	case f.Epoch != from.Epoch:

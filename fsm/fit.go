@@ -53,10 +53,10 @@ var fitRules = []struct {
 		return "the node is " + string(n.State)
 	}},
 	{"draining", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
-		return reasonUnlessFits(!n.Draining, "the node is draining")
+		return reasonIfMismatched(!n.Draining, "the node is draining")
 	}},
 	{"frozen", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
-		return reasonUnlessFits(!p.Frozen, "takes no new replicas until it is thawed")
+		return reasonIfMismatched(!p.Frozen, "takes no new replicas until it is thawed")
 	}},
 	{"fault", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
 		if p.Fault.Healthy() {
@@ -69,10 +69,10 @@ var fitRules = []struct {
 // Check returns the first rule that the pool violates, or nil if it fits. node is nil if the pool's
 // node is not a cluster member.
 func (f *Fit) Check(node *cairn.Node, pool *cairn.Pool) *Misfit {
-	return f.checkRules(node, pool, func(uint32) bool { return true })
+	return f.firstViolatedRule(node, pool, func(uint32) bool { return true })
 }
 
-func (f *Fit) checkRules(node *cairn.Node, pool *cairn.Pool, supportsVersion func(version uint32) bool) *Misfit {
+func (f *Fit) firstViolatedRule(node *cairn.Node, pool *cairn.Pool, supportsVersion func(version uint32) bool) *Misfit {
 	for _, rule := range fitRules {
 		if !supportsVersion(rule.since) {
 			continue
@@ -84,7 +84,7 @@ func (f *Fit) checkRules(node *cairn.Node, pool *cairn.Pool, supportsVersion fun
 	return nil
 }
 
-func reasonUnlessFits(fits bool, reason string) string {
+func reasonIfMismatched(fits bool, reason string) string {
 	if fits {
 		return ""
 	}
@@ -120,9 +120,9 @@ func (f *Fit) fenceMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	return fmt.Sprintf("its node cannot block clients of %s, which failover=auto needs; the notes of the pool say why", f.Protocol)
 }
 
-// liveSnapshotMismatch returns a reason if replication needs snapshots while clients write and the
-// pool cannot take them, or else "". Such snapshots are needed if the protocol cannot quiesce its
-// clients.
+// liveSnapshotMismatch returns why the pool cannot take the snapshots that replication needs, or ""
+// if it can. If the protocol cannot pause client writes, the pool must support snapshots during
+// writes.
 func (f *Fit) liveSnapshotMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	if f.Protocol == "" || f.Protocol.Traits().Holds || !f.needsReplication() || slices.Contains(p.Capabilities, cairn.CapLiveSnapshot) {
 		return ""

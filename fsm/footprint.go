@@ -6,10 +6,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Every node keeps all rows in memory, so a member can create only a limited number of them, even
-// in a project without a quota. The counted rows are called records: shares and volumes (including
-// recycled ones), snapshots, access rules, attachments, groups and group snapshots. Every other row
-// of a project belongs to a record, and each record has a bounded number of such rows.
+// Every node keeps all rows in memory. A user with the member role can therefore create only a
+// limited number of rows, even in a project without a quota. The counted rows are called records:
+// shares and volumes (including recycled ones), snapshots, access rules, attachments, groups and
+// group snapshots. Every other row of a project belongs to a record, and each record has a bounded
+// number of such rows.
 
 // Default limits on a project's number of records and bytes of metadata, for a project whose quota
 // does not set them.
@@ -80,7 +81,7 @@ func (tx *Tx) projectsWhereCallerIsMember() (projects []cairn.ProjectID) {
 	return projects
 }
 
-func (tx *Tx) hasMember(project cairn.ProjectID) bool {
+func (tx *Tx) projectHasMemberUser(project cairn.ProjectID) bool {
 	for user := range tx.Users() {
 		if user.Role == cairn.UserMember && user.Project == project {
 			return true
@@ -147,7 +148,7 @@ func (tx *Tx) checkMetadataLimits(project cairn.ProjectID, before Footprint) err
 		{"records (shares, volumes, snapshots, access rules and groups)", "records", formatCount, before.Records, after.Records, limits.Records},
 		{"names, descriptions and metadata", "metadata", cairn.FormatSize, before.MetadataBytes, after.MetadataBytes, limits.MetadataBytes},
 	} {
-		if r.after > r.before && r.limit != cairn.Unlimited && r.after > r.limit && tx.hasMember(project) {
+		if r.after > r.before && r.limit != cairn.Unlimited && r.after > r.limit && tx.projectHasMemberUser(project) {
 			return cairn.CauseQuotaLimit.Wrap(wrapf(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it",
 				project, r.name, r.text(r.before), r.text(r.after-r.before), r.text(r.limit)), project, r.flag, formatMinLimit(r.text, r.after))
 		}
@@ -155,9 +156,10 @@ func (tx *Tx) checkMetadataLimits(project cairn.ProjectID, before Footprint) err
 	return nil
 }
 
-// checkRuleCount rejects a member's command that has added rules to a share and left it with more
-// than maxRulesPerShare. before is the total number of rules before the command.
-func (tx *Tx) checkRuleCount(s *cairn.Share, before int) error {
+// checkRulesPerShareLimit returns an error if a project member's command has added access rules and
+// the share now has more than maxRulesPerShare. The argument "before" is the number of rules in the
+// cluster before the command.
+func (tx *Tx) checkRulesPerShareLimit(s *cairn.Share, before int) error {
 	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.projectsWhereCallerIsMember()) == 0 {
 		return nil
 	}

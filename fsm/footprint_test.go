@@ -9,16 +9,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// newMachineWithMember returns a machine whose project web has the member mia and the available
-// share s1 in group g1.
-func newMachineWithMember(t *testing.T) *Machine {
+// newMachineWithProjectMember returns a machine with the project "web". The project has the member
+// user "mia", and the available share "s1" in group "g1".
+func newMachineWithProjectMember(t *testing.T) *Machine {
 	t.Helper()
 	m := New()
 	mustApply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c1", Name: "lab"}, Admin: cairn.User{Name: "alice", Role: cairn.UserAdmin}})
 	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: CurrentVersion}})
 	mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{newBigPool("n1", "fast")}})
 	mustApply(t, m, &CreateUser{cairn.User{Name: "mia", Role: cairn.UserMember, Project: "web"}})
-	createAvailableShare(t, m, newCreateShare("s1", 1<<30))
+	createAvailableShare(t, m, newCreateShareCommand("s1", 1<<30))
 	mustApply(t, m, &CreateGroup{Group: cairn.Group{ID: "g1", Project: "web", Name: "g1"}, Members: []cairn.ShareID{"s1"}})
 	return m
 }
@@ -50,7 +50,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 		command  Command
 		isRecord bool
 	}{
-		{"share", member, newCreateShare("s2", 1<<30), true},
+		{"share", member, newCreateShareCommand("s2", 1<<30), true},
 		{"snapshot", member, &CreateSnapshot{snapshot}, true},
 		{"scheduled snapshot", node, &CutScheduled{Node: "n1", Snapshot: snapshot}, true},
 		{"rule", member, &AllowAccess{newIPRule(1)}, true},
@@ -63,7 +63,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 		{"metadata", member, &UpdateShare{ID: "s1", SetMetadata: map[string]string{"k": "v"}}, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			m, theirs := newMachineWithMember(t), newCreateShare("theirs", 1<<30)
+			m, theirs := newMachineWithProjectMember(t), newCreateShareCommand("theirs", 1<<30)
 			theirs.Share.Project = "api"
 			createAvailableShare(t, m, theirs)
 			mustApply(t, m, &OfferShare{ID: "theirs", Offer: offer})
@@ -93,7 +93,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 }
 
 func TestMetadataIsLimitedWithoutAQuota(t *testing.T) {
-	m, metadata := newMachineWithMember(t), map[string]string{}
+	m, metadata := newMachineWithProjectMember(t), map[string]string{}
 	for i := range maxMetadata {
 		metadata[fmt.Sprintf("%0*d", maxMetadataKey, i)] = strings.Repeat("v", maxMetadataValue)
 	}
@@ -113,8 +113,8 @@ func TestMetadataIsLimitedWithoutAQuota(t *testing.T) {
 // TestRecycledSharesCountAgainstRecordLimit checks that a member can always delete a share, but
 // that a recycled share still counts as a record.
 func TestRecycledSharesCountAgainstRecordLimit(t *testing.T) {
-	m, member := newMachineWithMember(t), Meta{At: 2, Actor: "user/mia"}
-	createAvailableShare(t, m, newCreateShare("s2", 1<<30))
+	m, member := newMachineWithProjectMember(t), Meta{At: 2, Actor: "user/mia"}
+	createAvailableShare(t, m, newCreateShareCommand("s2", 1<<30))
 	before := m.View().Footprint("web")
 	mustApply(t, m, &ChangeQuota{Project: "web", Records: newQuotaLimit(0), MetadataBytes: newQuotaLimit(0)})
 	if err := tryApply(t, m, member, &DeleteShare{ID: "s2", Recycle: true}).Err; err != nil {
@@ -126,7 +126,7 @@ func TestRecycledSharesCountAgainstRecordLimit(t *testing.T) {
 }
 
 func TestSchedulesOfProjectsWithoutMembersAreNotLimited(t *testing.T) {
-	m := newMachineWithMember(t)
+	m := newMachineWithProjectMember(t)
 	mustApply(t, m, &DeleteUser{Name: "mia"})
 	mustApply(t, m, &ChangeQuota{Project: "web", Records: newQuotaLimit(0)})
 	mustApply(t, m, &SetSchedule{Share: "s1", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
@@ -134,7 +134,7 @@ func TestSchedulesOfProjectsWithoutMembersAreNotLimited(t *testing.T) {
 }
 
 func TestRulesPerShareAreLimited(t *testing.T) {
-	m, member, set := newMachineWithMember(t), Meta{Actor: "user/mia"}, &SetAccess{Share: "s1"}
+	m, member, set := newMachineWithProjectMember(t), Meta{Actor: "user/mia"}, &SetAccess{Share: "s1"}
 	for n := range maxRulesPerShare {
 		set.Rules = append(set.Rules, newIPRule(n))
 	}

@@ -6,11 +6,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A group snapshot is taken in steps, which the rows determine. Its coordinator, the node of the
-// first member's active replica, proposes them:
+// A group snapshot is taken in steps. Its coordinator is the node of the first member's active
+// replica. The coordinator reads the current state from the rows and proposes the next command:
 //
 //	creating   CreateGroupSnapshot: each member is locked and has a snapshot row,
-//	           which the replica's actor does not act on
+//	           which the replica's reconciler ignores
 //	cutting    CutGroupSnapshot: the coordinator takes the snapshots; a coordinator that
 //	           finds this state without having started it fails the group snapshot
 //	cut        CommitGroupSnapshot: all snapshots are of one point in time; standbys
@@ -277,8 +277,8 @@ func (v *View) pendingGroupSnapshotOf(id cairn.ShareID) *cairn.GroupSnapshot {
 	return nil
 }
 
-// failGroupSnapshotOf fails the group snapshot of a member snapshot that is being removed, unless
-// the group snapshot is already available or has failed.
+// failGroupSnapshotOf fails a group snapshot because one of its member snapshots is being removed.
+// It does nothing if the group snapshot is already available or has failed.
 func (tx *Tx) failGroupSnapshotOf(snap *cairn.Snapshot) {
 	groupSnap := tx.GroupSnapshot(snap.GroupSnapshot)
 	if groupSnap == nil || groupSnap.State == cairn.GroupSnapshotAvailable || groupSnap.State == cairn.GroupSnapshotError {
@@ -350,8 +350,8 @@ func (v *View) GroupSnapshotCoordinator(s *cairn.GroupSnapshot) cairn.NodeID {
 	return v.Replica(v.Share(first.Share).Active).Node
 }
 
-// IsInGroupSnapshot reports whether a snapshot belongs to a group snapshot. A replica's actor never
-// takes such a snapshot by itself.
+// IsInGroupSnapshot reports whether a snapshot belongs to a group snapshot. Only the group's
+// coordinator node takes such a snapshot; the replica's reconciler never does.
 func (v *View) IsInGroupSnapshot(id cairn.SnapshotID) bool {
 	snap := v.Snapshot(id)
 	return snap != nil && snap.GroupSnapshot != ""

@@ -51,7 +51,7 @@ var groupVerbs = map[string]func(*story, *args) Command{
 		if groupSnap := s.m.View().GroupSnapshot(c.Snapshot); groupSnap != nil {
 			for _, id := range groupSnap.Snapshots[:len(groupSnap.Snapshots)-int(a.takeInt("without"))] {
 				origin := s.m.View().Share(s.m.View().Snapshot(id).Share)
-				share := *newCreateShare(a.positionalArg(1)+"-"+origin.Name, origin.Size)
+				share := *newCreateShareCommand(a.positionalArg(1)+"-"+origin.Name, origin.Size)
 				share.Share.Format, share.Share.Protocol, share.Share.Type, share.Share.Source = origin.Format, origin.Protocol, origin.Type, id
 				share.Replicas[0].Pool = s.m.View().Replica(origin.Active).Pool
 				c.Members = append(c.Members, CreateFromSnapshot{Create: CreateFencedShare{Create: share}})
@@ -91,8 +91,8 @@ var groupVerbs = map[string]func(*story, *args) Command{
 	},
 }
 
-// currentMemberSnapshots returns the member snapshots that a group snapshot's coordinator reports
-// if the active replicas and epochs match the view.
+// currentMemberSnapshots returns the member snapshots that the coordinator of a group snapshot
+// would commit. It takes each member's active replica and epoch from the view.
 func currentMemberSnapshots(v *View, groupSnap *cairn.GroupSnapshot) (cuts []Cut) {
 	for _, id := range groupSnap.Snapshots {
 		active := v.Replica(v.Share(v.Snapshot(id).Share).Active)

@@ -64,7 +64,7 @@ func TestTokensAndGrantsAreLimited(t *testing.T) {
 			return &GrantRole{cairn.Grant{User: "mia", Project: cairn.ProjectID(name), Role: cairn.UserReader}}
 		}},
 	} {
-		m := newMachineWithMember(t)
+		m := newMachineWithProjectMember(t)
 		for i := range test.limit {
 			mustApply(t, m, test.command(m.View(), fmt.Sprint("n", i)))
 		}
@@ -75,7 +75,7 @@ func TestTokensAndGrantsAreLimited(t *testing.T) {
 }
 
 func TestTokenRequestOfDeletedUserIsRejected(t *testing.T) {
-	m := newMachineWithMember(t)
+	m := newMachineWithProjectMember(t)
 	late := newAPIToken(m.View(), "mia", "ci")
 	mustApply(t, m, &DeleteUser{"mia"})
 	if err := tryApply(t, m, Meta{At: 5}, &CreateUser{cairn.User{Name: "mia", Role: cairn.UserAdmin}}).Err; err != nil {
@@ -89,7 +89,7 @@ func TestTokenRequestOfDeletedUserIsRejected(t *testing.T) {
 // TestProjectLimitsApplyToEveryUserActingAsMember checks that a project's limits apply to every
 // user who acts as its member.
 func TestProjectLimitsApplyToEveryUserActingAsMember(t *testing.T) {
-	m := newMachineWithMember(t)
+	m := newMachineWithProjectMember(t)
 	mustApply(t, m, &GrantRole{cairn.Grant{User: "mia", Project: "shop", Role: cairn.UserMember}})
 	for _, test := range []struct {
 		meta    Meta

@@ -72,7 +72,7 @@ func (c *AdvanceImport) apply(tx *Tx) (string, error) {
 		row := *task
 		row.Step = cairn.StepAttaching
 		tx.updateTask(&row)
-		tx.applyRuleNow(rule, cairn.RuleApplying)
+		tx.dispatchRuleBypassingQueue(rule, cairn.RuleApplying)
 	case c.Step == cairn.StepFinishing && rule == nil:
 		if err := transitionStatus(share.Ref(), &share.Status, cairn.StatusAvailable); err != nil {
 			return "", err

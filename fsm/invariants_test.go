@@ -29,7 +29,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 	if !bytes.Equal(snapshotBytes(t, clone), snapshotBytes(t, m)) {
 		t.Error("the snapshot of a restored machine has other bytes")
 	}
-	checkIndexes(t, v, clone.View())
+	checkIndexesMatchRebuilt(t, v, clone.View())
 }
 
 // recomputeDigest computes the digest from the rows alone.
@@ -225,7 +225,7 @@ func checkReplicaInvariants(t rapid.TB, v *View) {
 				t.Errorf("share %s has a running promotion to the invalid replica %s: %+v", s.ID, task.Replica, to)
 			}
 		}
-		checkAcknowledgedSnapshots(t, v, s)
+		checkActiveReplicaHasSnapshots(t, v, s)
 	}
 }
 
@@ -244,11 +244,11 @@ func checkInSyncReplicaIsComplete(t rapid.TB, v *View, r *cairn.Replica) {
 	}
 }
 
-// checkAcknowledgedSnapshots verifies that the active replica has every acknowledged snapshot or a
-// fault for it, because it would otherwise take the snapshot again. This does not apply during
-// recovery, when it takes no snapshots. It also verifies that a diverged snapshot is desired only
-// on replicas that have it.
-func checkAcknowledgedSnapshots(t rapid.TB, v *View, s *cairn.Share) {
+// checkActiveReplicaHasSnapshots verifies that the active replica has every available snapshot, or
+// a fault for it. Otherwise the replica would take the snapshot again. Shares that are recovering
+// from a cluster restore are exempt, because they take no snapshots. The function also verifies
+// that a diverged snapshot is desired only on replicas that have it.
+func checkActiveReplicaHasSnapshots(t rapid.TB, v *View, s *cairn.Share) {
 	t.Helper()
 	for snap := range v.SnapshotsOf(s.ID) {
 		if i := v.Instance(snap.ID, s.Active); snap.Status == cairn.StatusAvailable && !snap.Diverged && !v.isRecovering(s) &&
@@ -307,8 +307,9 @@ func checkGroupInvariants(t rapid.TB, v *View) {
 	}
 }
 
-// checkIndexes compares the incrementally maintained indexes with those that a restore has rebuilt.
-func checkIndexes(t rapid.TB, maintained, rebuilt *View) {
+// checkIndexesMatchRebuilt compares the incrementally maintained indexes with those that a restore
+// has rebuilt.
+func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 	t.Helper()
 	for pool := range maintained.Pools() {
 		for _, role := range []cairn.Role{cairn.RoleActive, cairn.RoleStandby} {

@@ -101,7 +101,7 @@ func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		value   rowV5
-		old     bool   // expect the same encoding as rowV1
+		old     bool   // if true, the value must encode to the same bytes as the rowV1 value
 		bytes   string // expected encoding in hex; unused if the field "old" is true
 		version uint32
 	}{

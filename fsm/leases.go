@@ -7,8 +7,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// An import or export owns one attachment, through which its client copies the data. The task's
-// Subject is that attachment, and its Deadline is the client's lease.
+// An import or export owns one volume attachment, through which its client copies the data.
+// Task.Subject is the ID of that attachment. Task.Deadline is when the client's lease expires.
 
 // FinishTimeout limits the last step of an import or export, in which a node may have to flush
 // gigabytes of cached data.
@@ -185,11 +185,11 @@ func (tx *Tx) failImportsAndExports(id cairn.ShareID, fault cairn.Fault) {
 // queue, which the task's own lock would block.
 func (tx *Tx) revokeAttachment(task *cairn.Task) {
 	if rule := tx.Rule(cairn.RuleID(task.Subject)); rule != nil && rule.State != cairn.RuleDenying {
-		tx.applyRuleNow(rule, cairn.RuleDenying)
+		tx.dispatchRuleBypassingQueue(rule, cairn.RuleDenying)
 	}
 }
 
-func (tx *Tx) applyRuleNow(rule *cairn.AccessRule, state cairn.RuleState) {
+func (tx *Tx) dispatchRuleBypassingQueue(rule *cairn.AccessRule, state cairn.RuleState) {
 	row := *rule
 	row.State = state
 	putRow(tx, tx.rules, &row)

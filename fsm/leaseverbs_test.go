@@ -37,7 +37,7 @@ func (h *history) randomImportOrExportCommand() Command {
 	v, id := h.a.View(), cairn.ShareID(h.pickOne("v1", "s2", "s2"))
 	share, lease := v.Share(id), newTestLease(cairn.TaskID(h.uniqueID("t")), 1+h.rng.Int64N(2)<<50)
 	if share == nil {
-		c := newCreateShare(string(id), h.randomSize())
+		c := newCreateShareCommand(string(id), h.randomSize())
 		c.Share.Type, c.Share.Format, c.Share.Protocol, c.Replicas[0].Pool = "disks", cairn.FormatBlock, cairn.ProtocolNBD, h.randomPool()
 		return &StartImport{CreateFencedShare{Create: *c}, lease}
 	}
@@ -59,7 +59,7 @@ func (h *history) randomImportOrExportCommand() Command {
 	case n < 25 || task.Step == cairn.StepTransferring:
 		return &RenewLease{task.ID, lease.Duration, h.withProbability(80), h.pickOne("", "", "", "", "", "", "", "EIO")}
 	case !active.Settled():
-		return convergedReport(v, active)
+		return newReportOfDesiredState(v, active)
 	}
 	return advance
 }

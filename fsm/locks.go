@@ -135,8 +135,9 @@ func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share, _ cairn.TaskKind) err
 	return nil
 }
 
-// checkNoPendingTakeover returns an error while a new active replica is still taking over. It also
-// fails during a revert or promotion, but their locks precede it in lockTable.
+// checkNoPendingTakeover returns an error while a new active replica still has to revert to its
+// sync point. The check would also match a running revert or promotion, but lockTable checks their
+// locks first.
 func (v *View) checkNoPendingTakeover(s *cairn.Share, _ cairn.TaskKind) error {
 	if v.Replica(s.Active).Want.Revert != "" {
 		return wrapf(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)

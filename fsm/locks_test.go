@@ -30,13 +30,14 @@ func readDocumentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]boo
 	return table
 }
 
-// reportAllReplicas lets every replica report its desired state for enough rounds to converge.
-func reportAllReplicas(t *testing.T, m *Machine) {
+// convergeAllReplicas applies several rounds of reports in which every replica has reached its
+// desired state.
+func convergeAllReplicas(t *testing.T, m *Machine) {
 	t.Helper()
 	for range 4 {
 		for old := range m.View().Replicas() {
 			if r := m.View().Replica(old.ID); r != nil {
-				applyReport(t, m, convergedReport(m.View(), r))
+				applyReport(t, m, newReportOfDesiredState(m.View(), r))
 			}
 		}
 	}
@@ -47,7 +48,7 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 	m, share := newThreeNodeMachine(t), cairn.ShareID("s1")
 	switch kind {
 	case cairn.TaskCreate, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskDelete:
-		create := newCreateShare("x", 1<<30)
+		create := newCreateShareCommand("x", 1<<30)
 		if share = "x"; kind == cairn.TaskManage {
 			create.Adopt, create.Task = "old", "t"
 		}
@@ -56,7 +57,7 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 		mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p", Share: share, Name: "p"}})
 	}
 	if kind != cairn.TaskCreate && kind != cairn.TaskManage {
-		reportAllReplicas(t, m)
+		convergeAllReplicas(t, m)
 	}
 	start := map[cairn.TaskKind]Command{
 		cairn.TaskExtend:        &SetSize{ID: share, Kind: kind, Size: 2 << 30, Task: "t"},
@@ -80,9 +81,9 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 	return draft, share
 }
 
-// TestTaskLocksMatchDocumentation compares every pair of a running and a requested kind of task
-// with the documentation. It also checks that each command fails with the lock's error wherever the
-// table rejects its kind.
+// TestTaskLocksMatchDocumentation checks which task kinds may start while each other kind is
+// running, and compares the result with the documentation. If lockTable rejects a kind, the command
+// of that kind must fail with the lock's error.
 func TestTaskLocksMatchDocumentation(t *testing.T) {
 	documented := readDocumentedLocks(t)
 	if len(documented) != len(lockTable) {

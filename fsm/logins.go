@@ -42,7 +42,7 @@ func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	rules, next := []*cairn.AccessRule{rule}, *rule
 	if hasLogin(rule) {
 		tx.assignLogin(share.Project, &next)
-		tx.denyTransferredRules(share.Project, rule.Who)
+		tx.denyLoginOnTransferredShares(share.Project, rule.Who)
 		for other := range tx.RulesOfLogin(share.Project, rule.Who) {
 			if other.ID != rule.ID {
 				rules = append(rules, other)
@@ -108,9 +108,9 @@ func (v *View) rulesOfUnsuffixedLogin(owner string) iter.Seq[*cairn.AccessRule] 
 	}
 }
 
-// applyUserLogin sets the user's login in a rule that is being granted. If the user already has a
-// password, the rule gets that password instead of its own.
-func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
+// fillRuleLoginAndPassword sets the user's login in a rule that is being granted. If the user
+// already has a password, the rule gets that password instead of its own.
+func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.AccessRule) {
 	if !hasLogin(row) {
 		return
 	}
@@ -124,7 +124,8 @@ func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 		}
 	}
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasLoginOfOtherProject(own) {
-		tx.denyTransferredRules(project, row.Who) // Revoke the old rules, because the login gets a new password.
+		// Revoke the old rules, because the login gets a new password.
+		tx.denyLoginOnTransferredShares(project, row.Who)
 	}
 }
 
@@ -158,10 +159,10 @@ func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 	}
 }
 
-// denyTransferredRules denies the rules that still use this user's login on shares that were
-// transferred to other projects. The login is getting a new password, and an SMB server cannot
-// accept both passwords.
-func (tx *Tx) denyTransferredRules(project cairn.ProjectID, user string) {
+// denyLoginOnTransferredShares revokes the user's access to shares that were transferred to other
+// projects but still use the user's login. The login is getting a new password, and an SMB server
+// cannot accept both passwords.
+func (tx *Tx) denyLoginOnTransferredShares(project cairn.ProjectID, user string) {
 	for _, rule := range slices.Collect(tx.rules.scanIndex(rulesByLogin, cairn.Login(project, user)+"\x00")) {
 		if !rule.State.Denied() && tx.hasLoginOfOtherProject(rule) {
 			tx.denyRule(tx.ruleTargetOf(rule), rule)

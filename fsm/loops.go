@@ -42,7 +42,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
 		}
 		ref, project, ok := tx.ResourceByID(row.Owner)
-		if !ok { // The loop's resource was deleted after the node observed the failure.
+		if !ok { // Ignore the failure: the loop's resource was deleted after the node observed it.
 			continue
 		}
 		row.Message = truncateMessage(row.Message)

@@ -100,7 +100,7 @@ func TestReadersNeverRace(t *testing.T) {
 				if used := v.Usage("web").Shares; used != shares {
 					t.Errorf("entry %d: %d shares, but the usage counter is %d", v.Index(), shares, used)
 				}
-				m.DryRun(Meta{}, newCreateShare(fmt.Sprintf("dry%d", n), 1))
+				m.DryRun(Meta{}, newCreateShareCommand(fmt.Sprintf("dry%d", n), 1))
 				if n%10 == 0 {
 					snapshotBytes(t, m)
 				}
@@ -108,7 +108,7 @@ func TestReadersNeverRace(t *testing.T) {
 		})
 	}
 	for i := range 300 {
-		mustApply(t, m, newCreateShare(fmt.Sprintf("s%d", i+2), 1))
+		mustApply(t, m, newCreateShareCommand(fmt.Sprintf("s%d", i+2), 1))
 	}
 	close(done)
 	readers.Wait()
@@ -176,7 +176,7 @@ func TestProjectsWithQuotaOrUsageAreListed(t *testing.T) {
 	for _, p := range []cairn.ProjectID{"zoo", "api", "web"} {
 		mustApply(t, m, &SetQuota{cairn.Quota{Project: p, Limits: cairn.Limits{Shares: 9, Bytes: -1}}})
 	}
-	c := newCreateShare("s9", 1)
+	c := newCreateShareCommand("s9", 1)
 	c.Share.Project = "beta"
 	mustApply(t, m, c)
 	v := m.View()

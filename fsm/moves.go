@@ -8,10 +8,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// MoveShare starts to move one replica of a share to another pool. With Held, the move pauses once
-// the new replica is in sync, until CutOver. Lost means that the old replica is a standby on a down
-// node. Data that may exist only there then prevents removing the old replica, but not creating the
-// new one.
+// MoveShare starts to move one replica of a share to another pool. If Held is set, the move pauses
+// once the new replica is in sync, until a CutOver command. Lost means that the old replica is a
+// standby on a down node. If that standby may have data that no other replica has, the new replica
+// is still created, but the old one is not removed.
 type MoveShare struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -126,8 +126,8 @@ func (v *View) isMoveSourceLostAndDown(m *cairn.Move, from *cairn.Replica) bool 
 	return m.Lost && v.Node(from.Node).State == cairn.NodeDown
 }
 
-// promotionCooldown is how long a move waits before it retries a promotion that was cancelled for
-// blocking client writes too long.
+// promotionCooldown is how long a move waits before it retries its promotion. The wait applies
+// after a promotion was cancelled for blocking client writes too long.
 const promotionCooldown = 5 * time.Minute
 
 // MoveCooldownEnd returns the time, in Unix nanoseconds, until which a move waits after its
@@ -265,17 +265,17 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	case tx.StepOf(move) == MovePromotes:
 		_, err = (&PromoteShare{Share: c.Share, Replica: move.To, Task: c.Promotion}).apply(tx)
 	case tx.isMoveSourceLostAndDown(move, from):
-		err = tx.finishRebuild(share, move, from)
+		err = tx.finishLostReplicaRebuild(share, move, from)
 	default:
 		err = tx.removeStandby(share, from)
 	}
 	return string(move.ID), err
 }
 
-// finishRebuild ends a move that replaced a replica on a down node. The old replica is deleted if
-// its node returns. If it has data that no other replica has, it stays as an additional replica
-// instead.
-func (tx *Tx) finishRebuild(share *cairn.Share, move *cairn.Move, from *cairn.Replica) error {
+// finishLostReplicaRebuild ends a move that replaced a replica on a down node. The old replica is
+// deleted if its node returns. If it has data that no other replica has, it stays as an additional
+// replica instead.
+func (tx *Tx) finishLostReplicaRebuild(share *cairn.Share, move *cairn.Move, from *cairn.Replica) error {
 	if tx.checkNoUniqueData(share, from) == nil {
 		if err := tx.removeStandby(share, from); err != nil {
 			return err
@@ -318,9 +318,9 @@ func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fau
 	}
 }
 
-// endMoveAfterRemoval ends the share's running move if the removed replica was its source or
+// endMoveAfterReplicaRemoval ends the share's running move if the removed replica was its source or
 // target.
-func (tx *Tx) endMoveAfterRemoval(share *cairn.Share, removed *cairn.Replica) {
+func (tx *Tx) endMoveAfterReplicaRemoval(share *cairn.Share, removed *cairn.Replica) {
 	switch move := tx.Move(share.ID); {
 	case !move.Running():
 	case removed.ID == move.From:

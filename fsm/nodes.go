@@ -175,7 +175,9 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 		case r.Role != cairn.RoleStandby:
 		case node.State == cairn.NodeDown:
 			tx.handleStandbyDown(r)
-		case r.Have.InSync: // The in-sync report predates the outage, so request a new one.
+		case r.Have.InSync:
+			// The node is back up. The standby's in-sync report predates the outage, so request a
+			// new report.
 			tx.updateDesiredState(r, nil)
 		}
 	}
@@ -190,7 +192,7 @@ func (tx *Tx) handleStandbyDown(r *cairn.Replica) {
 			cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(r.Node).Name + ", which it was to go to, is down"})
 	}
 	if r = tx.Replica(r.ID); r.State == cairn.ReplicaInSync {
-		tx.setStandbyState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
+		tx.setStandbySyncState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
 	}
 	tx.finishResizeIfComplete(r.Share)
 }
@@ -267,8 +269,8 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 		tx.abortRevert(r.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " was removed"})
 	}
 	if other := tx.findReplacementReplica(r); other != nil {
-		// An active replica is dropped only while its share is being deleted or recovered. Even
-		// then the share needs an active replica, so switch to the other one.
+		// If the dropped replica is active, make the replacement active. This happens only while
+		// the share is being deleted or recovered, but even then a share needs an active replica.
 		if share := tx.Share(r.Share); share.Active == r.ID {
 			tx.switchActiveReplica(share, other, cairn.Divergence{})
 		} else if tx.isPromotionTarget(r) {
@@ -299,7 +301,7 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 // survivingReplica returns another replica of the same share that survives the loss of r, or nil.
 func (tx *Tx) survivingReplica(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
-		if tx.survivesLossOf(other, r) {
+		if tx.replicaSurvivesLossOf(other, r) {
 			return other
 		}
 	}
@@ -310,15 +312,15 @@ func (tx *Tx) survivingReplica(r *cairn.Replica) *cairn.Replica {
 // nil.
 func (tx *Tx) findReplacementReplica(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
-		if tx.survivesLossOf(other, r) && (tx.Share(r.Share).Active != r.ID || tx.canBecomeActive(other)) {
+		if tx.replicaSurvivesLossOf(other, r) && (tx.Share(r.Share).Active != r.ID || tx.canBecomeActive(other)) {
 			return other
 		}
 	}
 	return nil
 }
 
-// survivesLossOf reports whether the replica "other" remains when replica r is lost. A replica on a
-// lost node remains only after RestoreState, when all nodes are expected to rejoin.
-func (tx *Tx) survivesLossOf(other, r *cairn.Replica) bool {
+// replicaSurvivesLossOf reports whether the replica "other" remains when replica r is lost. A
+// replica on a lost node remains only after RestoreState, when all nodes are expected to rejoin.
+func (tx *Tx) replicaSurvivesLossOf(other, r *cairn.Replica) bool {
 	return other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
 }

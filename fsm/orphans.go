@@ -22,8 +22,8 @@ type Found struct {
 	// Epoch is the highest epoch recorded on the orphaned storage object. The new replica gets a
 	// higher one, or its node would reject the object.
 	Epoch uint64
-	// Snapshots lists the orphan's snapshots, oldest first, which become snapshots of the share. A
-	// snapshot that another share already has is skipped, because that share has a copy of it.
+	// Snapshots lists the orphan's snapshots, oldest first. They become snapshots of the new share.
+	// A snapshot whose ID is already in use is skipped, because another share has a copy of it.
 	Snapshots []FoundSnapshot
 }
 

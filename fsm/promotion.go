@@ -95,7 +95,7 @@ func (tx *Tx) advancePromotion(id cairn.ShareID) {
 // caught up.
 func (tx *Tx) switchRolesIfCaughtUp(tasks []*cairn.Task) {
 	for _, task := range tasks {
-		if !tx.hasCaughtUp(tx.Replica(task.Replica), tx.Replica(tx.Share(task.Share).Active)) {
+		if !tx.hasStandbyCaughtUp(tx.Replica(task.Replica), tx.Replica(tx.Share(task.Share).Active)) {
 			return
 		}
 	}
@@ -106,17 +106,17 @@ func (tx *Tx) switchRolesIfCaughtUp(tasks []*cairn.Task) {
 	}
 }
 
-// hasCaughtUp reports whether the active replica is sealed (read-only) and the standby has all its
-// data and snapshots.
-func (tx *Tx) hasCaughtUp(standby, active *cairn.Replica) bool {
+// hasStandbyCaughtUp reports whether the active replica is sealed (read-only) and the standby has
+// all its data and snapshots.
+func (tx *Tx) hasStandbyCaughtUp(standby, active *cairn.Replica) bool {
 	last := active.Have.Sealed
 	return active.Want.Sealed && active.Settled() && last != "" &&
-		standby.Want.SyncTo == last && standby.Settled() && standby.Have.Synced == last && tx.hasSnapshotsOf(standby, active)
+		standby.Want.SyncTo == last && standby.Settled() && standby.Have.Synced == last && tx.standbyHasActiveSnapshots(standby, active)
 }
 
-// hasSnapshotsOf reports whether a standby has every snapshot that the active replica has or is
-// about to take. It ignores snapshots that the active replica fails to take.
-func (tx *Tx) hasSnapshotsOf(standby, active *cairn.Replica) bool {
+// standbyHasActiveSnapshots reports whether a standby has every snapshot that the active replica
+// has or is about to take. It ignores snapshots that the active replica fails to take.
+func (tx *Tx) standbyHasActiveSnapshots(standby, active *cairn.Replica) bool {
 	for i := range tx.InstancesOn(active.ID) {
 		instance := tx.Instance(i.Snapshot, standby.ID)
 		if i.Want == cairn.Present && i.Fault.Healthy() && instance != nil && instance.Have != cairn.Present {
@@ -238,10 +238,10 @@ func (tx *Tx) isTakeoverPending(share *cairn.Share) bool {
 	return tx.hasVersion(unservedVersion) && tx.Replica(share.Active).Want.Revert != "" && !(task.Running() && task.Kind == cairn.TaskRevert)
 }
 
-// resolveMissingSnapshots handles the snapshots that the next active replica lacks. None is taken
-// again, because its name would then stand for another point in time. An acknowledged snapshot
-// stays where it is, marked as diverged. A snapshot that is still being created is deleted, because
-// an unreachable replica may already have taken it.
+// resolveMissingSnapshots handles the snapshots that the next active replica lacks. Such a snapshot
+// is never taken again, because its name would then stand for another point in time. An available
+// snapshot is marked as diverged and stays only on the replicas that have it. A snapshot that is
+// still being created is deleted, because an unreachable replica may already have taken it.
 func (tx *Tx) resolveMissingSnapshots(share *cairn.Share, to *cairn.Replica) {
 	for _, snap := range slices.Collect(tx.SnapshotsOf(share.ID)) {
 		instance := tx.Instance(snap.ID, to.ID)
@@ -273,9 +273,9 @@ func (tx *Tx) markSnapshotDiverged(snap *cairn.Snapshot) {
 	}
 }
 
-// snapshotToResumeFrom returns the snapshot that a new active replica must start from: the target
-// of a running revert, or else the sync point base. It fails the revert if the replica lacks its
-// target.
+// snapshotToResumeFrom returns the snapshot that a new active replica must start from. If a revert
+// is running, the result is the revert's snapshot. Otherwise it is the argument "base", a sync
+// point. If the replica lacks the revert's snapshot, the revert fails and the result is "base".
 func (tx *Tx) snapshotToResumeFrom(share *cairn.Share, to *cairn.Replica, base cairn.SnapshotID) cairn.SnapshotID {
 	task := tx.Task(share.ID)
 	if !task.Running() || task.Kind != cairn.TaskRevert {

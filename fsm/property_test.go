@@ -61,19 +61,19 @@ func newThreeNodeMachine(t rapid.TB) *Machine {
 		Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
 	}})
 	mustApply(t, m, &DeleteSnapshot{ID: "p1"})
-	applyReport(t, m, convergedReport(m.View(), m.View().Replica("r-s1")))
+	applyReport(t, m, newReportOfDesiredState(m.View(), m.View().Replica("r-s1")))
 	mustApply(t, m, &DeleteShare{ID: "s1"})
-	applyReport(t, m, convergedReport(m.View(), m.View().Replica("r-s1")))
-	twin := newCreateShare("s1", 1<<30)
+	applyReport(t, m, newReportOfDesiredState(m.View(), m.View().Replica("r-s1")))
+	twin := newCreateShareCommand("s1", 1<<30)
 	twin.Share.Type = "twin"
 	twin.Replicas = append(twin.Replicas, Placement{"r-s1-2", "n2/fast"}, Placement{"r-s1-3", "n3/fast"})
 	mustApply(t, m, twin)
-	disk := newCreateShare("v1", 1<<30)
+	disk := newCreateShareCommand("v1", 1<<30)
 	disk.Share.Type, disk.Share.Format, disk.Share.Protocol = "disks", cairn.FormatBlock, cairn.ProtocolNBD
 	disk.Replicas = append(disk.Replicas, Placement{"r-v1-2", "n2/fast"})
 	mustApply(t, m, disk)
 	for _, id := range []cairn.ReplicaID{"r-s1", "r-s1-2", "r-s1-3", "r-v1", "r-v1-2"} {
-		applyReport(t, m, convergedReport(m.View(), m.View().Replica(id)))
+		applyReport(t, m, newReportOfDesiredState(m.View(), m.View().Replica(id)))
 	}
 	mustApply(t, m, &CreateGroup{cairn.Group{ID: "g1", Project: "web", Name: "g1"}, []cairn.ShareID{"s1", "v1"}})
 	return m
@@ -96,9 +96,9 @@ func checkOneAttachmentPerVolume(t rapid.TB, v *View) {
 	}
 }
 
-// checkAllOperationsFinish marks every node as up and sends the reports that real nodes would: when
-// a replica's state differs from the rows, or its generation has changed. After any command
-// sequence, that must finish all operations.
+// checkAllOperationsFinish verifies that all operations finish once the nodes are healthy, whatever
+// commands came before. It marks every node as up. Like a real node, it then reports each replica
+// whose state differs from the rows or whose generation has changed.
 func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 	for n := range m.View().Nodes() {
 		for m.View().Node(n.ID).Lost {
@@ -125,7 +125,7 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 			if !r.Corrupt.Healthy() && !r.Want.Discard && tryApply(t, m, Meta{}, &ResyncReplica{r.ID}).Err == nil {
 				r = m.View().Replica(r.ID)
 			}
-			if c := convergedReport(m.View(), r); reportHasNewInformation(m.View(), r, c) {
+			if c := newReportOfDesiredState(m.View(), r); reportHasNewInformation(m.View(), r, c) {
 				quiet = false
 				applyReport(t, m, c)
 			}
@@ -134,7 +134,7 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 			quiet = false
 		}
 		for move := range m.View().Moves("") {
-			if move.Running() && tryApply(t, m, Meta{}, newAdvanceMove(m.View(), move, "t-last")).Err == nil {
+			if move.Running() && tryApply(t, m, Meta{}, newAdvanceMoveCommand(m.View(), move, "t-last")).Err == nil {
 				quiet = false
 			}
 		}
@@ -146,7 +146,7 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 		mustApply(t, m, &StopTask{Task: r.Task.ID})
 	}
 	checkMachineInvariants(t, m)
-	checkNothingPending(t, m.View())
+	checkNoOperationIsPending(t, m.View())
 }
 
 // reportHasNewInformation reports whether a node would send the report. Nodes do not send a report
@@ -181,9 +181,9 @@ func convergedPresence(want cairn.Presence) cairn.Presence {
 	return want
 }
 
-// checkNothingPending fails the test if an operation still waits after all nodes have finished
-// reporting.
-func checkNothingPending(t rapid.TB, v *View) {
+// checkNoOperationIsPending fails the test if an operation still waits after all nodes have
+// finished reporting.
+func checkNoOperationIsPending(t rapid.TB, v *View) {
 	for task := range v.running.scan("") {
 		// The task of a corrupt replica waits for an operator.
 		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() {
@@ -241,13 +241,14 @@ func applyReport(t rapid.TB, m *Machine, c *ReportReplica) {
 	mustApply(t, m, c)
 }
 
-// convergedReport returns the report of a replica that has reached its desired state.
-func convergedReport(v *View, r *cairn.Replica) *ReportReplica {
+// newReportOfDesiredState returns the report of a replica that has reached its desired state.
+func newReportOfDesiredState(v *View, r *cairn.Replica) *ReportReplica {
 	c := &ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch}
 	c.Have = cairn.ReplicaHave{Presence: r.Want.Presence, Size: r.Want.Size, Kept: r.Want.Keep.Snapshot}
 	share, source := v.Share(r.Share), v.Instance(r.Want.Source, r.Want.SourceReplica)
 	if share.CopyOf != "" && share.Status == cairn.StatusCreating && share.Active == r.ID && (source == nil || source.Have != cairn.Present) {
-		c.Have.Presence, c.Have.Size = cairn.Absent, 0 // The source snapshot does not exist yet.
+		// Report a share copy as absent, because its source snapshot does not exist yet.
+		c.Have.Presence, c.Have.Size = cairn.Absent, 0
 	}
 	if r.Want.Discard && r.Want.Presence == cairn.Present {
 		c.Have.Presence, c.Have.Size = cairn.Absent, 0
@@ -261,7 +262,7 @@ func convergedReport(v *View, r *cairn.Replica) *ReportReplica {
 	}
 	for i := range v.InstancesOn(r.ID) {
 		if r.Role == cairn.RoleStandby && v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present {
-			// A standby does not take the temporary snapshot for a share copy.
+			// Skip the temporary snapshot of a share copy, which a standby never takes.
 			continue
 		}
 		if groupSnap := (&Tx{View: v}).pendingGroupSnapshotOf(r.Share); groupSnap != nil && slices.Contains(groupSnap.Snapshots, i.Snapshot) {
@@ -283,8 +284,8 @@ type history struct {
 }
 
 // applyRandomCommand applies one random command to both machines, checks the invariants, and
-// returns the log entry and its result. It draws only a seed from rapid, which prefers small
-// numbers and would make most choices alike.
+// returns the log entry and its result. It uses the rapid library only to draw a random seed. That
+// library prefers small numbers, so drawing each choice from it would make most commands alike.
 func (h *history) applyRandomCommand() ([]byte, Result) {
 	h.n++
 	h.rng = rand.New(rand.NewPCG(rapid.Uint64().Draw(h.T, "choices"), uint64(h.n)))
@@ -319,7 +320,7 @@ func (h *history) applyRandomCommand() ([]byte, Result) {
 	}
 	checkRequestHasTask(h, before, after, c, got)
 	checkStateTransitionsAreLegal(h, before, after, c)
-	checkGroupSnapshotCommits(h, before, after, c)
+	checkGroupSnapshotNeedsCommit(h, before, after, c)
 	checkUsageWithinLimits(h, before, after)
 	checkDivergedDataIsPreserved(h, before, after)
 	return data, got
@@ -366,15 +367,15 @@ func checkStateTransitionsAreLegal(t rapid.TB, before, after *View, c Command) {
 	}
 	for old := range before.Snapshots("") {
 		now := after.Snapshot(old.ID)
-		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !isLostInRecovery(before, after, c, old) {
+		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !isSnapshotLostInRecovery(before, after, c, old) {
 			t.Fatalf("snapshot %s was removed while available", old.ID)
 		}
 	}
 }
 
-// isLostInRecovery reports whether the command ends the recovery after RestoreState, and no
+// isSnapshotLostInRecovery reports whether the command ends the recovery after RestoreState, and no
 // remaining replica has the snapshot.
-func isLostInRecovery(before, after *View, c Command, snap *cairn.Snapshot) bool {
+func isSnapshotLostInRecovery(before, after *View, c Command, snap *cairn.Snapshot) bool {
 	if before.Share(snap.Share).Restored == 0 || after.Share(snap.Share).Restored != 0 {
 		return false
 	}
@@ -394,8 +395,9 @@ func isLostInRecovery(before, after *View, c Command, snap *cairn.Snapshot) bool
 	return true
 }
 
-// checkGroupSnapshotCommits verifies that only CommitGroupSnapshot marks a group snapshot as taken.
-func checkGroupSnapshotCommits(t rapid.TB, before, after *View, c Command) {
+// checkGroupSnapshotNeedsCommit verifies that only CommitGroupSnapshot marks a group snapshot as
+// taken.
+func checkGroupSnapshotNeedsCommit(t rapid.TB, before, after *View, c Command) {
 	for now := range after.groupSnapshots.scan("") {
 		was := cairn.GroupSnapshotState("")
 		if old := before.GroupSnapshot(now.ID); old != nil {
@@ -412,7 +414,9 @@ func checkGroupSnapshotCommits(t rapid.TB, before, after *View, c Command) {
 // diverged data of an earlier active replica.
 func checkUsageWithinLimits(t rapid.TB, before, after *View) {
 	if slices.ContainsFunc(slices.Collect(before.Shares("")), func(s *cairn.Share) bool { return s.Restored != 0 }) {
-		return // Recovery adopts the size found on the pool, regardless of limits.
+		// Skip the check: after a cluster restore, a share takes the size found on its pool,
+		// regardless of limits.
+		return
 	}
 	for p := range after.Projects() {
 		if slices.ContainsFunc(slices.Collect(after.Snapshots(p)), func(s *cairn.Snapshot) bool { return s.Diverged && before.Snapshot(s.ID) == nil }) {
@@ -421,8 +425,8 @@ func checkUsageWithinLimits(t rapid.TB, before, after *View) {
 		if slices.ContainsFunc(slices.Collect(before.Moves(p)), func(m *cairn.Move) bool {
 			return m.Running() && m.Lost && !after.Move(m.Share).Running() && after.Replica(m.From) != nil
 		}) {
-			// A replica on a down node was kept in addition to its replacement, and both count
-			// against the quota.
+			// Skip the project: a replica on a down node was kept in addition to its replacement,
+			// and both count against the quota.
 			continue
 		}
 		for _, r := range resources {
@@ -465,7 +469,7 @@ func TestRacingRequestsNeverExceedLimits(t *testing.T) {
 				growth = size - has
 				c = &ResizeShare{ID: id, Size: size, Task: "t"}
 			} else {
-				create := newCreateShare(string(id), size)
+				create := newCreateShareCommand(string(id), size)
 				create.Share.Project, create.Replicas[0].Pool = "race", "n1/race"
 				c = create
 			}

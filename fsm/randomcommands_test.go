@@ -39,7 +39,7 @@ func (h *history) randomCommand() Command {
 		return h.randomImportOrExportCommand()
 	}
 	if h.withProbability(40) {
-		return h.randomReport()
+		return h.randomReplicaReport()
 	}
 	if h.withProbability(20) {
 		return h.randomClusterCommand()
@@ -107,7 +107,7 @@ func (h *history) randomCommand() Command {
 }
 
 func (h *history) randomCreateCommand() Command {
-	c := newCreateShare(h.pickOne("s1", "s2", "s3", "v1"), h.randomSize())
+	c := newCreateShareCommand(h.pickOne("s1", "s2", "s3", "v1"), h.randomSize())
 	c.Share.Project = cairn.ProjectID(h.pickOne("web", "api"))
 	c.Replicas[0].Pool = h.randomPool()
 	if h.withProbability(60) {
@@ -244,7 +244,7 @@ func (h *history) randomScheduleCommand() Command {
 
 // randomCopyCommand returns a command that copies a share directly, usually within its pool.
 func (h *history) randomCopyCommand() Command {
-	c := newCreateShare("c1", h.randomSize())
+	c := newCreateShareCommand("c1", h.randomSize())
 	c.Share.Source, c.Share.CopyOf = cairn.SnapshotID(h.uniqueID("copied")), h.randomShare()
 	if origin := h.a.View().Share(c.Share.CopyOf); origin != nil {
 		c.Share.Project, c.Share.Type, c.Share.Format, c.Share.Protocol, c.Share.Size = origin.Project, origin.Type, origin.Format, origin.Protocol, origin.Size
@@ -279,7 +279,7 @@ func (h *history) randomReplicationCommand() Command {
 		}
 		return c
 	case 10:
-		return h.randomHandoverCommand(share)
+		return h.randomActiveRoleHandover(share)
 	case 11:
 		return h.randomPreserveDataCommand(share)
 	case 0, 1:
@@ -319,15 +319,16 @@ func (h *history) randomMoveCommand() Command {
 	case 1:
 		return &StopTask{Share: share, Task: m.ID}
 	}
-	return newAdvanceMove(h.a.View(), m, cairn.TaskID(h.uniqueID("t")))
+	return newAdvanceMoveCommand(h.a.View(), m, cairn.TaskID(h.uniqueID("t")))
 }
 
-// newAdvanceMove returns the AdvanceMove command that the node of the active replica would propose.
-func newAdvanceMove(v *View, m *cairn.Move, task cairn.TaskID) Command {
+// newAdvanceMoveCommand returns the AdvanceMove command that the node of the active replica would
+// propose.
+func newAdvanceMoveCommand(v *View, m *cairn.Move, task cairn.TaskID) Command {
 	return &AdvanceMove{Node: v.Replica(v.Share(m.Share).Active).Node, Share: m.Share, Move: m.ID, Promotion: task}
 }
 
-func (h *history) randomHandoverCommand(share cairn.ShareID) Command {
+func (h *history) randomActiveRoleHandover(share cairn.ShareID) Command {
 	c := &GiveWay{To: Failover{Share: share, Replica: h.randomReplica(share), Snapshot: "y"}}
 	if h.withProbability(70) {
 		c.To.Keep = cairn.SnapshotID(h.uniqueID("kept"))
@@ -447,13 +448,14 @@ func nextRejoinCommand(v *View, node *cairn.Node) Command {
 	}}
 }
 
-// randomReport returns a report for a random replica, which usually matches its desired state.
-func (h *history) randomReport() Command {
+// randomReplicaReport returns a report for a random replica, which usually matches its desired
+// state.
+func (h *history) randomReplicaReport() Command {
 	r := h.a.View().Replica(h.randomReplica(h.randomShare()))
 	if r == nil {
 		return &ReportReplica{Replica: "r-none"}
 	}
-	c := convergedReport(h.a.View(), r)
+	c := newReportOfDesiredState(h.a.View(), r)
 	if h.withProbability(20) {
 		c.Have.Presence = cairn.Presence(h.pickOne("present", "absent", "released"))
 		c.Have.Fault = cairn.Fault{Code: cairn.FaultCode(h.pickOne("", "data_loss", "no_space", "missing")), Message: "m"}

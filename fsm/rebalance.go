@@ -25,8 +25,9 @@ type StartRebalance struct {
 	Total int64
 }
 
-// AdvanceRebalance starts the next step of a rebalance as the subtask Part: it promotes Replica, or
-// moves it to To. With Skip it instead records why the step was rejected. Handled must equal
+// AdvanceRebalance starts the next step of a rebalance, as a subtask with the ID in Part. The step
+// either promotes Replica or moves it to the placement in To. If Skip is set, the command starts
+// nothing and records Skip as the reason why the step was rejected. Handled must equal
 // Rebalance.Handled, so a duplicate command is rejected.
 type AdvanceRebalance struct {
 	Task    cairn.TaskID
@@ -75,7 +76,8 @@ func (v *View) Rebalance() *Rebalance {
 	_ = json.Unmarshal([]byte(task.Params), r)
 	r.Parts = slices.DeleteFunc(r.Parts, func(id cairn.TaskID) bool {
 		part := v.TaskByID(id)
-		if part == nil || part.State == cairn.TaskSucceeded { // A nil subtask means that its share was deleted.
+		// Drop subtasks that have succeeded or no longer exist because their share was deleted.
+		if part == nil || part.State == cairn.TaskSucceeded {
 			return true
 		}
 		if !part.Running() {

@@ -43,7 +43,7 @@ func renderChanges(before, after *View, changes []Change) string {
 func renderRow(v *View, c Change) string {
 	switch c.Table {
 	case TableCluster:
-		return renderIfPresent(v.clusters.get(c.Key), func(r *cairn.Cluster) string {
+		return renderRowIfNotNil(v.clusters.get(c.Key), func(r *cairn.Cluster) string {
 			text := "cluster " + r.Name + " " + string(r.ID)
 			if r.NextCA != "" || r.CAFingerprint != "ab" {
 				text += fmt.Sprintf(" ca=%s next=%s", r.CAFingerprint, r.NextCA)
@@ -51,11 +51,11 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableNodes:
-		return renderIfPresent(v.nodes.get(c.Key), renderNode)
+		return renderRowIfNotNil(v.nodes.get(c.Key), renderNode)
 	case TablePools:
-		return renderIfPresent(v.pools.get(c.Key), renderPool)
+		return renderRowIfNotNil(v.pools.get(c.Key), renderPool)
 	case TableProvisioned:
-		return renderIfPresent(v.provisioned.get(c.Key), func(p *provision) string {
+		return renderRowIfNotNil(v.provisioned.get(c.Key), func(p *provision) string {
 			text := fmt.Sprintf("pool %s has promised %s", p.Pool, cairn.FormatSize(p.Bytes))
 			if p.Binned != 0 {
 				text += ", and " + cairn.FormatSize(p.Binned) + " are deleted"
@@ -63,9 +63,9 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableTypes:
-		return renderIfPresent(v.types.get(c.Key), renderType)
+		return renderRowIfNotNil(v.types.get(c.Key), renderType)
 	case TableQuotas:
-		return renderIfPresent(v.quotas.get(c.Key), func(q *cairn.Quota) string {
+		return renderRowIfNotNil(v.quotas.get(c.Key), func(q *cairn.Quota) string {
 			text := "quota " + string(q.Project)
 			for _, r := range resources {
 				text += " " + r.name + "=" + formatLimit(*r.field(&q.Limits), r.format)
@@ -78,7 +78,7 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableUsage:
-		return renderIfPresent(v.usage.get(c.Key), func(u *cairn.Usage) string {
+		return renderRowIfNotNil(v.usage.get(c.Key), func(u *cairn.Usage) string {
 			text := fmt.Sprintf("project %s uses %d shares of %s, %d snapshots of %s", u.Project,
 				u.Shares, cairn.FormatSize(u.Bytes), u.Snapshots, cairn.FormatSize(u.SnapshotBytes))
 			if of := u.Volumes; of != (cairn.Limits{}) {
@@ -87,7 +87,7 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableUsers:
-		return renderIfPresent(v.users.get(c.Key), func(u *cairn.User) string {
+		return renderRowIfNotNil(v.users.get(c.Key), func(u *cairn.User) string {
 			text := fmt.Sprintf("user %s %s project=%q serial=%s", u.Name, u.Role, u.Project, u.Serial)
 			if u.Authority != "" {
 				text += " ca=" + u.Authority
@@ -95,13 +95,13 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableAPITokens:
-		return renderIfPresent(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
+		return renderRowIfNotNil(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
 			return fmt.Sprintf("API token %s of %s project=%q parent=%q", t.Name, t.User, t.Project, t.Parent)
 		})
 	case TableGrants:
-		return renderIfPresent(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
+		return renderRowIfNotNil(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
 	case TableTokens:
-		return renderIfPresent(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
+		return renderRowIfNotNil(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
 			rejoin := ""
 			if t.Rejoin {
 				rejoin = " again"
@@ -115,11 +115,11 @@ func renderRow(v *View, c Change) string {
 func renderShareTableRow(v *View, c Change) string {
 	switch c.Table {
 	case TableShares:
-		return renderIfPresent(v.shares.get(c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
+		return renderRowIfNotNil(v.shares.get(c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
 	case TableReplicas:
-		return renderIfPresent(v.replicas.get(c.Key), renderReplica)
+		return renderRowIfNotNil(v.replicas.get(c.Key), renderReplica)
 	case TableSnapshots:
-		return renderIfPresent(v.snapshots.get(c.Key), func(s *cairn.Snapshot) string {
+		return renderRowIfNotNil(v.snapshots.get(c.Key), func(s *cairn.Snapshot) string {
 			diverged := ""
 			if s.Diverged {
 				diverged = " diverged"
@@ -133,15 +133,15 @@ func renderShareTableRow(v *View, c Change) string {
 			return fmt.Sprintf("snapshot %s %s of %s #%d %s %s%s%s", s.ID, s.Name, s.Share, s.Order, cairn.FormatSize(s.Size), s.Status, diverged, renderFault(s.Fault))
 		})
 	case TableInstances:
-		return renderIfPresent(v.instances.get(c.Key), func(i *cairn.SnapshotInstance) string {
+		return renderRowIfNotNil(v.instances.get(c.Key), func(i *cairn.SnapshotInstance) string {
 			return fmt.Sprintf("instance of %s on %s: wants %s, has %s%s", i.Snapshot, i.Replica, i.Want, i.Have, renderFault(i.Fault))
 		})
 	case TableOrigins:
-		return renderIfPresent(v.origins.get(c.Key), func(o *cairn.SnapshotOrigin) string {
+		return renderRowIfNotNil(v.origins.get(c.Key), func(o *cairn.SnapshotOrigin) string {
 			return fmt.Sprintf("snapshot %s was %q", o.Snapshot, o.Object)
 		})
 	case TableRules:
-		return renderIfPresent(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
+		return renderRowIfNotNil(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
 			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, ruleIdempotencyTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
 			if r.Kind == cairn.AccessUser && r.Initiator != "" {
 				text += fmt.Sprintf(", logs in as %s with %x", r.Initiator, r.Secret.Hash[:2])
@@ -152,7 +152,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text
 		})
 	case TableTasks:
-		return renderIfPresent(v.tasks.get(c.Key), func(t *cairn.Task) string {
+		return renderRowIfNotNil(v.tasks.get(c.Key), func(t *cairn.Task) string {
 			to := ""
 			if t.Replica != "" {
 				to = " of " + string(t.Replica)
@@ -166,9 +166,9 @@ func renderShareTableRow(v *View, c Change) string {
 			return fmt.Sprintf("task %s of %s: %s%s %s%s", t.ID, t.Share, t.Kind, to, t.State, renderFault(t.Fault))
 		})
 	case TableAddresses:
-		return renderIfPresent(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
+		return renderRowIfNotNil(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
 	case TableGroups:
-		return renderIfPresent(v.groups.get(c.Key), func(g *cairn.Group) string {
+		return renderRowIfNotNil(v.groups.get(c.Key), func(g *cairn.Group) string {
 			text := fmt.Sprintf("group %s %s/%s of", g.ID, g.Project, g.Name)
 			for s := range v.Members(g.ID) {
 				text += " " + string(s.ID)
@@ -182,7 +182,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text
 		})
 	case TableGroupSnapshots:
-		return renderIfPresent(v.groupSnapshots.get(c.Key), func(s *cairn.GroupSnapshot) string {
+		return renderRowIfNotNil(v.groupSnapshots.get(c.Key), func(s *cairn.GroupSnapshot) string {
 			text := fmt.Sprintf("group snapshot %s %s of %s %s at %ds", s.ID, s.Name, s.Group, s.State, s.CreatedAt/second)
 			if s.Cutter != "" {
 				text += " by " + string(s.Cutter)
@@ -190,11 +190,11 @@ func renderShareTableRow(v *View, c Change) string {
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
 	case TableFailures:
-		return renderIfPresent(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
+		return renderRowIfNotNil(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
 			return fmt.Sprintf("%s of %s fails on %s since %ds: %s", f.ID.Loop, f.Owner, f.Node, f.Since/second, f.Message)
 		})
 	case TableMoves:
-		return renderIfPresent(v.moves.get(c.Key), func(m *cairn.Move) string {
+		return renderRowIfNotNil(v.moves.get(c.Key), func(m *cairn.Move) string {
 			text := fmt.Sprintf("move %s of %s: %s in %s to %s in %s %s", m.ID, m.Share, m.From, m.Source, m.To, m.Target, m.State)
 			if m.Held {
 				text += ", held"
@@ -202,7 +202,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text + renderFault(m.Fault)
 		})
 	case TableEvents:
-		return renderIfPresent(v.events.get(c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
+		return renderRowIfNotNil(v.events.get(c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
 	}
 	return ""
 }
@@ -214,7 +214,7 @@ func formatLimit(n int64, text func(int64) string) string {
 	return text(n)
 }
 
-func renderIfPresent[R any](r *R, render func(*R) string) string {
+func renderRowIfNotNil[R any](r *R, render func(*R) string) string {
 	if r == nil {
 		return ""
 	}
@@ -364,8 +364,8 @@ func (s *story) showTables(d *datadriven.TestData) string {
 	return out.String()
 }
 
-// runInspection handles the test script directives that inspect or restore the machine.
-func (s *story) runInspection(d *datadriven.TestData) string {
+// runInspectionDirective handles the test script directives that inspect or restore the machine.
+func (s *story) runInspectionDirective(d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "restore": // Continue with a machine restored from a snapshot.
 		s.m = cloneViaSnapshot(s.t, s.m)

@@ -44,7 +44,7 @@ func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 		removeRow(tx, tx.instances, instanceKey(i.Snapshot, i.Replica))
 	}
 	removeRow(tx, tx.replicas, string(r.ID))
-	tx.endMoveAfterRemoval(s, r)
+	tx.endMoveAfterReplicaRemoval(s, r)
 }
 
 // dropShare removes a share and all its dependent rows, and releases its capacity and quota.

@@ -109,10 +109,10 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	r.recordDivergedSnapshot()
 	r.finishCorruptDataDiscard()
 	r.finishRevert()
-	r.updateExclusiveTask()
+	r.advanceExclusiveTask()
 	r.updateRuleStates()
 	r.storeReplicaAndShare()
-	tx.updateStandbyState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
+	tx.updateStandbySyncState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
 	tx.advanceImportsAndExports(&r.replica)
@@ -196,9 +196,9 @@ func (r *report) finishShareCreation() error {
 	return nil
 }
 
-// updateExclusiveTask ends the running exclusive task of an available share if the report shows
-// that it has finished or never can. Otherwise it updates the task's fault.
-func (r *report) updateExclusiveTask() {
+// advanceExclusiveTask applies the report to the running exclusive task of an available share. It
+// ends a task that has finished or can never finish. Otherwise it updates the task's fault.
+func (r *report) advanceExclusiveTask() {
 	task := r.Task(r.share.ID)
 	if !task.Running() {
 		return
@@ -210,7 +210,7 @@ func (r *report) updateExclusiveTask() {
 	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
 		r.rejectShrink(task)
 		return
-	case task.Kind == cairn.TaskPromote: // advancePromotion ends this task.
+	case task.Kind == cairn.TaskPromote: // Do not end a promotion here; advancePromotion ends it.
 	case task.Kind == cairn.TaskRevert && r.canRejectRevert(task):
 		r.rejectRevert(task)
 		return
@@ -255,8 +255,8 @@ func (r *report) finishRevert() {
 // counts against the quota but is never rejected for exceeding it.
 func (r *report) recordDivergedSnapshot() {
 	keep, have := r.replica.Want.Keep, r.replica.Have
-	// The instance already exists if the same data is preserved again, after a disk was restored
-	// from an image.
+	// The snapshot instance may already exist: after a disk is restored from an image, the node
+	// preserves the same data a second time.
 	isRecorded := r.Instance(keep.Snapshot, r.replica.ID) != nil
 	if keep == (cairn.Divergence{}) || have.Kept != keep.Snapshot || r.Snapshot(keep.Snapshot) != nil && !isRecorded {
 		return

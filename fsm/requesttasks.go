@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// This file creates the task record of each user request. Commands that the cluster proposes by
-// itself have no Meta.Task, so schedules and purges do not evict the tasks of users.
+// A user's request gets a task record, under the ID in Meta.Task. Commands that the cluster
+// proposes by itself have no Meta.Task and get no such record. Schedules and purges therefore do
+// not evict the tasks of users.
 
 // maxEqualTasks limits how many subtasks of different requests may wait for the same change.
 const maxEqualTasks = 8
@@ -52,13 +53,13 @@ func (tx *Tx) applyWithTask(c Command) (string, error) {
 	if err := checkID(cairn.KindTask, tx.meta.Task); err != nil {
 		return "", err
 	}
-	task := tx.taskBeforeApply(c)
+	task := tx.taskSpecForRemovalCommand(c)
 	id, err := tx.applyWithMetadataLimits(c)
 	if err != nil {
 		return id, err
 	}
 	if task.Kind == "" {
-		task = tx.taskAfterApply(c, id)
+		task = tx.taskSpecForAppliedCommand(c, id)
 	}
 	if task.Kind == "" {
 		return id, nil
@@ -96,14 +97,14 @@ func (tx *Tx) recordTask(t taskSpec, id cairn.TaskID) (cairn.TaskID, error) {
 	return id, nil
 }
 
-// newShareTask describes a new task on an existing share.
-func (tx *Tx) newShareTask(kind cairn.TaskKind, id cairn.ShareID, subject string) taskSpec {
+// newShareTaskSpec describes a new task on an existing share.
+func (tx *Tx) newShareTaskSpec(kind cairn.TaskKind, id cairn.ShareID, subject string) taskSpec {
 	s := tx.Share(id)
 	return taskSpec{Task: cairn.Task{Kind: kind, Share: id, ShareName: s.Name, Project: s.Project, Subject: subject}}
 }
 
-// newGroupTask describes a new task with one subtask for each member of the group.
-func (tx *Tx) newGroupTask(kind cairn.TaskKind, id cairn.GroupID, part func(cairn.ShareID) taskSpec) taskSpec {
+// newGroupTaskSpec describes a new task with one subtask for each member of the group.
+func (tx *Tx) newGroupTaskSpec(kind cairn.TaskKind, id cairn.GroupID, part func(cairn.ShareID) taskSpec) taskSpec {
 	t := taskSpec{Task: cairn.Task{Kind: kind, Project: tx.Group(id).Project, Subject: string(id)}}
 	for s := range tx.Members(id) {
 		if p := part(s.ID); p.Kind != "" {
@@ -113,44 +114,44 @@ func (tx *Tx) newGroupTask(kind cairn.TaskKind, id cairn.GroupID, part func(cair
 	return t
 }
 
-// runningExclusiveTask returns the running exclusive task of a share, or the zero taskSpec.
-func (tx *Tx) runningExclusiveTask(id cairn.ShareID) taskSpec {
+// runningExclusiveTaskSpec returns the running exclusive task of a share, or the zero taskSpec.
+func (tx *Tx) runningExclusiveTaskSpec(id cairn.ShareID) taskSpec {
 	if task := tx.Task(id); task.Running() {
 		return taskSpec{Task: *task}
 	}
 	return taskSpec{}
 }
 
-// taskForShareCreation returns the task that waits for a share's creation, also for a request that
-// found an existing share by name.
+// taskForShareCreation returns the task that waits for a share's creation. A create request gets
+// such a task even if a share of that name already existed.
 func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
 	switch task := tx.Task(id); {
 	case task.Running() && task.Kind == cairn.TaskManage && task.Parent == "":
 		return taskSpec{Task: *task}
 	case tx.Share(id).Source != "":
-		return tx.newShareTask(cairn.TaskClone, id, "")
+		return tx.newShareTaskSpec(cairn.TaskClone, id, "")
 	}
-	return tx.newShareTask(cairn.TaskCreate, id, "")
+	return tx.newShareTaskSpec(cairn.TaskCreate, id, "")
 }
 
-// taskBeforeApply returns the task for a command that removes the rows from which the task is
-// derived. It must be called before the command is applied.
-func (tx *Tx) taskBeforeApply(c Command) (t taskSpec) {
+// taskSpecForRemovalCommand describes the task of a command that removes a replica, group or group
+// snapshot. Call it before applying the command, because it reads rows that the command removes.
+func (tx *Tx) taskSpecForRemovalCommand(c Command) (t taskSpec) {
 	switch c := c.(type) {
 	case *RemoveReplica:
 		if r := tx.Replica(c.Replica); r != nil {
-			return tx.newShareTask(cairn.TaskRemoveReplica, r.Share, string(r.ID))
+			return tx.newShareTaskSpec(cairn.TaskRemoveReplica, r.Share, string(r.ID))
 		}
 	case *DeleteGroup:
 		if tx.Group(c.ID) != nil {
-			return tx.newGroupTask(cairn.TaskDelete, c.ID, func(id cairn.ShareID) taskSpec { return tx.newShareTask(cairn.TaskDelete, id, "") })
+			return tx.newGroupTaskSpec(cairn.TaskDelete, c.ID, func(id cairn.ShareID) taskSpec { return tx.newShareTaskSpec(cairn.TaskDelete, id, "") })
 		}
 	case *DeleteGroupSnapshot:
 		if groupSnap := tx.GroupSnapshot(c.ID); groupSnap != nil {
 			t.Kind, t.Project, t.Subject = cairn.TaskDeleteSnapshot, groupSnap.Project, string(groupSnap.ID)
 			for _, id := range groupSnap.Snapshots {
 				if snap := tx.Snapshot(id); snap != nil && snap.GroupSnapshot == groupSnap.ID {
-					t.subtasks = append(t.subtasks, tx.newShareTask(cairn.TaskDeleteSnapshot, snap.Share, string(id)))
+					t.subtasks = append(t.subtasks, tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, snap.Share, string(id)))
 				}
 			}
 		}
@@ -158,9 +159,9 @@ func (tx *Tx) taskBeforeApply(c Command) (t taskSpec) {
 	return t
 }
 
-// taskAfterApply returns the task for a command that has been applied. id is the ID that the
-// command returned.
-func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
+// taskSpecForAppliedCommand describes the task of a command that has been applied. id is the ID
+// that the command returned.
+func (tx *Tx) taskSpecForAppliedCommand(c Command, id string) (t taskSpec) {
 	switch c := c.(type) {
 	case *CreateShare, *CreateFencedShare, *CreateFromSnapshot:
 		return tx.taskForShareCreation(cairn.ShareID(id))
@@ -171,13 +172,13 @@ func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 			t.subtasks = append(t.subtasks, tx.taskForShareCreation(tx.ShareByName(s.Project, s.Format, s.Name).ID))
 		}
 	case *DeleteShare:
-		return tx.newShareTask(cairn.TaskDelete, c.ID, "")
+		return tx.newShareTaskSpec(cairn.TaskDelete, c.ID, "")
 	case *DeleteOrphan:
-		return tx.newShareTask(cairn.TaskDelete, c.Share.ID, "")
+		return tx.newShareTaskSpec(cairn.TaskDelete, c.Share.ID, "")
 	case *RestoreShare:
-		return tx.newShareTask(cairn.TaskUndelete, c.ID, "")
+		return tx.newShareTaskSpec(cairn.TaskUndelete, c.ID, "")
 	case *AcceptShare:
-		return tx.newShareTask(cairn.TaskTransfer, c.ID, "")
+		return tx.newShareTaskSpec(cairn.TaskTransfer, c.ID, "")
 	case *MoveShare:
 		t.Task = *convertMoveToTask(tx.Move(c.Share))
 	case *CutOver:
@@ -186,33 +187,33 @@ func (tx *Tx) taskAfterApply(c Command, id string) (t taskSpec) {
 		if move := tx.Move(c.Share); move.Running() && move.ID == c.Task {
 			return taskSpec{Task: *convertMoveToTask(move)}
 		}
-		return tx.newShareTask(cairn.TaskRetype, c.Share, "")
+		return tx.newShareTaskSpec(cairn.TaskRetype, c.Share, "")
 	case *FailoverShares:
 		if len(c.Failovers) == 1 && tx.each[0] == nil {
-			return tx.newShareTask(cairn.TaskFailover, c.Failovers[0].Share, "")
+			return tx.newShareTaskSpec(cairn.TaskFailover, c.Failovers[0].Share, "")
 		}
 	case *AddReplica:
-		return tx.newShareTask(cairn.TaskAddReplica, c.Share, id)
+		return tx.newShareTaskSpec(cairn.TaskAddReplica, c.Share, id)
 	case *ResyncReplica:
-		return tx.newShareTask(cairn.TaskResync, tx.Replica(c.Replica).Share, id)
+		return tx.newShareTaskSpec(cairn.TaskResync, tx.Replica(c.Replica).Share, id)
 	case *CreateSnapshot, *ManageSnapshot:
-		return tx.newShareTask(cairn.TaskSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
+		return tx.newShareTaskSpec(cairn.TaskSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
 	case *DeleteSnapshot, *UnmanageSnapshot:
-		return tx.newShareTask(cairn.TaskDeleteSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
+		return tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
 	case *AllowAccess:
-		return tx.newShareTask(cairn.TaskAllow, c.Rule.Share, id)
+		return tx.newShareTaskSpec(cairn.TaskAllow, c.Rule.Share, id)
 	case *DenyAccess:
-		return tx.newShareTask(cairn.TaskDeny, tx.Rule(c.Rule).Share, id)
+		return tx.newShareTaskSpec(cairn.TaskDeny, tx.Rule(c.Rule).Share, id)
 	case *SetAccess:
-		return tx.newShareTask(cairn.TaskSetAccess, c.Share, string(c.Snapshot))
+		return tx.newShareTaskSpec(cairn.TaskSetAccess, c.Share, string(c.Snapshot))
 	case *ResetPassword:
 		return tx.taskForPasswordReset(tx.Rule(c.Rule))
 	case *CreateGroupFrom:
-		return tx.newGroupTask(cairn.TaskClone, cairn.GroupID(id), tx.taskForShareCreation)
+		return tx.newGroupTaskSpec(cairn.TaskClone, cairn.GroupID(id), tx.taskForShareCreation)
 	case *PromoteGroup:
-		return tx.newGroupTask(cairn.TaskPromote, c.Group, tx.runningExclusiveTask)
+		return tx.newGroupTaskSpec(cairn.TaskPromote, c.Group, tx.runningExclusiveTaskSpec)
 	case *RevertGroup:
-		return tx.newGroupTask(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTask)
+		return tx.newGroupTaskSpec(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTaskSpec)
 	case *CreateGroupSnapshot:
 		t.Kind, t.Project, t.Subject = cairn.TaskGroupSnapshot, tx.Group(c.Snapshot.Group).Project, id
 	}
@@ -228,7 +229,7 @@ func (tx *Tx) taskForPasswordReset(rule *cairn.AccessRule) (t taskSpec) {
 		rules = slices.AppendSeq(rules, tx.RulesOfLogin(t.Project, rule.Who))
 	}
 	for _, r := range rules {
-		t.subtasks = append(t.subtasks, tx.newShareTask(cairn.TaskPassword, r.Share, string(r.ID)))
+		t.subtasks = append(t.subtasks, tx.newShareTaskSpec(cairn.TaskPassword, r.Share, string(r.ID)))
 	}
 	return t
 }

@@ -15,8 +15,9 @@ type retention struct {
 // also indexed and counted.
 func ownerKey[S ~string](owner S) string { return string(owner) + "\x00" }
 
-// rowToEvict returns the row to remove after added was appended, or nil. index orders each owner's
-// rows by age, and seq returns a row's position in append order.
+// rowToEvict returns the row to remove after the row "added" was appended, or nil. The argument
+// "index" selects the index that orders each owner's rows by age. The seq function returns a row's
+// position in append order.
 func rowToEvict[R any](t *table[R], limits retention, index int, added *R, seq func(*R) uint64) (victim *R) {
 	if owner := t.tallyKey(added); t.tally.get(owner).rows > limits.perOwner {
 		return firstRow(t.scanIndex(index, owner))

@@ -39,7 +39,7 @@ func TestRowToEvict(t *testing.T) {
 }
 
 func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
-	m := newMachineWithMember(t)
+	m := newMachineWithProjectMember(t)
 	before := m.View()
 	for i := range eventsKept + 10 {
 		mustApply(t, m, &SetQuota{cairn.Quota{Project: "noisy", Limits: cairn.Limits{Shares: int64(i)}}})
@@ -62,7 +62,7 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 }
 
 func TestUserEvictsOnlyOwnIdempotencyTokens(t *testing.T) {
-	m, nothing := newMachineWithMember(t), &Checkpoint{}
+	m, nothing := newMachineWithProjectMember(t), &Checkpoint{}
 	quiet := Meta{Token: "quiet", Actor: "user/alice"}
 	noisy := func(i int) Meta { return Meta{Token: fmt.Sprint("t", i), Actor: "user/mia"} }
 	tryApply(t, m, quiet, nothing)

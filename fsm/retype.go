@@ -25,8 +25,8 @@ func (c *RetypeShare) idempotencyTarget() string { return "share/" + string(c.Sh
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
 	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
-		// The type stays the same, so check the locks as for a transfer, which may run during a
-		// move.
+		// The share already has the requested type, so a running move need not block the request.
+		// Check the locks as for TaskTransfer, a kind that may run during a move.
 		kind = cairn.TaskTransfer
 	}
 	share, err := tx.shareIfTaskCanStart(c.Share, kind)
@@ -61,7 +61,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		if pool == nil {
 			return "", notFoundError(cairn.KindPool, id)
 		}
-		if misfit := fit.checkRules(tx.Node(pool.Node), pool, tx.hasVersion); misfit != nil && misfit.Never {
+		if misfit := fit.firstViolatedRule(tx.Node(pool.Node), pool, tx.hasVersion); misfit != nil && misfit.Never {
 			return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in pool %s: %s", share.Ref(), t.Name, tx.poolLabel(pool), misfit.Reason)
 		}
 	}
@@ -130,8 +130,8 @@ func (v *View) TypeOf(share *cairn.Share, r *cairn.Replica) *cairn.ShareType {
 // All others apply only at creation.
 var mutableSpecs = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:dedup", "zfs:recordsize", "zfs:xattr"}
 
-// ImmutableSpecChange returns a reason if type t changes an extra spec that only a newly created
-// replica can get. Otherwise it returns "".
+// ImmutableSpecChangeReason returns a reason if type t changes an extra spec that only a newly
+// created replica can get. Otherwise it returns "".
 func (v *View) ImmutableSpecChange(share *cairn.Share, t *cairn.ShareType) string {
 	has := v.Type(share.Type).Specs
 	keys := slices.Sorted(maps.Keys(has))

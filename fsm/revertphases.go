@@ -10,8 +10,9 @@ import "github.com/cairn-storage/cairn"
 //	commit   All nodes have passed, and one command clears CheckOnly for all members. From
 //	         then on no member is served until its current active replica has reverted.
 
-// checkRevert rejects a revert that the active replica is known to be unable to carry out.
-func (tx *Tx) checkRevert(share *cairn.Share, snap *cairn.Snapshot) error {
+// checkRevertIsPossible rejects a revert if a known fault would prevent the active replica from
+// carrying it out.
+func (tx *Tx) checkRevertIsPossible(share *cairn.Share, snap *cairn.Snapshot) error {
 	if !tx.hasVersion(checkedRevertVersion) {
 		return nil
 	}
@@ -25,9 +26,10 @@ func (tx *Tx) checkRevert(share *cairn.Share, snap *cairn.Snapshot) error {
 	return nil
 }
 
-// sharesInRevertCheck returns the share, followed by the other group members whose reverts commit
-// together with it. It returns nil unless the share's revert is in the check phase.
-func (tx *Tx) sharesInRevertCheck(id cairn.ShareID) []*cairn.Share {
+// sharesInRevertCheckPhase returns the share, followed by the other group members whose reverts
+// commit together with it. It returns nil unless the share's revert is in the check phase (the dry
+// run).
+func (tx *Tx) sharesInRevertCheckPhase(id cairn.ShareID) []*cairn.Share {
 	task := tx.Task(id)
 	if !task.Running() || task.Kind != cairn.TaskRevert || !tx.Replica(tx.Share(id).Active).Want.CheckOnly {
 		return nil
@@ -46,7 +48,7 @@ func (tx *Tx) sharesInRevertCheck(id cairn.ShareID) []*cairn.Share {
 
 // advanceRevert commits or aborts a revert in its check phase, after a report about the share.
 func (tx *Tx) advanceRevert(id cairn.ShareID) {
-	all, passed := tx.sharesInRevertCheck(id), true
+	all, passed := tx.sharesInRevertCheckPhase(id), true
 	for _, s := range all {
 		active := tx.Replica(s.Active)
 		if active.Have.Generation == active.Generation && !active.Have.Fault.Healthy() {
@@ -63,9 +65,10 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 	}
 }
 
-// abortRevert ends a revert in its check phase, on all members, and reports whether there was one.
+// abortRevert ends a revert that is still in its check phase (the dry run), on all group members.
+// It reports whether such a revert was running.
 func (tx *Tx) abortRevert(id cairn.ShareID, state cairn.TaskState, why cairn.Fault) bool {
-	all := tx.sharesInRevertCheck(id)
+	all := tx.sharesInRevertCheckPhase(id)
 	for _, s := range all {
 		fault := why
 		if state == cairn.TaskFailed {

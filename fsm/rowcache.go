@@ -17,8 +17,8 @@ type schema[R any] struct {
 	name      Table
 	key       func(*R) string
 	indexKeys []func(*R) string // returns the row's key in each index; "" omits the row
-	tallyKey  func(*R) string   // returns the row's key in the tally; may be nil
-	weight    func(*R) int      // returns the row's size in the tally; may be nil
+	tallyKey  func(*R) string   // returns the key under which the table counts the row; may be nil
+	weight    func(*R) int      // returns the bytes that the row adds to its key's total; may be nil
 	owner     func(*R) string   // returns the share or group snapshot whose tasks depend on the row; may be nil
 	layout    *layout
 
@@ -35,10 +35,10 @@ type cachedRow[R any] struct {
 	seenIn atomic.Uint64 // a version of the table in which this cached row is known to be current
 }
 
-// tallyContribution returns the count and size that a row adds to the table's tally. The row may be
-// nil.
+// tallyContribution returns what a row adds to the table's per-key row and byte counts. The row may
+// be nil.
 func (s *schema[R]) tallyContribution(row *R) count {
-	c := count{key: keyOrEmpty(s.tallyKey, row), rows: 1}
+	c := count{key: rowKeyOrEmpty(s.tallyKey, row), rows: 1}
 	if s.weight != nil && row != nil {
 		c.bytes = s.weight(row)
 	}

@@ -11,7 +11,9 @@ import (
 // the share is available, the snapshot cannot be deleted or unmanaged, and From can be removed only
 // together with its node.
 type CreateFromSnapshot struct {
-	Create CreateFencedShare // describes the new share, whether or not it needs fencing
+	// Create describes the new share. Despite the field's type, the share does not have to use
+	// fencing.
+	Create CreateFencedShare
 	From   cairn.ReplicaID
 }
 
@@ -43,12 +45,12 @@ func (tx *Tx) checkCanSendSnapshot(s *cairn.Share, from cairn.ReplicaID, to cair
 	if i := tx.Instance(s.Source, from); i == nil || i.Have != cairn.Present || i.Want != cairn.Present {
 		return wrapf(cairn.ErrPrecondition, "share %s: %s does not have snapshot %s", s.Name, source.Ref(), s.Source)
 	}
-	return tx.checkCanStream(s, "snapshot "+string(s.Source), source, to)
+	return tx.checkCanStreamToPool(s, "snapshot "+string(s.Source), source, to)
 }
 
-// checkCanStream returns an error unless the source replica can stream the data for s to the pool.
-// sourceName names that data in error messages.
-func (tx *Tx) checkCanStream(s *cairn.Share, sourceName string, source *cairn.Replica, to cairn.PoolID) error {
+// checkCanStreamToPool returns an error unless the source replica can stream the data for s to the
+// pool. sourceName names that data in error messages.
+func (tx *Tx) checkCanStreamToPool(s *cairn.Share, sourceName string, source *cairn.Replica, to cairn.PoolID) error {
 	pool := tx.Pool(to)
 	if pool == nil {
 		return notFoundError(cairn.KindPool, to)
@@ -99,13 +101,13 @@ func (tx *Tx) checkCopySource(s *cairn.Share) error {
 	return tx.checkSnapshotsSupported(origin)
 }
 
-// requestCopySnapshot requests the temporary snapshot that s is copied from, and returns the
-// replica that will take it.
-func (tx *Tx) requestCopySnapshot(s *cairn.Share, to cairn.PoolID) (cairn.ReplicaID, error) {
+// requestSnapshotForShareCopy requests the temporary snapshot that s is copied from, and returns
+// the replica that will take it.
+func (tx *Tx) requestSnapshotForShareCopy(s *cairn.Share, to cairn.PoolID) (cairn.ReplicaID, error) {
 	origin := tx.Share(s.CopyOf)
 	active := tx.Replica(origin.Active)
 	if active.Pool != to || slices.Contains(tx.Pool(to).Capabilities, cairn.CapLinkedClone) {
-		if err := tx.checkCanStream(s, origin.Ref().String(), active, to); err != nil {
+		if err := tx.checkCanStreamToPool(s, origin.Ref().String(), active, to); err != nil {
 			return "", err
 		}
 	}
@@ -114,8 +116,9 @@ func (tx *Tx) requestCopySnapshot(s *cairn.Share, to cairn.PoolID) (cairn.Replic
 	return active.ID, nil
 }
 
-// updateCopySnapshot applies the reported state of the temporary snapshot of a share copy.
-func (r *report) updateCopySnapshot(old *cairn.SnapshotInstance, have *SnapshotHave) {
+// recordTemporarySnapshotState applies the reported state of the temporary snapshot of a share
+// copy.
+func (r *report) recordTemporarySnapshotState(old *cairn.SnapshotInstance, have *SnapshotHave) {
 	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
 		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))
 		return
@@ -144,9 +147,9 @@ func (tx *Tx) deleteTemporaryCopySnapshot(s *cairn.Share) {
 	}
 }
 
-// deleteIncompleteCopies deletes the shares that are being copied from a replica that is losing the
-// active role or being removed. That replica may already have taken the temporary snapshot, and no
-// snapshot is ever taken twice.
+// deleteIncompleteCopies deletes the unfinished copies of a share, because their source replica is
+// losing the active role or being removed. The copies cannot continue from another replica: the
+// source may already have taken the temporary snapshot, and no snapshot is ever taken twice.
 func (tx *Tx) deleteIncompleteCopies(origin *cairn.Share, active *cairn.Replica) {
 	for _, i := range slices.Collect(tx.InstancesOn(active.ID)) {
 		if tx.Snapshot(i.Snapshot) != nil {
@@ -165,9 +168,9 @@ func (tx *Tx) deleteIncompleteCopies(origin *cairn.Share, active *cairn.Replica)
 	}
 }
 
-// copyAwaitingSnapshot returns a copy of origin whose temporary snapshot has not been taken yet, or
-// nil.
-func (tx *Tx) copyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
+// findCopyAwaitingSnapshot returns a share that is being copied from the share "origin" and still
+// waits for its temporary snapshot, or nil.
+func (tx *Tx) findCopyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
 	for i := range tx.InstancesOn(origin.Active) {
 		if clone := firstRow(tx.SharesFrom(i.Snapshot)); clone != nil && clone.CopyOf != "" && clone.Status == cairn.StatusCreating && i.Have != cairn.Present {
 			return clone
@@ -176,8 +179,8 @@ func (tx *Tx) copyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
 	return nil
 }
 
-// copyInProgressError returns the error for a request that would delete or change origin while
-// clone is being copied from it.
+// copyInProgressError returns the error that rejects deleting or changing the share "origin" while
+// the share "clone" is being copied from it.
 func (v *View) copyInProgressError(origin, clone *cairn.Share) error {
 	return wrapf(cairn.ErrInUse, "%s: %s is being copied from it; try again when that is available", origin.Ref(), clone.Ref())
 }

@@ -39,7 +39,7 @@ type UpdateShare struct {
 	Description    *string
 	SetMetadata    map[string]string
 	RemoveMetadata []string
-	Bootable       *bool `since:"3"` // volumes only
+	Bootable       *bool `since:"3"` // new value of Share.Bootable; valid only for volumes
 	Protected      *bool `since:"3"`
 }
 
@@ -257,7 +257,7 @@ func (c *CreateShare) createReplica(tx *Tx, s *cairn.Share, placement Placement,
 	switch {
 	case s.CopyOf != "":
 		var err error
-		if want.SourceReplica, err = tx.requestCopySnapshot(s, placement.Pool); err != nil {
+		if want.SourceReplica, err = tx.requestSnapshotForShareCopy(s, placement.Pool); err != nil {
 			return err
 		}
 	case s.Source != "":
@@ -274,8 +274,9 @@ func (c *CreateShare) createReplica(tx *Tx, s *cairn.Share, placement Placement,
 	}
 	row := &cairn.Replica{Role: role, State: cairn.ReplicaActive, Epoch: 1 + c.Found.Epoch, Want: want}
 	if c.adoptsOrphan() {
-		// An orphan may hold the data of a former standby. Setting the observed epoch makes the
-		// node treat it like a replica that was restored from an older disk image.
+		// Record the epoch as already observed, because an orphan may hold the data of a former
+		// standby. The node then treats the orphan like a replica that was restored from an older
+		// disk image.
 		row.Have.Epoch = row.Epoch
 	}
 	return tx.placeReplica(s, placement, row, nil)
@@ -324,7 +325,8 @@ func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool
 	}
 	if standby {
 		active := tx.Pool(tx.Replica(s.Active).Pool)
-		// checkCanMove has already checked the driver of a move's target.
+		// Require the active replica's driver, except for the target of a move, whose driver
+		// checkCanMove has already checked.
 		if move := tx.Move(s.ID); !move.Running() || move.Target != pool.ID {
 			fit.Driver = active.Driver
 		}
@@ -334,7 +336,7 @@ func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool
 			return wrapf(cairn.ErrNotSupported, "pool %s: has the active replica, and does not support %s", tx.poolLabel(active), cairn.CapReplicate)
 		}
 	}
-	misfit := fit.checkRules(tx.Node(pool.Node), pool, tx.hasVersion)
+	misfit := fit.firstViolatedRule(tx.Node(pool.Node), pool, tx.hasVersion)
 	switch {
 	case misfit == nil:
 		return nil

@@ -225,7 +225,8 @@ func (tx *Tx) finishShareDeletion(share *cairn.Share) bool {
 	}
 	active := tx.Replica(share.Active)
 	tx.dropShare(share)
-	// A recycled share got its deletion event when it entered the recycle bin.
+	// Emit no event for a recycled share, which got its deletion event when it entered the recycle
+	// bin.
 	if share.Bin.Closed {
 		return true
 	}

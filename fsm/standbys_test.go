@@ -14,17 +14,17 @@ func newMachineWithStandby(t *testing.T) *Machine {
 	t.Helper()
 	m := newSmallMachine(t)
 	mustApply(t, m, &DeleteSnapshot{ID: "p1"})
-	reportReplica(t, m, "r-s1", cairn.Present, SnapshotHave{Snapshot: "p1", Have: cairn.Absent})
+	applyReplicaReport(t, m, "r-s1", cairn.Present, SnapshotHave{Snapshot: "p1", Have: cairn.Absent})
 	mustApply(t, m, &DeleteShare{ID: "s1"})
-	reportReplica(t, m, "r-s1", cairn.Absent)
+	applyReplicaReport(t, m, "r-s1", cairn.Absent)
 	addSecondNode(t, m)
 	mustApply(t, m, &CreateType{cairn.ShareType{
 		Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Snapshots: true, Revert: true,
 	}})
-	share := newCreateShare("s1", 1<<30)
+	share := newCreateShareCommand("s1", 1<<30)
 	share.Share.Type = "twin"
 	mustApply(t, m, share)
-	reportReplica(t, m, "r-s1", cairn.Present)
+	applyReplicaReport(t, m, "r-s1", cairn.Present)
 	mustApply(t, m, &AddReplica{Share: "s1", Replica: Placement{ID: "r-second", Pool: "n2/fast"}})
 	checkMachineInvariants(t, m)
 	return m
@@ -38,9 +38,9 @@ func addSecondNode(t *testing.T, m *Machine) {
 	mustApply(t, m, &RegisterPools{Node: "n2", Pools: []cairn.Pool{newBigPool("n2", "fast")}})
 }
 
-// reportReplica applies a report for the current generation with the desired size. A standby
+// applyReplicaReport applies a report for the current generation with the desired size. A standby
 // reports that it is in sync.
-func reportReplica(t *testing.T, m *Machine, id cairn.ReplicaID, presence cairn.Presence, snapshots ...SnapshotHave) {
+func applyReplicaReport(t *testing.T, m *Machine, id cairn.ReplicaID, presence cairn.Presence, snapshots ...SnapshotHave) {
 	t.Helper()
 	r := m.View().Replica(id)
 	mustApply(t, m, &ReportReplica{
@@ -53,16 +53,16 @@ func reportReplica(t *testing.T, m *Machine, id cairn.ReplicaID, presence cairn.
 
 func TestResizeWaitsForAllReplicas(t *testing.T) {
 	m := newMachineWithStandby(t)
-	reportReplica(t, m, "r-second", cairn.Present)
+	applyReplicaReport(t, m, "r-second", cairn.Present)
 	mustApply(t, m, &ResizeShare{ID: "s1", Size: 2 << 30, Task: "t"})
 	if used := m.View().Provisioned("n2/fast"); used != 2<<30 {
 		t.Errorf("the second pool has %d bytes provisioned", used)
 	}
-	reportReplica(t, m, "r-s1", cairn.Present)
+	applyReplicaReport(t, m, "r-s1", cairn.Present)
 	if v := m.View(); v.Share("s1").Size != 1<<30 || !v.Task("s1").Running() {
 		t.Error("the share was resized before its second replica")
 	}
-	reportReplica(t, m, "r-second", cairn.Present)
+	applyReplicaReport(t, m, "r-second", cairn.Present)
 	if v := m.View(); v.Share("s1").Size != 2<<30 || v.Task("s1").State != cairn.TaskSucceeded {
 		t.Error("the share was not resized")
 	}
@@ -75,14 +75,14 @@ func TestResizeFinishesWhenStandbyLeaves(t *testing.T) {
 		"node goes down":             func(m *Machine) { mustApply(t, m, &SetNodeState{Node: "n2", State: cairn.NodeDown}) },
 		"replica is removed":         func(m *Machine) { mustApply(t, m, &RemoveReplica{Replica: "r-second"}) },
 		"node is removed":            func(m *Machine) { mustApply(t, m, &RemoveNode{Node: "n2", Force: true}) },
-		"replica is reported absent": func(m *Machine) { reportReplica(t, m, "r-second", cairn.Absent) },
+		"replica is reported absent": func(m *Machine) { applyReplicaReport(t, m, "r-second", cairn.Absent) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMachineWithStandby(t)
-			reportReplica(t, m, "r-second", cairn.Present)
+			applyReplicaReport(t, m, "r-second", cairn.Present)
 			mustApply(t, m, &ResizeShare{ID: "s1", Size: 2 << 30, Task: "t"})
 			mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "late", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
-			reportReplica(t, m, "r-s1", cairn.Present)
+			applyReplicaReport(t, m, "r-s1", cairn.Present)
 			leave(m)
 			checkMachineInvariants(t, m)
 			v := m.View()
@@ -100,12 +100,12 @@ func TestResizeFinishesWhenStandbyLeaves(t *testing.T) {
 // changes, but does not confirm them.
 func TestOnlyActiveReplicaConfirmsRules(t *testing.T) {
 	m := newMachineWithStandby(t)
-	reportReplica(t, m, "r-second", cairn.Present)
+	applyReplicaReport(t, m, "r-second", cairn.Present)
 	mustApply(t, m, &ResizeShare{ID: "s1", Size: 2 << 30, Task: "t"})
 	mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "late", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
-	reportReplica(t, m, "r-s1", cairn.Present)
+	applyReplicaReport(t, m, "r-s1", cairn.Present)
 	before := m.View().Replica("r-s1")
-	reportReplica(t, m, "r-second", cairn.Present)
+	applyReplicaReport(t, m, "r-second", cairn.Present)
 	late := &ReportReplica{
 		Node: "n1", Replica: "r-s1", Generation: before.Generation, Epoch: before.Epoch,
 		Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 2 << 30},
@@ -113,7 +113,7 @@ func TestOnlyActiveReplicaConfirmsRules(t *testing.T) {
 	if r := tryApply(t, m, Meta{}, late); !errors.Is(r.Err, cairn.ErrStale) {
 		t.Errorf("report that predates the rule's dispatch: %v, want %v", r.Err, cairn.ErrStale)
 	}
-	reportReplica(t, m, "r-s1", cairn.Present)
+	applyReplicaReport(t, m, "r-s1", cairn.Present)
 	if state := m.View().Rule("late").State; state != cairn.RuleActive {
 		t.Errorf("rule state = %s, want active", state)
 	}
@@ -126,33 +126,33 @@ func TestOnlyActiveReplicaConfirmsRules(t *testing.T) {
 // revert like any other write.
 func TestOnlyActiveReplicaReverts(t *testing.T) {
 	m := newMachineWithStandby(t)
-	reportReplica(t, m, "r-second", cairn.Present)
+	applyReplicaReport(t, m, "r-second", cairn.Present)
 	mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p2", Share: "s1", Name: "p2"}})
 	have := SnapshotHave{Snapshot: "p2", Have: cairn.Present}
-	reportReplica(t, m, "r-s1", cairn.Present, have)
+	applyReplicaReport(t, m, "r-s1", cairn.Present, have)
 	if status := m.View().Snapshot("p2").Status; status != cairn.StatusCreating {
 		t.Errorf("with one of two instances the snapshot is %s", status)
 	}
-	reportReplica(t, m, "r-second", cairn.Present, have)
+	applyReplicaReport(t, m, "r-second", cairn.Present, have)
 	mustApply(t, m, &RevertShare{ID: "s1", Snapshot: "p2", Task: "t"})
 	if v := m.View(); v.Replica("r-s1").Want.Revert != "p2" || v.Replica("r-second").Want.Revert != "" {
 		t.Error("the revert must be requested on the active replica only")
 	}
-	reportReplica(t, m, "r-s1", cairn.Present, have)
-	reportReplica(t, m, "r-second", cairn.Present, have)
+	applyReplicaReport(t, m, "r-s1", cairn.Present, have)
+	applyReplicaReport(t, m, "r-second", cairn.Present, have)
 	if !m.View().Task("s1").Running() {
 		t.Error("the revert finished before the active replica was served again")
 	}
-	reportReplica(t, m, "r-s1", cairn.Present, have)
+	applyReplicaReport(t, m, "r-s1", cairn.Present, have)
 	if m.View().Task("s1").Running() {
 		t.Error("the revert did not finish")
 	}
 	mustApply(t, m, &DeleteSnapshot{ID: "p2"})
-	reportReplica(t, m, "r-s1", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
+	applyReplicaReport(t, m, "r-s1", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
 	if m.View().Snapshot("p2") == nil {
 		t.Error("the snapshot was removed while an instance remained")
 	}
-	reportReplica(t, m, "r-second", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
+	applyReplicaReport(t, m, "r-second", cairn.Present, SnapshotHave{Snapshot: "p2", Have: cairn.Absent})
 	if m.View().Snapshot("p2") != nil {
 		t.Error("the snapshot was not removed")
 	}
@@ -163,13 +163,13 @@ func TestOnlyActiveReplicaReverts(t *testing.T) {
 func TestShareIsRemovedWithLastReplica(t *testing.T) {
 	for _, order := range [][]cairn.ReplicaID{{"r-s1", "r-second"}, {"r-second", "r-s1"}} {
 		m := newMachineWithStandby(t)
-		reportReplica(t, m, "r-second", cairn.Present)
+		applyReplicaReport(t, m, "r-second", cairn.Present)
 		mustApply(t, m, &DeleteShare{ID: "s1"})
-		reportReplica(t, m, order[0], cairn.Absent)
+		applyReplicaReport(t, m, order[0], cairn.Absent)
 		if v := m.View(); v.Share("s1") == nil || v.Replica("r-s1") == nil || v.Usage("web").Shares != 1 {
 			t.Errorf("%v: the share was removed with its first replica", order)
 		}
-		reportReplica(t, m, order[1], cairn.Absent)
+		applyReplicaReport(t, m, order[1], cairn.Absent)
 		if v := m.View(); v.Share("s1") != nil || v.Usage("web") != (cairn.Usage{Project: "web"}) {
 			t.Errorf("%v: the share was not removed with its last replica", order)
 		}
@@ -208,10 +208,10 @@ func TestDeletingShareDoesNotBlockNodeRemoval(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := newMachineWithStandby(t)
-			reportReplica(t, m, "r-second", cairn.Present)
+			applyReplicaReport(t, m, "r-second", cairn.Present)
 			mustApply(t, m, &DeleteShare{ID: "s1"})
 			for _, id := range c.before {
-				reportReplica(t, m, id, cairn.Absent)
+				applyReplicaReport(t, m, id, cairn.Absent)
 			}
 			mustApply(t, m, &SetNodeState{Node: c.remove, State: cairn.NodeDown})
 			mustApply(t, m, &RemoveNode{Node: c.remove, Force: true})
@@ -220,7 +220,7 @@ func TestDeletingShareDoesNotBlockNodeRemoval(t *testing.T) {
 				if m.View().Share("s1") == nil {
 					t.Fatal("the share was removed before its last replica")
 				}
-				reportReplica(t, m, id, cairn.Absent)
+				applyReplicaReport(t, m, id, cairn.Absent)
 			}
 			if m.View().Share("s1") != nil {
 				t.Error("the share was not removed")

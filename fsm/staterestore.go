@@ -67,7 +67,9 @@ func (tx *Tx) dropCreatingAndRecycledRows() {
 			tx.dropSnapshot(snap)
 		}
 	}
-	for _, binned := range []bool{false, true} { // Drop incomplete copies before their recycled sources.
+	// Drop the shares that are being created first, and recycled shares second, because an
+	// incomplete copy may have a recycled source.
+	for _, binned := range []bool{false, true} {
 		for _, share := range slices.Collect(tx.shares.scan("")) {
 			if share.Status == cairn.StatusCreating && !binned || share.Bin.At != 0 && binned {
 				tx.dropShare(share)
@@ -117,9 +119,9 @@ func (tx *Tx) startRecovery(share *cairn.Share) {
 	tx.updateSnapshotStatuses(&row)
 }
 
-// isRecovering reports whether decisions about a share's snapshots must wait for finishRecovery.
-// Until a replica has reported, its snapshot rows are those of the backup, and it may have received
-// any of the snapshots since.
+// isRecovering reports whether the share is still recovering from a cluster restore. If so,
+// decisions about its snapshots must wait for finishRecovery. A replica's snapshot rows come from
+// the backup until the replica reports, so it may have snapshots that the rows do not show.
 func (v *View) isRecovering(share *cairn.Share) bool {
 	return share.Restored != 0 && v.hasVersion(recoveryVersion)
 }
@@ -170,7 +172,7 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	newest, certain := tx.findLastActiveReplica(active)
 	if newest.ID != active.ID {
 		tx.switchActiveReplica(&row, newest, cairn.Divergence{})
-		tx.setStandbyState(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
+		tx.setStandbySyncState(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
 		tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
 	}
 	// Resolve missing snapshots even if the active replica did not change above: RemoveNode may
@@ -191,10 +193,11 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	putRow(tx, tx.shares, &row)
 }
 
-// findLastActiveReplica returns the replica that was active last. The result is uncertain if
-// several replicas have the same newest sync point and their pools cannot seal a replica (make it
-// read-only). A replica that appears to have become active is no proof. A standby whose disk was
-// rolled back looks the same, although its data is older than the sync points that it has received.
+// findLastActiveReplica returns the replica that was most recently active. The result is uncertain
+// if several replicas have the same newest sync point and their pools cannot seal a replica (make
+// it read-only). ReplicaHave.Led, which says that a replica appears to have become active, does not
+// remove that uncertainty. A standby whose disk was rolled back reports Led too, although its data
+// is older than its sync points.
 func (tx *Tx) findLastActiveReplica(active *cairn.Replica) (best *cairn.Replica, certain bool) {
 	certain = true
 	for r := range tx.ReplicasOf(active.Share) {
@@ -203,7 +206,7 @@ func (tx *Tx) findLastActiveReplica(active *cairn.Replica) (best *cairn.Replica,
 		case best == nil || order > 0:
 			best, certain = r, true
 		case order == 0:
-			certain = best.Have.Epoch <= 1 // In epoch 1 the roles have never changed.
+			certain = best.Have.Epoch <= 1 // A tie is harmless only in epoch 1, when the roles have never changed.
 			if led := cmp.Compare(boolToInt(r.Have.Led), boolToInt(best.Have.Led)); led > 0 || led == 0 && r.ID == active.ID {
 				best = r
 			}

@@ -223,7 +223,7 @@ func (in *checksumReader) peekTableName() (Table, error) {
 		head, err = in.r.Peek(1 + int(head[0]))
 	}
 	if err != nil {
-		return "", fmt.Errorf("row %d: %w", in.rows, eofAsCorrupt(err))
+		return "", fmt.Errorf("row %d: %w", in.rows, convertEOFToErrCorrupt(err))
 	}
 	return Table(head[1:]), nil
 }
@@ -235,7 +235,7 @@ func (in *checksumReader) readBatch(name Table) (rows [][]byte, _ error) {
 		// The trailer is longer than the peeked row header, so a valid stream has enough bytes.
 		head, err := in.r.Peek(1 + len(name) + 8)
 		if err != nil {
-			return nil, fmt.Errorf("row %d: %w", in.rows, eofAsCorrupt(err))
+			return nil, fmt.Errorf("row %d: %w", in.rows, convertEOFToErrCorrupt(err))
 		}
 		if int(head[0]) != len(name) || string(head[1:1+len(name)]) != string(name) {
 			break
@@ -281,14 +281,15 @@ func (in *checksumReader) readUint64() (uint64, error) {
 
 func (in *checksumReader) readFull(buf []byte) error {
 	if _, err := io.ReadFull(in.r, buf); err != nil {
-		return eofAsCorrupt(err)
+		return convertEOFToErrCorrupt(err)
 	}
 	in.sum.Write(buf)
 	return nil
 }
 
-// eofAsCorrupt converts an EOF to cairn.ErrCorrupt, and returns other read errors unchanged.
-func eofAsCorrupt(err error) error {
+// convertEOFToErrCorrupt converts an EOF to cairn.ErrCorrupt, and returns other read errors
+// unchanged.
+func convertEOFToErrCorrupt(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return wrapf(cairn.ErrCorrupt, "the stream ends early")
 	}

@@ -140,7 +140,7 @@ func TestSnapshotIsImmutable(t *testing.T) {
 	index := frozen.Index()
 	mustApply(t, m, &DeleteSnapshot{ID: "p1"})
 	for i := range 200 {
-		mustApply(t, m, newCreateShare(fmt.Sprintf("more%d", i), 1))
+		mustApply(t, m, newCreateShareCommand(fmt.Sprintf("more%d", i), 1))
 	}
 	var got bytes.Buffer
 	if _, err := frozen.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want) || frozen.Index() != index {

@@ -15,7 +15,7 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 	case old == nil:
 		return nil
 	case snap == nil:
-		r.updateCopySnapshot(old, have)
+		r.recordTemporarySnapshotState(old, have)
 		return nil
 	}
 	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
@@ -69,9 +69,9 @@ func (tx *Tx) updateSnapshotStatuses(share *cairn.Share) {
 	}
 }
 
-// updateStandbyState derives the sync state of a standby from its node's report. A standby is in
-// sync only if it has every snapshot that users have seen as available.
-func (tx *Tx) updateStandbyState(id cairn.ReplicaID, inSync bool) {
+// updateStandbySyncState derives the sync state of a standby from its node's report. A standby is
+// in sync only if it has every snapshot that users have seen as available.
+func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 	old, state := tx.Replica(id), cairn.ReplicaOutOfSync
 	if old == nil || old.Role != cairn.RoleStandby {
 		return
@@ -84,12 +84,12 @@ func (tx *Tx) updateStandbyState(id cairn.ReplicaID, inSync bool) {
 	}
 	share := tx.Share(old.Share)
 	tx.emitEvent("replica."+string(state), share.Project, old.Ref(), share.Name, tx.poolLabel(tx.Pool(old.Pool)))
-	tx.setStandbyState(share, old, state)
+	tx.setStandbySyncState(share, old, state)
 }
 
-// setStandbyState sets the sync state of a standby, and recomputes the snapshot statuses that
+// setStandbySyncState sets the sync state of a standby, and recomputes the snapshot statuses that
 // depend on it.
-func (tx *Tx) setStandbyState(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
+func (tx *Tx) setStandbySyncState(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
 	row := *old
 	row.State = state
 	if state == cairn.ReplicaOutOfSync && old.State != state {
@@ -114,9 +114,9 @@ func (tx *Tx) canBeInSync(r *cairn.Replica) bool {
 	return true
 }
 
-// affectsSnapshotStatus reports whether an instance determines its snapshot's status. As in
-// Manila's aggregate_status, instances on out-of-sync replicas do not, unless the snapshot is
-// diverged and so exists nowhere else.
+// affectsSnapshotStatus reports whether a snapshot instance (one replica's copy) counts towards the
+// snapshot's status. As in Manila's aggregate_status, instances on out-of-sync replicas are
+// ignored. The exception is a diverged snapshot, which exists nowhere else.
 func (tx *Tx) affectsSnapshotStatus(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
 	return snap.Diverged || tx.Replica(i.Replica).State != cairn.ReplicaOutOfSync
 }
@@ -159,9 +159,10 @@ func (tx *Tx) isSnapshotComplete(snap *cairn.Snapshot) bool {
 	return true
 }
 
-// updateRuleStates records the outcome of pending access rule changes. The report is for the
-// current generation, so it covers all of them. A report says nothing about rules if the replica is
-// not served, or if the report itself changes the desired state.
+// updateRuleStates marks pending access rule changes as enforced or failed, based on the replica's
+// report. The report is for the current generation, so it covers all pending changes. The rules
+// stay pending if the replica is absent or faulty, or if applying the report has changed the
+// desired state.
 func (r *report) updateRuleStates() {
 	if !r.isReplicaPresentAndHealthy() || r.desiredChanged {
 		return

@@ -54,10 +54,10 @@ const second = int64(1e9)
 func (s *story) runDirective(d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "do":
-		return s.runLines(d, s.applyLine)
+		return s.runEachScriptLine(d, s.applyScriptLine)
 	case "setup":
-		return s.runLines(d, func(line string) string {
-			if out := s.applyLine(line); strings.Contains(out, " refused: ") {
+		return s.runEachScriptLine(d, func(line string) string {
+			if out := s.applyScriptLine(line); strings.Contains(out, " refused: ") {
 				return out
 			}
 			return ""
@@ -65,7 +65,7 @@ func (s *story) runDirective(d *datadriven.TestData) string {
 	case "bundle":
 		return s.applyBundle(d)
 	case "try":
-		return s.runLines(d, func(line string) string {
+		return s.runEachScriptLine(d, func(line string) string {
 			meta, c := s.parseCommand(line)
 			before := s.m.View()
 			result := s.m.DryRun(meta, c)
@@ -77,10 +77,10 @@ func (s *story) runDirective(d *datadriven.TestData) string {
 	case "show":
 		return s.showTables(d)
 	}
-	return s.runInspection(d)
+	return s.runInspectionDirective(d)
 }
 
-func (s *story) runLines(d *datadriven.TestData, do func(line string) string) string {
+func (s *story) runEachScriptLine(d *datadriven.TestData, do func(line string) string) string {
 	var out strings.Builder
 	for line := range strings.SplitSeq(d.Input, "\n") {
 		result := do(line)
@@ -94,8 +94,8 @@ func (s *story) runLines(d *datadriven.TestData, do func(line string) string) st
 	return out.String()
 }
 
-// applyLine applies the command on one script line, and renders its result and changes.
-func (s *story) applyLine(line string) string {
+// applyScriptLine applies the command on one script line, and renders its result and changes.
+func (s *story) applyScriptLine(line string) string {
 	meta, c := s.parseCommand(line)
 	s.coveredOps[c.opCode()] = true
 	data := Encode(meta, c)
@@ -228,7 +228,7 @@ func (a *args) takeInt(key string) int64 {
 	return n
 }
 
-// parseSize parses a size without validating it, because the stories also test invalid sizes.
+// parseSize parses a size without validating it, because the test scripts also use invalid sizes.
 func (a *args) parseSize(text string) int64 {
 	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
 		return n

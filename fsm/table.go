@@ -29,8 +29,8 @@ func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *ta
 	return t
 }
 
-// withCountKey makes a new table count its rows by the given key.
-func (t *table[R]) withCountKey(key func(*R) string) *table[R] {
+// withRowCountsByKey makes a new table count its rows by the given key.
+func (t *table[R]) withRowCountsByKey(key func(*R) string) *table[R] {
 	t.tallyKey, t.tally = key, newTally()
 	return t
 }
@@ -46,7 +46,7 @@ func (t *table[R]) withTaskOwner(owner func(*R) string) *table[R] {
 // project. See Footprint.
 func (t *table[R]) withProjectAccounting(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
 	t.weight = bytes
-	return t.withCountKey(func(row *R) string { return string(project(row)) })
+	return t.withRowCountsByKey(func(row *R) string { return string(project(row)) })
 }
 
 // cloneMode specifies whether a clone is for reading or writing. Readers share one clone of a table
@@ -104,7 +104,7 @@ func (t *table[R]) decodeCached(key string, e packed.Entry) *R {
 // scan yields the rows whose primary key starts with prefix, in key order.
 func (t *table[R]) scan(prefix string) iter.Seq[*R] { return t.scanFrom(prefix, prefix) }
 
-// scanFrom is like scan but skips the keys before from.
+// scanFrom is like scan but skips the keys that sort before the argument "from".
 func (t *table[R]) scanFrom(prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
 		for e := range t.rows.From(max(prefix, from)) {
@@ -120,7 +120,7 @@ func (t *table[R]) scanIndex(n int, prefix string) iter.Seq[*R] {
 	return t.scanIndexFrom(n, prefix, prefix)
 }
 
-// scanIndexFrom is like scanIndex but skips the keys before from.
+// scanIndexFrom is like scanIndex but skips the keys that sort before the argument "from".
 func (t *table[R]) scanIndexFrom(n int, prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
 		for e := range t.indexes[n].entries.From(max(prefix, from)) {
@@ -149,7 +149,7 @@ func (t *table[R]) replaceEntry(key string, next packed.Entry, to *R) (old packe
 	if len(t.indexes) > 0 || t.tallyKey != nil {
 		from := t.decodeCached(key, old)
 		for i, keyIn := range t.indexKeys {
-			t.indexes[i].updateKey(key, keyOrEmpty(keyIn, from), keyOrEmpty(keyIn, to))
+			t.indexes[i].updateKey(key, rowKeyOrEmpty(keyIn, from), rowKeyOrEmpty(keyIn, to))
 		}
 		t.tally.replaceCount(t.tallyContribution(from), t.tallyContribution(to))
 	}
@@ -157,7 +157,7 @@ func (t *table[R]) replaceEntry(key string, next packed.Entry, to *R) (old packe
 	return old
 }
 
-func keyOrEmpty[R any](key func(*R) string, row *R) string {
+func rowKeyOrEmpty[R any](key func(*R) string, row *R) string {
 	if key == nil || row == nil {
 		return ""
 	}

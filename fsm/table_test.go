@@ -42,7 +42,7 @@ func TestTableLargerThanCacheReturnsAllRows(t *testing.T) {
 	m := newSmallMachine(t)
 	id := func(i int) string { return fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i*7919%shares) }
 	for i := range shares {
-		mustApply(t, m, newCreateShare(id(i), 1))
+		mustApply(t, m, newCreateShareCommand(id(i), 1))
 	}
 	checkMachineInvariants(t, m)
 	for _, v := range []*View{m.View(), cloneViaSnapshot(t, m).View()} {

@@ -162,15 +162,15 @@ func newView() *View {
 func newHistoryTables() historyTables {
 	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
 	return historyTables{
-		events: newTable(TableEvents, func(e *cairn.Event) string { return sortableNumberKey(e.Seq) }, project).withCountKey(project),
+		events: newTable(TableEvents, func(e *cairn.Event) string { return sortableNumberKey(e.Seq) }, project).withRowCountsByKey(project),
 		requests: newTable(TableRequests, func(r *request) string { return r.Token },
 			func(r *request) string { return sortableNumberKey(r.Seq) },
 			func(r *request) string { return ownerKey(r.Actor) + sortableNumberKey(r.Seq) }).
-			withCountKey(func(r *request) string { return ownerKey(r.Actor) }),
+			withRowCountsByKey(func(r *request) string { return ownerKey(r.Actor) }),
 		ended: newTable(TableEndedTasks, taskID,
 			func(t *cairn.Task) string { return ownerKey(t.Project) + sortableNumberKey(uint64(t.EndedAt)) },
 			func(t *cairn.Task) string { return sortableNumberKey(uint64(t.EndedAt)) }).
-			withCountKey(func(t *cairn.Task) string { return ownerKey(t.Project) }),
+			withRowCountsByKey(func(t *cairn.Task) string { return ownerKey(t.Project) }),
 		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return sortableNumberKey(h.Seq) }),
 	}
 }
@@ -215,7 +215,7 @@ func newShareTables() shareTables {
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync).
 			withTaskOwner(func(r *cairn.Replica) string { return string(r.Share) }).
-			withCountKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
+			withRowCountsByKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + sortableNumberKey(s.Order) },
 			func(s *cairn.Snapshot) string {

@@ -22,7 +22,7 @@ type loader interface {
 type tableLoader[R any] struct {
 	*table[R]
 	pending []chan batch // batches that are being decoded, oldest first
-	// The remaining fields describe the batches that have been inserted.
+	// last is the highest primary key inserted so far, and digest covers the inserted rows.
 	last     string
 	digest   uint64
 	unsorted [][][]unpackedIndexEntry // index entries, by index and then by batch

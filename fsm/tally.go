@@ -9,7 +9,7 @@ import (
 // tally counts the rows of a table by key. Like an index, it is derived from the rows, so it is not
 // part of the digest or of snapshots.
 type tally struct {
-	counts *btree.BTreeG[count] // nil if the table has no tally
+	counts *btree.BTreeG[count] // row counts, ordered by key; nil if the table does not count its rows
 }
 
 type count struct {

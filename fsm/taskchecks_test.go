@@ -7,7 +7,8 @@ import (
 )
 
 // checkNoFinishedTaskIsRunning verifies that no task is recorded as running although its rows show
-// that it has ended. That would mean that a row change did not reach its task.
+// that it has ended. Such a task would mean that a command changed a row without re-evaluating the
+// tasks that depend on it.
 func checkNoFinishedTaskIsRunning(t rapid.TB, v *View) {
 	for task := range v.running.scan("") {
 		if o := v.deriveTaskState(task); o.state != cairn.TaskRunning {

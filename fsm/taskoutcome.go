@@ -8,8 +8,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Most tasks have no stored steps: they are done when the rows that they changed have converged.
-// This file derives their step and outcome from those rows. The command that causes the outcome
+// Most tasks store no steps. Such a task is done when the nodes have reached the desired state that
+// it set, so its step and outcome are derived from the rows. The command that causes the outcome
 // also stores it, because later commands change the rows again.
 
 // markTasksDirty records that the running tasks of a share or group snapshot may have ended.
@@ -107,7 +107,7 @@ func (v *View) deriveTaskState(t *cairn.Task) derivedTaskState {
 		return status.succeedIf(s.Status == cairn.StatusAvailable)
 	case cairn.TaskUndelete, cairn.TaskFailover:
 		return status.succeedIf(s.Fault.Healthy() && active.Settled())
-	case cairn.TaskRetype: // This is an in-place retype; other retypes are moves.
+	case cairn.TaskRetype: // An in-place retype is complete at once. Other retypes are recorded as moves.
 		return status.succeedIf(true)
 	case cairn.TaskSnapshot:
 		snap := v.Snapshot(cairn.SnapshotID(t.Subject))

@@ -177,9 +177,9 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 	tx.recordEndedTask(&row)
 }
 
-// abortTask ends an actor-driven task early and cleans up after it, for example when a user cancels
-// it, its share is deleted, or the cluster is restored from a backup. The share of a backup or
-// export may no longer exist.
+// abortTask ends a task that a node's reconciler runs, such as a backup, and cleans up after it. It
+// is called when a user cancels the task, its share is deleted, or the cluster is restored from a
+// backup, for example. The share of a backup or export may no longer exist.
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
 	tx.deleteShareOfAbortedRestore(task)

@@ -27,11 +27,11 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		request Command
-		then    Command // applied after the request, before the nodes report
+		then    Command // optional command to apply after the request, before the nodes report
 		want    string
 	}{
-		{"create", newCreateShare("x", 1<<30), nil, "create succeeded "},
-		{"create, then delete", newCreateShare("x", 1<<30), &DeleteShare{ID: "x"}, "create failed the share was deleted meanwhile"},
+		{"create", newCreateShareCommand("x", 1<<30), nil, "create succeeded "},
+		{"create, then delete", newCreateShareCommand("x", 1<<30), &DeleteShare{ID: "x"}, "create failed the share was deleted meanwhile"},
 		{"snapshot", snapshot, nil, "snapshot succeeded "},
 		{"snapshot, then delete", snapshot, &DeleteSnapshot{ID: "p"}, "snapshot failed was deleted before it was complete"},
 		{"snapshot, then failover", snapshot, failover, "snapshot failed was not finished before node n2 took over; it is deleted"},
@@ -54,8 +54,8 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 			if c.then != nil {
 				mustApply(t, m, c.then)
 			}
-			reportAllReplicas(t, m)
-			reportAllReplicas(t, m)
+			convergeAllReplicas(t, m)
+			convergeAllReplicas(t, m)
 			task := cloneViaSnapshot(t, m).View().TaskByID(id)
 			if got := fmt.Sprint(task.Kind, " ", task.State, " ", task.Fault.Message); got != c.want {
 				t.Errorf("%q, want %q", got, c.want)
@@ -69,13 +69,13 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 
 func TestRepeatedRequestsAddNoTasks(t *testing.T) {
 	m := newThreeNodeMachine(t)
-	first := tryApply(t, m, Meta{Token: "k", Task: "first"}, newCreateShare("x", 1<<30))
-	if joined := applyRequest(t, m, newCreateShare("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.len() != 1 {
+	first := tryApply(t, m, Meta{Token: "k", Task: "first"}, newCreateShareCommand("x", 1<<30))
+	if joined := applyRequest(t, m, newCreateShareCommand("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.len() != 1 {
 		t.Errorf("tasks %q and %q, %d rows", first.Task, joined, m.View().running.len())
 	}
 	batch := func(other int) Result {
 		c := &CreateShares{Shares: make([]CreateFromSnapshot, 2)}
-		c.Shares[0].Create.Create, c.Shares[1].Create.Create = *newCreateShare("x", 1<<30), *newCreateShare(fmt.Sprint("y", other), 1<<30)
+		c.Shares[0].Create.Create, c.Shares[1].Create.Create = *newCreateShareCommand("x", 1<<30), *newCreateShareCommand(fmt.Sprint("y", other), 1<<30)
 		return tryApply(t, m, Meta{Task: cairn.TaskID(fmt.Sprint("batch", other))}, c)
 	}
 	for i := 1; i <= maxEqualTasks; i++ {
@@ -83,25 +83,25 @@ func TestRepeatedRequestsAddNoTasks(t *testing.T) {
 			t.Errorf("batch %d with the same share: %v", i, err)
 		}
 	}
-	reportAllReplicas(t, m)
-	if retry := tryApply(t, m, Meta{Token: "k", Task: "second"}, newCreateShare("x", 1<<30)); retry.Task != "first" {
+	convergeAllReplicas(t, m)
+	if retry := tryApply(t, m, Meta{Token: "k", Task: "second"}, newCreateShareCommand("x", 1<<30)); retry.Task != "first" {
 		t.Errorf("a retry after the end has task %q", retry.Task)
 	}
 }
 
 func TestTasksAreNotStoredUntilAllNodesUpgrade(t *testing.T) {
 	m := newSmallMachine(t)
-	if id := applyRequest(t, m, newCreateShare("x", 1<<30)); id != "" {
+	if id := applyRequest(t, m, newCreateShareCommand("x", 1<<30)); id != "" {
 		t.Errorf("task %q", id)
 	}
 	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "early"})
-	reportAllReplicas(t, m)
+	convergeAllReplicas(t, m)
 	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 3 << 30, Task: "late"})
 	if v := m.View(); v.running.len()+v.ended.len() > 0 || (Meta{Task: "t"}).KnownTo(TasksVersion-1).Task != "" {
 		t.Fatal("an older node would get rows or fields that it does not know")
 	}
 	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})
-	reportAllReplicas(t, m)
+	convergeAllReplicas(t, m)
 	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 4 << 30, Task: "next"})
 	if task := m.View().TaskByID("late"); task == nil || task.State != cairn.TaskSucceeded {
 		t.Errorf("the task that ran during the upgrade: %+v", task)

@@ -125,9 +125,9 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	return string(c.ID), nil
 }
 
-// transferRules moves the rules of a share to its new project. A rule with a login gets the login
-// and password of that project's user, because the old password would otherwise open the new
-// project's other shares. A rule for which there is no password is denied.
+// transferRules moves the access rules of a share to its new project. A rule with a login gets the
+// login and password that its user has in the new project. Otherwise the old password would open
+// the new project's other shares. If the user has no password there, the rule is denied.
 func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 	fresh := make(map[string]cairn.Secret, len(secrets))
 	for _, one := range secrets {
@@ -141,10 +141,11 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 			continue
 		}
 		next := row
-		// The login needs no change if the share is returning to the login's project.
+		// Give the rule a login of the new project. A share that returns to its login's project
+		// keeps that login.
 		if tx.hasLoginOfOtherProject(&row) {
 			next.Secret = fresh[row.Who]
-			tx.applyUserLogin(s.Project, &next)
+			tx.fillRuleLoginAndPassword(s.Project, &next)
 		}
 		if isValidSecret(next.Secret) {
 			tx.applyChangedCredentials(&next)

@@ -19,7 +19,7 @@ type Tx struct {
 	scratch *[]byte // reusable buffer for encoding rows
 	undo    []func()
 	changes []Change
-	each    []error      // result of each part of a multi-part command
+	each    []error      // one error per part of a batch command, such as ReportReplicas; nil for success
 	task    cairn.TaskID // task that the command started or joined
 	touched []string     // shares and group snapshots whose running tasks may have ended
 }

@@ -243,7 +243,7 @@ var verbs = map[string]func(*story, *args) Command{
 		}
 		return c
 	},
-	"report":  (*story).buildReport,
+	"report":  (*story).buildReplicaReport,
 	"reports": (*story).buildReportBatch,
 	"add-replica": func(s *story, a *args) Command {
 		return &AddReplica{cairn.ShareID(a.positionalArg(0)), Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}}
@@ -428,9 +428,9 @@ func (s *story) buildRegisterPools(a *args) Command {
 	return c
 }
 
-// buildReport returns a report for the current generation and desired size, unless arguments
+// buildReplicaReport returns a report for the current generation and desired size, unless arguments
 // override them.
-func (s *story) buildReport(a *args) Command {
+func (s *story) buildReplicaReport(a *args) Command {
 	c := &ReportReplica{Replica: cairn.ReplicaID(a.positionalArg(0)), Have: cairn.ReplicaHave{Presence: cairn.Presence(a.positionalArg(1))}}
 	if r := s.m.View().Replica(c.Replica); r != nil {
 		c.Node, c.Generation, c.Epoch, c.Have.Size = r.Node, r.Generation, r.Epoch, r.Want.Size

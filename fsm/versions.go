@@ -8,7 +8,7 @@ const CurrentVersion uint32 = 8
 // The command version that introduced each behaviour. A behaviour applies once every node supports
 // its version. New commands are listed in Version; new fields have a `since` tag.
 const (
-	FirstVersion         = 2 // the first release, which does not report its version when it joins
+	FirstVersion         = 2 // command version of the first release, whose nodes report no version when they join
 	BundleVersion uint32 = 2 // several commands share a log entry
 
 	CutVersion          uint32 = 3 // reports include the time at which a snapshot was taken
@@ -16,11 +16,11 @@ const (
 	OverdueVersion      uint32 = 3 // StopTask.Overdue may be set
 	RefusedRulesVersion uint32 = 3 // reports name the rejected rules
 	MissingPoolVersion         = 3 // a share may fail over from a missing pool although the pool's node is up
-	eventArgsVersion           = 3 // events have arguments instead of a text
+	eventArgsVersion           = 3 // events store template arguments instead of a rendered message
 	// Preserving diverged data and completing a revert need separate replica reports.
 	preserveFirstVersion = 3
 	levelVersion         = 3 // AllowAccess changes the level of a rule instead of failing
-	replicasVersion      = 3 // the default share type offers replicas
+	replicasVersion      = 3 // shares of the default type can have standbys
 	unservedVersion      = 3 // a replica preserves diverged data only if it served clients while active
 	volumesVersion       = 3 // volumes are devices, not directories
 	// pools must support live snapshots if replication needs them (Fit.liveSnapshotMismatch)
@@ -30,7 +30,7 @@ const (
 
 	loginsVersion = 5 // shares may use protocols with logins
 
-	journalVersion = 6 // nodes can read a Raft log that has a journal
+	journalVersion = 6 // nodes can read a Raft log that is stored with a journal
 
 	// After RestoreState, snapshots that the active replica lacks are handled only once all
 	// replicas have been compared. Also, a replica that is being removed cannot become the active
@@ -40,17 +40,17 @@ const (
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
-	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
+	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
-	TransferSecretsVersion  uint32 = 8 // AcceptShare may have Secrets
-	checkedRevertVersion           = 8 // a revert has a check phase
+	TransferSecretsVersion  uint32 = 8 // AcceptShare.Secrets may carry passwords for the new project
+	checkedRevertVersion           = 8 // a revert starts with a dry run, called the check phase
 	corruptVersion                 = 8 // a standby can be marked as corrupt
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case
-	healthVersion                  = 8 // rows record when a condition began
+	healthVersion                  = 8 // rows record when a health condition began
 	rollbackVersion                = 8 // promotions are validated first, and rolled back if they fail
 	stuckDetachVersion             = 8 // a faulty volume can be deleted while it is being detached
-	tenancyVersion                 = 8 // projects have separate logins, records and events
+	tenancyVersion                 = 8 // each project has its own logins, row limits and event retention
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 )
 

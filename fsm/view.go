@@ -46,8 +46,8 @@ func (v *View) Shares(project cairn.ProjectID) iter.Seq[*cairn.Share] {
 	return v.shares.scanIndex(sharesByName, projectPrefix(project))
 }
 
-// SharesStartingAt is like Shares but starts at the given name in the project from. It is used for
-// pagination.
+// SharesStartingAt is like Shares but starts at a given position, for pagination. The arguments
+// "from" and "name" are the project and name of the first share.
 func (v *View) SharesStartingAt(project, from cairn.ProjectID, name string) iter.Seq[*cairn.Share] {
 	return v.shares.scanIndexFrom(sharesByName, projectPrefix(project), projectPrefix(from)+name)
 }

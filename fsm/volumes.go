@@ -37,8 +37,8 @@ func defaultVolumeType() cairn.ShareType {
 	}
 }
 
-// findAttachment returns an attachment of the volume to any host other than except, or nil. It
-// includes attachments that are being removed.
+// findAttachment returns an attachment of the volume, or nil. It ignores the host named by the
+// argument "except", and includes attachments that are being removed.
 func (tx *Tx) findAttachment(s *cairn.Share, except string) *cairn.AccessRule {
 	for rule := range tx.RulesOf(s.ID, "") {
 		if rule.Who != except {
@@ -77,9 +77,9 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 	return cairn.CheckInitiator(r.Initiator)
 }
 
-// checkInitiator rejects a new initiator for a host that has the volume attached. It also rejects
-// two hosts with the same initiator, which the server could not distinguish.
-func (tx *Tx) checkInitiator(to ruleTarget, rule *cairn.AccessRule) error {
+// checkInitiatorConflicts rejects a new initiator for a host that has the volume attached. It also
+// rejects two hosts with the same initiator, which the server could not distinguish.
+func (tx *Tx) checkInitiatorConflicts(to ruleTarget, rule *cairn.AccessRule) error {
 	for other := range tx.RulesOf(to.share.ID, "") {
 		switch {
 		case other.Who == rule.Who && other.Initiator != rule.Initiator:
@@ -95,10 +95,10 @@ func (tx *Tx) isSameInitiator(a, b string) bool {
 	return a == b || tx.hasVersion(foldedInitiatorsVersion) && strings.EqualFold(a, b)
 }
 
-// checkAttachment rejects a second host unless the type allows multi-attach. It also rejects a host
-// whose previous attachment is still being removed: each attachment gets its own secret, so that a
-// stale connection of the old one cannot reconnect.
-func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error {
+// checkHostMayAttach rejects a second host unless the type allows multi-attach. It also rejects a
+// host whose previous attachment is still being removed. Each attachment gets its own secret, so
+// that a stale connection of the old attachment cannot reconnect.
+func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) error {
 	if !to.share.IsVolume() {
 		return nil
 	}
@@ -108,7 +108,7 @@ func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error 
 	if other := tx.findAttachment(to.share, rule.Who); other != nil && !tx.Type(to.share.Type).MultiAttach() {
 		return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
 	}
-	return tx.checkInitiator(to, rule)
+	return tx.checkInitiatorConflicts(to, rule)
 }
 
 // detachAllHosts detaches all hosts from a volume after a failover. The volume is back at its last

@@ -12,10 +12,10 @@ import (
 type Entry string
 
 const (
-	literal  = iota // the argument is the number of literal bytes that follow
-	newID           // the token is followed by the 16 bytes of a UUID
-	sameID          // the argument is the offset of a UUID's bytes earlier in the entry
-	endOfKey        // the key ends here, and the value follows
+	literal  = iota // token for literal bytes, which follow it; its argument is their number
+	newID           // token for a UUID, whose 16 bytes follow it
+	sameID          // token for a repeated UUID; its argument is the offset of the earlier bytes
+	endOfKey        // token that separates the key from the value
 
 	kindBits = 2
 )
@@ -71,8 +71,8 @@ func (e Entry) Unpack(buf []byte) (key, value []byte) {
 	return both[len(buf):len(key)], both[len(key):]
 }
 
-// appendDecoded decodes tokens from offset at up to the end of the key or of the entry, and appends
-// the text to out. It also returns the next offset.
+// appendDecoded decodes tokens and appends the text to out. It starts at the offset "at" and stops
+// at the end of the key or of the entry. It also returns the next offset.
 func (e Entry) appendDecoded(out []byte, at int) ([]byte, int) {
 	for at < len(e) {
 		var token int

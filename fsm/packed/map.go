@@ -107,7 +107,8 @@ func (m *Map) pageSize() int {
 	return largePage
 }
 
-// storePage replaces the page that starts at from, and splits it if the entries do not fit.
+// storePage replaces the page whose start key is the argument "from". It splits the page if the
+// entries do not fit.
 func (m *Map) storePage(from string, entries []Entry) {
 	switch half := len(entries) / 2; {
 	case len(entries) == 0:

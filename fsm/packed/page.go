@@ -7,8 +7,9 @@ import (
 	"unsafe"
 )
 
-// page holds the entries whose keys are at least from and less than the next page's from. A page is
-// immutable, and its data has no pointers for the garbage collector to scan.
+// page holds a range of entries. The range starts at the key page.from and ends before the next
+// page's start key. A page is immutable, and its data has no pointers for the garbage collector to
+// scan.
 type page struct {
 	from string
 	data string // the 2-byte offset of each entry, followed by the entries
@@ -68,8 +69,8 @@ func (p page) find(key string) (int, Entry) {
 	return i, p.entry(i)
 }
 
-// yieldFrom yields the entries from position from on, and reports whether the iteration should
-// continue.
+// yieldFrom yields the entries starting at the position "from", and reports whether the iteration
+// should continue.
 func (p page) yieldFrom(from int, yield func(Entry) bool) bool {
 	for i := from; i < p.len(); i++ {
 		if !yield(p.entry(i)) {
