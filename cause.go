@@ -97,7 +97,8 @@ func Causes() map[Cause][]string {
 func (c Cause) Wrap(err error, values ...any) error {
 	names, args := Causes()[c], map[string]string{}
 	for i := range min(len(names), len(values)) {
-		args[names[i]] = strings.ToValidUTF8(fmt.Sprint(values[i]), "?") // Protobuf rejects invalid UTF-8.
+		// Replace invalid UTF-8, which protobuf would reject.
+		args[names[i]] = strings.ToValidUTF8(fmt.Sprint(values[i]), "?")
 	}
 	return &CauseError{Cause: c, Args: args, Err: err}
 }

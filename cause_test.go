@@ -68,7 +68,8 @@ func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 	exempt := []string{
 		// These files run inside a CLI command that an operator starts on the machine.
 		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
-		// The messages in explain.go name a restic command.
+		// The messages in explain.go are exempt because they name a restic command, not a Cairn
+		// command.
 		"backup/explain.go",
 		"cluster/pools/row.go", // The fault of a missing pool gives operators the next step.
 		// Health condition messages give operators the next steps.

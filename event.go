@@ -15,7 +15,7 @@ type Event struct {
 	Seq     uint64
 	Index   uint64 // Index of the Raft log entry that caused the event.
 	At      int64
-	Kind    string // For example "share.created". Clients filter by kind, so kinds never change.
+	Kind    string // Type of the event, such as "share.created". Clients filter by kind, so kinds never change.
 	Project ProjectID
 	Ref     Ref
 	Text    string // Rendered message, stored only before command version 3. Later events store Args.
@@ -244,7 +244,7 @@ type eventArg string
 // Format implements fmt.Formatter with the verbs of eventTexts.
 func (a eventArg) Format(out fmt.State, verb rune) {
 	text := string(a)
-	n, _ := strconv.ParseInt(text, 10, 64) // Only the numeric verbs use n.
+	n, _ := strconv.ParseInt(text, 10, 64) // Ignore the parse error, because only the numeric verbs use n.
 	switch {
 	case text == "" && (verb == 'd' || verb == 'b'):
 		// An empty numeric argument is a quota limit that is not set.

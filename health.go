@@ -23,7 +23,7 @@ func (h Health) Severity() int {
 // replicated state and are never stored.
 type Condition struct {
 	Resource Ref
-	Project  ProjectID // Empty for pools, nodes and the cluster.
+	Project  ProjectID // Project of the resource; empty for pools, nodes and the cluster.
 	Health   Health
 	Reason   Reason
 	Message  string
@@ -74,8 +74,8 @@ const (
 	LoopCapacity    Loop = "capacity"    // Measures a pool's free space.
 	LoopPoolCheck   Loop = "check"       // Collects warnings from a pool's driver.
 	LoopUsage       Loop = "usage"       // Measures the space that shares use.
-	LoopFailover    Loop = "failover"    // Runs the leader's decisions about shares.
-	LoopFence       Loop = "fence"       // Maintains a protocol's packet filter fence.
+	LoopFailover    Loop = "failover"    // Makes the leader's decisions about shares, such as failovers.
+	LoopFence       Loop = "fence"       // Maintains the packet filter that fences a protocol's server.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.

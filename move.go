@@ -24,7 +24,8 @@ type Move struct {
 	// Type is the share type that the share has after the move. Empty means that the type is
 	// unchanged.
 	Type string `since:"3"`
-	// Why is the error that prevented creating the share in Source, if that error caused the move.
+	// Why is set if the move retries a failed share creation in another pool. It holds the error
+	// from the Source pool.
 	Why string `since:"3"`
 }
 

@@ -25,9 +25,10 @@ const (
 // code that selects the exporter or client for a protocol should use the name.
 type Traits struct {
 	Format Format // Format of the shares that the protocol serves.
-	// Gated is true if the protocol's server keeps running when the Cairn process stops. The node's
-	// packet filter fence must then block clients once another node may accept writes. Such a share
-	// can also have a service address, which moves together with the fence.
+	// Gated is true if the protocol needs fencing by a packet filter, because its server keeps
+	// running when the Cairn process stops. The filter must block clients once another node may
+	// accept writes. Such a share can also have a service address (a floating IP), which moves
+	// together with the fence.
 	Gated bool
 	// Holds is true if the exporter can quiesce writes while a snapshot is taken.
 	Holds bool

@@ -13,7 +13,7 @@ type Replica struct {
 	Role       Role
 	State      ReplicaState
 	Epoch      uint64 // Fencing token, increased on every role change.
-	Generation uint64 // Increased on every change to Want, the access rules or the snapshots.
+	Generation uint64 // Version of the desired state; increases when Want, access rules or snapshots change.
 	Want       ReplicaWant
 	Have       ReplicaHave
 	CreatedAt  int64
@@ -83,8 +83,8 @@ type ReplicaWant struct {
 	Sealed bool
 	// SyncTo is the sync point that a standby must have before it can be promoted.
 	SyncTo SnapshotID
-	// Divergence specifies the diverged data that the node must preserve in a snapshot before it
-	// rolls the replica back.
+	// Keep specifies the diverged data that the node must preserve in a snapshot before it rolls
+	// the replica back.
 	Keep Divergence
 	// Back requests a rollback after a failover to this replica. Before exporting the share, the
 	// node preserves data newer than Back.Base as Back.Snapshot, and then reverts to Back.Base.
@@ -119,12 +119,13 @@ type ReplicaHave struct {
 	Synced SnapshotID
 	// InSync is true if the standby lags the active replica by at most a few sync intervals.
 	InSync bool
-	// Kept acknowledges Want.Keep: the node sets it to Want.Keep.Snapshot once it has handled that
-	// request. Diverged is true if the replica had diverged data to preserve.
+	// Kept acknowledges a request to preserve diverged data (Want.Keep). The node sets it to
+	// Want.Keep.Snapshot once it has handled the request. Diverged is true if the replica had
+	// diverged data to preserve.
 	Kept     SnapshotID
 	Diverged bool
-	// Epoch is the newest epoch in which the replica was active and its storage object carried that
-	// epoch. If the object later has a lower epoch, the disk was restored from an older image.
+	// Epoch is the newest epoch that was recorded on the storage object while the replica was
+	// active. If the object later has a lower epoch, the disk was restored from an older image.
 	Epoch uint64 `since:"3"`
 	// Led is true if the replica appears to have become active in Epoch. Nodes report it only while
 	// replicas are compared after a cluster restore, and not every pool can determine it.

@@ -42,7 +42,7 @@ type SnapshotInstance struct {
 	Snapshot SnapshotID
 	Replica  ReplicaID
 	Want     Presence
-	Have     Presence // Absent until the node reports the snapshot.
+	Have     Presence // Observed presence; Absent until the node reports the snapshot.
 	Fault    Fault
 	// Locations lists the export locations of a mountable snapshot while it has access rules.
 	Locations []ExportLocation

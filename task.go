@@ -59,7 +59,7 @@ const (
 // stored here.
 type Task struct {
 	ID       TaskID
-	Share    ShareID // Empty if the task spans several shares.
+	Share    ShareID // Share that the task changes; empty if the task spans several shares.
 	Project  ProjectID
 	Kind     TaskKind
 	State    TaskState
@@ -98,7 +98,8 @@ type Task struct {
 	Repository string `since:"8"`
 	Backup     string `since:"8"`
 	Planned    bool   `since:"8"`
-	// Node and Epoch bind a task that copies data to one active replica.
+	// Node and Epoch identify the active replica that runs a task that copies data. The task is
+	// bound to that replica.
 	Node  NodeID `since:"8"`
 	Epoch uint64 `since:"8"`
 	// Deadline is when a task that depends on a client expires, in Unix nanoseconds. 0 means no
@@ -111,7 +112,7 @@ type Task struct {
 	// Fallback is the larger size with which a restore is retried if the data does not fit. 0 means
 	// no retry.
 	Fallback int64 `since:"8"`
-	// Saved describes the backup that Result names.
+	// Saved describes the backup that a backup task created. Result holds its ID.
 	Saved BackupResult `since:"8"`
 	// ShareName is the name of the share when the task started. The task can outlive its share.
 	ShareName string `since:"8"`
@@ -135,7 +136,7 @@ const TransferLease = 20 * time.Second
 // The steps of a volume import, in order. An export has only the last three steps.
 const (
 	StepCreating     = "creating"     // The pool creates the empty volume.
-	StepOpening      = "opening"      // The node opens the volume so that it sees every write error.
+	StepOpening      = "opening"      // The node opens the volume, so that it can detect later write errors.
 	StepAttaching    = "attaching"    // The protocol server grants the client access to the volume.
 	StepTransferring = "transferring" // The client copies the data.
 	StepFinishing    = "finishing"    // The node removes the attachment and flushes imported data.

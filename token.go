@@ -7,7 +7,7 @@ type APIToken struct {
 	Name string // Token name, unique among the user's tokens.
 	// Role and Project restrict the user's roles for requests that use the token.
 	Role    UserRole
-	Project ProjectID // Empty means all of the user's projects.
+	Project ProjectID // Project that the token is limited to; empty means all of the user's projects.
 	Secret  Secret
 	// Parent is the ID of the token that created this token, if any. Deleting a token also deletes
 	// its descendants.

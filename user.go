@@ -5,7 +5,7 @@ package cairn
 type User struct {
 	Name      string
 	Role      UserRole
-	Project   ProjectID // Empty means all projects.
+	Project   ProjectID // Project that Role applies to; empty means all projects.
 	Serial    string    // Serial number of the newest certificate, in lowercase hex.
 	ExpiresAt int64
 	CreatedAt int64
@@ -29,5 +29,5 @@ const (
 type Grant struct {
 	User    string
 	Project ProjectID
-	Role    UserRole // Either UserMember or UserReader.
+	Role    UserRole // Role in the project: UserMember or UserReader.
 }

@@ -17,7 +17,7 @@ const (
 	queueSize           = 1024 // maximum number of entries waiting to be written
 	maxRejectionsPerSec = 50   // rate limit, because any client can cause unlimited rejections
 	closeTimeout        = 5 * time.Second
-	maxValueLen         = 256 // in bytes; valid names are shorter, but a rejected request can contain anything
+	maxValueLen         = 256 // maximum bytes per logged value; a rejected request can contain values of any length
 )
 
 // Entry records the caller, the call and the outcome of one request. It contains no secrets.
@@ -43,7 +43,7 @@ type timedEntry struct {
 // Log writes audit entries asynchronously. It is safe for concurrent use.
 type Log struct {
 	handler slog.Handler
-	file    *lazyFile // nil if entries go to the server's log
+	file    *lazyFile // audit log file; nil if entries go to the server's log
 	logger  *slog.Logger
 
 	entries chan timedEntry
@@ -131,7 +131,7 @@ func (l *Log) writeLoop() {
 		case e := <-l.entries:
 			err = l.writeEntry(e)
 		case <-tick.C:
-			err = l.reportOmitted()
+			err = l.logDroppedEntryCount()
 		case <-l.reopen:
 			l.file.close()
 			continue
@@ -139,7 +139,7 @@ func (l *Log) writeLoop() {
 			for len(l.entries) > 0 {
 				_ = l.writeEntry(<-l.entries) // writeEntry counts a failed write as an omitted entry.
 			}
-			_ = l.reportOmitted() // there is nowhere left to report a failure
+			_ = l.logDroppedEntryCount() // there is nowhere left to report a failure
 			l.file.close()
 			return
 		}
@@ -177,8 +177,8 @@ func truncatedAttr(name, value string) slog.Attr {
 	return slog.String(name, value[:min(len(value), maxValueLen)])
 }
 
-// reportOmitted logs the number of entries dropped since the last report.
-func (l *Log) reportOmitted() error {
+// logDroppedEntryCount logs the number of entries dropped since its last successful call.
+func (l *Log) logDroppedEntryCount() error {
 	l.mu.Lock()
 	omitted := l.omitted
 	l.mu.Unlock()

@@ -50,20 +50,22 @@ func ringIndex(slot int64) int64 { return (slot%slots + slots) % slots }
 
 // RecordLatest records a value, replacing any earlier value in the same step.
 func (r *Recorder) RecordLatest(name string, at time.Time, value float64) {
-	r.record(name, at, func(float32) float32 { return float32(value) })
+	r.updateSeriesValue(name, at, func(float32) float32 { return float32(value) })
 }
 
 // RecordPeak records a value, keeping the maximum of each step.
 func (r *Recorder) RecordPeak(name string, at time.Time, value float64) {
-	r.record(name, at, func(old float32) float32 {
-		if old > float32(value) { // The comparison is false if old is NaN.
+	r.updateSeriesValue(name, at, func(old float32) float32 {
+		// Keep the old value if it is higher. A missing old value is NaN, which never compares as
+		// higher.
+		if old > float32(value) {
 			return old
 		}
 		return float32(value)
 	})
 }
 
-func (r *Recorder) record(name string, at time.Time, next func(old float32) float32) {
+func (r *Recorder) updateSeriesValue(name string, at time.Time, next func(old float32) float32) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l, slot := r.rings[name], slotForTime(at)

@@ -27,7 +27,7 @@ func Check(s cairn.Schedule) error {
 // UsesMonths reports whether a valid schedule uses the unit "mo", which nodes of older releases
 // cannot parse.
 func UsesMonths(s cairn.Schedule) bool {
-	when, keep, _ := Parse(s) // An invalid schedule has no units, so the result is false.
+	when, keep, _ := Parse(s) // Ignore the parse error: an invalid schedule has no units, so the result is false.
 	return when.every.unit == month || slices.ContainsFunc(keep, func(r rule) bool { return r.period.unit == month })
 }
 
@@ -49,9 +49,10 @@ func (k Keep) CheckPeriodsFitSchedule(w When) error {
 	return nil
 }
 
-// CheckMinutesNotMeantAsMonths rejects a rule in minutes that follows a rule in days or longer, as
-// in "7x1d,4x1w,12x1m", where the user most likely means months. Use it for rules that delete
-// snapshots immediately, where there may be no schedule to compare with.
+// CheckMinutesNotMeantAsMonths rejects retention rules in which "m" (minutes) was probably meant as
+// months, such as "7x1d,4x1w,12x1m". That is the case if a rule in minutes follows a rule in days
+// or longer. Use it for rules that delete snapshots immediately, where there may be no schedule to
+// compare with.
 func (k Keep) CheckMinutesNotMeantAsMonths() error {
 	for i, r := range k {
 		if i > 0 && r.period.unit == minute && k[i-1].period.maxLength() >= day {

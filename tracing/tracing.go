@@ -105,7 +105,7 @@ func (t *Tracer) Follow(v *fsm.View, changes []fsm.Change) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, change := range changes {
-		share := shareForChange(v, change)
+		share := shareOfChangedRow(v, change)
 		if change.Token != "" && share != "" {
 			t.activeChanges[share] = activeChange{change.Token, time.Now().Add(maxTraceDuration)}
 		}
@@ -115,7 +115,7 @@ func (t *Tracer) Follow(v *fsm.View, changes []fsm.Change) {
 	}
 }
 
-func shareForChange(v *fsm.View, change fsm.Change) cairn.ShareID {
+func shareOfChangedRow(v *fsm.View, change fsm.Change) cairn.ShareID {
 	switch change.Table {
 	case fsm.TableReplicas:
 		if row := v.Replica(cairn.ReplicaID(change.Key)); row != nil {

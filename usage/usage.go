@@ -22,7 +22,7 @@ import (
 // Place identifies a replica or one of its snapshots.
 type Place struct {
 	Replica  cairn.ReplicaID
-	Snapshot cairn.SnapshotID // empty for the replica itself
+	Snapshot cairn.SnapshotID // snapshot of the replica; empty to identify the replica itself
 }
 
 // Reading is the measured size of a replica or snapshot, with the time of the measurement.

@@ -112,7 +112,7 @@ func (s *Sender) Run(ctx context.Context) {
 	defer s.file.Close()
 	failing := false
 	for ctx.Err() == nil {
-		err := s.sendPending(ctx)
+		err := s.sendPendingEvents(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -177,14 +177,17 @@ func (s *Sender) logDeliveryState(err error) {
 	s.config.Logger.Info("webhook: delivery has recovered; all queued events were sent")
 }
 
-// sendPending sends all retained events after the current position.
-func (s *Sender) sendPending(ctx context.Context) error {
+// sendPendingEvents sends all retained events after the current position.
+func (s *Sender) sendPendingEvents(ctx context.Context) error {
 	log := s.config.Log()
-	if last := log.LastEvent(); s.sent > last { // the cluster was restored from a backup
+	// Move the position back if it is beyond the log, as after a cluster restore from a backup.
+	if last := log.LastEvent(); s.sent > last {
 		s.sent = last
 	}
 	for e := range log.Events(s.sent) {
-		if e.Seq > s.sent+1 { // each project evicts its own events, so gaps can be anywhere
+		// Report a gap as missed events. Each project evicts its own events, so gaps can be
+		// anywhere.
+		if e.Seq > s.sent+1 {
 			if err := s.reportMissedEvents(ctx, s.sent+1, e.Seq-1); err != nil {
 				return err
 			}

@@ -83,8 +83,8 @@ func (s *fixture) handleMessage(w http.ResponseWriter, r *http.Request) {
 	s.delivered <- struct{}{}
 }
 
-// addEvents appends events with the sequence numbers from through to. Every third one is a node
-// event.
+// addEvents appends one event for each sequence number in the inclusive range. Every third one is a
+// node event.
 func (s *fixture) addEvents(from, to uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,8 +107,8 @@ func (s *fixture) currentLog() Log {
 	return s.log
 }
 
-// runSender starts a sender, calls meanwhile, and waits until the receiver has accepted the given
-// number of messages. It returns those messages.
+// runSender starts a sender and calls the function "meanwhile". It then waits until the receiver
+// has accepted the given number of messages, and returns them.
 func (s *fixture) runSender(messages int, meanwhile func(), kinds ...string) []string {
 	s.Helper()
 	sender, err := New(Config{
