@@ -79,7 +79,7 @@ func (n *Node) tryRegisterWithLeader(ctx context.Context, registration, inventor
 	}
 	request := &peerv1.AnnounceRequest{RegisterNode: registration, RegisterPools: inventory, WallTime: n.config.Now().UnixNano()}
 	if leader == n.identity.Node {
-		return n.handleAnnouncement(ctx, leader, request)
+		return n.handleNodeRegistration(ctx, leader, request)
 	}
 	conn, err := n.peers.readyConn(ctx, leader)
 	if err != nil {
@@ -106,14 +106,14 @@ func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 	return "", n.noLeaderError()
 }
 
-// handleAnnouncement registers a node on the leader. It compares clocks first, because tokens and
-// certificates expire by wall-clock time.
-func (n *Node) handleAnnouncement(ctx context.Context, sender cairn.NodeID, request *peerv1.AnnounceRequest) (uint64, error) {
+// handleNodeRegistration registers a node on the leader. It compares clocks first, because tokens
+// and certificates expire by wall-clock time.
+func (n *Node) handleNodeRegistration(ctx context.Context, sender cairn.NodeID, request *peerv1.AnnounceRequest) (uint64, error) {
 	t := n.term.Load()
 	if t == nil {
 		return 0, n.notLeaderError()
 	}
-	if err := n.checkClock(request.GetWallTime()); err != nil {
+	if err := n.checkClockSkew(request.GetWallTime()); err != nil {
 		return 0, err
 	}
 	for _, data := range [][]byte{request.GetRegisterNode(), request.GetRegisterPools()} {
@@ -121,8 +121,8 @@ func (n *Node) handleAnnouncement(ctx context.Context, sender cairn.NodeID, requ
 			return 0, err
 		}
 	}
-	// Hold the liveness lock, so that the node cannot be marked down after it is registered but
-	// before it may get leases again.
+	// Hold the liveness lock until the node is both registered and eligible for leases again.
+	// Otherwise it could be marked down between those two steps.
 	select {
 	case t.liveness <- struct{}{}:
 	case <-ctx.Done():
@@ -154,9 +154,9 @@ func (n *Node) commitCommand(ctx context.Context, data []byte) (fsm.Result, erro
 	return result, err
 }
 
-// checkClock returns an error if the given wall-clock time differs from this node's by more than
-// maxSkew.
-func (n *Node) checkClock(remoteTime int64) error {
+// checkClockSkew returns an error if the given wall-clock time differs from this node's by more
+// than maxSkew.
+func (n *Node) checkClockSkew(remoteTime int64) error {
 	skew := time.Duration(remoteTime - n.config.Now().UnixNano())
 	if skew.Abs() <= maxSkew {
 		return nil
@@ -179,15 +179,15 @@ func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) error {
 	// Check the sender's clock, so that a single node with a wrong clock cannot purge shares from
 	// the recycle bin.
 	if _, purges := command.(*fsm.ExpireShare); purges {
-		if err := n.checkClock(meta.At); err != nil {
+		if err := n.checkClockSkew(meta.At); err != nil {
 			return err
 		}
 	}
 	return checkNodeMaySendCommand(sender, meta, command)
 }
 
-// checkNodeMaySendCommand accepts a command only if nodes may send its type, it concerns the
-// sending node, and meta names that node as the issuer.
+// checkNodeMaySendCommand authorizes a command from a node. The command must be of a type that
+// nodes may send, and must concern the sender. Its metadata must name the sender as the issuer.
 func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error {
 	var subject cairn.NodeID
 	switch c := command.(type) {

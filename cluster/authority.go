@@ -38,7 +38,7 @@ func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 		}
 		command.Next = next.Fingerprint()
 	}
-	return n.combineResultError(n.Apply(ctx, meta, command))
+	return n.joinErrorAndRejection(n.Apply(ctx, meta, command))
 }
 
 // FinishAuthority completes a CA rotation and stops trusting the old CA. Unless force is set, it
@@ -66,11 +66,11 @@ func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) e
 	if command.Nodes, err = n.distributeCA(ctx, next, true); err != nil {
 		return err
 	}
-	return n.combineResultError(n.Apply(ctx, meta, command))
+	return n.joinErrorAndRejection(n.Apply(ctx, meta, command))
 }
 
-// combineResultError combines a proposal error with the state machine's rejection.
-func (n *Node) combineResultError(result fsm.Result, err error) error {
+// joinErrorAndRejection combines a proposal error with the state machine's rejection.
+func (n *Node) joinErrorAndRejection(result fsm.Result, err error) error {
 	return errors.Join(err, result.Err)
 }
 
@@ -233,6 +233,6 @@ func (n *Node) SignAgain(ctx context.Context, meta fsm.Meta, user string, certif
 	if err != nil {
 		return nil, err
 	}
-	err = n.combineResultError(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
+	err = n.joinErrorAndRejection(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
 	return identity.EncodeCertificate(der), err
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// TestReplaceAuthority rotates the CA of a running cluster. No node or user is locked out during
-// the rotation, and afterwards certificates from the old CA are rejected.
-func TestReplaceAuthority(t *testing.T) {
+// TestCARotationLocksOutNoNodeOrUser rotates the CA of a running cluster. No node or user is locked
+// out during the rotation, and afterwards certificates from the old CA are rejected.
+func TestCARotationLocksOutNoNodeOrUser(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()

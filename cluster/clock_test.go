@@ -36,7 +36,7 @@ func TestWallClockJumpsDoNotAffectLeases(t *testing.T) {
 			c.Grow(3)
 			victim := c.Nodes[2]
 			c.WaitFor("the node holds a lease", func() bool { return victim.LeaseValid() && c.FindLeader() != nil })
-			down, cancel := observeLeaseAtMarkDown(victim)
+			down, cancel := observeLeaseWhenMarkedDown(victim)
 			defer cancel()
 			heartbeats.blockHeartbeats()
 			offsets[0].Store(int64(test.leaders))

@@ -88,7 +88,7 @@ type Timing struct {
 	// Election is how long a call waits for a leader before it fails.
 	Election time.Duration
 	// Stable is how long a new node must be healthy before it may vote. Pilot is the interval at
-	// which autopilot checks this.
+	// which Raft's autopilot checks node health.
 	Stable, Pilot time.Duration
 	// Checkpoint is the interval at which nodes compare their states, provided that the state
 	// changed. CheckpointEntries is the number of log entries that triggers an earlier comparison.

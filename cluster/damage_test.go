@@ -90,7 +90,8 @@ func TestDamagedDataDirNeverPanics(t *testing.T) {
 						t.Errorf("the node has started (%v)", err)
 					}
 				case errors.Is(err, cairn.ErrNotFound):
-					// A missing identity is accepted: its error gives other advice than --rejoin.
+					// Accept the error for a missing identity, although it does not advise
+					// --rejoin.
 				case !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), "--rejoin") || strings.Contains(err.Error(), "\n"):
 					t.Errorf("got %q, want one line of advice", err)
 				}

@@ -22,8 +22,8 @@ func (n *Node) LogError() error {
 }
 
 // hasWritableMajority reports whether a majority of voters send heartbeats and can write their
-// logs. A node with an unwritable log loses its lease only if such a majority exists, because
-// otherwise no node could take over its shares.
+// logs. Without such a majority no failover is possible, so a node with an unwritable log keeps its
+// lease.
 func (t *term) hasWritableMajority() bool {
 	voters, writing := t.node.engine.Voters(), 0
 	for _, id := range voters {
@@ -35,9 +35,9 @@ func (t *term) hasWritableMajority() bool {
 	return writing > len(voters)/2
 }
 
-// commitLogWriteFailure commits a failure report for a node that is about to be marked down because
-// it cannot write its log. The leader does so because the node has no lease. The node later reports
-// its recovery itself.
+// commitLogWriteFailure records in the replicated state that a node cannot write its Raft log, just
+// before the node is marked down. The leader reports this on the node's behalf, because the node
+// has no lease. The node later reports its own recovery.
 func (t *term) commitLogWriteFailure(ctx context.Context, id cairn.NodeID) {
 	newest, _, _ := t.reports.latestReport(id)
 	c := &fsm.ReportLoops{Node: id, Failing: []cairn.LoopFailure{{

@@ -147,7 +147,8 @@ func (p *pendingHeartbeats) recordResponse(sequence uint64, now time.Duration) (
 	return sent, ok
 }
 
-// updateLease extends or revokes the lease according to the response to a heartbeat sent at sent.
+// updateLease extends or revokes the node's lease according to a heartbeat response. The sent
+// parameter is the heartbeat's send time.
 func (n *Node) updateLease(sent time.Duration, response *peerv1.HeartbeatResponse) {
 	switch {
 	case response.GetRevoked():
@@ -162,7 +163,8 @@ func (n *Node) updateLease(sent time.Duration, response *peerv1.HeartbeatRespons
 	}
 }
 
-// newHeartbeat builds a heartbeat that carries this node's soft state.
+// newHeartbeat builds a heartbeat with this node's unreplicated status, such as its pools' free
+// space.
 func (n *Node) newHeartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 	lastIndex, lastTerm := n.engine.LastLog()
 	diverged, _ := n.machine.Divergence()

@@ -118,7 +118,7 @@ func TestVoterChangesConverge(t *testing.T) {
 	}
 }
 
-func TestPlanConfigChanges(t *testing.T) {
+func TestRaftConfigIsPlannedFromNodeRecords(t *testing.T) {
 	node := func(id, address string) *cairn.Node {
 		return &cairn.Node{ID: cairn.NodeID(id), Address: address}
 	}
@@ -176,7 +176,7 @@ func TestCheckClockRejectsSkew(t *testing.T) {
 		{0, ""}, {60 * time.Second, ""}, {-60 * time.Second, ""},
 		{61 * time.Second, "1m1s ahead of"}, {-2 * time.Hour, "2h0m0s behind"},
 	} {
-		err := n.checkClock(now.Add(test.skew).UnixNano())
+		err := n.checkClockSkew(now.Add(test.skew).UnixNano())
 		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: %v", test.skew, err)
 		}
@@ -197,9 +197,9 @@ func TestTimingScalesProportionally(t *testing.T) {
 	}
 }
 
-// TestSameHosts checks that equivalent host lists compare equal, so that a matching certificate is
-// not renewed.
-func TestSameHosts(t *testing.T) {
+// TestEquivalentHostListsCompareEqual checks that equivalent host lists compare equal, so that a
+// matching certificate is not renewed.
+func TestEquivalentHostListsCompareEqual(t *testing.T) {
 	for _, c := range []struct {
 		a, b []string
 		same bool

@@ -113,10 +113,10 @@ func TestFailedJoinLeavesNoIdentity(t *testing.T) {
 	}
 }
 
-// TestNoJoinBeforeFirstNodeAnnounces checks that no join token is issued before the first node has
-// registered. If another node registered first, the first node would be missing from the member
+// TestNoJoinTokenBeforeFirstNodeRegisters checks that no join token is issued before the first node
+// has registered. If another node registered first, the first node would be missing from the member
 // list and count as permanently removed.
-func TestNoJoinBeforeFirstNodeAnnounces(t *testing.T) {
+func TestNoJoinTokenBeforeFirstNodeRegisters(t *testing.T) {
 	t.Parallel()
 	c, dir := clustertest.New(t), t.TempDir()
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: dir, NodeName: "n1", ClusterName: "test", Hosts: []string{"127.0.0.1"}}); err != nil {
@@ -134,9 +134,9 @@ func TestNoJoinBeforeFirstNodeAnnounces(t *testing.T) {
 	}
 }
 
-// TestConcurrentJoinsWithOneToken checks that exactly one of several machines that join with the
-// same token succeeds.
-func TestConcurrentJoinsWithOneToken(t *testing.T) {
+// TestOnlyOneConcurrentJoinPerTokenSucceeds checks that exactly one of several machines that join
+// with the same token succeeds.
+func TestOnlyOneConcurrentJoinPerTokenSucceeds(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	token := c.Token("n4")
@@ -163,9 +163,10 @@ func TestConcurrentJoinsWithOneToken(t *testing.T) {
 	}
 }
 
-// TestJoinRetryAfterCrash simulates a lost join response: the token is consumed, but the machine's
-// disk is as it was before the request. A retry with the same directory must yield the same node.
-func TestJoinRetryAfterCrash(t *testing.T) {
+// TestJoinRetryAfterCrashYieldsSameNode simulates a lost join response: the token is consumed, but
+// the machine's disk is as it was before the request. A retry with the same directory must yield
+// the same node.
+func TestJoinRetryAfterCrashYieldsSameNode(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	token, dir, before := c.Token("n2"), t.TempDir(), filepath.Join(t.TempDir(), "before")

@@ -73,7 +73,7 @@ func (s *joinServer) Join(ctx context.Context, request *peerv1.JoinRequest) (*pe
 // consumed through the Raft log, so exactly one of two racing machines wins. A rejection is
 // returned in the response; an error means that nothing was decided.
 func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
-	if err := n.checkClock(request.GetWallTime()); err != nil {
+	if err := n.checkClockSkew(request.GetWallTime()); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	if err := n.checkJoinerVersion(request.GetCommandVersion()); err != nil {
@@ -122,8 +122,8 @@ func (n *Node) ensureRemovedFromRaft(ctx context.Context, node cairn.NodeID) err
 		if err := n.engine.BeginTerm(ctx); err != nil {
 			return err
 		}
-		// If the term is unchanged, the barrier entry from BeginTerm also committed all earlier
-		// entries.
+		// BeginTerm committed a barrier entry. If the term is unchanged, the earlier configuration
+		// without the node is committed too.
 		if n.engine.Raft().CurrentTerm() == term {
 			return nil
 		}

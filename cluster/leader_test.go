@@ -57,9 +57,9 @@ func TestTransferLeadership(t *testing.T) {
 	}
 }
 
-// TestIssueUser checks that the certificate names the user, that the replicated state holds its
-// serial number, and that a retry returns the same serial number.
-func TestIssueUser(t *testing.T) {
+// TestIssueUserSignsAndRecordsCertificate checks that the certificate names the user, that the
+// replicated state holds its serial number, and that a retry returns the same serial number.
+func TestIssueUserSignsAndRecordsCertificate(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()
@@ -106,7 +106,7 @@ func TestLeaderJobsRunOnlyOnLeader(t *testing.T) {
 	t.Parallel()
 	const nodes = 3
 	var running, started [nodes]atomic.Int32
-	var slow atomic.Int32 // index of the node whose job does not return until release is closed
+	var slow atomic.Int32 // index of the node whose leader job blocks until the release channel is closed
 	slow.Store(-1)
 	release := make(chan struct{})
 	c := clustertest.New(t)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// marginWindow is the minimum time for which a late lease renewal is remembered. The maximum is
-// twice as long.
+// marginWindow is the length of the time windows in which the lowest remaining lease time is
+// tracked. A low value is remembered for one to two windows.
 const marginWindow = 30 * time.Second
 
 // leaseMargin tracks the minimum remaining lease time seen at renewal, in the current and the

@@ -29,9 +29,9 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 		response.Revoked = true
 		return response, nil
 	}
-	// Neither renew nor revoke the lease while the node is catching up or Withhold is in effect.
-	// Its current lease stays valid, because its replicas have not been reassigned without its
-	// knowledge.
+	// Neither renew nor revoke the lease while the node is catching up or Node.Withhold has paused
+	// renewal. The current lease may stay valid, because the node knows of every reassignment of
+	// its replicas.
 	if !grant {
 		return response, nil
 	}
@@ -76,13 +76,13 @@ func (n *Node) Withhold(ctx context.Context, node cairn.NodeID) (holds func() bo
 // updateAllLiveness marks unresponsive nodes as down and recovered nodes as up.
 func (t *term) updateAllLiveness(ctx context.Context) {
 	for node := range t.node.View().Nodes() {
-		t.updateLiveness(ctx, node.ID)
+		t.updateNodeLiveness(ctx, node.ID)
 	}
 }
 
-// updateLiveness commits that a node is down if its lease has expired, or up if its heartbeats have
-// resumed.
-func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
+// updateNodeLiveness commits that a node is down if its lease has expired, or up if its heartbeats
+// have resumed.
+func (t *term) updateNodeLiveness(ctx context.Context, id cairn.NodeID) {
 	select {
 	case t.liveness <- struct{}{}:
 	case <-ctx.Done():
@@ -110,7 +110,8 @@ func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	}
 	result, err := t.node.applyLocally(ctx, &fsm.SetNodeState{Node: id, State: newState})
 	if err != nil {
-		return // The next tick retries. Until then the node gets no lease.
+		// The next periodic liveness check retries the commit. Until then the node gets no lease.
+		return
 	}
 	t.leases.RecordCommit(id, newState == cairn.NodeUp, result.Index)
 	logger := t.node.config.Logger

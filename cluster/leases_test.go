@@ -29,9 +29,9 @@ func (s *heartbeatBlocker) blockHeartbeats() {
 
 func (s *heartbeatBlocker) unblockHeartbeats() { close(*s.wait.Swap(nil)) }
 
-// observeLeaseAtMarkDown returns a channel that reports whether the server holds a lease at the
+// observeLeaseWhenMarkedDown returns a channel that reports whether the server holds a lease at the
 // moment it is committed as down.
-func observeLeaseAtMarkDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
+func observeLeaseWhenMarkedDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
 	down := make(chan bool, 1)
 	return down, s.Machine().Subscribe(func([]fsm.Change) {
 		if s.View().Node(s.Identity().Node).State == cairn.NodeDown {
@@ -58,7 +58,7 @@ func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	victim := c.Nodes[2]
 	id := victim.Identity().Node
 	c.WaitFor("the node holds a lease", func() bool { return victim.LeaseValid() })
-	down, cancel := observeLeaseAtMarkDown(victim)
+	down, cancel := observeLeaseWhenMarkedDown(victim)
 	defer cancel()
 	heartbeats.blockHeartbeats()
 	if <-down {
@@ -74,9 +74,9 @@ func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	}
 }
 
-// TestWithheldLeaseExpiresAndResumes checks that the lease of a running node has expired when
+// TestLeaseExpiresWhileRenewalIsPaused checks that the lease of a running node has expired when
 // Withhold returns, and is granted again after release.
-func TestWithheldLeaseExpiresAndResumes(t *testing.T) {
+func TestLeaseExpiresWhileRenewalIsPaused(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Grow(3)

@@ -133,7 +133,7 @@ func (t *term) wakeMembershipLoop() {
 // was offline may not know its new leader yet.
 func (n *Node) isAdmittedMember(peer identity.Subject) bool {
 	id := cairn.NodeID(peer.Name)
-	if n.checkIncarnation(peer) != nil {
+	if n.rejectLostNodeCert(peer) != nil {
 		return false
 	}
 	if n.View().Node(id) != nil || n.isInRaftConfig(id) {
@@ -143,10 +143,10 @@ func (n *Node) isAdmittedMember(peer identity.Subject) bool {
 	return !current || n.View().Cluster() == nil
 }
 
-// checkIncarnation rejects a certificate from a data directory whose node was declared lost,
-// whether or not the node has rejoined since. A newer incarnation is accepted, because the local
-// state may lag.
-func (n *Node) checkIncarnation(peer identity.Subject) error {
+// rejectLostNodeCert rejects a certificate that was issued before its node was declared lost, even
+// if the node has rejoined since. It compares incarnations, the generation numbers of a node's data
+// directory. A newer one is accepted, because the local state may lag.
+func (n *Node) rejectLostNodeCert(peer identity.Subject) error {
 	if row := n.View().Node(cairn.NodeID(peer.Name)); row != nil && peer.Incarnation < row.Incarnation {
 		return fmt.Errorf("node %s: was declared lost, and the cluster has gone on without this data directory: %w", row.Name, cairn.ErrDenied)
 	}

@@ -46,10 +46,12 @@ type Node struct {
 
 // lifecycle holds the state of one run of a node, from Open to Close.
 type lifecycle struct {
-	ctx          context.Context
-	cancel       context.CancelFunc
-	running      sync.WaitGroup
-	opened       chan struct{} // closed once all components exist; Raft contacts peers before Open returns
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+	// opened is closed once Open has created all components. Raft needs to wait for it, because
+	// Raft contacts peers before Open returns.
+	opened       chan struct{}
 	stopped      chan error
 	registered   atomic.Bool              // this process has seen this node listed in the replicated state
 	announced    atomic.Bool              // this process has registered the node's pools and addresses
@@ -86,8 +88,8 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	n.life.stopped, n.life.opened, n.life.hostsChanged = make(chan error, 1), make(chan struct{}), make(chan struct{}, 1)
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
-	n.peers = newPeers(id, n.checkIncarnation, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
-	n.reads = consensus.NewRounds(n.life.ctx, n.fetchReadIndex)
+	n.peers = newPeers(id, n.rejectLostNodeCert, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
+	n.reads = consensus.NewRounds(n.life.ctx, n.fetchReadIndexFromLeader)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.Close())

@@ -219,9 +219,9 @@ func TestCatchUpFromSnapshot(t *testing.T) {
 	})
 }
 
-// TestNodeChangesAddress restarts a node at a new address. The cluster must find it without manual
-// configuration.
-func TestNodeChangesAddress(t *testing.T) {
+// TestClusterFindsNodeAtNewAddress restarts a node at a new address. The cluster must find it
+// without manual configuration.
+func TestClusterFindsNodeAtNewAddress(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	moved := 0
@@ -240,9 +240,10 @@ func TestNodeChangesAddress(t *testing.T) {
 	c.Settle()
 }
 
-// TestAllNodesChangeAddress gives all nodes new addresses while unresponsive listeners occupy the
-// old ones. Each node's seeds are only the nodes started before it.
-func TestAllNodesChangeAddress(t *testing.T) {
+// TestClusterSurvivesChangeOfAllAddresses gives all nodes new addresses while unresponsive
+// listeners occupy the old ones. Each node is configured with only the new addresses of the nodes
+// started before it.
+func TestClusterSurvivesChangeOfAllAddresses(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	createShareTypeOnLeader(t, c, "before")
@@ -447,7 +448,7 @@ func TestNodeMayOnlySendCommandsAboutItself(t *testing.T) {
 	}
 }
 
-func TestCheckpointsAreTaken(t *testing.T) {
+func TestNodesCompareStateAtCheckpoints(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Timing.Checkpoint = 50 * time.Millisecond

@@ -37,11 +37,11 @@ type peers struct {
 	checkIncarnation func(identity.Subject) error
 	addresses        func(cairn.NodeID) []string
 	dialAddress      Dial
-	dialTimeout      time.Duration // value of Timing.Dial
+	dialTimeout      time.Duration // timeout for connecting to another node
 
 	mu     sync.Mutex
 	conns  map[cairn.NodeID]*grpc.ClientConn
-	hints  map[cairn.NodeID]string // addresses reported by peers that the state may not contain yet
+	hints  map[cairn.NodeID]string // addresses learned from peers; the replicated state may not have them yet
 	closed bool
 }
 

@@ -138,7 +138,7 @@ func (s *peerServer) Heartbeat(stream grpc.BidiStreamingServer[peerv1.HeartbeatR
 func (s *peerServer) Hello(ctx context.Context, _ *peerv1.HelloRequest) (*peerv1.HelloResponse, error) {
 	from, err := callerSubject(ctx)
 	if err == nil {
-		err = s.node.checkIncarnation(from)
+		err = s.node.rejectLostNodeCert(from)
 	}
 	if err != nil {
 		return nil, errorToStatus(err)
@@ -158,7 +158,7 @@ func (s *peerServer) Announce(ctx context.Context, request *peerv1.AnnounceReque
 	if err != nil {
 		return nil, errorToStatus(err)
 	}
-	index, err := s.node.handleAnnouncement(ctx, id, request)
+	index, err := s.node.handleNodeRegistration(ctx, id, request)
 	if errors.Is(err, consensus.ErrNotLeader) {
 		err = s.node.notLeaderError()
 	}

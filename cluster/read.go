@@ -39,9 +39,9 @@ func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 	return n.View(), nil
 }
 
-// fetchReadIndex requests a read index from the leader. Concurrent readers on a follower share one
-// call.
-func (n *Node) fetchReadIndex(ctx context.Context) (uint64, error) {
+// fetchReadIndexFromLeader requests a read index from the leader. Concurrent readers on a follower
+// share one call.
+func (n *Node) fetchReadIndexFromLeader(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Election)
 	defer cancel()
 	leader, _ := n.Leader()

@@ -7,9 +7,9 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// TestOmittedPoolHasUnknownFreeSpace checks that the leader forgets the free space of a pool that a
-// heartbeat omits, because such a pool is unresponsive.
-func TestOmittedPoolHasUnknownFreeSpace(t *testing.T) {
+// TestPoolMissingFromHeartbeatHasUnknownSpace checks that the leader forgets the free space of a
+// pool that a heartbeat omits, because such a pool is unresponsive.
+func TestPoolMissingFromHeartbeatHasUnknownSpace(t *testing.T) {
 	r := newHeartbeatReports(func() time.Duration { return 0 })
 	sendHeartbeat := func(pools ...string) {
 		request := &peerv1.HeartbeatRequest{}

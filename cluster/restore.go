@@ -44,7 +44,8 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if node == nil {
 		return fmt.Errorf("node %s: is not in the backup; it has: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrNotFound)
 	}
-	// Compute the node's new incarnation number in the same way as the state machine will.
+	// Compute the generation number (incarnation) of the node's new data directory with the state
+	// machine's formula, so that both agree.
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,

@@ -12,7 +12,7 @@ import (
 // leader; see Member.Heard.
 type Status struct {
 	Node    cairn.NodeID // node that produced this status
-	Leader  cairn.NodeID // "" if no leader is known
+	Leader  cairn.NodeID // ID of the leader; "" if none is known
 	Term    uint64
 	Applied uint64        // index of the newest log entry in this node's state
 	Lease   time.Duration // remaining lease time of this node; zero or less means no lease
@@ -29,12 +29,14 @@ type Member struct {
 	Answers bool // gossip can reach the node; only a hint
 	// Heard is true if the leader has received a heartbeat from the node in this term. The fields
 	// below come from that heartbeat.
-	Heard     bool
-	Silent    time.Duration
-	Skew      time.Duration // offset of the node's wall clock; positive means ahead of the leader
-	LastLog   uint64
-	Applied   uint64
-	Diverged  uint64 // log index of the first checkpoint that differed from the leader's, or 0
+	Heard   bool
+	Silent  time.Duration
+	Skew    time.Duration // offset of the node's wall clock; positive means ahead of the leader
+	LastLog uint64
+	Applied uint64
+	// Diverged is the log index at which the node's state first differed from the leader's in a
+	// periodic comparison, or 0.
+	Diverged  uint64
 	Version   string // version of the node's binary
 	LogError  string // error that prevents the node from writing its log, if any
 	LeaseGood bool   // the node may hold a valid lease

@@ -26,9 +26,9 @@ type term struct {
 	reports *heartbeatReports
 	pilot   *autopilot.Autopilot
 	wake    chan struct{} // signals that membership may need reconciling
-	// liveness is a mutex that serializes changes to whether a node is up, so that a node is never
-	// both granted a lease and fenced. It is held while Raft commits, so it is a channel that
-	// waiters can abandon. Sending acquires it.
+	// liveness is a lock that serializes marking nodes as up or down, so that a node is never both
+	// granted a lease and fenced. Sending acquires it. It is a channel so that waiters can give up,
+	// because the holder waits for a Raft commit.
 	liveness chan struct{}
 }
 
@@ -132,8 +132,8 @@ func runEvery(ctx context.Context, interval time.Duration, call func()) {
 }
 
 // initCluster commits the first command of a new cluster, on the node that created it. It stops the
-// node if the state belongs to another cluster than the identity, which means that two data
-// directories were mixed.
+// node if the Raft state and the node's identity belong to different clusters, which means that two
+// data directories were mixed.
 func (n *Node) initCluster(ctx context.Context) error {
 	cluster := n.View().Cluster()
 	if cluster == nil && n.identity.Founder != nil {
@@ -165,7 +165,7 @@ func (t *term) runCheckpoints(ctx context.Context) {
 		data := fsm.Encode(t.node.internalCommandMeta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
 		result, err := t.node.engine.Apply(ctx, data)
 		if err != nil {
-			// Ignore the error, because the next checkpoint also covers this state.
+			// Ignore a failed checkpoint, because the next one also compares this state.
 			return
 		}
 		last, due = result.Index, time.Now().Add(timing.Checkpoint)

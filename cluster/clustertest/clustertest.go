@@ -56,7 +56,8 @@ const Patience = 7
 // Timing returns short timeouts that still suffice on a busy machine with the race detector.
 func Timing() cluster.Timing {
 	timing := cluster.DefaultTiming()
-	// The heartbeat timeout is also how long a leader lasts without its followers.
+	// Raft's heartbeat timeout also sets how soon a leader steps down when it cannot reach its
+	// followers.
 	timing.Raft.Heartbeat = 500 * time.Millisecond
 	timing.Raft.Commit = 10 * time.Millisecond
 	timing.Lease = lease.Terms{TTL: 2 * time.Second, Margin: 250 * time.Millisecond}

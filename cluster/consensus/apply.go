@@ -111,7 +111,7 @@ func (e *Engine) commitBarrier(ctx context.Context) error {
 		if entry, ok := future.(raft.IndexFuture); ok && err == nil {
 			// The state machine never sees a barrier, so advance its index here, even if the caller
 			// has given up. Otherwise a reader would wait for this index until the next command.
-			e.machine.advanceApplied(entry.Index(), 0)
+			e.machine.advanceAppliedIndex(entry.Index(), 0)
 		}
 		done <- err
 	}()

@@ -10,10 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestCrashDuringBootstrap covers a crash between Raft's two bootstrap writes, the term and the
-// first entry. Such a node must bootstrap again, or it would never have a voter. A node that has
-// lost its log must not.
-func TestCrashDuringBootstrap(t *testing.T) {
+// TestBootstrapIsRepeatedAfterCrash covers a crash between Raft's two bootstrap writes, the term
+// and the first entry. Such a node must bootstrap again, or it would never have a voter. A node
+// that has lost its log must not.
+func TestBootstrapIsRepeatedAfterCrash(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		left         func(s *stores) error
@@ -52,5 +52,5 @@ func TestCrashDuringBootstrap(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mustCreateType(t, openEngine(t, "n1", dir, at, singleVoterConfig("n1", at)), "x")
+	mustCreateShareType(t, openEngine(t, "n1", dir, at, singleVoterConfig("n1", at)), "x")
 }

@@ -13,8 +13,8 @@ import (
 // sequentially.
 const commitBroadcastDelay = 2 * time.Millisecond
 
-// scheduleCommitBroadcast starts the broadcast delay. The queue calls it when no entry is in
-// flight.
+// scheduleCommitBroadcast starts the timer after which the commit index is sent to the other nodes.
+// The proposal queue calls it when no entry is in flight.
 func (e *Engine) scheduleCommitBroadcast() { e.commitTimer.Reset(commitBroadcastDelay) }
 
 // BroadcastCommitNow sends a scheduled commit notification immediately, because a reader on another

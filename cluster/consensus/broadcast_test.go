@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// TestReadAfterWriteAtAFollower checks that followers see a write without waiting for Raft's commit
-// timeout, here at least 10 s. The virtual network has no latency.
-func TestReadAfterWriteAtAFollower(t *testing.T) {
+// TestFollowerSeesWriteWithoutDelay checks that followers see a write without waiting for Raft's
+// commit timeout, here at least 10 s. The virtual network has no latency.
+func TestFollowerSeesWriteWithoutDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		timing := DefaultTiming()
 		timing.Commit = 10 * time.Second

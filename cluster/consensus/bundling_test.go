@@ -108,9 +108,9 @@ func newCreateTypeCommand(name string) *fsm.CreateType {
 	return &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}}
 }
 
-// TestBundledCommandsReturnOwnResults checks that each caller gets its own result when commands
+// TestBatchedCommandsReturnOwnResults checks that each caller gets its own result when commands
 // share an entry. All members must reach the same state, including one that joins later.
-func TestBundledCommandsReturnOwnResults(t *testing.T) {
+func TestBatchedCommandsReturnOwnResults(t *testing.T) {
 	all := startVoters(t, 3)
 	var entries, commands atomic.Int64
 	for _, e := range all {
@@ -148,9 +148,9 @@ func TestBundledCommandsReturnOwnResults(t *testing.T) {
 	})
 }
 
-// TestSwappedResultsAreDetected is the control for TestBundledCommandsReturnOwnResults. It swaps
-// results on purpose and expects countMismatchedResults to notice.
-func TestSwappedResultsAreDetected(t *testing.T) {
+// TestSwappedBatchResultsAreDetected is the control for TestBatchedCommandsReturnOwnResults. It
+// swaps results on purpose and expects countMismatchedResults to notice.
+func TestSwappedBatchResultsAreDetected(t *testing.T) {
 	all := startVoters(t, 1)
 	propose := all[0].queue.propose
 	all[0].queue.propose = func(batch [][]byte, deadline time.Time) ([]fsm.Result, error) {
@@ -181,13 +181,13 @@ func TestRaftShutdownUnblocksCallers(t *testing.T) {
 	})
 	for round := range 6 {
 		waitFor(t, "it leads", e.Leading)
-		mustCreateType(t, e, fmt.Sprintf("before-%d", round))
+		mustCreateShareType(t, e, fmt.Sprintf("before-%d", round))
 		old := e.instance.Load()
 		answers := make(chan error, maxInFlight)
 		propose := func(name string) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			_, err := e.Apply(ctx, encodeCreateType(t, name))
+			_, err := e.Apply(ctx, encodeCreateShareType(t, name))
 			if ctx.Err() != nil {
 				err = ctx.Err()
 			}
@@ -229,7 +229,7 @@ func TestResultsStayAccurateAcrossRaftRestart(t *testing.T) {
 			for n := 0; ctx.Err() == nil; n++ {
 				name := fmt.Sprintf("t-%d-%d", client, n)
 				call, cancel := context.WithTimeout(context.Background(), time.Minute)
-				result, err := e.Apply(call, encodeCreateType(t, name))
+				result, err := e.Apply(call, encodeCreateShareType(t, name))
 				cancel()
 				mu.Lock()
 				switch {

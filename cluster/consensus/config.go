@@ -37,7 +37,8 @@ type Timing struct {
 	Commit time.Duration
 	// DiskLimit is how long a local write may take before the leader stops sending heartbeats.
 	DiskLimit time.Duration
-	// RPC is the timeout for one call to a peer. A snapshot transfer gets this much per 256 KiB.
+	// RPC is the timeout for one call to a peer. For a snapshot transfer, the timeout applies per
+	// 256 KiB.
 	RPC time.Duration
 	// Read is the timeout for one round of leadership confirmation. Callers' deadlines may be
 	// shorter.

@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	// faultLifetime is how long a failed write is reported if no other write follows. A leader
-	// resends rejected entries at least every 11 s.
+	// faultLifetime is how long the node keeps reporting a failed write if no other write follows.
+	// It exceeds the 11 s within which a leader resends rejected entries.
 	faultLifetime = 30 * time.Second
-	// abstainFor is the number of heartbeat timeouts after a failed write during which a node does
-	// not stand for election, so that a node with a working disk wins.
+	// abstainFor is how long a node stays out of elections after a failed write, in heartbeat
+	// timeouts. This lets a node with a working disk win.
 	abstainFor = 5
 )
 
@@ -25,8 +25,8 @@ type diskFault struct {
 	at  time.Time
 }
 
-// recordWrite stores the outcome of a write and returns err unchanged.
-func (f *diskFault) recordWrite(err error) error {
+// recordWriteOutcome stores the outcome of a write and returns err unchanged.
+func (f *diskFault) recordWriteOutcome(err error) error {
 	f.mu.Lock()
 	f.err, f.at = err, time.Now()
 	f.mu.Unlock()
@@ -62,7 +62,7 @@ func (l faultRecordingLog) StoreLog(entry *raft.Log) error { return l.StoreLogs(
 
 // StoreLogs implements raft.LogStore.
 func (l faultRecordingLog) StoreLogs(entries []*raft.Log) error {
-	return l.fault.recordWrite(l.reserve.retryOnFullDisk(func() error { return l.LogStore.StoreLogs(entries) }))
+	return l.fault.recordWriteOutcome(l.reserve.retryOnFullDisk(func() error { return l.LogStore.StoreLogs(entries) }))
 }
 
 // DeleteRange implements raft.LogStore. On a full disk it releases reserved space, because bbolt
@@ -71,8 +71,9 @@ func (l faultRecordingLog) DeleteRange(from, to uint64) error {
 	return l.reserve.retryOnFullDisk(func() error { return l.LogStore.DeleteRange(from, to) })
 }
 
-// faultRecordingSnapshots records the outcome of storing a snapshot that is ahead of the log. It
-// ignores the node's own snapshots, whose failure does not prevent it from following the leader.
+// faultRecordingSnapshots is a snapshot store that records whether writing a snapshot from the
+// leader failed. It recognizes such a snapshot by an index beyond the local log. Failures of the
+// node's own snapshots are ignored, because the node can still follow the leader.
 type faultRecordingSnapshots struct {
 	raft.SnapshotStore
 	log   raft.LogStore
@@ -90,7 +91,7 @@ func (s faultRecordingSnapshots) Create(version raft.SnapshotVersion, index, ter
 	case index <= last:
 		return sink, err
 	case err != nil:
-		return nil, s.fault.recordWrite(err)
+		return nil, s.fault.recordWriteOutcome(err)
 	}
 	return faultRecordingSink{sink, s.fault}, nil
 }
@@ -104,10 +105,10 @@ type faultRecordingSink struct {
 func (s faultRecordingSink) Write(data []byte) (int, error) {
 	n, err := s.SnapshotSink.Write(data)
 	if err != nil {
-		return n, s.fault.recordWrite(err)
+		return n, s.fault.recordWriteOutcome(err)
 	}
 	return n, nil
 }
 
 // Close implements io.Closer.
-func (s faultRecordingSink) Close() error { return s.fault.recordWrite(s.SnapshotSink.Close()) }
+func (s faultRecordingSink) Close() error { return s.fault.recordWriteOutcome(s.SnapshotSink.Close()) }

@@ -27,7 +27,7 @@ type Engine struct {
 	ready       atomic.Uint64 // term in which this node has committed an entry as leader, or 0
 	reads       *Rounds
 	queue       *proposalQueue // batches commands into log entries
-	commitTimer *time.Timer    // runs while a commit has not been broadcast to the other nodes
+	commitTimer *time.Timer    // timer that delays the broadcast of a new commit index to the other nodes
 	transfer    *guard.Transfer
 	rewind      *guard.Rewind
 	failed      chan error
@@ -85,7 +85,7 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 	e.rewind = guard.NewRewind(config.ID, e, e.stores.stable, guard.RewindTiming{
 		Answer: config.Timing.Heartbeat, Patience: 2000 * config.Timing.Heartbeat,
 	}, config.Logger)
-	if err := e.startInstance(bootstrap); err != nil {
+	if err := e.startRaftInstance(bootstrap); err != nil {
 		cancel()
 		return nil, errors.Join(err, e.stores.close())
 	}
@@ -94,10 +94,10 @@ func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 	return e, nil
 }
 
-// startInstance starts a new Raft instance. It restores the newest snapshot only if the state
+// startRaftInstance starts a new Raft instance. It restores the newest snapshot only if the state
 // machine is behind that snapshot. After a restart within the process, that is the case only if
 // Raft was stopped during a snapshot install.
-func (e *Engine) startInstance(bootstrap *raft.Configuration) error {
+func (e *Engine) startRaftInstance(bootstrap *raft.Configuration) error {
 	i := &instance{ledger: guard.NewLedger(e.config.Clock), notify: make(chan bool, 8), leader: make(chan raft.Observation, 8), done: make(chan struct{})}
 	config := e.config.raftConfig(i.notify)
 	config.NoSnapshotRestoreOnStart = e.stores.snapshots.Newest().Index <= e.Applied()
@@ -233,7 +233,7 @@ func (e *Engine) restartRaft(whileStopped func() error) error {
 	if err := whileStopped(); err != nil {
 		return err
 	}
-	return e.startInstance(nil)
+	return e.startRaftInstance(nil)
 }
 
 // repairConflictingLog deletes the log if it conflicts with a snapshot that the leader keeps
@@ -301,7 +301,7 @@ func (e *Engine) Servers() []raft.Server {
 	return future.Configuration().Servers
 }
 
-// Voters returns the voters among the servers.
+// Voters returns the IDs of the voters in Raft's newest configuration.
 func (e *Engine) Voters() []raft.ServerID {
 	var voters []raft.ServerID
 	for _, s := range e.Servers() {

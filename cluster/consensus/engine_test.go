@@ -117,18 +117,18 @@ func waitFor(t *testing.T, what string, condition func() bool) {
 	}
 }
 
-func encodeCreateType(t *testing.T, name string) []byte {
+func encodeCreateShareType(t *testing.T, name string) []byte {
 	t.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }
 
-func mustCreateType(t *testing.T, e *Engine, name string) {
+func mustCreateShareType(t *testing.T, e *Engine, name string) {
 	t.Helper()
 	waitFor(t, "apply "+name, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		result, err := e.Apply(ctx, encodeCreateType(t, name))
+		result, err := e.Apply(ctx, encodeCreateShareType(t, name))
 		return err == nil && (result.Err == nil || errors.Is(result.Err, cairn.ErrExists))
 	})
 }
@@ -143,7 +143,7 @@ func TestRaftRestartPreservesState(t *testing.T) {
 	at := freeAddress(t)
 	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
 	for i := range 50 {
-		mustCreateType(t, e, fmt.Sprintf("t%d", i))
+		mustCreateShareType(t, e, fmt.Sprintf("t%d", i))
 	}
 	newest, stop := e.machine.View().Index(), make(chan struct{})
 	watched := make(chan bool, 1)
@@ -162,7 +162,7 @@ func TestRaftRestartPreservesState(t *testing.T) {
 	before := e.instance.Load()
 	e.restarts <- "test"
 	waitFor(t, "a new instance leads", func() bool { return e.instance.Load() != before && e.Leading() })
-	mustCreateType(t, e, "after")
+	mustCreateShareType(t, e, "after")
 	close(stop)
 	if <-watched {
 		t.Error("the state went backwards")
@@ -177,16 +177,16 @@ func TestRaftRestartPreservesState(t *testing.T) {
 	}
 }
 
-// TestRestartDuringSnapshotInstall restarts Raft in place after the leader's snapshot was stored
+// TestRestartCompletesSnapshotInstall restarts Raft in place after the leader's snapshot was stored
 // but before it was restored. The entries that the snapshot covers are not in the log.
-func TestRestartDuringSnapshotInstall(t *testing.T) {
+func TestRestartCompletesSnapshotInstall(t *testing.T) {
 	at := freeAddress(t)
 	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
-	mustCreateType(t, e, "before")
+	mustCreateShareType(t, e, "before")
 	_, term := e.LastLog()
 	index := e.Applied() + 10
 	leaders := fsm.New()
-	leaders.Apply(index, encodeCreateType(t, "installed"))
+	leaders.Apply(index, encodeCreateShareType(t, "installed"))
 	sink, err := e.stores.snapshots.Create(raft.SnapshotVersionMax, index, term, *singleVoterConfig("n1", at), 1, e.instance.Load().transport)
 	if err != nil {
 		t.Fatal(err)
@@ -200,7 +200,7 @@ func TestRestartDuringSnapshotInstall(t *testing.T) {
 	before := e.instance.Load()
 	e.restarts <- "test"
 	waitFor(t, "a new instance", func() bool { return e.instance.Load() != before })
-	mustCreateType(t, e, "after")
+	mustCreateShareType(t, e, "after")
 	for _, name := range []string{"installed", "after"} {
 		if e.machine.View().Type(name) == nil {
 			t.Errorf("%s is not in the state", name)
@@ -217,7 +217,7 @@ func TestCommandCountTriggersSnapshot(t *testing.T) {
 	waitFor(t, "it leads", e.Leading)
 	var commands [][]byte
 	for i := range maxBundled {
-		commands = append(commands, encodeCreateType(t, fmt.Sprintf("t%d", i)))
+		commands = append(commands, encodeCreateShareType(t, fmt.Sprintf("t%d", i)))
 	}
 	if _, err := e.proposeEntry(commands, time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
@@ -237,7 +237,7 @@ func TestConflictingLogIsRepaired(t *testing.T) {
 	firstAt, secondAt := freeAddress(t), freeAddress(t)
 	first := openEngine(t, "n1", t.TempDir(), firstAt, singleVoterConfig("n1", firstAt))
 	for i := range 20 {
-		mustCreateType(t, first, fmt.Sprintf("t%d", i))
+		mustCreateShareType(t, first, fmt.Sprintf("t%d", i))
 	}
 	// Make the leader discard all entries before its snapshot.
 	settings := first.Raft().ReloadableConfig()
@@ -259,7 +259,7 @@ func TestConflictingLogIsRepaired(t *testing.T) {
 	if err := first.Raft().AddNonvoter("n2", raft.ServerAddress(secondAt), 0, 0).Error(); err != nil {
 		t.Fatal(err)
 	}
-	mustCreateType(t, first, "after")
+	mustCreateShareType(t, first, "after")
 	waitFor(t, "the second node has caught up", func() bool { return second.machine.View().Type("after") != nil })
 	if second.instance.Load() == before {
 		t.Error("the node caught up without a restart: the test no longer reproduces the fault")
@@ -294,7 +294,7 @@ func writeConflictingLog(t *testing.T, path string, last, term uint64) {
 func TestAbandonedBarrierDoesNotBlockReads(t *testing.T) {
 	at := freeAddress(t)
 	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
-	mustCreateType(t, e, "x")
+	mustCreateShareType(t, e, "x")
 	waitFor(t, "the term has begun", e.Leading)
 	ctx, cancel := context.WithCancel(t.Context())
 	go cancel()

@@ -19,11 +19,13 @@ type raftFSM struct {
 	*fsm.Machine
 
 	advanced signal
-	stalled  func() error // returns the error that prevents new entries from arriving; may be nil
+	// stalled is an optional callback that returns the error, if any, that keeps new log entries
+	// from arriving.
+	stalled func() error
 
 	mu            sync.Mutex
-	applied       uint64 // newest entry that was applied or is known to contain no command
-	command       uint64 // newest applied entry that contained commands
+	applied       uint64 // index of the newest entry that was applied or is known to contain no command
+	command       uint64 // index of the newest applied entry that contained commands
 	unsnapshotted uint64 // number of commands since the last snapshot started
 }
 
@@ -50,7 +52,7 @@ func (m *raftFSM) ApplyBatch(logs []*raft.Log) []any {
 	m.mu.Lock()
 	m.unsnapshotted += commands
 	m.mu.Unlock()
-	m.advanceApplied(applied, command)
+	m.advanceAppliedIndex(applied, command)
 	return results
 }
 
@@ -70,7 +72,7 @@ func (m *raftFSM) Restore(source io.ReadCloser) error {
 		return fmt.Errorf("snapshot: %w", err)
 	}
 	index := m.View().Index()
-	m.advanceApplied(index, index)
+	m.advanceAppliedIndex(index, index)
 	// failpoint: restored
 	return nil
 }
@@ -88,9 +90,9 @@ func (m *raftFSM) commandsSinceSnapshot() uint64 {
 	return m.unsnapshotted
 }
 
-// advanceApplied records that all entries up to applied have been applied. command is the index of
-// the newest command among them, or 0.
-func (m *raftFSM) advanceApplied(applied, command uint64) {
+// advanceAppliedIndex raises the applied log index and wakes waiting readers. The command parameter
+// is the index of the newest applied entry with a command, or 0.
+func (m *raftFSM) advanceAppliedIndex(applied, command uint64) {
 	m.mu.Lock()
 	m.applied, m.command = max(m.applied, applied), max(m.command, command)
 	m.mu.Unlock()

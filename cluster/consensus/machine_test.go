@@ -21,7 +21,7 @@ func TestOlderSnapshotIsRejected(t *testing.T) {
 	m := &raftFSM{Machine: fsm.New()}
 	types := func(from, to uint64) {
 		for index := from; index <= to; index++ {
-			m.ApplyBatch([]*raft.Log{{Index: index, Type: raft.LogCommand, Data: encodeCreateType(t, string(rune('a'+index)))}})
+			m.ApplyBatch([]*raft.Log{{Index: index, Type: raft.LogCommand, Data: encodeCreateShareType(t, string(rune('a'+index)))}})
 		}
 	}
 	types(1, 2)
@@ -48,8 +48,8 @@ type simulatedNode struct {
 	pendingBarriers []uint64 // indexes of local barriers whose futures have not been processed yet
 }
 
-// storedSnapshot is a snapshot with the index that Raft gave it, which may be lower than the index
-// of the state inside.
+// storedSnapshot is a saved state with two log indexes. Raft assigned the first one. The saved
+// state has reached stateIndex, which may be higher.
 type storedSnapshot struct {
 	index, stateIndex uint64
 	state             []byte
@@ -128,8 +128,8 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 				return
 			}
 			newest := n.newestSnapshot()
-			// Like Engine.startInstance, restore the snapshot only if the state machine is behind
-			// it.
+			// Like Engine.startRaftInstance, restore the snapshot only if the state machine is
+			// behind it.
 			if applied, _ := n.appliedIndexes(); newest.index > applied {
 				restore(n, newest)
 			}
@@ -165,7 +165,7 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 				}
 			case 7: // Process the pending barrier futures.
 				for _, barrier := range n.pendingBarriers {
-					n.advanceApplied(barrier, 0)
+					n.advanceAppliedIndex(barrier, 0)
 				}
 				n.pendingBarriers = nil
 			}

@@ -29,8 +29,9 @@ const (
 // Each entry in flight has one goroutine. Every command gets exactly one result. A command that is
 // still queued when its caller gives up, or when the queue closes, is guaranteed to have no effect.
 type proposalQueue struct {
-	// propose commits one entry and returns the result of each command. An error applies to all of
-	// them. It must return at the latest when Raft stops, because queued commands wait for it.
+	// propose is the callback that commits the commands as one log entry and returns their results.
+	// An error applies to all of the commands. The callback must return when Raft stops, because
+	// queued commands wait for it.
 	propose func(commands [][]byte, deadline time.Time) ([]fsm.Result, error)
 	// limits returns the maximum number of entries in flight and of commands per entry.
 	limits func() (entries, commands int)
@@ -74,8 +75,8 @@ func (q *proposalQueue) submit(ctx context.Context, data []byte) (fsm.Result, er
 	}
 }
 
-// enqueue adds p to the queue and starts proposing if a slot is free. It reports false if the queue
-// is closed.
+// enqueue adds p to the queue, and starts proposing unless the limit of entries in flight is
+// reached. It reports false if the queue is closed.
 func (q *proposalQueue) enqueue(p *proposal) bool {
 	entries, _ := q.limits()
 	q.mu.Lock()

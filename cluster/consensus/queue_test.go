@@ -201,7 +201,7 @@ func TestQueueBatchesCommands(t *testing.T) {
 			p.expectEntry("b").decided <- lost
 			p.expectEntry("c d").decided <- ErrNotLeader
 			p.expectOutcomes("unknown, unknown, not done, not done", a, b, c, d)
-			e := p.submitAsync("e", 9) // The node is the leader again.
+			e := p.submitAsync("e", 9) // Simulate that the node has regained leadership: a new command commits.
 			p.expectEntry("e").decided <- nil
 			p.expectOutcomes("e", e)
 		},
@@ -237,8 +237,8 @@ func TestQueueBatchesCommands(t *testing.T) {
 	}
 }
 
-// TestQueueDoesNotBatchForOldNodes checks that, while a node is too old for bundles, each command
-// is proposed immediately as its own entry.
+// TestQueueDoesNotBatchForOldNodes checks that each command is proposed immediately as its own
+// entry while any node's release is too old to decode batches.
 func TestQueueDoesNotBatchForOldNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLog(t, math.MaxInt, 1)

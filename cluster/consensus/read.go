@@ -13,9 +13,9 @@ import (
 
 var errLeadershipUnconfirmed = fmt.Errorf("leader: could not confirm its leadership in time: %w", cairn.ErrUnavailable)
 
-// ReadIndex returns a log index that covers every write acknowledged before the call, once the
-// local state has reached it. Concurrent callers share a confirmation round, but only one that
-// started after their call.
+// ReadIndex returns a log index that covers every write acknowledged before the call. It waits
+// until the local state has reached that index. Concurrent callers share one confirmation of
+// leadership, provided that it started after their calls.
 func (e *Engine) ReadIndex(ctx context.Context) (uint64, error) { return e.reads.Do(ctx) }
 
 // runReadIndexRound runs the ReadIndex protocol (section 6.4 of the Raft thesis). It confirms
@@ -34,8 +34,8 @@ func (e *Engine) runReadIndexRound(ctx context.Context) (uint64, error) {
 	if err := e.WaitApplied(ctx, commit); err != nil {
 		return 0, err
 	}
-	// Return the index of a command, because other entry types never reach the state machines of
-	// other nodes.
+	// Return the index of the newest entry with a command. A follower could wait forever for any
+	// other index, because only commands reach its state machine.
 	_, command := e.machine.appliedIndexes()
 	return command, nil
 }

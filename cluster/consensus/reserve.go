@@ -26,7 +26,7 @@ type spaceReserve struct {
 	logger *slog.Logger
 
 	mu      sync.Mutex
-	isShort bool // the reserve needs to be refilled
+	isShort bool // the file of reserved disk space is below its full size
 	warned  bool
 }
 
@@ -39,7 +39,7 @@ func (r *spaceReserve) retryOnFullDisk(write func() error) error {
 	for {
 		err := write()
 		if err == nil {
-			r.refill()
+			r.refillReserve()
 			return nil
 		}
 		if !errors.Is(err, syscall.ENOSPC) || !r.shrinkReserve(err) {
@@ -64,8 +64,9 @@ func (r *spaceReserve) shrinkReserve(cause error) bool {
 	return os.Truncate(path, max(0, info.Size()-reserveStep)) == nil
 }
 
-// refill restores the reserve to its full size, provided that at least the same amount stays free.
-func (r *spaceReserve) refill() {
+// refillReserve restores the reserve to its full size, provided that at least the same amount stays
+// free.
+func (r *spaceReserve) refillReserve() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var st syscall.Statfs_t

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 )
 
-// TestLateCallerWaitsForNextRound checks the ReadIndex rule that a caller who arrives during a
-// round must wait for the next round.
-func TestLateCallerWaitsForNextRound(t *testing.T) {
+// TestLateCallerDoesNotShareRunningCall checks the ReadIndex rule that a caller who arrives during
+// a round must wait for the next round.
+func TestLateCallerDoesNotShareRunningCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var state, ran atomic.Uint64
 		rounds := consensus.NewRounds(t.Context(), func(context.Context) (uint64, error) {
@@ -51,7 +51,7 @@ func TestLateCallerWaitsForNextRound(t *testing.T) {
 	})
 }
 
-func TestRoundsHonourTheCallersDeadline(t *testing.T) {
+func TestWaitForSharedCallHonoursDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		rounds := consensus.NewRounds(ctx, func(ctx context.Context) (uint64, error) {

@@ -78,8 +78,8 @@ func findIntactSnapshot(snapshots *raft.FileSnapshotStore) (index uint64, damage
 	return 0, damaged, nil
 }
 
-// verifyEntriesReadable checks that the entries from index to last, which a start replays, are
-// readable.
+// verifyEntriesReadable checks that the given range of log entries, which Raft replays at startup,
+// is readable.
 func (s *stores) verifyEntriesReadable(index, last uint64) (err error) {
 	defer func() {
 		if p := recover(); p != nil { // DecodeConfiguration panics on invalid data.
@@ -100,8 +100,9 @@ func (s *stores) verifyEntriesReadable(index, last uint64) (err error) {
 	return nil
 }
 
-// verifyTermIsStored rejects a node that has entries but no term, because it could vote twice in
-// one term. A log of format 1 is accepted without a term, as in the first release.
+// verifyTermIsStored returns an error if the node has log entries but no stored term, because it
+// could vote twice in one term. A log in the first release's format, without a journal, is accepted
+// without a term.
 func (s *stores) verifyTermIsStored(dir string, last uint64) error {
 	term, err := s.stable.Get(keyTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {

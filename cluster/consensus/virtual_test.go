@@ -188,7 +188,7 @@ func (p *virtualPort) Dial(address raft.ServerAddress, timeout time.Duration) (n
 func (w *virtualCluster) createShareType(e *Engine, name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	result, err := e.Apply(ctx, encodeCreateType(w.t, name))
+	result, err := e.Apply(ctx, encodeCreateShareType(w.t, name))
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// TestCommitIndexIsCappedAtRequestEnd sends a request that ends at entry 3, and has commit index 4,
-// to a follower whose own entry 4 was never committed. Raft builds such a request when an entry
-// commits between its reads of the last index and of the commit index.
+// TestCommitIndexIsCappedAtRequestEnd sends an AppendEntries request that ends at entry 3 but has
+// commit index 4. The follower has its own entry 4, which was never committed. Raft builds such a
+// request if an entry commits after it reads the last index and before it reads the commit index.
 func TestCommitIndexIsCappedAtRequestEnd(t *testing.T) {
 	for name, test := range map[string]struct {
 		guarded bool

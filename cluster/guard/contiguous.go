@@ -37,8 +37,9 @@ func (c *Contiguous) GetLog(index uint64, log *raft.Log) error {
 	if failed != nil {
 		return fmt.Errorf("first index of the log: %w", failed)
 	}
-	// Synthesize the entry at the snapshot's index, except at index 1. That entry needs no
-	// predecessor, so a leader would replicate the fake entry.
+	// Return a fake entry for the snapshot's index, so that Raft can look up its term. Never do so
+	// for index 1: a leader needs no previous entry to send entry 1, so it would replicate the
+	// fake.
 	if newest := c.Snapshots.Newest(); index > 1 && index == newest.Index && index+1 == first {
 		*log, err = raft.Log{Index: newest.Index, Term: newest.Term, Type: raft.LogNoop}, nil
 	}

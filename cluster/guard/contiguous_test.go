@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// TestFollowerCatchesUpDespiteLogGap checks that an unguarded follower whose log does not
-// continue from its snapshot rejects all entries and receives the snapshot forever. With the guard,
-// it catches up.
+// TestFollowerCatchesUpDespiteLogGap gives a follower a gap between its snapshot and its log. With
+// plain Raft, the follower rejects all entries and receives the snapshot forever. With the
+// Contiguous wrapper, it catches up.
 func TestFollowerCatchesUpDespiteLogGap(t *testing.T) {
 	for _, test := range []struct {
 		name string
@@ -28,8 +28,8 @@ func TestFollowerCatchesUpDespiteLogGap(t *testing.T) {
 			p.storeSnapshot(p.second, guard.Point{Index: 20, Term: 1})
 			p.seedFollower(p.newEntries(21, 22, 2))
 		}},
-		// The follower has more uncommitted entries than it retains after installing the leader's
-		// snapshot, so the entry at the snapshot's index is deleted.
+		// The follower has many uncommitted entries. After installing the leader's snapshot, it
+		// keeps only the last three, and so deletes the entry at the snapshot's index.
 		{"its log begins after it", func(p *pair) {
 			p.second.trailing = 3
 			p.seedLeader(nil, guard.Point{Index: 5, Term: 2})
@@ -41,14 +41,14 @@ func TestFollowerCatchesUpDespiteLogGap(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					p := newLeaderFollowerPair(t, guarded)
 					test.pair(p)
-					p.checkReplication()
+					p.expectCatchUpOnlyIfGuarded()
 				})
 			})
 		}
 	}
 }
 
-// pair is an unguarded leader and one follower.
+// pair is a two-node test cluster: a leader that runs plain Raft, and one follower.
 type pair struct {
 	*testing.T
 	guarded       bool
@@ -96,7 +96,7 @@ func (p *pair) seedLeader(logs []*raft.Log, snapshot guard.Point) {
 
 func (p *pair) seedFollower(logs []*raft.Log) { mustSucceed(p.T, p.second.logs.StoreLogs(logs)) }
 
-func (p *pair) checkReplication() {
+func (p *pair) expectCatchUpOnlyIfGuarded() {
 	p.first.start(p.T, false, heartbeat)
 	p.second.start(p.T, false, heartbeat)
 	defer stopMembers(p.T, []*member{p.first, p.second})

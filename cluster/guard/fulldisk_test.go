@@ -9,10 +9,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestFollowerKeepsStateWhileDiskIsFull keeps a follower's disk full until an unguarded leader has
-// backed up, one entry per attempt, to the start of its log. The leader then sends a snapshot older
-// than the follower's state, which the follower installs. With the guard, the follower keeps its
-// state and resumes from there.
+// TestFollowerKeepsStateWhileDiskIsFull keeps a follower's disk full for a long time. A plain Raft
+// leader backs up one entry per failed attempt, until it reaches the start of its log. The follower
+// then installs a snapshot that is older than its state. With this package's workaround, the
+// follower keeps its state and resumes from there.
 func TestFollowerKeepsStateWhileDiskIsFull(t *testing.T) {
 	for _, test := range []struct {
 		name    string

@@ -110,9 +110,9 @@ func TestLeadershipProofIgnoresLateResponses(t *testing.T) {
 	})
 }
 
-// TestExtraHeartbeatsAreCoalesced requests heartbeats while responses to earlier ones are held;
-// those responses prove nothing. However many are requested, only one is queued per peer, and it is
-// sent well before Raft's next heartbeat.
+// TestExtraHeartbeatsAreCoalesced requests many extra heartbeats while the responses to earlier
+// ones are delayed. The delayed responses must not count as proof of leadership. Only one more
+// heartbeat may be queued per peer, and it must be sent well before Raft's next regular heartbeat.
 func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := startCluster(t, 3, true, heartbeat)
@@ -289,9 +289,9 @@ func runHalfWrittenVoteTest(t *testing.T, guarded bool) {
 // TestSnapshotInstallLoopIsDetected gives a follower a log whose terms conflict with the leader's
 // snapshot. Unguarded, the leader resends the snapshot forever. The guard detects this, and the
 // follower catches up once its log is deleted.
-func TestSnapshotInstallLoopIsDetected(t *testing.T) { synctest.Test(t, runSnapshotInstallLoop) }
+func TestSnapshotInstallLoopIsDetected(t *testing.T) { synctest.Test(t, runSnapshotInstallLoopTest) }
 
-func runSnapshotInstallLoop(t *testing.T) {
+func runSnapshotInstallLoopTest(t *testing.T) {
 	const at = 5 // index of the snapshot and of the follower's last entry
 	first, second := newMember("n1"), newMember("n2")
 	connectMembers([]*member{first, second})

@@ -20,14 +20,15 @@ import (
 type inbox struct {
 	inner           raft.Transport
 	deliveryTimeout time.Duration
-	intercept       func(raft.RPC) bool // reports whether it consumed an RPC that Raft must not see, or not yet
-	consumer        chan raft.RPC
-	closed          chan struct{}
-	once            sync.Once
+	// intercept sees incoming RPCs before Raft does. It returns true if it takes over the RPC.
+	intercept func(raft.RPC) bool
+	consumer  chan raft.RPC
+	closed    chan struct{}
+	once      sync.Once
 
 	raft atomic.Pointer[raft.Raft]
-	// successor is the heartbeat with the highest term that arrived while Raft was busy in an
-	// earlier term.
+	// successor is the heartbeat of a newer leader that Raft was too busy to process. Of several
+	// such heartbeats, it holds the one with the highest term.
 	successor        atomic.Pointer[raft.AppendEntriesRequest]
 	successorChanged chan struct{} // signaled when successor changes
 }
@@ -51,8 +52,8 @@ func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {
 // main loop.
 func (t *Transport) Serve(r *raft.Raft) { t.inbox.raft.Store(r) }
 
-// Successor returns the leader of a later term whose heartbeat Raft has been too busy to process.
-// If ok is true, this node's own leadership has ended.
+// Successor returns a newer leader that Raft has not noticed yet, because Raft was too busy to
+// process that leader's heartbeat. If ok is true, this node's own leadership has ended.
 func (t *Transport) Successor() (id raft.ServerID, address raft.ServerAddress, ok bool) {
 	request, r := t.inbox.successor.Load(), t.inbox.raft.Load()
 	if request == nil || r.CurrentTerm() >= request.Term {
@@ -61,7 +62,8 @@ func (t *Transport) Successor() (id raft.ServerID, address raft.ServerAddress, o
 	return raft.ServerID(request.ID), t.DecodePeer(request.Addr), true
 }
 
-// SuccessorChanged returns a channel that receives a value when Successor has a new result.
+// SuccessorChanged returns a channel that signals when the Successor method has a newer leader to
+// report.
 func (t *Transport) SuccessorChanged() <-chan struct{} { return t.inbox.successorChanged }
 
 func (i *inbox) close() { i.once.Do(func() { close(i.closed) }) }

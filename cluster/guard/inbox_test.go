@@ -18,8 +18,8 @@ import (
 type fakePeers struct {
 	consumer      chan raft.RPC
 	heartbeat     func(raft.RPC)
-	voteRequested chan uint64   // receives the term in which b's vote was requested
-	vote          chan struct{} // closed to let b grant its vote
+	voteRequested chan uint64   // receives the term of each vote request to peer "b"
+	vote          chan struct{} // closed to let peer "b" grant its vote
 }
 
 func (c *fakePeers) Consumer() <-chan raft.RPC                  { return c.consumer }
@@ -62,8 +62,8 @@ func (*fakePeers) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNow
 	return errors.New("not simulated")
 }
 
-// sendHeartbeat delivers a heartbeat from c as the leader of term. Like the network transport, it
-// uses a separate goroutine.
+// sendHeartbeat delivers a heartbeat in which peer "c" claims to lead the given term. Like the
+// network transport, it uses a separate goroutine.
 func (c *fakePeers) sendHeartbeat(term uint64) (response <-chan raft.RPCResponse) {
 	rpc, responded := raft.RPC{Command: &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("c"), Addr: []byte("c")}, Term: term,
@@ -79,7 +79,7 @@ type testNode struct {
 	*fakePeers
 	logs     *hangingLog
 	guarding *guard.Transport
-	term     uint64 // term in which the node requested b's vote
+	term     uint64 // term in which the node requested the vote of peer "b"
 }
 
 func startCandidate(t *testing.T, guarded bool) *testNode {

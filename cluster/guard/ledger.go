@@ -66,9 +66,9 @@ func (l *Ledger) NextAck() <-chan struct{} {
 	return l.nextAck
 }
 
-// Proof returns the latest moment at which a majority of voters certainly knew no leader with a
-// term above term. The local node counts if it is a voter. Proof reports false if there is no such
-// moment yet.
+// Proof returns the latest moment at which this node was provably the leader of the given term. At
+// that moment, a majority of voters knew no leader of a later term. The local node counts if it is
+// a voter. Proof reports false if there is no such moment yet.
 func (l *Ledger) Proof(term uint64, voters []raft.ServerID, self raft.ServerID) (Mark, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// Persistence retries writes whose failure Raft cannot handle, until they succeed or Stopped is
-// closed. If Logger is nil, it returns the error to Raft instead.
+// Persistence retries disk writes whose failure Raft cannot handle. It retries until the write
+// succeeds or the Stopped channel is closed. If Logger is nil, it returns the error to Raft without
+// retrying.
 type Persistence struct {
 	Stopped <-chan struct{}
 	Logger  *slog.Logger

@@ -7,10 +7,10 @@ import (
 )
 
 // positionQueryTag marks a pre-vote request as a query for log positions. The query and its
-// response each carry two positions: that of the node that sends the message, and the one that it
-// has recorded for the other node. A pre-vote is used because the Raft port is available as early
-// as votes are, and because older releases treat the query as an ordinary pre-vote, which changes
-// nothing.
+// response each carry the sender's own position and its record of the receiver's position.
+//
+// The query is a pre-vote for two reasons. It can be sent as early as any vote. Older releases
+// treat it as an ordinary pre-vote, which changes nothing.
 const positionQueryTag = "cairn: how far was I?"
 
 // queryLogPosition sends peer this node's log position and the position recorded for peer. It
@@ -63,8 +63,9 @@ func (t *Transport) handlePositionQuery(rpc raft.RPC, request *raft.RequestPreVo
 	}, nil)
 }
 
-// interceptRPC consumes position queries, and holds vote requests until the rollback check allows
-// Raft to see them. It reports whether it consumed rpc.
+// interceptRPC takes position queries and vote requests out of Raft's incoming RPCs, and reports
+// whether it took rpc. A vote request reaches Raft only after the check for a disk rollback (see
+// Rewind).
 func (t *Transport) interceptRPC(rpc raft.RPC) (consumed bool) {
 	if t.rewind == nil {
 		return false
@@ -92,8 +93,8 @@ func (t *Transport) interceptRPC(rpc raft.RPC) (consumed bool) {
 	return false
 }
 
-// handleVoteRequest passes a vote request to Raft if the rollback check allows it, and rejects the
-// request otherwise.
+// handleVoteRequest passes a vote request to Raft, or rejects it if a rollback of this node's disk
+// could make the vote unsafe.
 func (t *Transport) handleVoteRequest(rpc raft.RPC, from raft.RPCHeader, term uint64, last Point, newRejection func(term uint64) any) {
 	hasReport := true
 	<-t.rewind.firstExchangeDone

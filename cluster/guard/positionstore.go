@@ -69,8 +69,8 @@ func (m *positionStore) loadPositionLocked(id raft.ServerID) (Position, error) {
 	return m.seen[id], nil
 }
 
-// recordPosition raises a node's recorded position to now, and returns the previously recorded
-// position.
+// recordPosition stores a node's log position, but never lowers the stored term or last entry. It
+// returns the position that was stored before.
 func (m *positionStore) recordPosition(id raft.ServerID, now Position) (before Position, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

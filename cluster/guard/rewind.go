@@ -30,8 +30,8 @@ type Rewind struct {
 	once              sync.Once
 
 	mu       sync.Mutex
-	reports  map[raft.ServerID]positionReport // latest report from each peer since this process started
-	sent     map[raft.ServerID]Position       // own position last sent to each peer
+	reports  map[raft.ServerID]positionReport // latest log position report from each peer since this process started
+	sent     map[raft.ServerID]Position       // this node's log position as last sent to each peer
 	querying map[raft.ServerID]bool
 	lost     rollback
 	leader   raft.ServerID
@@ -40,7 +40,7 @@ type Rewind struct {
 
 // rollback describes the state that this node lost when its disk was rolled back.
 type rollback struct {
-	detectedAt time.Time // time of detection; zero if there was no rollback or the node has caught up
+	detectedAt time.Time // when the disk rollback was detected; zero if there was none or the node has caught up
 	entries    uint64    // number of log entries lost
 	term       uint64    // highest term in which the node may have voted
 }
@@ -55,18 +55,20 @@ type Member interface {
 
 // RewindTiming holds the timeouts of a Rewind.
 type RewindTiming struct {
-	// Answer is how long voting waits for unresponsive peers after startup.
+	// Answer is how long a node that has just started waits for its peers' log positions before it
+	// takes part in elections.
 	Answer time.Duration
-	// Patience is how long a rolled-back voter waits for reports from enough other voters. It gives
-	// up because they may be permanently lost, along with entries that only they had.
+	// Patience is how long a voter whose disk was rolled back waits for the log positions of enough
+	// other voters. It then votes anyway, because those voters and their entries may be permanently
+	// lost.
 	Patience time.Duration
 }
 
-// positionReport holds the position that a peer recorded for this node (seen) and the peer's own
-// position.
+// positionReport is a peer's report of two log positions. The seen field is the peer's record of
+// this node's position. The own field is the peer's position.
 type positionReport struct {
 	seen, own Position
-	supported bool // false if the peer runs a release without this guard
+	supported bool // false if the peer's release is too old to report log positions
 }
 
 var (
@@ -101,9 +103,9 @@ func (r *Rewind) LostEntries(ctx context.Context) uint64 {
 	return r.lost.entries
 }
 
-// ExchangePositions sends this node's position to the voters that do not have it yet, and processes
-// their reports. Call it at startup and periodically, more often while Behind is true. It waits for
-// responses for at most RewindTiming.Answer.
+// ExchangePositions sends this node's log position to each voter that has not received it yet, and
+// processes the replies. Call it at startup and periodically, more often while r.Behind() is true.
+// It waits no longer than the timeout RewindTiming.Answer.
 func (r *Rewind) ExchangePositions(t *Transport) {
 	defer r.once.Do(func() { close(r.firstExchangeDone) })
 	own, ok := r.member.Position()
@@ -178,15 +180,16 @@ func (r *Rewind) processPositionReport(t *Transport, from raft.ServerID, report 
 		r.logger.Error("raft: this node's data directory was rolled back: another node has seen a newer log on it; until it has caught up, it votes only for candidates that have all committed entries",
 			"entry", own.Last.Index, "seen", report.seen.Last.Index, "by", from)
 	}
-	// Advance to the peer's term, to cover any vote that this node has forgotten: a candidate that
-	// received such a vote has reached the vote's term.
+	// Advance to the peer's term, so that this node cannot vote twice in one term. The rollback may
+	// have erased a vote for this peer, and the peer's term is at least the term of that vote.
 	if r.lost.term = max(r.lost.term, report.seen.Term, report.own.Term); r.lost.term > own.Term {
 		go t.inbox.raiseTerm(r.lost.term)
 	}
 }
 
-// clearRollbackIfCaughtUp clears the rollback state and reports true if this node is the leader, or
-// if its log has reached the recorded end of the leader's log.
+// clearRollbackIfCaughtUp lifts the voting restriction after a disk rollback once this node has
+// caught up, and reports whether it did. The node has caught up if it leads, or if its log has
+// reached r.goal.
 func (r *Rewind) clearRollbackIfCaughtUp(own Position) bool {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
@@ -199,8 +202,8 @@ func (r *Rewind) clearRollbackIfCaughtUp(own Position) bool {
 	return true
 }
 
-// recordLeaderLogEnd records the end of a new leader's log as the position that this node must
-// reach.
+// recordLeaderLogEnd stores a new leader's last log entry in r.goal. After a disk rollback, this
+// node counts as caught up once its log reaches that entry.
 func (r *Rewind) recordLeaderLogEnd() {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
@@ -210,8 +213,8 @@ func (r *Rewind) recordLeaderLogEnd() {
 	}
 }
 
-// ensurePositionReport queries peer unless it has already sent a position report, and reports
-// whether one is available.
+// ensurePositionReport asks peer for its log position, unless peer has already reported it. It
+// returns true if a report is available.
 func (r *Rewind) ensurePositionReport(t *Transport, peer raft.Server) bool {
 	<-r.firstExchangeDone
 	known := func() bool {
@@ -226,8 +229,8 @@ func (r *Rewind) ensurePositionReport(t *Transport, peer raft.Server) bool {
 	return known()
 }
 
-// canVoteFor reports whether this node may vote in term for a candidate, possibly itself, whose log
-// ends at last.
+// canVoteFor reports whether this node may vote for a candidate, possibly itself, in the given
+// term. The last parameter is the candidate's last log entry.
 func (r *Rewind) canVoteFor(term uint64, last Point) bool {
 	servers := r.member.Servers()
 	r.mu.Lock()

@@ -13,7 +13,7 @@ import (
 type Suffix struct {
 	raft.LogStore
 	Persistence
-	truncated atomic.Bool // the suffix was deleted and has not been replaced yet
+	truncated atomic.Bool // the end of the log was truncated, and no new entries have been written since
 }
 
 // DeleteRange implements raft.LogStore. It records only deletions at the end of the log. Compaction

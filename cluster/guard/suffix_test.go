@@ -97,8 +97,9 @@ func runTruncationOnFullDiskTest(t *testing.T, guarded bool) {
 	}
 }
 
-// TestOrdinaryAppendErrorsAreNotRetried checks that errors are returned to Raft for writes
-// that replace no truncated suffix, including writes after a completed replacement.
+// TestOrdinaryAppendErrorsAreNotRetried checks that Suffix retries only the write that replaces
+// truncated entries. It must return the errors of all other appends to Raft, also after such a
+// replacement.
 func TestOrdinaryAppendErrorsAreNotRetried(t *testing.T) {
 	full := &fullDiskLog{InmemStore: raft.NewInmemStore()}
 	log := &guard.Suffix{LogStore: full, Persistence: guard.Persistence{Stopped: make(chan struct{}), Logger: slog.New(slog.DiscardHandler)}}

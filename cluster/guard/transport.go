@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrDiskHung is returned instead of sending a leader's heartbeats or entries while its disk hangs,
-// because it could not commit anything.
+// ErrDiskHung means that a leader did not send a heartbeat or entries because its own disk hangs.
+// Such a leader cannot commit anything.
 var ErrDiskHung = errors.New("local disk does not answer")
 
 // ErrLogRefuses reports that a follower accepted the leader's term and previous entry, but could
@@ -33,7 +33,8 @@ type Inner interface {
 // group commit.
 type Transport struct {
 	Inner
-	// Unfit, if set before Serve, returns an error while this node should not stand for election.
+	// Unfit is an optional callback that returns an error while this node should not stand for
+	// election. Set it before calling Serve.
 	Unfit func() error
 
 	disk   *Disk
@@ -42,8 +43,10 @@ type Transport struct {
 	inbox  *inbox
 	rewind *Rewind
 
-	mu   sync.Mutex
-	next map[lane]*raft.AppendEntriesRequest // for each lane with a message in flight, the next message or nil
+	mu sync.Mutex
+	// next holds the message to send once the current one completes, or nil. It has a key for each
+	// lane (peer and message kind) that has a message in flight.
+	next map[lane]*raft.AppendEntriesRequest
 }
 
 // lane identifies one kind of message to one peer. Commit notifications have their own lane,
@@ -131,7 +134,7 @@ func (t *Transport) sendQueuedAppendEntries(peer raft.Server, to lane, request *
 		// Errors need no handling: a failed call records no acknowledgement, and Raft logs the
 		// failures of its own calls.
 		err := t.AppendEntries(peer.ID, peer.Address, request, response)
-		retry := err == nil && to.commit && didCommitArriveBeforeEntry(request, response) && pause <= lastPause
+		retry := err == nil && to.commit && didCommitNoticeOvertakeEntry(request, response) && pause <= lastPause
 		if retry {
 			time.Sleep(pause)
 			pause *= 4
@@ -152,12 +155,12 @@ func (t *Transport) sendQueuedAppendEntries(peer raft.Server, to lane, request *
 const (
 	firstPause = time.Millisecond
 	lastPause  = 16 * time.Millisecond
-	// maxRetryLag is the most entries by which a peer may lag for a commit notification to be
-	// resent. A peer that lags more learns of the commit while it catches up.
+	// maxRetryLag limits the resending of commit notifications to peers that lag by at most this
+	// many entries. Other peers learn of the commit while they catch up.
 	maxRetryLag = 64
 )
 
-func didCommitArriveBeforeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
+func didCommitNoticeOvertakeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
 	return !response.Success && response.Term == request.Term && response.LastLog < request.PrevLogEntry && request.PrevLogEntry-response.LastLog <= maxRetryLag
 }
 

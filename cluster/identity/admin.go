@@ -34,9 +34,9 @@ func LoadAdmin(dataDir string) (Bundle, error) {
 	return Bundle{User: adminName, CertificatePEM: blocks[0], KeyPEM: blocks[1], AuthorityPEM: blocks[2]}, nil
 }
 
-// resignAdmin re-signs the first administrator's certificate with the given CA, if this node stores
-// it.
-func (i *Identity) resignAdmin(authority *Authority) error {
+// signAdminCertAgain re-signs the first administrator's certificate with the given CA, if this node
+// stores it.
+func (i *Identity) signAdminCertAgain(authority *Authority) error {
 	admin, err := LoadAdmin(i.dataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil

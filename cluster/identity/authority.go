@@ -35,7 +35,9 @@ const (
 type Authority struct {
 	Certificate *x509.Certificate
 	key         *ecdsa.PrivateKey
-	secret      []byte // key returned by Identity.Secret; empty for a cluster's first CA
+	// secret is the key from which console sessions and passwords are derived; see Identity.Secret.
+	// It is empty for a cluster's first CA.
+	secret []byte
 }
 
 // NewAuthority creates the CA of a new cluster.

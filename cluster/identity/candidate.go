@@ -86,7 +86,7 @@ type Grant struct {
 	Pools         []cairn.Pool // pools that a rejoining node had before
 }
 
-// parseCAs parses the trusted CAs in the grant.
+// parseCAs parses the CAs that the cluster sent to the joining node.
 func (g *Grant) parseCAs() (*trustedCAs, error) {
 	known, err := parseAuthorities(g.AuthorityPEM, g.SignerPEM)
 	if err != nil {
@@ -95,7 +95,8 @@ func (g *Grant) parseCAs() (*trustedCAs, error) {
 	return selectTrustedCAs(known, g.Cluster.CAFingerprint)
 }
 
-// Accept checks the grant against the token and commits the identity to the data directory.
+// Accept completes a join. It checks the cluster's response g against the join token, and commits
+// the node's identity to the data directory.
 func (c *Candidate) Accept(g Grant) (*Identity, error) {
 	trusted, err := g.parseCAs()
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// FuzzToken checks that any text either parses to a token that survives a round trip, or is
-// rejected without appearing in the error.
-func FuzzToken(f *testing.F) {
+// FuzzJoinToken parses arbitrary text as a join token. An accepted token must survive a round trip.
+// The error for rejected text must not contain the text.
+func FuzzJoinToken(f *testing.F) {
 	good, err := identity.Token{
 		Cluster: "c", ID: "t", Node: "n", Name: "n2", Secret: []byte("sssssssssssssssssssss"), Fingerprint: strings.Repeat("ab", 32), Addresses: []string{"n1:7450"},
 	}.Encode()
@@ -42,9 +42,9 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// FuzzRequest checks that a certificate is always issued for the node named by the caller, whatever
-// an untrusted request contains.
-func FuzzRequest(f *testing.F) {
+// FuzzCertificateRequest checks that an untrusted certificate request cannot influence which node
+// the issued certificate names.
+func FuzzCertificateRequest(f *testing.F) {
 	for _, hosts := range [][]string{nil, {"n2.example.org", "10.0.0.2"}, {"node/other"}} {
 		csr, _, err := identity.NewRequest(hosts)
 		if err != nil {

@@ -22,7 +22,7 @@ const KeyBytes = 32
 // Identity holds a node's name and certificate, the CA and the cluster's keys. The certificate and
 // the CA can be replaced while the node runs; all other fields are immutable.
 type Identity struct {
-	Cluster cairn.Cluster // the cluster's record as of node startup
+	Cluster cairn.Cluster // the cluster's record from the replicated state, as it was when the node started
 	Node    cairn.NodeID
 	Name    string
 	// GossipKey encrypts gossip. ClusterKey derives secrets that every node must be able to
@@ -49,8 +49,8 @@ type Identity struct {
 // Credential returns the node's current certificate and key.
 func (i *Identity) Credential() *tls.Certificate { return i.credential.Load() }
 
-// Incarnation returns the number that distinguishes this data directory from those that the node
-// had before it rejoined.
+// Incarnation returns the generation number of the node's data directory. The number increases when
+// the node rejoins after losing its directory.
 func (i *Identity) Incarnation() int64 {
 	subject, _ := SubjectOf(i.Credential().Leaf) // verifyCredential has already validated the subject.
 	return subject.Incarnation
@@ -109,7 +109,7 @@ func Bootstrap(dataDir, nodeName, clusterName string, hosts []string, timeoutSca
 	if err != nil {
 		return nil, err
 	}
-	admin, err := i.issueAdmin(adminName, now)
+	admin, err := i.issueAdminCertificate(adminName, now)
 	if err != nil {
 		return nil, err
 	}
@@ -154,8 +154,8 @@ func newClusterIdentity(nodeName, clusterName string, now time.Time) (*Identity,
 	return i, nil
 }
 
-// issueAdmin issues an administrator's certificate and records the user in i.Founder.
-func (i *Identity) issueAdmin(name string, now time.Time) (Bundle, error) {
+// issueAdminCertificate issues an administrator's certificate and records the user in i.Founder.
+func (i *Identity) issueAdminCertificate(name string, now time.Time) (Bundle, error) {
 	csr, key, err := NewRequest(nil)
 	if err != nil {
 		return Bundle{}, err
@@ -182,7 +182,8 @@ func (i *Identity) issueAdmin(name string, now time.Time) (Bundle, error) {
 	}, nil
 }
 
-// Serial formats a certificate's serial number as the replicated state stores it for a user.
+// Serial returns a certificate's serial number in hexadecimal, the form in which user records store
+// it.
 func Serial(certificate *x509.Certificate) string { return certificate.SerialNumber.Text(16) }
 
 // verifyCredential checks that a certificate was issued to this node by a trusted CA and matches

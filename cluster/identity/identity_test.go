@@ -35,7 +35,7 @@ func bootstrapIdentity(t *testing.T, dir string) (*identity.Identity, identity.B
 	return id, admin
 }
 
-func TestBootstrapAndLoad(t *testing.T) {
+func TestLoadReturnsBootstrappedIdentity(t *testing.T) {
 	dir := t.TempDir()
 	id, admin := bootstrapIdentity(t, dir)
 	loaded, err := identity.Load(dir)
@@ -75,9 +75,9 @@ func TestBootstrapAndLoad(t *testing.T) {
 	}
 }
 
-// TestCrashDuringBootstrap checks that a partial staging directory is never loaded as an identity,
-// and that the next attempt succeeds.
-func TestCrashDuringBootstrap(t *testing.T) {
+// TestBootstrapCanBeRetriedAfterCrash checks that a partial staging directory is never loaded as an
+// identity, and that the next attempt succeeds.
+func TestBootstrapCanBeRetriedAfterCrash(t *testing.T) {
 	complete := t.TempDir()
 	bootstrapIdentity(t, complete)
 	files, err := os.ReadDir(filepath.Join(complete, "identity"))
@@ -295,9 +295,9 @@ func TestJoinRetryReusesKey(t *testing.T) {
 	}
 }
 
-// TestJoinInterruptedAtCommit fails the final rename after the cluster has consumed the token for
-// the candidate's key. The next attempt must use the same key.
-func TestJoinInterruptedAtCommit(t *testing.T) {
+// TestJoinKeepsKeyAfterFailedCommit fails the final rename after the cluster has consumed the token
+// for the candidate's key. The next attempt must use the same key.
+func TestJoinKeepsKeyAfterFailedCommit(t *testing.T) {
 	id, _ := bootstrapIdentity(t, t.TempDir())
 	dir := t.TempDir()
 	token := identity.Token{ID: "t1", Cluster: id.Cluster.ID, Fingerprint: id.Cluster.CAFingerprint, Node: "x", Name: "n2"}

@@ -24,8 +24,8 @@ type Restored struct {
 // certificates of all existing users valid.
 const restoredAdminName = "restored"
 
-// Restore creates a node's identity from the CAs and keys of a backup. g needs no certificate or
-// addresses.
+// Restore creates a node's identity from a backup's CAs and keys, which the caller passes in g. The
+// certificate and addresses in g may be empty.
 func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now time.Time) (*Restored, error) {
 	trusted, err := g.parseCAs()
 	if err != nil {
@@ -52,12 +52,13 @@ func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now t
 		return nil, err
 	}
 	i.credential.Store(credential)
-	bundle, err := i.issueAdmin(restoredAdminName, now)
+	bundle, err := i.issueAdminCertificate(restoredAdminName, now)
 	if err != nil {
 		return nil, err
 	}
 	r := &Restored{Identity: i, Admin: *i.Founder, bundle: bundle}
-	// Clear Founder, which is needed only to initialise a new cluster's state.
+	// Clear the record of the first administrator, which is needed only to initialise a new
+	// cluster's state.
 	i.Founder = nil
 	return r, nil
 }

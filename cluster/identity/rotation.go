@@ -20,8 +20,8 @@ type trustedCAs struct {
 	next    *Authority // the CA that is replacing current; nil outside a rotation
 }
 
-// selectTrustedCAs returns the CA with the given fingerprint and its successor, if any. known is
-// ordered oldest first, and older CAs are dropped.
+// selectTrustedCAs returns the CA with the given fingerprint and the next newer CA, if any. The
+// known list must be ordered oldest first.
 func selectTrustedCAs(known []*Authority, fingerprint string) (*trustedCAs, error) {
 	for i, a := range known {
 		if a.Fingerprint() != fingerprint {
@@ -97,7 +97,7 @@ func (i *Identity) Secret() []byte {
 func (i *Identity) TrustSuccessorCA(next *Authority) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
-	if err := i.makeSuccessorCAFilesCurrent(); err != nil {
+	if err := i.promoteSuccessorCAFiles(); err != nil {
 		return err
 	}
 	certPEM, keyPEM, err := next.EncodePEM()
@@ -131,8 +131,8 @@ func (i *Identity) RenewWithSuccessorCA(hosts []string, now time.Time) error {
 	return i.Renew(der, key)
 }
 
-// CommitAuthority makes the successor the current CA if it has the given fingerprint, which comes
-// from the replicated state. A stale fingerprint changes nothing.
+// CommitAuthority completes a CA rotation on this node, making the new CA the current one. It does
+// so only if the new CA has the given fingerprint, which comes from the replicated state.
 func (i *Identity) CommitAuthority(fingerprint string) error {
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
@@ -143,18 +143,18 @@ func (i *Identity) CommitAuthority(fingerprint string) error {
 		}
 		i.authorities.Store(&trustedCAs{current: next})
 	}
-	return i.makeSuccessorCAFilesCurrent()
+	return i.promoteSuccessorCAFiles()
 }
 
-// makeSuccessorCAFilesCurrent moves a successor that has become the current CA into ca.crt and
-// ca.key.
-func (i *Identity) makeSuccessorCAFilesCurrent() error {
+// promoteSuccessorCAFiles moves the new CA's certificate and key into ca.crt and ca.key, once a CA
+// rotation is committed.
+func (i *Identity) promoteSuccessorCAFiles() error {
 	dir, current := identityDir(i.dataDir), i.Authority()
-	successor, err := loadSuccessor(dir)
+	successor, err := loadSuccessorCA(dir)
 	if err != nil || successor == nil || successor.Fingerprint() != current.Fingerprint() {
 		return err
 	}
-	if err := i.resignAdmin(current); err != nil {
+	if err := i.signAdminCertAgain(current); err != nil {
 		return err
 	}
 	certPEM, keyPEM, err := current.EncodePEM()
@@ -173,8 +173,9 @@ func (i *Identity) makeSuccessorCAFilesCurrent() error {
 	return syncDir(dir)
 }
 
-// loadSuccessor reads the CA that Prepare stored. It returns nil if there is none.
-func loadSuccessor(dir string) (*Authority, error) {
+// loadSuccessorCA reads the new CA that TrustSuccessorCA stored for a CA rotation. It returns nil
+// if there is none.
+func loadSuccessorCA(dir string) (*Authority, error) {
 	data, err := os.ReadFile(filepath.Join(dir, fileSuccessor))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil

@@ -15,8 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// TestReplaceAuthority runs all steps of a CA rotation on one node.
-func TestReplaceAuthority(t *testing.T) {
+// TestCARotationSwitchesNodeToNewCA runs all steps of a CA rotation on one node.
+func TestCARotationSwitchesNodeToNewCA(t *testing.T) {
 	dir := t.TempDir()
 	id, _ := bootstrapIdentity(t, dir)
 	first, secret := id.Authority(), id.Secret()
@@ -72,9 +72,9 @@ func TestReplaceAuthority(t *testing.T) {
 	}
 }
 
-// TestCrashDuringCARotation simulates a power failure after each file write. The node must start
-// with one of the two CAs, and a retry must complete the rotation.
-func TestCrashDuringCARotation(t *testing.T) {
+// TestCARotationResumesAfterCrash simulates a power failure after each file write. The node must
+// start with one of the two CAs, and a retry must complete the rotation.
+func TestCARotationResumesAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	id, _ := bootstrapIdentity(t, dir)
 	next, err := identity.NewSuccessor("demo", time.Now())
@@ -170,9 +170,9 @@ func issueNodeCert(t *testing.T, a *identity.Authority, id *identity.Identity) s
 	return signedCert{der, key}
 }
 
-// TestRestoreDuringCARotation checks that a backup taken during a rotation contains both CAs, so
-// that the rotation can be completed after a restore.
-func TestRestoreDuringCARotation(t *testing.T) {
+// TestCARotationCompletesAfterRestore checks that a backup taken during a rotation contains both
+// CAs, so that the rotation can be completed after a restore.
+func TestCARotationCompletesAfterRestore(t *testing.T) {
 	id, _ := bootstrapIdentity(t, t.TempDir())
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err == nil {

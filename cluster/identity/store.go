@@ -21,7 +21,7 @@ const (
 	fileCAKey     = "ca.key"
 	fileSuccessor = "ca.next"   // certificate and key of the successor CA during a rotation
 	fileNode      = "node.pem"  // the node's certificate and key
-	fileAdmin     = "admin.pem" // first administrator's bundle, on the node that created the cluster
+	fileAdmin     = "admin.pem" // first administrator's certificate and key; only on the node that created the cluster
 	fileJoin      = "join.json" // token ID and key of a join in progress, retained for a retry
 	fileRestore   = "restoring" // marks a restore in progress, whose Raft log is incomplete
 )
@@ -93,11 +93,11 @@ func (i *Identity) loadCertificates(dir string) error {
 }
 
 func loadAuthorities(dir, fingerprint string) (*trustedCAs, error) {
-	successor, err := loadSuccessor(dir)
+	successor, err := loadSuccessorCA(dir)
 	if err != nil {
 		return nil, err
 	}
-	// A crash interrupted makeSuccessorCAFilesCurrent, so ca.crt and ca.key may belong to different
+	// A crash interrupted promoteSuccessorCAFiles, so ca.crt and ca.key may belong to different
 	// CAs.
 	if successor != nil && successor.Fingerprint() == fingerprint {
 		return &trustedCAs{current: successor}, nil

@@ -33,7 +33,8 @@ type Token struct {
 	Secret      []byte       `json:"secret"`
 	Addresses   []string     `json:"addresses"`
 	ExpiresAt   int64        `json:"expires"` // expiry time in Unix nanoseconds
-	// Incarnation is the incarnation of a rejoining node, or 0 for a new node.
+	// Incarnation is the generation number for a rejoining node's new data directory. It is 0 for a
+	// new node.
 	Incarnation int64 `json:"incarnation,omitempty"`
 }
 

@@ -56,9 +56,9 @@ type Holder struct {
 	held  bool
 }
 
-// Grant extends the lease to sent - age + ttl. sent is the heartbeat's send time, and age is the
-// age of the leader's proof of leadership when it responded. A late response never shortens the
-// lease.
+// Grant extends the lease so that it expires at time (sent - age + ttl). The sent parameter is the
+// heartbeat's send time. The age parameter is how long before responding the leader last proved its
+// leadership. A late response never shortens the lease.
 func (h *Holder) Grant(sent, age, ttl time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -99,7 +99,7 @@ type Table struct {
 type nodeLease struct {
 	lastHeartbeat time.Duration
 	fenced        bool
-	withheld      int    // number of Withhold calls not yet released
+	withheld      int    // number of Withhold calls that still block this node's lease renewal
 	requiredIndex uint64 // log index that the node must apply before it gets a lease
 }
 

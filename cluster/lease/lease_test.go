@@ -18,7 +18,7 @@ type fakeClock struct{ now time.Duration }
 
 func (c *fakeClock) currentTime() time.Duration { return c.now }
 
-func TestHolderRemainingTime(t *testing.T) {
+func TestHolderReportsRemainingLeaseTime(t *testing.T) {
 	const ttl = 2 * time.Second
 	for _, test := range []struct {
 		name  string
@@ -99,7 +99,7 @@ func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
 	}
 }
 
-func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
+func TestPausedLeaseResumesOnceNodeCatchesUp(t *testing.T) {
 	c := &fakeClock{}
 	table := lease.NewTable(terms, c.currentTime, 7)
 	for range 2 {
@@ -145,10 +145,10 @@ func TestDownNodeStaysDownUntilHeartbeat(t *testing.T) {
 	}
 }
 
-// TestNoLeaseOutlivesItsNodesDownState simulates random delays, pauses, lost messages and leader
+// TestLeaseExpiresBeforeNodeIsMarkedDown simulates random delays, pauses, lost messages and leader
 // changes. It checks the central invariant: a node holds no lease when a leader commits that it is
 // down.
-func TestNoLeaseOutlivesItsNodesDownState(t *testing.T) {
+func TestLeaseExpiresBeforeNodeIsMarkedDown(t *testing.T) {
 	seed := testseed.Get(t)
 	for round := range uint64(200) {
 		simulateLeases(t, rand.New(rand.NewPCG(seed, round)))
@@ -173,8 +173,8 @@ type heartbeatResponse struct {
 func simulateLeases(t *testing.T, random *rand.Rand) {
 	const node = cairn.NodeID("n1")
 	c := &fakeClock{now: time.Hour}
-	// log is the newest entry, applied is the node's applied index, and up is the entry that last
-	// marked the node as up.
+	// These are log indexes: of the newest entry, of the node's last applied entry, and of the
+	// entry that last marked the node as up.
 	log, applied, up := uint64(0), uint64(0), uint64(0)
 	current := &leader{table: lease.NewTable(terms, c.currentTime, log)}
 	old := current // A deposed leader may keep responding, unaware that it was replaced.

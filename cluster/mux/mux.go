@@ -26,7 +26,8 @@ import (
 // backlog is the number of established connections queued per listener. Further ones are dropped.
 const backlog = 1024
 
-// pinner is a connection whose Pin method stops its listener from evicting it when idle.
+// pinner is a connection that can be exempted, by calling Pin, from being closed by its listener
+// when idle.
 type pinner interface{ Pin() }
 
 // Protocols maps each ALPN name to its TLS server configuration.

@@ -24,9 +24,9 @@ type Shift struct {
 	To    cairn.PoolID
 }
 
-// Balance returns a sequence of replica moves that evens out pool utilization. Each step takes the
-// largest replica of the fullest pool that fits into a sufficiently emptier pool. It moves at most
-// one replica per share.
+// Balance returns a sequence of replica moves that evens out pool utilization. Each step moves a
+// replica from the fullest pool to a much emptier one, and chooses the largest replica that fits.
+// At most one replica per share moves.
 func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 	pools := slices.Clone(candidates)
 	done := make(map[cairn.ShareID]bool)
@@ -34,7 +34,7 @@ func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 		slices.SortFunc(pools, func(a, b Candidate) int {
 			return cmp.Or(cmp.Compare(utilization(b, 0), utilization(a, 0)), cmp.Compare(a.Pool.ID, b.Pool.ID))
 		})
-		next := findNextMove(v, pools, done)
+		next := findNextReplicaMove(v, pools, done)
 		if next == nil {
 			break
 		}
@@ -62,15 +62,15 @@ func utilization(c Candidate, extra int64) float64 {
 	return float64(c.Provisioned+extra) / float64(total)
 }
 
-// findNextMove returns the next replica move, or nil if the pools are balanced.
-func findNextMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]bool) *Shift {
+// findNextReplicaMove returns the next replica move, or nil if the pools are balanced.
+func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]bool) *Shift {
 	for _, full := range pools {
 		replicas := slices.SortedFunc(v.ReplicasIn(full.Pool.ID), func(a, b *cairn.Replica) int {
 			return cmp.Or(cmp.Compare(b.Want.Size, a.Want.Size), cmp.Compare(a.ID, b.ID))
 		})
 		for _, r := range replicas {
 			share := v.Share(r.Share)
-			if done[share.ID] || !canMove(v, share, r) || utilization(full, 0)-utilization(pools[len(pools)-1], share.Size) < imbalanceThreshold {
+			if done[share.ID] || !canMoveReplica(v, share, r) || utilization(full, 0)-utilization(pools[len(pools)-1], share.Size) < imbalanceThreshold {
 				continue
 			}
 			to, err := Place(MoveRequest(v, share, r), pools)
@@ -86,8 +86,8 @@ func findNextMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]bool) *
 	return nil
 }
 
-// canMove reports whether a replica can be moved now.
-func canMove(v *fsm.View, share *cairn.Share, r *cairn.Replica) bool {
+// canMoveReplica reports whether a replica can be moved now.
+func canMoveReplica(v *fsm.View, share *cairn.Share, r *cairn.Replica) bool {
 	node := v.Node(r.Node)
 	return !share.Deleted() && share.Status == cairn.StatusAvailable && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp &&
 		!v.Task(share.ID).Running() && !v.Move(share.ID).Running()

@@ -87,7 +87,7 @@ func TestBalanceMovesLargestReplicaOfFullestPool(t *testing.T) {
 
 // The state machine must accept every move, no two replicas of a share may end up on one node, the
 // highest utilization must not rise, and the plan must be deterministic.
-func TestBalanceProperties(t *testing.T) {
+func TestRandomReplicaMovePlansAreValid(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		f := newTestCluster(t, rapid.IntRange(2, 5).Draw(r, "nodes"))
 		for i := range rapid.IntRange(0, 12).Draw(r, "shares") {

@@ -11,7 +11,7 @@ import (
 
 // Candidates must read pools, provisioned bytes and active replica counts from a real state
 // machine.
-func TestCandidatesReflectState(t *testing.T) {
+func TestCandidatePoolsMatchClusterState(t *testing.T) {
 	m, index := fsm.New(), uint64(0)
 	apply := func(c fsm.Command) {
 		t.Helper()

@@ -13,9 +13,10 @@ import (
 
 // Creation describes a new share: an empty one, a clone, or an existing object to manage.
 type Creation struct {
-	// Share holds the requested fields of the share that do not depend on the cluster's state.
+	// Share holds the new share's requested fields, except those that depend on the cluster's
+	// state.
 	Share    cairn.Share
-	Protocol string // "" selects the format's default protocol
+	Protocol string // name of the access protocol; "" selects the default for the share's format
 	Replicas int
 	Address  string // service address of the share, or ""
 
@@ -24,16 +25,16 @@ type Creation struct {
 
 	Source string           // ID of the snapshot to clone, or ""
 	CopyOf string           // ID or name of the share to clone, or ""
-	Cut    cairn.SnapshotID // ID for the snapshot to take of CopyOf
+	Cut    cairn.SnapshotID // ID to give the snapshot that is taken to clone the share named in CopyOf
 
 	Adoption
 	Decision
 }
 
-// Adoption names an existing object that becomes the share.
+// Adoption names an existing storage object, such as a dataset, that becomes the new share.
 type Adoption struct {
 	Pool  string // the object's pool, as "node/pool"
-	Adopt string // the object's name; "" creates a new object
+	Adopt string // name of the storage object to adopt; "" creates a new object
 	// Found is the observed state of the storage object, if it is an orphan (on disk but unknown to
 	// the cluster).
 	Found fsm.Found
@@ -42,9 +43,12 @@ type Adoption struct {
 
 // Decision holds the results of the last Planner.Create call.
 type Decision struct {
-	Exists bool            // the name is in use, so the share was not placed
-	From   cairn.ReplicaID // the replica that sends the snapshot; "" for a clone within a pool
-	// fenced is true if the share needs network fencing of its former node at a failover.
+	Exists bool // the name is in use, so the share was not placed
+	// From is the replica that streams the source snapshot to the clone's pool. It is "" if the
+	// clone is in the same pool.
+	From cairn.ReplicaID
+	// fenced is true if a failover of the share must also fence the formerly active node at the
+	// network level.
 	fenced bool
 }
 
@@ -56,7 +60,7 @@ type Resolver interface {
 	FindProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error)
 }
 
-// IsDerived reports whether the share starts with the data of a snapshot or another share.
+// IsClone reports whether the new share starts with the data of a snapshot or another share.
 func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
 
 // ReplayCommand returns the create command without choosing pools. That suffices for a retried
@@ -170,8 +174,8 @@ func resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error)
 	return kind, nil
 }
 
-// inheritFromSource fills the unset fields of a clone from its source, and returns the source's
-// share. It returns nil for a share without a source.
+// inheritFromSource fills a clone's unset fields from the share that it is cloned from, and returns
+// that share. It returns nil if the new share is not a clone.
 func (c *Creation) inheritFromSource(v *fsm.View, share *cairn.Share, names Resolver) (origin *cairn.Share, err error) {
 	var size int64
 	var from string
@@ -226,7 +230,7 @@ func NodesOf(v *fsm.View, share *cairn.Share) (nodes []cairn.NodeID) {
 	return nodes
 }
 
-// replicaSet places all replicas of one new share.
+// replicaSet chooses the pools for all replicas of one new share.
 type replicaSet struct {
 	candidates []Candidate
 	count      int
@@ -253,8 +257,8 @@ func (s replicaSet) placeCloneInSourcePool(req Request, pool cairn.PoolID) ([]ca
 	return s.placeAllReplicas(req)
 }
 
-// placeStreamedClone places a clone whose data is streamed from the pool source. The destination
-// must use the same driver.
+// placeStreamedClone chooses the pools for a clone whose data is streamed from the source pool. The
+// destination must use the same driver.
 func (s replicaSet) placeStreamedClone(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
 	req.Driver, req.Needs = source.Driver, []cairn.Capability{cairn.CapReplicate}
 	return s.placeAllReplicas(req)
@@ -289,7 +293,8 @@ func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.Snapshot
 	return pools, sender.ID, nil
 }
 
-// placeShareClone places the clone of a share whose active replica is in the pool source.
+// placeShareClone chooses the pools for a clone of a share. The source parameter is the pool of the
+// original share's active replica.
 func (s replicaSet) placeShareClone(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
 	pools, err := s.placeCloneInSourcePool(req, source.ID)
 	if err == nil || !slices.Contains(source.Capabilities, cairn.CapReplicate) {

@@ -22,8 +22,8 @@ const (
 	SpecGoodness = "placement:goodness"
 )
 
-// exprEnv holds the variables that expressions can use. Their names must not change, because stored
-// types refer to them.
+// exprEnv holds the variables that placement expressions can use. Their names must not change,
+// because stored share types refer to them.
 type exprEnv struct {
 	Size     int64    `expr:"size"`
 	Protocol string   `expr:"protocol"`
@@ -86,11 +86,12 @@ func compileExpression(key, text string) (*vm.Program, error) {
 	return program, err
 }
 
-// expressions holds the compiled expressions of a type. A field is nil if the type does not set it.
+// expressions holds a share type's compiled expressions for filtering and scoring pools. A field is
+// nil if the share type has no such expression.
 type expressions struct{ filter, goodness *vm.Program }
 
-// compileTypeExpressions compiles the expressions of a type. An error means that the type was
-// created by a newer version of Cairn that supports more variables or functions.
+// compileTypeExpressions compiles a share type's placement expressions. An error means that a newer
+// version of Cairn, with more variables or functions, created the share type.
 func compileTypeExpressions(t *cairn.ShareType) (w expressions, err error) {
 	if t == nil {
 		return w, nil
@@ -105,8 +106,8 @@ func compileTypeExpressions(t *cairn.ShareType) (w expressions, err error) {
 	return w, nil
 }
 
-// rejectionReason returns why the type's filter rejects the pool, or "". A runtime error, such as a
-// division by zero, rejects the pool.
+// rejectionReason returns why the share type's filter expression rejects the pool, or "". A runtime
+// error, such as a division by zero, rejects the pool.
 func (w expressions) rejectionReason(req Request, c Candidate) string {
 	if w.filter == nil {
 		return ""

@@ -8,10 +8,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// firstRejection returns the result of the first filter that rejects the pool, or nil if all accept
-// it. Permanent conditions are checked first, so that the reported reason is one that waiting or
-// freeing space cannot fix.
-func (j *evaluator) firstRejection(c Candidate) *fsm.Misfit {
+// firstFilterRejection returns the result of the first filter that rejects the pool, or nil if all
+// accept it. Permanent conditions are checked first, so that the reported reason is one that
+// waiting or freeing space cannot fix.
+func (j *evaluator) firstFilterRejection(c Candidate) *fsm.Misfit {
 	for _, f := range filters {
 		if m := f(j, c); m != nil {
 			return m
@@ -21,7 +21,7 @@ func (j *evaluator) firstRejection(c Candidate) *fsm.Misfit {
 }
 
 var filters = []func(*evaluator, Candidate) *fsm.Misfit{
-	newFilter("pinned", true, checkPinnedPool),
+	newFilter("pinned", true, checkRequestedPool),
 	newFilter("zone", true, checkZone),
 	newFilter("anti-affinity", true, checkAntiAffinity),
 	newFilter("affinity", true, checkAffinity),
@@ -34,8 +34,9 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	newFilter("free space", false, checkFreeSpace),
 }
 
-// newFilter returns a pool filter with the name in rule. The check function returns the reason for
-// rejecting a pool, or "". Set permanent if waiting or freeing space cannot change a rejection.
+// newFilter returns a pool filter. The rule parameter is its name. The check function returns the
+// reason for rejecting a pool, or "". Set permanent if waiting or freeing space cannot change a
+// rejection.
 func newFilter(rule string, permanent bool, check func(Request, Candidate) string) func(*evaluator, Candidate) *fsm.Misfit {
 	return func(j *evaluator, c Candidate) *fsm.Misfit {
 		return newPoolRejection(rule, permanent, check(j.Request, c))
@@ -49,7 +50,7 @@ func newPoolRejection(rule string, permanent bool, reason string) *fsm.Misfit {
 	return &fsm.Misfit{Rule: rule, Never: permanent, Reason: reason}
 }
 
-func checkPinnedPool(req Request, c Candidate) string {
+func checkRequestedPool(req Request, c Candidate) string {
 	if req.Pool == "" || req.Pool == c.Pool.ID {
 		return ""
 	}
@@ -88,7 +89,8 @@ func checkAffinity(req Request, c Candidate) string {
 	return ""
 }
 
-// checkZeroOnDelete rejects pools that cannot overwrite deleted data, if the type requires that.
+// checkZeroOnDelete rejects pools that cannot overwrite deleted data, if the share type requires
+// overwriting.
 func checkZeroOnDelete(req Request, c Candidate) string {
 	if req.Type.Specs[cairn.SpecClear] != cairn.ClearZero || c.Pool.Driver == "lvm" && slices.Contains(c.Pool.Capabilities, cairn.CapThick) {
 		return ""

@@ -39,7 +39,7 @@ func SimulateNodeLoss(v *fsm.View, nodes []cairn.NodeID, candidates []Candidate)
 			if loss.Active == nil {
 				loss.Reason = "there is no other complete replica to copy"
 			} else {
-				loss.placeReplacement(v, others, left)
+				loss.placeReplacementReplica(v, others, left)
 			}
 			losses = append(losses, loss)
 		}
@@ -66,9 +66,9 @@ func bestSurvivingReplica(v *fsm.View, share *cairn.Share, left []*cairn.Replica
 	return nil
 }
 
-// placeReplacement chooses a pool for a replacement replica, and charges the share's size to that
-// candidate.
-func (l *Loss) placeReplacement(v *fsm.View, others []*cairn.Replica, left []Candidate) {
+// placeReplacementReplica chooses a pool for the replica that replaces a lost one. It adds the
+// share's size to that pool's provisioned bytes, for later placements to see.
+func (l *Loss) placeReplacementReplica(v *fsm.View, others []*cairn.Replica, left []Candidate) {
 	req := Request{
 		Fit:  fsm.Fit{Protocol: l.Share.Protocol, Type: v.Type(l.Share.Type), Replicated: true, Driver: v.Pool(l.Active.Pool).Driver},
 		Size: l.Share.Size,

@@ -19,8 +19,8 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	return req
 }
 
-// IncompatibilityReason returns why the request's type is incompatible with a pool, or "" if it is
-// compatible. It ignores whether the pool currently accepts new replicas.
+// IncompatibilityReason returns why a pool cannot host the requested share type, or "" if it can.
+// It ignores whether the pool currently accepts new replicas.
 func IncompatibilityReason(req Request, c Candidate) (string, error) {
 	exprs, err := compileTypeExpressions(req.Type)
 	if err != nil {

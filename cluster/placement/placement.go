@@ -32,8 +32,8 @@ type Request struct {
 	Near, Far []Neighbour
 }
 
-// Neighbour is a share in an affinity or anti-affinity rule, with the nodes that the rule applies
-// to.
+// Neighbour is another share that a new replica must be placed with (affinity) or away from
+// (anti-affinity). Nodes lists the nodes to use or to avoid.
 type Neighbour struct {
 	Name  string
 	Nodes []cairn.NodeID
@@ -62,7 +62,8 @@ type Verdict struct {
 	Terms     []Term
 }
 
-// Term is one part of a score, which is the sum of Value times Weight. Value is between 0 and 1.
+// Term is one criterion's contribution to a pool's placement score. The score is the sum of Value ×
+// Weight over all terms. Value is between 0 and 1.
 type Term struct {
 	Name          string
 	Value, Weight float64
@@ -79,26 +80,27 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	var best *cairn.Pool
 	var bestScore float64
 	for _, c := range candidates {
-		if j.firstRejection(c) != nil {
+		if j.firstFilterRejection(c) != nil {
 			continue
 		}
-		if score := j.score(c, nil); best == nil || score > bestScore || score == bestScore && c.Pool.ID < best.ID {
+		if score := j.scorePool(c, nil); best == nil || score > bestScore || score == bestScore && c.Pool.ID < best.ID {
 			best, bestScore = c.Pool, score
 		}
 	}
 	if best == nil {
-		return nil, noPoolFitsError(req, j.evaluateAll(candidates))
+		return nil, noPoolFitsError(req, j.evaluatePools(candidates))
 	}
 	return best, nil
 }
 
-// Explain returns the verdict of Place on each candidate, ordered by node name and pool name.
+// Explain returns, for each candidate pool, why Place would reject it or how Place would score it.
+// The result is ordered by node name and pool name.
 func Explain(req Request, candidates []Candidate) ([]Verdict, error) {
 	j, err := newEvaluator(req, candidates)
 	if err != nil {
 		return nil, err
 	}
-	return j.evaluateAll(candidates), nil
+	return j.evaluatePools(candidates), nil
 }
 
 // Candidates returns every pool in the view as a candidate. free returns a pool's free bytes, or -1
@@ -117,7 +119,7 @@ func Candidates(v *fsm.View, free func(cairn.PoolID) int64) []Candidate {
 	return all
 }
 
-// evaluator filters and scores the candidates for one request.
+// evaluator filters and scores the candidate pools for one placement request.
 type evaluator struct {
 	Request
 	exprs expressions
@@ -134,14 +136,14 @@ func newEvaluator(req Request, all []Candidate) (j evaluator, err error) {
 	return j, err
 }
 
-func (j *evaluator) evaluateAll(candidates []Candidate) (all []Verdict) {
+func (j *evaluator) evaluatePools(candidates []Candidate) (all []Verdict) {
 	for _, c := range candidates {
 		v := Verdict{Pool: c.Pool.ID, Node: nodeName(c), PoolName: c.Pool.Name}
-		if m := j.firstRejection(c); m != nil {
+		if m := j.firstFilterRejection(c); m != nil {
 			v.Filter, v.Reason, v.permanent = m.Rule, m.Reason, m.Never
 		} else {
 			v.Accepted, v.Note = true, Overcommitted(j.Size, c.Free)
-			v.Score = j.score(c, func(t Term) { v.Terms = append(v.Terms, t) })
+			v.Score = j.scorePool(c, func(t Term) { v.Terms = append(v.Terms, t) })
 		}
 		all = append(all, v)
 	}
@@ -151,9 +153,9 @@ func (j *evaluator) evaluateAll(candidates []Candidate) (all []Verdict) {
 	return all
 }
 
-// score returns the pool's score, the weighted sum of all ranking criteria. It passes each summand
-// to onTerm, which may be nil.
-func (j *evaluator) score(c Candidate, onTerm func(Term)) (sum float64) {
+// scorePool returns the pool's score, the weighted sum of all ranking criteria. It passes each
+// summand to onTerm, which may be nil.
+func (j *evaluator) scorePool(c Candidate, onTerm func(Term)) (sum float64) {
 	for _, w := range weighers {
 		if w.needsGoodness && j.exprs.goodness == nil {
 			continue

@@ -180,7 +180,7 @@ func TestWeighersRankPools(t *testing.T) {
 	}
 }
 
-func TestPlaceProperties(t *testing.T) {
+func TestRandomPlacementsChooseValidPools(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		req := newRequest(func(r *Request) { r.Size = rapid.Int64Range(1, 200).Draw(t, "size") * gib })
 		candidates := make([]Candidate, rapid.IntRange(0, 8).Draw(t, "pools"))

@@ -15,7 +15,8 @@ type RoleChange struct {
 	From, To *cairn.Replica
 }
 
-// route holds all possible role changes from one node to another.
+// route lists the possible promotions that would move a share's active role from one given node to
+// another.
 type route struct {
 	from, to cairn.NodeID
 	changes  []RoleChange
@@ -25,14 +26,14 @@ type route struct {
 }
 
 // BalanceRoles returns a sequence of standby promotions that evens out the number of active
-// replicas per node. It stops when no promotion could move an active replica to a node that has at
-// least two fewer. This restores a node's load after it was drained or down. Each share changes at
-// most once.
+// replicas per node. A promotion is planned only if its target node has at least two fewer active
+// replicas than its source node. This restores a node's load after it was drained or down. Each
+// share changes at most once.
 func BalanceRoles(v *fsm.View) []RoleChange {
-	return selectRoleChanges(collectPossiblePromotions(v))
+	return selectBalancingPromotions(collectPossiblePromotions(v))
 }
 
-func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (changes []RoleChange) {
+func selectBalancingPromotions(activeCounts map[cairn.NodeID]int, routes []route) (changes []RoleChange) {
 	counts := make(map[cairn.NodeID]*int)
 	count := func(node cairn.NodeID) *int {
 		if counts[node] == nil {
@@ -49,7 +50,7 @@ func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (chang
 		steepest := 1
 		for i := range routes {
 			r := &routes[i]
-			if slope := *r.fromActive - *r.toActive; slope > steepest && r.hasPendingChange(done) {
+			if slope := *r.fromActive - *r.toActive; slope > steepest && r.hasPromotionLeft(done) {
 				next, steepest = r, slope
 			}
 		}
@@ -63,9 +64,9 @@ func selectRoleChanges(activeCounts map[cairn.NodeID]int, routes []route) (chang
 	}
 }
 
-// hasPendingChange reports whether the route still has a promotion for a share that is not in done.
-// It discards the promotions before that one.
-func (r *route) hasPendingChange(done map[cairn.ShareID]bool) bool {
+// hasPromotionLeft reports whether the route has a promotion left. It first drops leading
+// promotions whose shares are in the done set.
+func (r *route) hasPromotionLeft(done map[cairn.ShareID]bool) bool {
 	for len(r.changes) > 0 && done[r.changes[0].Share.ID] {
 		r.changes = r.changes[1:]
 	}
@@ -83,11 +84,11 @@ func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, 
 			continue
 		}
 		activeCounts[active.Node]++
-		if !canMove(v, share, active) || v.Node(active.Node).Draining {
+		if !canMoveReplica(v, share, active) || v.Node(active.Node).Draining {
 			continue
 		}
 		for r := range v.ReplicasOf(share.ID) {
-			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMove(v, share, r) || v.Node(r.Node).Draining {
+			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMoveReplica(v, share, r) || v.Node(r.Node).Draining {
 				continue
 			}
 			key := [2]cairn.NodeID{active.Node, r.Node}

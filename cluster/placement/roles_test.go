@@ -58,9 +58,10 @@ func TestBalanceRolesSpreadsActiveReplicas(t *testing.T) {
 	}
 }
 
-// The state machine must accept every promotion, the highest load must not rise, and the plan must
-// be deterministic. After the plan has run, no unchanged share may be worth promoting.
-func TestBalanceRolesProperties(t *testing.T) {
+// The state machine must accept every planned promotion, the highest load must not rise, and the
+// plan must be deterministic. Afterwards, promoting a standby of any remaining share must not
+// improve the balance.
+func TestRandomPromotionPlansAreValid(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		f := newTestCluster(t, rapid.IntRange(2, 5).Draw(r, "nodes"))
 		all := len(slices.Collect(f.machine.View().Nodes()))
@@ -123,7 +124,7 @@ func BenchmarkBalanceRoles(b *testing.B) {
 			r.changes = append(r.changes, RoleChange{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
 			serves[r.from]++
 		}
-		if turns := selectRoleChanges(serves, routes); len(turns) < shares/5 {
+		if turns := selectBalancingPromotions(serves, routes); len(turns) < shares/5 {
 			b.Fatalf("%d turns", len(turns))
 		}
 	}

@@ -1,12 +1,13 @@
 package placement
 
-// weighers rank the pools that passed every filter. Free capacity weighs more than an even spread
-// of active replicas, because a full pool is an outage and a busy node is not.
+// weighers are the scoring criteria that rank the pools left after filtering. Free capacity weighs
+// more than an even spread of active replicas, because a full pool is an outage and a busy node is
+// not.
 var weighers = []struct {
 	name   string
 	weight float64
-	// needsGoodness limits the weigher to share types that define a scoring expression
-	// (SpecGoodness).
+	// needsGoodness is true if this criterion applies only to share types that define a scoring
+	// expression (SpecGoodness).
 	needsGoodness bool
 	value         func(*evaluator, Candidate) float64
 }{

@@ -39,8 +39,8 @@ type FreeSpace struct {
 	free map[cairn.PoolID]int64
 }
 
-// NewFreeSpace creates a FreeSpace. It sends on reannounce when the status messages of a pool's
-// driver change.
+// NewFreeSpace creates a monitor of the pools' free space. The monitor signals on the reannounce
+// channel when the status messages of a pool's driver change.
 func NewFreeSpace(pools Set, timeoutScale int, reannounce chan<- struct{}, tracker Tracker, logger *slog.Logger) *FreeSpace {
 	return &FreeSpace{
 		pools: pools, interval: measureInterval * time.Duration(max(1, timeoutScale)), logger: logger, reannounce: reannounce, loops: tracker,

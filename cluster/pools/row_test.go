@@ -15,7 +15,7 @@ import (
 
 // A pool must advertise only the protocols that the node's exporters can serve from it, and explain
 // why each other protocol is unsupported.
-func TestSupportedProtocols(t *testing.T) {
+func TestPoolAdvertisesOnlyServableProtocols(t *testing.T) {
 	const overNFS, overWebDAV = cairn.ProtocolNFS, cairn.ProtocolWebDAV
 	const filesystem, exporter = drivers.EnforcedByFileSystem, drivers.EnforcedByExporter
 	kernel := &nfs.Exporter{}

@@ -180,8 +180,9 @@ func (s *storage) Create(context.Context, drivers.CreateSpec) (drivers.Object, e
 // Delete implements drivers.Pool.
 func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { return s.Missing() }
 
-// ownFileSystem is the content of the marker file pools/<name> in the data directory if the pool
-// has its own file system. The file is empty otherwise, and for pools recorded by earlier releases.
+// ownFileSystem is the text in a pool's marker file that says that the pool has its own file
+// system. The marker file is pools/<name> in the data directory. It is empty for other pools, and
+// if an earlier release wrote it.
 const ownFileSystem = "own file system\n"
 
 // WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the

@@ -91,7 +91,7 @@ func TestMissingDiskIsUnavailableUntilItReturns(t *testing.T) {
 
 // Replace must create the pool on an empty disk, but must not replace the original disk if that has
 // returned.
-func TestReplaceDisk(t *testing.T) {
+func TestReplaceCreatesPoolOnEmptyDiskOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		config, disk := newNodeWithTwoPools(t)
 		away := disk + "-away"

@@ -18,9 +18,11 @@ import (
 
 // The layout of bbolt's pages, in the machine's byte order.
 const (
-	pageHeader   = 16 // ID (8 bytes), flags (2), elements (2), overflow pages (4)
-	elementSize  = 16 // branch: offset, key size (4 each), page (8); leaf: flags, offset, key size, value size (4 each)
-	bucketHeader = 16 // root page, sequence (8 each); a page follows if the root is 0
+	pageHeader  = 16 // ID (8 bytes), flags (2), elements (2), overflow pages (4)
+	elementSize = 16 // branch: offset, key size (4 each), page (8); leaf: flags, offset, key size, value size (4 each)
+	// A bucket header has a root page ID and a sequence number, 8 bytes each. If the root is 0, an
+	// inline page follows.
+	bucketHeader = 16
 
 	branchPage    = 0x01
 	leafPage      = 0x02

@@ -58,7 +58,7 @@ func (l *Log) GetLog(index uint64, entry *raft.Log) error {
 	return l.database.GetLog(index, entry)
 }
 
-// HasJournal reports whether the log has format 2.
+// HasJournal reports whether the log has a journal file, as it does in on-disk format 2.
 func (l *Log) HasJournal() bool {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -115,7 +115,8 @@ func (l *Log) blockJournalOnError(err error) error {
 	return err
 }
 
-// areEntriesContiguous reports whether entries directly follow index last of a non-empty log.
+// areEntriesContiguous reports whether the entries continue a non-empty log without a gap. The last
+// parameter is the log's last index.
 func areEntriesContiguous(last uint64, entries []*raft.Log) bool {
 	for i, entry := range entries {
 		if entry.Index != last+1+uint64(i) {

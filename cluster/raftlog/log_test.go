@@ -128,7 +128,7 @@ type logModel struct {
 	log     *Log
 	term    uint64
 	want    []*raft.Log
-	unknown [][]*raft.Log // alternative contents, if a failed write reached the disk
+	unknown [][]*raft.Log // other contents that the log may have, if a failed write reached the disk
 }
 
 func (h *logModel) reopenLog(t *rapid.T) {
@@ -201,7 +201,7 @@ func TestLogSurvivesFaultsAndRestarts(t *testing.T) {
 	})
 }
 
-func TestLongPrefixIsDeleted(t *testing.T) {
+func TestDeleteRangeRemovesLongLogPrefix(t *testing.T) {
 	l := openLog(t, t.TempDir(), true)
 	defer l.Close()
 	want := appendNewEntries(t, l, 1)

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	format1File  = "log.db"     // the database in format 1
-	databaseFile = "entries.db" // the database in format 2
+	format1File  = "log.db"     // bbolt file of a log in the old format 1, which has no journal
+	databaseFile = "entries.db" // bbolt file of a log in format 2, which has a journal
 	journalFile  = "journal"
 	seedKey      = "JournalSeed"
 	lockTimeout  = time.Second
@@ -92,8 +92,10 @@ func openBolt(path string) (_ *raftboltdb.BoltStore, err error) {
 	return raftboltdb.New(raftboltdb.Options{
 		Path: path,
 		BoltOptions: &bbolt.Options{
-			Timeout:        lockTimeout,
-			NoFreelistSync: true, // Otherwise every append rewrites the list of pages freed by compaction.
+			Timeout: lockTimeout,
+			// Do not store the freelist. Otherwise every append would rewrite the list of pages
+			// freed by compaction.
+			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 		},
 	})
