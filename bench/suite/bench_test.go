@@ -155,12 +155,12 @@ func measureInterleaved(b *testing.B, clients, calls int, prepare func(), worklo
 	return samples
 }
 
-// workload returns the call to measure in a round. Warm-up calls get n <= 0, and measured calls get
-// n > 0.
+// workload returns the function to benchmark in the given repetition (round). That function's
+// argument n numbers the calls: n <= 0 during warm-up, and n > 0 while measuring.
 type workload func(round int) func(ctx context.Context, n int) error
 
-// newSameCallWorkload returns a workload that makes the same call in every round.
-func newSameCallWorkload(call func(ctx context.Context, n int) error) workload {
+// newConstantWorkload returns a workload that makes the same call in every round.
+func newConstantWorkload(call func(ctx context.Context, n int) error) workload {
 	return func(int) func(ctx context.Context, n int) error { return call }
 }
 
@@ -168,8 +168,8 @@ func (r *report) benchAPI(b *testing.B) {
 	l := newAPIFixture(b)
 	b.Run("create-1-client", func(b *testing.B) { r.benchCreateOneClient(b, l) })
 	b.Run("create-128-clients", func(b *testing.B) { r.benchCreateManyClients(b, l) })
-	b.Run("get-1-client", func(b *testing.B) { r.benchGet(b, l, 1, readsOne) })
-	b.Run("get-128-clients", func(b *testing.B) { r.benchGet(b, l, manyClients, readsMany) })
+	b.Run("get-1-client", func(b *testing.B) { r.benchGetShare(b, l, 1, readsOne) })
+	b.Run("get-128-clients", func(b *testing.B) { r.benchGetShare(b, l, manyClients, readsMany) })
 	b.Run("get-after-write", func(b *testing.B) { r.benchGetAfterWrite(b, l) })
 }
 
@@ -181,7 +181,7 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 		return err
 	}
 	samples := measureInterleaved(b, 1, writesOne, func() { l.cluster.deleteSharesExcept(keptShare) },
-		newSameCallWorkload(echo), newSameCallWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newConstantWorkload(echo), newConstantWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("one%d", round))
 		})
 	one := row{
@@ -197,22 +197,22 @@ func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 func (r *report) benchCreateManyClients(b *testing.B, l *apiFixture) {
 	calls := min(writesMany, maxShares(b))
 	samples := measureInterleaved(b, manyClients, calls, func() { l.cluster.deleteSharesExcept(keptShare) },
-		newSameCallWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+		newConstantWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
 			return newCreateShareCall(l.leader, fmt.Sprintf("many%d", round))
 		})
 	r.addRow(compareRates("committed creation, "+formatClientCount(manyClients), samples[1], "raw Raft", samples[0]))
 }
 
-// benchGet compares linearizable reads, at the leader and at any server, with a gRPC echo of the
-// same response.
-func (r *report) benchGet(b *testing.B, l *apiFixture, clients, calls int) {
+// benchGetShare compares linearizable reads, at the leader and at any server, with a gRPC echo of
+// the same response.
+func (r *report) benchGetShare(b *testing.B, l *apiFixture, clients, calls int) {
 	read := func(shares cairnv1.ShareServiceClient) func(ctx context.Context, _ int) error {
 		return func(ctx context.Context, _ int) error {
 			_, err := shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: keptShare})
 			return err
 		}
 	}
-	samples := measureInterleaved(b, clients, calls, func() {}, newSameCallWorkload(read(l.echo)), newSameCallWorkload(read(l.leader.Shares())), newSameCallWorkload(read(l.cluster.anyServer.Shares())))
+	samples := measureInterleaved(b, clients, calls, func() {}, newConstantWorkload(read(l.echo)), newConstantWorkload(read(l.leader.Shares())), newConstantWorkload(read(l.cluster.anyServer.Shares())))
 	for i, where := range []string{"the leader", "any node"} {
 		one := compareRates(fmt.Sprintf("linearizable get at %s, %s", where, formatClientCount(clients)), samples[i+1], "an echo", samples[0])
 		if clients == 1 {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// runPackageBenchmark runs a benchmark of another package, which needs that package's internals. It
-// returns a function that looks up the reported values by unit.
+// runPackageBenchmark runs "go test -bench" on another package, for benchmarks that need that
+// package's internals. It returns a function that looks up the reported values by unit.
 func runPackageBenchmark(b *testing.B, pkg, name string, count int) func(unit string) []float64 {
 	b.Helper()
 	var out []byte
@@ -39,7 +39,7 @@ func (r *report) benchNBD(b *testing.B) {
 		metric := runPackageBenchmark(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
 		r.addRow(row{
 			title: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: goalAtLeast(0.9), missAnchor: "volumes",
-			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: formatFigure(metric("iops")[0]) + "/s; median of nine rounds",
+			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: formatMeasurement(metric("iops")[0]) + "/s; median of nine rounds",
 		})
 	}
 }
@@ -51,10 +51,10 @@ func (r *report) benchReplicationStream(b *testing.B) {
 	metric := runPackageBenchmark(b, "./replication", "Btrfs", rounds)
 	r.addRow(row{
 		title: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: goalAtLeast(0.8), missAnchor: "streams-between-btrfs",
-		detail: formatFigure(median(metric("MiB/s"))) + " MiB/s",
+		detail: formatMeasurement(median(metric("MiB/s"))) + " MiB/s",
 	})
 	r.addRow(row{
 		title: "that stream: processor time of both nodes", figures: metric("cpu-s/GiB"), unit: "s/GiB",
-		detail: "the tools take another " + formatFigure(median(metric("tools-cpu-s/GiB"))),
+		detail: "the tools take another " + formatMeasurement(median(metric("tools-cpu-s/GiB"))),
 	})
 }

@@ -123,9 +123,9 @@ func (r *report) benchAgainstEtcd(b *testing.B) {
 		changes        goal
 	}{{1, 500, goalAtLeast(1.2)}, {16, 2500, goalAtLeast(1.2)}, {128, 8000, goalAtLeast(3)}, {512, 10_000, goalAtLeast(3)}}
 	for _, l := range loads {
-		compare("committed change", l.clients, l.calls, l.changes, newSameCallWorkload(v.etcdPut), newSameCallWorkload(v.updateShare))
+		compare("committed change", l.clients, l.calls, l.changes, newConstantWorkload(v.etcdPut), newConstantWorkload(v.updateShare))
 	}
 	for _, l := range loads {
-		compare("linearizable get", l.clients, 2*l.calls, goalAtLeast(3), newSameCallWorkload(v.etcdGet), newSameCallWorkload(v.getShare))
+		compare("linearizable get", l.clients, 2*l.calls, goalAtLeast(3), newConstantWorkload(v.etcdGet), newConstantWorkload(v.getShare))
 	}
 }

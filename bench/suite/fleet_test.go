@@ -119,9 +119,9 @@ func (s *processCluster) newHTTPClient() *http.Client {
 	}
 }
 
-// writeToAllShares writes to every share, and returns for each the time from startedAt to the
-// successful write. It writes through a server that has no active replica yet, where requests wait
-// for the share as any client's would.
+// writeToAllShares writes to every share, and returns the time from startedAt until each write
+// succeeded. It sends the writes through a server that has no active replica yet. That server holds
+// each request until the share is available, as it would for any client.
 func (f *fleet) writeToAllShares(startedAt time.Time, through *local.Server) []time.Duration {
 	f.b.Helper()
 	files := f.newHTTPClient()

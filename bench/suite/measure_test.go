@@ -19,7 +19,7 @@ type sample struct {
 }
 
 func (s sample) String() string {
-	return fmt.Sprintf("%s/s, p50 %s ms", formatFigure(s.perSecond), formatFigure(toMilliseconds(s.p50)))
+	return fmt.Sprintf("%s/s, p50 %s ms", formatMeasurement(s.perSecond), formatMeasurement(toMilliseconds(s.p50)))
 }
 
 // runLoad distributes the given total number of calls over concurrent clients. Each client makes
@@ -74,8 +74,9 @@ func mapToFloats[T any](all []T, figure func(T) float64) (figures []float64) {
 	return figures
 }
 
-// compareRates returns a row with the throughput ratio of each round. Comparing within a round
-// cancels out noise that affected both sides.
+// compareRates returns a report row with the ratio of Cairn's throughput to a baseline's, for each
+// repetition of the benchmark. Comparing within one repetition cancels out noise that affected
+// both.
 func compareRates(what string, ours []sample, peer string, theirs []sample) row {
 	one := row{title: what + ": rate against " + peer, unit: "×", detail: fmt.Sprintf("%v; %s: %v", medianSample(ours), peer, medianSample(theirs))}
 	for i := range ours {

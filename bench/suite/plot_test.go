@@ -7,13 +7,15 @@ import (
 	"strings"
 )
 
-// curve holds one cost measured at 1,000 shares, 10,000 shares and so on.
+// curve is one line in the scalability plot: a cost measured at 1,000 shares, 10,000 shares and so
+// on.
 type curve struct {
 	name  string
 	costs []float64
 }
 
-// plotSVG draws each curve relative to its first cost, as an SVG image.
+// plotSVG draws the curves as an SVG image. Each cost is shown relative to the same cost at 1,000
+// shares.
 func plotSVG(curves []curve) string {
 	const left, bottom, width, height = 50, 270, 420, 220
 	top := 2.0

@@ -177,7 +177,7 @@ func (r *report) benchRaftLog(b *testing.B) {
 		mustSucceed(b, err)
 		b.Cleanup(func() { mustSucceed(b, log.Close()) })
 		index := uint64(0)
-		return newSameCallWorkload(func(context.Context, int) error {
+		return newConstantWorkload(func(context.Context, int) error {
 			index++
 			return log.StoreLog(&raft.Log{Index: index, Term: 1, Data: command})
 		})

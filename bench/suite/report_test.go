@@ -26,7 +26,7 @@ func (g goal) isMissedBy(figure float64) bool {
 // row is one measurement in the report's table.
 type row struct {
 	title      string
-	figures    []float64 // one value per round
+	figures    []float64 // measured values, one per repetition of the benchmark
 	unit       string
 	goal       goal
 	detail     string
@@ -38,9 +38,9 @@ type row struct {
 
 func median(figures []float64) float64 { return slices.Sorted(slices.Values(figures))[len(figures)/2] }
 
-// formatFigure formats a number with three significant digits, but never drops digits before the
-// decimal point.
-func formatFigure(figure float64) string {
+// formatMeasurement formats a number with three significant digits, but never drops digits before
+// the decimal point.
+func formatMeasurement(figure float64) string {
 	if figure >= 100 {
 		return fmt.Sprintf("%.0f", figure)
 	}
@@ -50,9 +50,9 @@ func formatFigure(figure float64) string {
 func (r row) String() string {
 	var spread, verdict string
 	if len(r.figures) > 1 {
-		spread = formatFigure(slices.Min(r.figures)) + " to " + formatFigure(slices.Max(r.figures))
+		spread = formatMeasurement(slices.Min(r.figures)) + " to " + formatMeasurement(slices.Max(r.figures))
 	}
-	switch bound := r.goal.relation + " " + formatFigure(r.goal.bound); {
+	switch bound := r.goal.relation + " " + formatMeasurement(r.goal.bound); {
 	case r.goal == goal{}:
 	case !r.goal.isMissedBy(median(r.figures)):
 		verdict = bound + ": met"
@@ -61,7 +61,7 @@ func (r row) String() string {
 	default:
 		verdict = fmt.Sprintf("%s: **[missed](../bench/README.md#%s)**", bound, r.missAnchor)
 	}
-	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.title, formatFigure(median(r.figures)), r.unit, spread, verdict, r.detail)
+	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.title, formatMeasurement(median(r.figures)), r.unit, spread, verdict, r.detail)
 }
 
 // report collects the rows and curves for docs/performance.md.
@@ -109,9 +109,9 @@ func cpuModelName(b *testing.B) string {
 // regressionTolerance is the fraction by which a throughput ratio that CI checks may drop.
 const regressionTolerance = 0.3
 
-// findRegressions compares the results that CI checks (isGuarded) with an earlier report page. It
-// uses the best round, because a busy machine slows down some rounds, while slower code slows down
-// all of them.
+// findRegressions compares the throughput ratios that CI watches with those on an earlier report
+// page, and describes each drop. It uses the best repetition, because a busy machine slows down
+// only some repetitions, while slower code slows down all.
 func (r *report) findRegressions(page string) (regressions []string) {
 	guarded := slices.DeleteFunc(slices.Clone(r.rows), func(r row) bool { return !r.isGuarded })
 	if len(guarded) == 0 {
@@ -123,7 +123,7 @@ func (r *report) findRegressions(page string) (regressions []string) {
 		if before, err := strconv.ParseFloat(text, 64); err != nil {
 			regressions = append(regressions, row.title+": is not on the page; run: make bench")
 		} else if now := slices.Max(row.figures); now < before*(1-regressionTolerance) {
-			regressions = append(regressions, fmt.Sprintf("%s: fell from %s to %s", row.title, text, formatFigure(now)))
+			regressions = append(regressions, fmt.Sprintf("%s: fell from %s to %s", row.title, text, formatMeasurement(now)))
 		}
 	}
 	return regressions

@@ -30,7 +30,7 @@ func (r *report) benchBatchCreate(b *testing.B) {
 	}
 	r.addRow(row{
 		title: "10,000 shares created in batches", figures: committed, unit: "s", goal: goalAtMost(3),
-		detail: fmt.Sprintf("all are available after %s s", formatFigure(median(available))),
+		detail: fmt.Sprintf("all are available after %s s", formatMeasurement(median(available))),
 	})
 }
 
@@ -103,7 +103,7 @@ func (r *report) benchRestart(b *testing.B) {
 		began := time.Now()
 		mustSucceed(b, server.Start())
 		_, err := runLoad(b.Context(), uploaders, n, func(ctx context.Context, i int) error {
-			return awaitExport(ctx, web, "https://"+server.HTTPAddress()+"/shares/"+ids[i]+"/")
+			return awaitShareReadable(ctx, web, "https://"+server.HTTPAddress()+"/shares/"+ids[i]+"/")
 		})
 		mustSucceed(b, err)
 		return time.Since(began).Seconds()
@@ -117,8 +117,8 @@ func (r *report) benchRestart(b *testing.B) {
 	r.addRow(row{title: "that node, idle", figures: []float64{idle}, unit: "% of a core", goal: goalAtMost(2), missAnchor: "idle-nodes"})
 }
 
-// awaitExport waits until a share can be read.
-func awaitExport(ctx context.Context, web *http.Client, url string) error {
+// awaitShareReadable waits until a share can be read.
+func awaitShareReadable(ctx context.Context, web *http.Client, url string) error {
 	return local.Await(ctx, url, func(ctx context.Context) (bool, error) {
 		request, err := http.NewRequestWithContext(ctx, "PROPFIND", url, nil)
 		if err != nil {

@@ -91,9 +91,9 @@ func readAnonymousRSS(pid int) (float64, error) {
 	return kib * 1024, err
 }
 
-// measureUsage reads a server's resource usage from its metrics, from /proc, and from the size of
-// its data directory, which contains the Raft log.
-func (s *processCluster) measureUsage(ctx context.Context, web *http.Client, server *local.Server) (now resourceUsage) {
+// measureResourceUsage reads a server's resource usage from its metrics, from /proc, and from the
+// size of its data directory, which contains the Raft log.
+func (s *processCluster) measureResourceUsage(ctx context.Context, web *http.Client, server *local.Server) (now resourceUsage) {
 	s.b.Helper()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+server.HTTPAddress()+"/metrics", nil)
 	s.mustSucceed(err)
@@ -195,7 +195,7 @@ func (r *report) benchSoak(b *testing.B) {
 	var working sync.WaitGroup
 	api := s.clientFor(active)
 	working.Go(func() { done, failed = s.runSoakWorkload(ctx, api, files) })
-	all := s.sampleUsage(ctx, duration/soakSamples)
+	all := s.sampleResourceUsage(ctx, duration/soakSamples)
 	working.Wait()
 	after, err := s.Status(b.Context(), active)
 	s.mustSucceed(err)
@@ -209,13 +209,13 @@ func (r *report) benchSoak(b *testing.B) {
 		{"memory of three servers, MiB", func(s resourceUsage) float64 { return s.memory / (1 << 20) }}, {"descriptors", func(s resourceUsage) float64 { return s.descriptors }},
 		{"goroutines", func(s resourceUsage) float64 { return s.goroutines }}, {"state and log on disk, MiB", func(s resourceUsage) float64 { return s.state / (1 << 20) }},
 	} {
-		r.addRow(row{title: what.name + ", in the last sixth", figures: []float64{meanOfSixth(all, 5, what.value)}, detail: "in the second: " + formatFigure(meanOfSixth(all, 1, what.value))})
+		r.addRow(row{title: what.name + ", in the last sixth", figures: []float64{meanOverSixthOfSamples(all, 5, what.value)}, detail: "in the second: " + formatMeasurement(meanOverSixthOfSamples(all, 1, what.value))})
 	}
 }
 
-// sampleUsage samples the total resource usage of all servers at the given interval until ctx is
-// done.
-func (s *processCluster) sampleUsage(ctx context.Context, every time.Duration) (all []resourceUsage) {
+// sampleResourceUsage samples the total resource usage of all servers at the given interval until
+// ctx is done.
+func (s *processCluster) sampleResourceUsage(ctx context.Context, every time.Duration) (all []resourceUsage) {
 	web := s.newHTTPClient()
 	defer web.CloseIdleConnections()
 	for {
@@ -226,16 +226,16 @@ func (s *processCluster) sampleUsage(ctx context.Context, every time.Duration) (
 		}
 		var sum resourceUsage
 		for _, server := range s.Servers() {
-			now := s.measureUsage(s.b.Context(), web, server)
+			now := s.measureResourceUsage(s.b.Context(), web, server)
 			sum.memory, sum.descriptors, sum.goroutines, sum.state = sum.memory+now.memory, sum.descriptors+now.descriptors, sum.goroutines+now.goroutines, sum.state+now.state
 		}
 		all = append(all, sum)
 	}
 }
 
-// meanOfSixth splits the samples into six equal parts, and returns the mean of the part with the
-// given zero-based index.
-func meanOfSixth(all []resourceUsage, part int, value func(resourceUsage) float64) (mean float64) {
+// meanOverSixthOfSamples splits the samples into six equal parts, and returns the mean of the part
+// with the given zero-based index.
+func meanOverSixthOfSamples(all []resourceUsage, part int, value func(resourceUsage) float64) (mean float64) {
 	some := all[part*len(all)/6 : (part+1)*len(all)/6]
 	for _, one := range some {
 		mean += value(one) / float64(len(some))

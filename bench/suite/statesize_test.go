@@ -32,8 +32,12 @@ type singleVoter struct {
 	machine           *fsm.Machine
 	shares            cairnv1.ShareServiceClient
 	dir               string
-	builtHeap         float64   // heap bytes of the state when built by commands, not restored
-	restores, starts  []float64 // seconds per start: to restore the snapshot, and to become leader
+	// builtHeap is the state's heap size in bytes after it was built by applying commands, as
+	// opposed to restored from a snapshot.
+	builtHeap float64
+	// For each start of the node, restores holds the seconds to restore the snapshot, and starts
+	// the seconds to become leader.
+	restores, starts []float64
 }
 
 const singleVoterID = "lone"
@@ -124,7 +128,7 @@ func (r *report) benchStateSize(b *testing.B) {
 				{title: r.curves[0].name, figures: get, unit: "ms"},
 				{title: r.curves[1].name, figures: page, unit: "ms", goal: goalAtMost(5)},
 				{title: r.curves[2].name, figures: create, unit: "ms"},
-				{title: "slowest change during a snapshot of the state", figures: measureRounds(func() float64 { return l.measureSnapshotStall(b) }), unit: "ms", goal: goalAtMost(20)},
+				{title: "slowest change during a snapshot of the state", figures: measureRounds(func() float64 { return l.measureLatencyDuringSnapshot(b) }), unit: "ms", goal: goalAtMost(20)},
 				{title: "restore of each million rows", figures: mapToFloats(l.restores, func(s float64) float64 { return s / rowsPerShare }), unit: "s", goal: goalAtMost(1)},
 				{title: "from the start until the node leads", figures: l.starts, unit: "s", goal: goalAtMost(3)},
 			} {
@@ -139,7 +143,7 @@ func (r *report) benchStateSize(b *testing.B) {
 // milliseconds.
 func (l *singleVoter) measureLatencies(b *testing.B, shares int) (get, page, create []float64) {
 	p50 := func(calls int, call func(context.Context, int) error) []float64 {
-		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, newSameCallWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
+		return mapToFloats(measureInterleaved(b, 1, calls, func() {}, newConstantWorkload(call))[0], func(s sample) float64 { return toMilliseconds(s.p50) })
 	}
 	get = p50(1000, func(ctx context.Context, _ int) error {
 		_, err := l.shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: shareName(rand.N(shares))})
@@ -161,9 +165,9 @@ func (l *singleVoter) createShare(ctx context.Context, _ int) error {
 	return err
 }
 
-// measureSnapshotStall updates a share repeatedly while a state snapshot is written to disk, and
-// returns the longest latency in milliseconds.
-func (l *singleVoter) measureSnapshotStall(b *testing.B) (longest float64) {
+// measureLatencyDuringSnapshot updates a share repeatedly while a state snapshot is written to
+// disk, and returns the longest latency in milliseconds.
+func (l *singleVoter) measureLatencyDuringSnapshot(b *testing.B) (longest float64) {
 	written := make(chan error, 1)
 	go func() { written <- l.engine.Raft().Snapshot().Error() }()
 	for len(written) == 0 {

@@ -16,17 +16,17 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// takeoverCount returns how many times benchTakeover kills a node. CAIRN_BENCH_TAKEOVERS overrides
-// the default. The documented guarantee refers to 50 kills.
-func takeoverCount() int {
+// failoverRepetitions returns how many times benchTakeover kills a node. CAIRN_BENCH_TAKEOVERS
+// overrides the default. The documented guarantee refers to 50 kills.
+func failoverRepetitions() int {
 	if n, err := strconv.Atoi(os.Getenv("CAIRN_BENCH_TAKEOVERS")); err == nil && n > 0 {
 		return n
 	}
 	return rounds
 }
 
-// processCluster is a cluster of real server processes with default timing. If it has a share
-// "bench", password belongs to that share's user.
+// processCluster is a cluster of real server processes with default timing. The password field is
+// the password for the share named "bench", if that share exists.
 type processCluster struct {
 	*local.Cluster
 	b        *testing.B
@@ -92,10 +92,10 @@ func (s *processCluster) awaitReplicasInSync() (active, other *local.Server) {
 	return active, other
 }
 
-// awaitWritableElsewhere retries a write until the share's former server, old, has been replaced
-// and the new one acknowledges it. It returns that time. It asks the observer server for the
-// share's location.
-func (s *processCluster) awaitWritableElsewhere(observer, old *local.Server) time.Time {
+// awaitWriteOnNewServer waits until the share has moved away from the server old and accepts a
+// write. It returns the time of that write. It looks up the share's location on the observer
+// server.
+func (s *processCluster) awaitWriteOnNewServer(observer, old *local.Server) time.Time {
 	s.b.Helper()
 	ca, err := s.CA()
 	s.mustSucceed(err)
@@ -132,7 +132,7 @@ func (s *processCluster) measureTakeover() takeoverPhases {
 	old, observer := s.awaitReplicasInSync()
 	began := time.Now()
 	s.mustSucceed(old.Kill())
-	p := takeoverPhases{writable: s.awaitWritableElsewhere(observer, old).Sub(began)}
+	p := takeoverPhases{writable: s.awaitWriteOnNewServer(observer, old).Sub(began)}
 	events, err := s.clientFor(observer).Events().ListEvents(s.b.Context(), &cairnv1.ListEventsRequest{
 		Project: "*", Since: began.UTC().Format(time.RFC3339Nano), Read: &cairnv1.Read{Stale: true},
 	})
@@ -159,7 +159,7 @@ func (s *processCluster) measureTakeover() takeoverPhases {
 func (r *report) benchTakeover(b *testing.B) {
 	s := startWithReplicatedShare(b)
 	var all []takeoverPhases
-	for range takeoverCount() {
+	for range failoverRepetitions() {
 		all = append(all, s.measureTakeover())
 	}
 	part := func(phase func(takeoverPhases) time.Duration) []float64 {
@@ -180,5 +180,5 @@ func (s *processCluster) measurePromotion() float64 {
 	began := time.Now()
 	_, err := s.clientFor(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
 	s.mustSucceed(err)
-	return s.awaitWritableElsewhere(old, old).Sub(began).Seconds()
+	return s.awaitWriteOnNewServer(old, old).Sub(began).Seconds()
 }
