@@ -11,35 +11,37 @@ import (
 // budget.
 const (
 	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
-	budget        = 2150 // total cost allowed for the selected steps
+	budget        = 2150 // seconds allowed for all selected CI steps together
 )
 
 // mandatorySteps lists the steps that run for every change.
 func mandatorySteps() []string { return []string{"lint", "test", "native", "system", "demo"} }
 
-// stepBudgets divides the budget among the steps, so that each of them runs even if everything has
-// changed. A step that is not listed runs only in the time that the others leave.
-func stepBudgets() map[string]int {
+// timeBudgetsByStep returns each CI step's share of the time budget, in seconds, so that every
+// listed step runs even if everything has changed. An unlisted step runs only in the time left
+// over.
+func timeBudgetsByStep() map[string]int {
 	return map[string]int{
 		"race": 1050, "sweep": 120, "lab": 360, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110,
 	}
 }
 
-// A check is one step for one package, or a step that tests the whole server.
+// A check is the unit that CI can select: one CI step, such as the race tests, for one package or
+// for the whole server.
 type check struct {
 	step string
-	dir  string // the package; "" if the step is not divided by package
-	// paths lists further files and directories that belong to the check. Changing one of them
-	// counts like changing the package itself.
+	dir  string // directory of the package to test; "" if the CI step is not divided by package
+	// paths lists extra files and directories to watch. A change to one of them selects the check,
+	// as a change to the package itself does.
 	paths []string
 	// roots are the packages that the check compiles. A change to their code or imports selects the
 	// check's short (sample) run.
 	roots []string
 
 	sampleCost  int
-	fullCost    int      // cost of the full run; 0 if it is the same as the short run
-	sampleTests []string // lab tests of the short (sample) run; nil means all
+	fullCost    int      // estimated seconds for the full run; 0 if it is the same as the short run
+	sampleTests []string // names of the VM tests to include in the short run; nil means all
 }
 
 const server = "cmd/cairn"
@@ -66,12 +68,12 @@ func allChecks(t *tree) []check {
 			c.step, c.dir, c.roots = step, dir, append(t.packageAndTestImports(dir), c.roots...)
 			checks = append(checks, c)
 		}
-		// This condition matches UNIT in the Makefile.
+		// Select the same packages as the Makefile's UNIT variable.
 		if len(p.tests) > 0 && !isAtOrUnder(dir, "systemtest") && dir != "drivers/samba" {
 			add("race", check{sampleCost: raceTestSeconds(dir)})
 		}
-		if isAtOrUnder(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isFaultSweepTest) {
-			full := faultSweepSeconds(dir)
+		if isAtOrUnder(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isCrashOrFullDiskTest) {
+			full := crashAndFullDiskTestSeconds(dir)
 			add("sweep", check{sampleCost: 3 + full/8, fullCost: 3 + full})
 		}
 		if slices.ContainsFunc(p.labTests, func(name string) bool { return !strings.HasPrefix(name, "TestLabRecord") }) {
@@ -90,7 +92,7 @@ func (t *tree) packageAndTestImports(dir string) []string {
 	return roots
 }
 
-func isFaultSweepTest(test string) bool {
+func isCrashOrFullDiskTest(test string) bool {
 	return strings.Contains(test, "Crash") || strings.Contains(test, "FullDiskSweep")
 }
 
@@ -105,7 +107,7 @@ func raceTestSeconds(dir string) int {
 	}[dir]
 }
 
-func faultSweepSeconds(dir string) int {
+func crashAndFullDiskTestSeconds(dir string) int {
 	return cmp.Or(map[string]int{"drivers/lvm": 200, "drivers/btrfs": 180, "drivers/dir": 140, "actors/replica": 150, "drivers/zfs": 40}[dir], 5)
 }
 

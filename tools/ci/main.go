@@ -31,7 +31,7 @@ func writePlan(baseFile, out string) error {
 	if err != nil {
 		return err
 	}
-	change := t.changeSince(base)
+	change := t.diffAgainstSnapshot(base)
 	if base == nil {
 		fmt.Printf("no run has passed on this machine (%s): every file counts as changed\n", baseFile)
 	} else {

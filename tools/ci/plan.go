@@ -17,12 +17,12 @@ const (
 	full    depth = "full"
 )
 
-// A job is a check that the change affects.
+// A job is a CI check that the changed files make worth running.
 type job struct {
 	check
 	isChanged bool // the check's own files have changed, not only its imports
 	reason    string
-	rank      string // orders jobs of equal priority
+	rank      string // sort key that orders jobs of equal priority
 	depth     depth
 }
 
@@ -32,26 +32,26 @@ type plan struct {
 	cost int
 }
 
-// newPlan selects checks within the time budget, in three rounds. First, each CI step gets short
-// (sample) runs within its own budget, changed packages before their importers. Second, changed
-// packages get the short runs that did not fit. Third, the remaining time upgrades changed packages
-// to full runs.
+// newPlan selects CI checks within the time budget, in three rounds. First, each CI step spends its
+// own budget on short runs, testing changed packages before their importers. Second, the overall
+// budget pays for the remaining short runs of changed packages. Third, any time left upgrades
+// changed packages to full runs.
 func newPlan(t *tree, c change) *plan {
 	p := &plan{jobs: affectedJobs(t, c)}
-	budgets := stepBudgets()
+	budgets := timeBudgetsByStep()
 	for _, j := range p.jobs {
-		if j.sampleCost <= budgets[j.step] && p.tryChargeTimeBudget(j.sampleCost) {
+		if j.sampleCost <= budgets[j.step] && p.reserveTimeIfInBudget(j.sampleCost) {
 			budgets[j.step] -= j.sampleCost
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.isChanged && j.depth == omitted && p.tryChargeTimeBudget(j.sampleCost) {
+		if j.isChanged && j.depth == omitted && p.reserveTimeIfInBudget(j.sampleCost) {
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.tryChargeTimeBudget(j.fullCost-j.sampleCost)) {
+		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.reserveTimeIfInBudget(j.fullCost-j.sampleCost)) {
 			j.depth = full
 		}
 	}
@@ -59,7 +59,7 @@ func newPlan(t *tree, c change) *plan {
 	return p
 }
 
-func (p *plan) tryChargeTimeBudget(cost int) bool {
+func (p *plan) reserveTimeIfInBudget(cost int) bool {
 	if p.cost+cost > budget {
 		return false
 	}
@@ -98,7 +98,8 @@ func affectedJobs(t *tree, c change) []*job {
 	return append(changed, importers...)
 }
 
-// makefileArgument returns the argument that the Makefile needs to run the job at the given depth.
+// makefileArgument returns the Makefile argument that selects the job's package and tests, for a
+// short or a full run.
 func (j *job) makefileArgument(d depth) string {
 	switch {
 	case j.dir == "":

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func newSmallTree() *tree {
+func newFakeRepository() *tree {
 	t := &tree{files: snapshot{}, packages: map[string]*goPackage{
 		"drivers/tool": {tests: []string{"TestRun"}},
 		"drivers/zfs":  {imports: []string{"drivers/tool"}, tests: []string{"TestCrashSweep"}, labTests: []string{"TestLabAdoption"}},
@@ -50,12 +50,12 @@ func TestPlanSelectsAffectedChecks(t *testing.T) {
 		"the packaging": {"deploy/packages/build", "packages full all"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tree := newSmallTree()
+			tree := newFakeRepository()
 			base := maps.Clone(tree.files)
 			if test.file != "" {
 				base[test.file] = "0"
 			}
-			lines := strings.Split(strings.TrimSpace(newPlan(tree, tree.changeSince(base)).String()), "\n")
+			lines := strings.Split(strings.TrimSpace(newPlan(tree, tree.diffAgainstSnapshot(base)).String()), "\n")
 			if got := strings.Join(lines[len(mandatorySteps()):], "; "); got != test.want {
 				t.Errorf("got  %s\nwant %s", got, test.want)
 			}
@@ -79,7 +79,7 @@ func loadRepository(t *testing.T) *tree {
 // fit the time limit, include every budgeted step, and be deterministic.
 func TestPlanForFullChangeFitsBudget(t *testing.T) {
 	tree := loadRepository(t)
-	p := newPlan(tree, tree.changeSince(nil))
+	p := newPlan(tree, tree.diffAgainstSnapshot(nil))
 	cost := mandatoryCost
 	for _, j := range p.jobs {
 		switch {
@@ -98,12 +98,12 @@ func TestPlanForFullChangeFitsBudget(t *testing.T) {
 	if cost > 55*60 {
 		t.Errorf("the plan takes %d s", cost)
 	}
-	for step := range stepBudgets() {
+	for step := range timeBudgetsByStep() {
 		if !strings.Contains(p.String(), "\n"+step+" ") {
 			t.Errorf("step %s is not selected", step)
 		}
 	}
-	if again := newPlan(tree, tree.changeSince(nil)); again.String() != p.String() {
+	if again := newPlan(tree, tree.diffAgainstSnapshot(nil)); again.String() != p.String() {
 		t.Errorf("two plans of one tree differ:\n%s\n%s", p, again)
 	}
 }

@@ -143,7 +143,7 @@ func isTestFile(file string) bool {
 	return strings.HasSuffix(file, "_test.go") || strings.Contains(file, "/testdata/")
 }
 
-// A change is the difference between a snapshot and the tree.
+// A change describes how the working tree differs from an earlier snapshot of its file digests.
 type change struct {
 	files    []string        // files that were added, modified or deleted
 	isGlobal bool            // the toolchain, a dependency or the CI setup has changed
@@ -151,7 +151,7 @@ type change struct {
 	code     map[string]bool // packages with changed non-test files, which affect importers
 }
 
-func (t *tree) changeSince(base snapshot) change {
+func (t *tree) diffAgainstSnapshot(base snapshot) change {
 	c := change{packages: map[string]int{}, code: map[string]bool{}}
 	for file, digest := range t.files {
 		if base[file] != digest {
@@ -179,8 +179,8 @@ func isAtOrUnder(file string, paths ...string) bool {
 	return slices.ContainsFunc(paths, func(p string) bool { return file == p || strings.HasPrefix(file, p+"/") })
 }
 
-// findChangedImport returns the nearest package with changed code among the roots and their
-// imports, or "".
+// findChangedImport searches the given packages and their transitive imports, breadth first. It
+// returns the first package whose non-test code has changed, or "".
 func (t *tree) findChangedImport(c change, roots []string) string {
 	seen := map[string]bool{}
 	for queue := slices.Clone(roots); len(queue) > 0; queue = queue[1:] {
