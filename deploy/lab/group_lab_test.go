@@ -65,7 +65,7 @@ type group struct {
 	lvm           string            // loop device of the LVM volume group
 	dirs          map[string]string // directories of the dir and btrfs pools, by driver
 	writer        writer
-	members       []*member // in the order in which they were added
+	members       []*member // the group's shares and volumes, in the order in which they were added
 	snapshotCount int
 }
 
@@ -186,7 +186,7 @@ func (g *group) snapshotAndVerify() {
 	for _, memberSnapshot := range snapshot.GetMembers() {
 		for _, m := range g.members {
 			if m.qualifiedName() == memberSnapshot.GetName() {
-				records = append(records, g.readSnapshotRecords(m, memberSnapshot.GetSnapshot())...)
+				records = append(records, g.readRecordsInSnapshot(m, memberSnapshot.GetSnapshot())...)
 			}
 		}
 	}
@@ -203,9 +203,9 @@ const killerScript = `#!/bin/sh
 kill -s KILL "$PPID"
 `
 
-// killOnNextSnapshot arranges for the server to be killed when it takes its next snapshot, while
-// its node quiesces clients. Polling for that moment would not work, because one run of nft can
-// take longer than the quiesce.
+// killOnNextSnapshot arranges for the server to be killed when it next runs "zfs snapshot". At that
+// moment its node has paused client I/O. Polling for the pause would not work, because one run of
+// nft can outlast it.
 func (g *group) killOnNextSnapshot(server *local.Server) {
 	g.Helper()
 	zfs, err := tool.Find("zfs")
@@ -248,8 +248,8 @@ func (g *group) deleteGroupAndMembers() {
 	g.logPhase("cleanup done")
 }
 
-// readSnapshotRecords reads the records in a member's snapshot directly from the pool.
-func (g *group) readSnapshotRecords(m *member, snapshot string) []int64 {
+// readRecordsInSnapshot reads the records in a member's snapshot directly from the pool.
+func (g *group) readRecordsInSnapshot(m *member, snapshot string) []int64 {
 	g.Helper()
 	var root string
 	switch m.driver {

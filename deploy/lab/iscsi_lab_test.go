@@ -59,13 +59,13 @@ func TestLabVolumeISCSI(t *testing.T) {
 	runCommand(t, "mkfs.ext4", "-q", device)
 	runCommand(t, "mount", device, mounted)
 	files := &fileWriter{T: t, dir: mounted}
-	files.writeDuring("a restart of the server", func() error {
+	files.writeFilesDuring("a restart of the server", func() error {
 		if err := server.Kill(); err != nil {
 			return err
 		}
 		return c.Revive(t.Context(), server)
 	})
-	files.writeDuring("an extension", func() error {
+	files.writeFilesDuring("an extension", func() error {
 		_, err := c.Run(t.Context(), "volume", "extend", "db", "96MiB")
 		return err
 	})
@@ -113,8 +113,9 @@ type fileWriter struct {
 	count int
 }
 
-// writeDuring writes files synchronously while do runs, and one more after it returns.
-func (w *fileWriter) writeDuring(what string, do func() error) {
+// writeFilesDuring writes and syncs files while the do function runs, and one more file after it
+// returns.
+func (w *fileWriter) writeFilesDuring(what string, do func() error) {
 	w.Helper()
 	done, before := make(chan error, 1), w.count
 	go func() { done <- do() }()

@@ -25,7 +25,7 @@ func TestLabISCSIFailover(t *testing.T) {
 	runCommand(t, "mkfs.ext4", "-q", device)
 	runCommand(t, "mount", device, s.dir)
 	first := s.activeServer()
-	s.files.writeDuring("a promotion", func() error {
+	s.files.writeFilesDuring("a promotion", func() error {
 		return local.Await(t.Context(), "a promotion", func(ctx context.Context) (bool, error) {
 			_, err := s.cluster.Run(ctx, "share", "promote", "volume/db", "--to", "n2", "--yes", "--timeout", "5m")
 			// Retry a cancelled promotion, which a busy machine can cause.
@@ -40,7 +40,7 @@ func TestLabISCSIFailover(t *testing.T) {
 		t.Fatalf("the volume is still at %s", active.Name)
 	}
 	s.files.remountAndVerify(device)
-	s.waitForSyncPoint(time.Now())
+	s.waitForStandbySyncAfter(time.Now())
 
 	s.setRecoveryTimeout(5)
 	mustSucceed(t, active.Kill())
@@ -63,7 +63,7 @@ func TestLabISCSIFailover(t *testing.T) {
 	runCommand(t, "umount", s.dir)
 	device = s.attachVolume()
 	s.files.remountAndVerify(device)
-	s.files.writeDuring("the return of the old node", func() error { return s.cluster.Revive(t.Context(), active) })
+	s.files.writeFilesDuring("the return of the old node", func() error { return s.cluster.Revive(t.Context(), active) })
 	s.files.remountAndVerify(device)
 	runCommand(t, "umount", s.dir)
 	s.runCLI("volume", "detach", "db", "--here")
@@ -72,8 +72,9 @@ func TestLabISCSIFailover(t *testing.T) {
 	s.runCLI("volume", "delete", "db", "--snapshots", "--yes")
 }
 
-// iscsiHost is a test fixture in which the guest uses a volume with automatic failover between a
-// node with tgt and a node with the kernel's target. The third node only votes.
+// iscsiHost is a test fixture in which the lab VM uses an iSCSI volume with automatic failover. One
+// node serves the volume with the tgt daemon, and another with the kernel's target. The third node
+// only votes.
 type iscsiHost struct {
 	*lan
 	dir   string // mount point of the volume

@@ -35,7 +35,8 @@ type lan struct {
 	timeoutScale int
 }
 
-// newLAN creates the zpools. Call makePrivateMounts, if needed, before createNetwork.
+// newLAN returns a test cluster with a zpool for each server, but no network yet. Next, call
+// makePrivateMounts if needed, and then createNetwork.
 func newLAN(t *testing.T, share string) *lan {
 	s := &lan{operator: &operator{T: t}, share: share, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
 	for i := 1; i <= serverCount; i++ {
@@ -154,9 +155,10 @@ func (s *lan) activeServer() *local.Server {
 	return s.cluster.Server(share.GetReplicas()[0].GetNode())
 }
 
-// waitForSyncPoint waits until the standby is in sync and has a sync point taken after the given
-// time. The standby then has every write acknowledged before that time.
-func (s *lan) waitForSyncPoint(at time.Time) {
+// waitForStandbySyncAfter waits until the standby is in sync and has received a replication
+// snapshot (sync point) taken after the given time. The standby then has every write acknowledged
+// before that time.
+func (s *lan) waitForStandbySyncAfter(at time.Time) {
 	s.Helper()
 	mustSucceed(s.T, local.Await(s.Context(), "a sync point", func(ctx context.Context) (bool, error) {
 		api, err := s.cluster.API(s.cluster.Servers()[0])

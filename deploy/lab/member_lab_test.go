@@ -130,8 +130,8 @@ func recordsFromFileNames(files []fs.DirEntry) (records []int64) {
 	return records
 }
 
-// writer writes numbered records to the members in turn, each after the previous one was
-// acknowledged. When restarted, it continues with the next number.
+// writer writes numbered records to the group's shares and volumes in turn. It waits for each
+// acknowledgement before the next write. When restarted, it continues with the next number.
 type writer struct {
 	written  atomic.Int64
 	stopping chan struct{}

@@ -37,7 +37,7 @@ import (
 func TestLabNFSFailover(t *testing.T) {
 	s := newNFSFailover(t)
 	s.writeAndVerify("settled", "rewritten")
-	s.waitForSyncPoint(time.Now())
+	s.waitForStandbySyncAfter(time.Now())
 	load := s.startLoad()
 
 	active := s.activeServer()
@@ -55,7 +55,7 @@ func TestLabNFSFailover(t *testing.T) {
 	mustSucceed(t, active.Start())
 	s.verifyOldNodeWasFenced(active, stale)
 	// Wait until there is a standby again and it has the files written so far.
-	s.waitForSyncPoint(writtenAt)
+	s.waitForStandbySyncAfter(writtenAt)
 
 	active = s.activeServer()
 	stale = s.startStaleWriter(active)
@@ -79,7 +79,7 @@ func TestLabNFSFailover(t *testing.T) {
 // client that mounts its service address.
 type nfsFailover struct {
 	*lan
-	source string // part of the mount source that follows the address
+	source string // export path: the part of the NFS mount source after the server's address
 	dir    string // mount point on the client
 }
 
@@ -124,9 +124,9 @@ func (s *nfsFailover) waitForOldNodeWriteAttempt(stale *staleWriter, old *local.
 	stale.waitForAttempts(1)
 }
 
-// verifyOldNodeWasFenced waits until the old node has withdrawn the share and removed its packet
-// filter fence. It then checks that the old node acknowledged no write that started after the new
-// active node had acknowledged one.
+// verifyOldNodeWasFenced checks that the formerly active node acknowledged no write too late. A
+// write is too late if it started after the new active node's first acknowledgement. The check
+// first waits until the old node has withdrawn the share and removed its packet filter fence.
 func (s *nfsFailover) verifyOldNodeWasFenced(old *local.Server, stale *staleWriter) {
 	s.Helper()
 	mustSucceed(s.T, s.cluster.AwaitUp(s.Context(), old))

@@ -36,7 +36,7 @@ func TestLabSMB(t *testing.T) {
 	defer file.Close()
 	w := &smbWriter{lan: s, file: file}
 	w.appendRecords(3)
-	s.waitForSyncPoint(time.Now())
+	s.waitForStandbySyncAfter(time.Now())
 
 	old := s.activeServer()
 	s.runCLI("share", "promote", "docs")
@@ -46,7 +46,7 @@ func TestLabSMB(t *testing.T) {
 	start := time.Now()
 	w.appendRecords(3)
 	s.logPhase(fmt.Sprintf("promoted: the next writes took %s", time.Since(start).Round(time.Millisecond)))
-	s.waitForSyncPoint(time.Now())
+	s.waitForStandbySyncAfter(time.Now())
 
 	old, start = s.activeServer(), time.Now()
 	mustSucceed(t, old.Kill())

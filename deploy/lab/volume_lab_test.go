@@ -16,10 +16,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestLabVolume attaches a volume over NBD, first with nbd-client as the manual describes, and then
-// with "cairn volume attach --here". With the latter, writes must continue through kill -9 of the
-// server and through an extension of the volume.
-func TestLabVolume(t *testing.T) {
+// TestLabNBDWritesSurviveServerRestart attaches a volume over NBD, first with nbd-client as the
+// manual describes, and then with "cairn volume attach --here". With the latter, writes must
+// continue through kill -9 of the server and through an extension of the volume.
+func TestLabNBDWritesSurviveServerRestart(t *testing.T) {
 	dir := t.TempDir()
 	c, err := local.New(local.Config{Dir: dir, Executable: "cairn", Patience: 5})
 	mustSucceed(t, err)
@@ -99,9 +99,9 @@ func TestLabVolume(t *testing.T) {
 	o.runCLI("volume", "detach", "db", "--here")
 }
 
-// TestLabVolumePromotion promotes another replica of a volume while the guest has it mounted and
-// writes to it.
-func TestLabVolumePromotion(t *testing.T) {
+// TestLabMountedVolumeSurvivesPromotion promotes another replica of a volume while the guest has it
+// mounted and writes to it.
+func TestLabMountedVolumeSurvivesPromotion(t *testing.T) {
 	dir := t.TempDir()
 	c, err := local.New(local.Config{Dir: dir, Executable: "cairn", Patience: 5})
 	mustSucceed(t, err)

@@ -55,7 +55,7 @@ func TestLabPartition(t *testing.T) {
 	assertReachable(t, c, b, true)
 }
 
-func TestLabLinkFaults(t *testing.T) {
+func TestLabLinkDelaysAndDropsPackets(t *testing.T) {
 	net := netlab.New(t, 2)
 	a, b := net.Nodes[0], net.Nodes[1]
 	const delay = 900 * time.Millisecond
