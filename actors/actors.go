@@ -36,7 +36,7 @@ type Actor interface {
 	Reconcile(ctx context.Context, id string) (Outcome, error)
 }
 
-// Outcome is the result of a successful pass.
+// Outcome is the result of a successful Reconcile call. It says when to reconcile again.
 type Outcome struct {
 	// Again is the delay until the next pass if no wake arrives first. The runtime adds up to 10%
 	// of jitter in either direction, so that resources do not reconcile in lockstep. 0 means to
@@ -72,8 +72,10 @@ type Backoff struct{ Min, Max time.Duration }
 
 // Config configures a Runtime. Every zero field has a default.
 type Config struct {
-	Clock    Clock
-	Random   rand.Source // Used only under the runtime's lock, so it need not be thread-safe.
+	Clock Clock
+	// Random is the source of jitter. It is used only under the runtime's lock, so it need not be
+	// thread-safe.
+	Random   rand.Source
 	Executor Executor
 	Logger   *slog.Logger
 	// PassTimeout is the overall timeout of a pass. The default is 48 hours. Actors set shorter
@@ -84,7 +86,9 @@ type Config struct {
 	// long copy or a hung pool does not starve other actors.
 	Parallel    int
 	SlotTimeout time.Duration
-	Backoff     Backoff // The default is 200 ms to 1 minute.
+	// Backoff bounds the delay before a failed Reconcile call is retried. The default is 200 ms to
+	// 1 minute.
+	Backoff Backoff
 }
 
 func (c Config) withDefaults() Config {
@@ -129,7 +133,7 @@ func (goroutineExecutor) Go(f func()) { go f() }
 
 // ActorStatus describes an actor that is not idle, for display to operators.
 type ActorStatus struct {
-	Queued bool // True if the actor is waiting for a free slot.
+	Queued bool // Queued is true if the actor is waiting for a free concurrency slot.
 	// Since is when the running pass started, or zero if no pass is running. Step is the current
 	// step of that pass, or the step at which the last pass failed.
 	Since time.Time
@@ -143,14 +147,14 @@ type ActorStatus struct {
 
 // Stats holds the runtime's gauges and counters.
 type Stats struct {
-	Actors  int // Actors that are queued, running or delayed. Other actors use no memory.
+	Actors  int // Number of actors that are queued, running or delayed. Idle actors use no memory and are not counted.
 	Queued  int
 	Running int // Running passes, including slow ones.
-	Slow    int // Passes that have run longer than SlotTimeout.
+	Slow    int // Number of Reconcile calls that are still running after SlotTimeout.
 	Delayed int // Actors that are waiting for a scheduled pass.
 
 	Wakes     uint64
-	Coalesced uint64 // Wakes that were merged with a pending wake.
+	Coalesced uint64 // Number of Wake calls that were merged with an earlier, still pending one.
 	Passes    uint64
 	Failures  uint64 // Passes that returned an error or panicked.
 	Panics    uint64

@@ -28,8 +28,8 @@ type Runtime struct {
 	kinds  map[cairn.Kind]*kind
 	queue  []*mailbox
 	timers timers
-	slots  int // Number of slots in use, at most cfg.Parallel.
-	slow   int // Number of running passes that have released their slot.
+	slots  int // Number of concurrency slots in use, at most cfg.Parallel.
+	slow   int // Number of Reconcile calls that exceeded SlotTimeout and are still running, without a concurrency slot.
 	stats  Stats
 	closed bool
 	done   chan struct{} // Closed once the runtime is closed and all passes have returned.
@@ -45,9 +45,11 @@ type kind struct {
 // may have a mailbox, so the struct is limited to 48 bytes. Data that only a running or failing
 // actor needs is in pass.
 type mailbox struct {
-	kind      *kind
-	id        string
-	pass      *pass         // The running pass, or the last pass if that failed.
+	kind *kind
+	id   string
+	// State of the Reconcile call in progress. It is retained after a failed call, and is otherwise
+	// nil.
+	pass      *pass
 	due       time.Duration // Deadline relative to Runtime.start. Valid only while in the timer heap.
 	heapIndex int32         // Index in the timer heap, or notInHeap.
 	attempts  uint16        // Number of consecutive failed passes. Saturates instead of overflowing.
@@ -66,8 +68,8 @@ type state uint8
 const (
 	idle         state = iota
 	queued             // The actor is waiting in Runtime.queue.
-	running            // A pass is running.
-	runningWoken       // A wake arrived during the running pass, so exactly one more pass follows.
+	running            // The actor's Reconcile call is in progress.
+	runningWoken       // The actor was woken while it was reconciling, so it will reconcile exactly once more.
 )
 
 // New returns a Runtime. Register every kind with Handle before the first wake.
@@ -112,7 +114,7 @@ func (r *Runtime) Wake(key Key) {
 	case idle:
 		r.timers.remove(m)
 		r.enqueue(m)
-		r.dispatch()
+		r.startQueuedActors()
 	case running:
 		m.state = runningWoken
 	case queued, runningWoken:
@@ -165,8 +167,8 @@ func (r *Runtime) Stats() Stats {
 	s.Queued = len(r.queue)
 	s.Running = r.slots + r.slow
 	s.Slow = r.slow
-	// Subtract the running actors that hold a slot, because each has a SlotTimeout entry in the
-	// timer heap.
+	// Count the delayed actors. The timer heap also has one SlotTimeout entry for each occupied
+	// slot, so subtract those entries.
 	s.Delayed = max(0, len(r.timers.heap)-r.slots)
 	return s
 }
@@ -181,7 +183,7 @@ func (r *Runtime) Close(ctx context.Context) error {
 		r.queue = nil
 		r.timers.clear()
 		r.stop()
-		r.signalIfDone()
+		r.signalIfShutdownComplete()
 	}
 	r.mu.Unlock()
 	select {
@@ -192,7 +194,7 @@ func (r *Runtime) Close(ctx context.Context) error {
 	}
 }
 
-func (r *Runtime) signalIfDone() {
+func (r *Runtime) signalIfShutdownComplete() {
 	if r.closed && r.slots+r.slow == 0 {
 		close(r.done)
 	}
@@ -205,8 +207,8 @@ func (r *Runtime) enqueue(m *mailbox) {
 	r.queue = append(r.queue, m)
 }
 
-// dispatch starts queued passes in FIFO order while slots are free.
-func (r *Runtime) dispatch() {
+// startQueuedActors starts queued passes in FIFO order while slots are free.
+func (r *Runtime) startQueuedActors() {
 	for len(r.queue) > 0 && r.slots < r.cfg.Parallel {
 		m := r.queue[0]
 		r.queue[0] = nil
@@ -218,7 +220,7 @@ func (r *Runtime) dispatch() {
 		m.state = running
 		m.pass = &pass{since: r.sinceStart()}
 		r.addTimer(m, r.cfg.SlotTimeout)
-		r.cfg.Executor.Go(func() { r.runPass(m) })
+		r.cfg.Executor.Go(func() { r.runReconcilePass(m) })
 	}
 }
 
@@ -230,8 +232,8 @@ func (r *Runtime) addTimer(m *mailbox, after time.Duration) {
 	r.timers.arm(now, r.cfg.Clock, r.fireTimers)
 }
 
-// fireTimers is the callback of the shared timer. It queues the actors that are due, reclaims the
-// slots of slow passes, and rearms the timer.
+// fireTimers is the callback of the shared timer. It queues the actors that are due, frees the
+// concurrency slots of Reconcile calls that have exceeded SlotTimeout, and rearms the timer.
 func (r *Runtime) fireTimers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -248,16 +250,16 @@ func (r *Runtime) fireTimers() {
 		r.slots--
 		r.slow++
 	}
-	r.dispatch()
+	r.startQueuedActors()
 	r.timers.disarm()
 	r.timers.arm(now, r.cfg.Clock, r.fireTimers)
 }
 
-func (r *Runtime) runPass(m *mailbox) {
+func (r *Runtime) runReconcilePass(m *mailbox) {
 	ctx, cancel := context.WithTimeout(context.WithValue(r.base, passKey{}, m.pass), r.cfg.PassTimeout)
 	defer cancel()
 	outcome, err := r.reconcileWithRecover(ctx, m)
-	r.finishPass(m, outcome, err)
+	r.finishReconcilePass(m, outcome, err)
 }
 
 // panicError is the error of a pass that panicked.
@@ -279,7 +281,7 @@ func (r *Runtime) reconcileWithRecover(ctx context.Context, m *mailbox) (outcome
 	return m.kind.actor.Reconcile(ctx, m.id)
 }
 
-func (r *Runtime) finishPass(m *mailbox, outcome Outcome, err error) {
+func (r *Runtime) finishReconcilePass(m *mailbox, outcome Outcome, err error) {
 	r.mu.Lock()
 	r.timers.remove(m)
 	if m.pass.slow {
@@ -288,12 +290,12 @@ func (r *Runtime) finishPass(m *mailbox, outcome Outcome, err error) {
 		r.slots--
 	}
 	if r.closed {
-		r.signalIfDone()
+		r.signalIfShutdownComplete()
 		r.mu.Unlock()
 		return
 	}
 	failedBefore := m.attempts
-	wait := r.recordResult(m, outcome, err)
+	wait := r.recordReconcileResult(m, outcome, err)
 	switch {
 	case m.state == runningWoken:
 		r.enqueue(m)
@@ -303,17 +305,18 @@ func (r *Runtime) finishPass(m *mailbox, outcome Outcome, err error) {
 	default:
 		delete(m.kind.mailboxes, m.id)
 	}
-	r.dispatch()
+	r.startQueuedActors()
 	r.mu.Unlock()
-	r.logResult(m.kind.name, m.id, failedBefore, wait, err)
+	r.logFailureOrRecovery(m.kind.name, m.id, failedBefore, wait, err)
 }
 
-// noSpaceRetry caps the backoff after a short pass that failed because the disk was full.
+// noSpaceRetry caps the retry delay after a Reconcile call that failed quickly because the disk was
+// full.
 const noSpaceRetry = 10 * time.Second
 
-// recordResult updates the statistics and the failure count after a pass. It returns the delay
-// until the next pass, or 0 if the actor should wait for a wake.
-func (r *Runtime) recordResult(m *mailbox, outcome Outcome, err error) time.Duration {
+// recordReconcileResult updates the statistics and the failure count after a pass. It returns the
+// delay until the next pass, or 0 if the actor should wait for a wake.
+func (r *Runtime) recordReconcileResult(m *mailbox, outcome Outcome, err error) time.Duration {
 	if err != nil {
 		r.stats.Failures++
 		if _, ok := errors.AsType[*panicError](err); ok {
@@ -349,9 +352,9 @@ func (r *Runtime) backoffDelay(attempts uint16) time.Duration {
 	return wait - time.Duration(r.random.Int64N(int64(half)+1))
 }
 
-// logResult logs an actor's first failure and its recovery. Repeated failures are logged only at
-// debug level.
-func (r *Runtime) logResult(kind cairn.Kind, id string, failedBefore uint16, wait time.Duration, err error) {
+// logFailureOrRecovery logs an actor's first failure and its recovery. Repeated failures are logged
+// only at debug level.
+func (r *Runtime) logFailureOrRecovery(kind cairn.Kind, id string, failedBefore uint16, wait time.Duration, err error) {
 	actor := Key{kind, id}.String()
 	if p, ok := errors.AsType[*panicError](err); ok {
 		r.cfg.Logger.Error("actor panicked; retrying", "actor", actor, "error", err, "in", wait.Round(time.Millisecond), "stack", p.stack)

@@ -36,7 +36,7 @@ func startRuntime(t *testing.T, cfg Config, f actorFunc) *Runtime {
 
 func replicaKey(id string) Key { return Key{cairn.KindReplica, id} }
 
-func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
+func TestWakesDuringReconcileCauseOneRerun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passes, parallel atomic.Int32
 		gate := make(chan struct{})
@@ -156,7 +156,7 @@ func TestBackoffNeverOverflows(t *testing.T) {
 	}
 }
 
-func TestPanicFailsOnlyItsPass(t *testing.T) {
+func TestPanicFailsOnlyOneReconcileCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		var mu sync.Mutex
@@ -182,13 +182,13 @@ func TestPanicFailsOnlyItsPass(t *testing.T) {
 		if s := r.Stats(); s.Panics != 1 || s.Failures != 1 || s.Running != 0 {
 			t.Errorf("stats %+v, want one panic, one failure, nothing running", s)
 		}
-		if !strings.Contains(log.String(), "nil pointer") || !strings.Contains(log.String(), "TestPanicFailsOnlyItsPass") {
+		if !strings.Contains(log.String(), "nil pointer") || !strings.Contains(log.String(), "TestPanicFailsOnlyOneReconcileCall") {
 			t.Errorf("log lacks the cause or the stack:\n%s", &log)
 		}
 	})
 }
 
-func TestDelayedPassesShareOneTimerAndHaveJitter(t *testing.T) {
+func TestRequeuesShareOneTimerAndHaveJitter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := &countingClock{}
 		seen := map[string][]time.Time{}
@@ -251,7 +251,7 @@ func (t countedTimer) Stop() bool {
 	return stopped
 }
 
-func TestParallelPassesAreBoundedAndSlowPassesReleaseSlots(t *testing.T) {
+func TestConcurrencyLimitExcludesSlowReconciles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var now, limit, fast atomic.Int32
 		hang := make(chan struct{})
@@ -286,7 +286,9 @@ func TestParallelPassesAreBoundedAndSlowPassesReleaseSlots(t *testing.T) {
 		if s := r.Stats(); s.Slow != 4 || s.Running != 4 || s.Delayed != 0 {
 			t.Errorf("stats %+v, want 4 slow passes", s)
 		}
-		r.Wake(replicaKey("hangs0")) // A slow pass keeps its resource's lock, so this wake must wait.
+		// Wake an actor whose Reconcile call hangs. That call still holds the resource's lock, so
+		// no second call may start.
+		r.Wake(replicaKey("hangs0"))
 		close(hang)
 		synctest.Wait()
 		if s := r.Stats(); s.Slow != 0 || s.Running != 0 || s.Passes != 25 {
@@ -295,7 +297,7 @@ func TestParallelPassesAreBoundedAndSlowPassesReleaseSlots(t *testing.T) {
 	})
 }
 
-func TestPassTimeoutCancelsContext(t *testing.T) {
+func TestReconcileTimeoutCancelsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var err error
 		r := startRuntime(t, Config{PassTimeout: 5 * time.Second}, func(ctx context.Context, id string) (Outcome, error) {
@@ -317,7 +319,7 @@ func TestPassTimeoutCancelsContext(t *testing.T) {
 	})
 }
 
-func TestCloseCancelsPassesAndWaits(t *testing.T) {
+func TestCloseCancelsReconcilesAndWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ended atomic.Bool
 		stubborn := make(chan struct{})

@@ -90,7 +90,7 @@ func (a *Actor) takeGroupSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) 
 	if err != nil || rejected != nil {
 		return err
 	}
-	cuts, members, err := a.activeMembers(ctx, gs.ID)
+	cuts, members, err := a.activeReplicasOfMembers(ctx, gs.ID)
 	if err != nil {
 		return a.failSnapshot(ctx, gs, err)
 	}
@@ -106,9 +106,9 @@ func (a *Actor) takeGroupSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) 
 	return a.failSnapshot(ctx, gs, rejected)
 }
 
-// activeMembers returns the current active replica of each member, from a linearizable view. If an
-// active replica changes afterwards, the group snapshot fails.
-func (a *Actor) activeMembers(ctx context.Context, id cairn.GroupSnapshotID) (cuts []fsm.Cut, members []Member, err error) {
+// activeReplicasOfMembers returns the current active replica of each member, from a linearizable
+// view. If an active replica changes afterwards, the group snapshot fails.
+func (a *Actor) activeReplicasOfMembers(ctx context.Context, id cairn.GroupSnapshotID) (cuts []fsm.Cut, members []Member, err error) {
 	ctx, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
 	view, err := a.Viewer.ReadView(ctx)
@@ -171,7 +171,7 @@ func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error
 	return result.Err, err
 }
 
-// pendingSnapshots returns the group's pending snapshots that node coordinates.
+// pendingSnapshots returns the group's pending snapshots that the given node coordinates.
 func pendingSnapshots(v *fsm.View, node cairn.NodeID, id cairn.GroupID) []*cairn.GroupSnapshot {
 	return slices.DeleteFunc(slices.Collect(v.GroupSnapshots(id)), func(gs *cairn.GroupSnapshot) bool {
 		return !gs.State.Pending() || v.GroupSnapshotCoordinator(gs) != node

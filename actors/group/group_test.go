@@ -35,8 +35,8 @@ type fixture struct {
 
 var errCrashed = errors.New("the process is dead")
 
-// callOrCrash counts one call and runs do, unless the simulated process crashes first.
-func (f *fixture) callOrCrash(do func()) error {
+// runCallUnlessCrashed counts one call and runs do, unless the simulated process crashes first.
+func (f *fixture) runCallUnlessCrashed(do func()) error {
 	f.calls++
 	last := f.calls == f.crashAt
 	if f.crashed || last && !f.crashAfterEffect {
@@ -54,12 +54,12 @@ func (f *fixture) callOrCrash(do func()) error {
 func (f *fixture) View() *fsm.View { return f.machine.View() }
 
 func (f *fixture) ReadView(context.Context) (view *fsm.View, err error) {
-	err = f.callOrCrash(func() { view = f.machine.View() })
+	err = f.runCallUnlessCrashed(func() { view = f.machine.View() })
 	return view, err
 }
 
 func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (result fsm.Result, err error) {
-	err = f.callOrCrash(func() { result = f.apply(meta, c) })
+	err = f.runCallUnlessCrashed(func() { result = f.apply(meta, c) })
 	return result, err
 }
 
@@ -70,7 +70,7 @@ func (f *fixture) apply(meta fsm.Meta, c fsm.Command) fsm.Result {
 }
 
 func (f *fixture) Cut(_ context.Context, members []Member) (held time.Duration, err error) {
-	dead := f.callOrCrash(func() {
+	dead := f.runCallUnlessCrashed(func() {
 		if f.duringCut != nil {
 			f.duringCut()
 		}
@@ -113,14 +113,14 @@ func newFixture(t *testing.T) *fixture {
 			ID: cairn.ShareID(name), Project: cairn.DefaultProject, Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 		}})
 	}
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	f.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "shop"}, Members: []cairn.ShareID{"docs", "media"}})
 	return f
 }
 
-// reportReplicas reports that every replica has reached its desired state, except for the snapshots
-// that only the barrier can take.
-func (f *fixture) reportReplicas() {
+// reportReplicasConverged reports that every replica has reached its desired state, except for the
+// snapshots that only the barrier can take.
+func (f *fixture) reportReplicasConverged() {
 	f.Helper()
 	for _, id := range []cairn.ReplicaID{"r-docs", "r-docs-2", "r-media"} {
 		view := f.machine.View()
@@ -167,7 +167,7 @@ func (f *fixture) reconcileUntilIdle() {
 				f.crashed = false // Restart the crashed process.
 			}
 		}
-		f.reportReplicas()
+		f.reportReplicasConverged()
 		if quiet {
 			return
 		}
@@ -281,7 +281,7 @@ func TestGroupSnapshotIsAllOrNothingAfterCrash(t *testing.T) {
 	}
 }
 
-func TestOnlyCoordinatorIsWoken(t *testing.T) {
+func TestGroupActorWakesOnlyOnCoordinator(t *testing.T) {
 	f := newFixture(t)
 	change := []fsm.Change{{Table: fsm.TableGroupSnapshots, Key: "c-a"}, {Table: fsm.TableShares, Key: "docs"}}
 	woken := func() string {

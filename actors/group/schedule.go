@@ -14,8 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// hasSchedule reports whether the group has a snapshot schedule that node is responsible for.
-func hasSchedule(v *fsm.View, g *cairn.Group, node cairn.NodeID) bool {
+// ownsSnapshotSchedule reports whether the group has a snapshot schedule and the given node is
+// responsible for running it.
+func ownsSnapshotSchedule(v *fsm.View, g *cairn.Group, node cairn.NodeID) bool {
 	return g != nil && g.Schedule != (cairn.Schedule{}) && v.GroupCoordinator(g.ID) == node
 }
 
@@ -29,7 +30,7 @@ type schedulePlan struct {
 
 func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	g := view.Group(id)
-	if !hasSchedule(view, g, a.Node) {
+	if !ownsSnapshotSchedule(view, g, a.Node) {
 		return schedulePlan{}
 	}
 	when, keep, err := schedule.Parse(g.Schedule)
@@ -44,7 +45,7 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 		case !gs.Scheduled:
 		case gs.State == cairn.GroupSnapshotError:
 			failed = append(failed, gs)
-		case isComplete(view, gs):
+		case isGroupSnapshotComplete(view, gs):
 			taken = append(taken, gs)
 		}
 	}
@@ -62,9 +63,9 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	return p
 }
 
-// isComplete reports whether all member snapshots are available and healthy, so that the members
-// can revert to the group snapshot together.
-func isComplete(v *fsm.View, gs *cairn.GroupSnapshot) bool {
+// isGroupSnapshotComplete reports whether all member snapshots are available and healthy, so that
+// the members can revert to the group snapshot together.
+func isGroupSnapshotComplete(v *fsm.View, gs *cairn.GroupSnapshot) bool {
 	return gs.State == cairn.GroupSnapshotAvailable && !slices.ContainsFunc(gs.Snapshots, func(id cairn.SnapshotID) bool {
 		s := v.Snapshot(id)
 		return s == nil || s.GroupSnapshot != gs.ID || !s.Fault.Healthy() || s.Diverged
@@ -76,7 +77,7 @@ func (a *Actor) isSnapshotDue(p schedulePlan) bool { return !p.due.IsZero() && !
 // runSnapshotSchedule requests a group snapshot if one is due, and deletes expired group snapshots.
 func (a *Actor) runSnapshotSchedule(ctx context.Context, id cairn.GroupID) (actors.Outcome, error) {
 	if p := a.planSchedule(a.Viewer.View(), id); !a.isSnapshotDue(p) && len(p.expired) == 0 {
-		return a.scheduleOutcome(p), nil
+		return a.requeueOutcomeForSchedule(p), nil
 	}
 	read, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
@@ -106,11 +107,12 @@ func (a *Actor) runSnapshotSchedule(ctx context.Context, id cairn.GroupID) (acto
 			return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}, nil
 		}
 	}
-	return a.scheduleOutcome(a.planSchedule(a.Viewer.View(), id)), nil
+	return a.requeueOutcomeForSchedule(a.planSchedule(a.Viewer.View(), id)), nil
 }
 
-// scheduleOutcome returns the Outcome that schedules the next pass for p.
-func (a *Actor) scheduleOutcome(p schedulePlan) actors.Outcome {
+// requeueOutcomeForSchedule returns the Outcome that tells the runtime when to check the group's
+// snapshot schedule again.
+func (a *Actor) requeueOutcomeForSchedule(p schedulePlan) actors.Outcome {
 	outcome := actors.Outcome{Blocked: p.blocked}
 	switch {
 	case !p.due.IsZero():

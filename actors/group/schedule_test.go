@@ -16,7 +16,7 @@ import (
 // delay that n1's actor last requested.
 func (f *fixture) reconcileUntilStable() (again time.Duration) {
 	f.Helper()
-	for before := uint64(0); before != f.View().Digest(); f.reportReplicas() {
+	for before := uint64(0); before != f.View().Digest(); f.reportReplicasConverged() {
 		before = f.View().Digest()
 		for _, node := range []cairn.NodeID{"n2", "n1"} {
 			outcome, err := f.newActor(node).Reconcile(f.Context(), "g")
@@ -55,7 +55,8 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 	f.mustApply(&fsm.SetSchedule{Group: "g", Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
 	f.reconcileUntilStable()
 	f.wantSnapshots("the first scheduled snapshot immediately follows the manual one", "a=available group-20261222-0120=available")
-	// 90% of the remaining 40 minutes, to allow for jitter.
+	// The next snapshot is due in 40 minutes. The actor waits for 90% of that time, to allow for
+	// jitter.
 	if again := f.reconcileUntilStable(); again != 36*time.Minute {
 		t.Errorf("40 minutes before the next snapshot, the actor is requeued after %s", again)
 	}

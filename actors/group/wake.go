@@ -14,7 +14,7 @@ import (
 func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range affectedGroups(v, changes) {
-			if (len(pendingSnapshots(v, node, id)) > 0 || hasSchedule(v, v.Group(id), node) || isSupervisingGroupTask(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
+			if (len(pendingSnapshots(v, node, id)) > 0 || ownsSnapshotSchedule(v, v.Group(id), node) || isSupervisingGroupTask(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
 				return
 			}
 		}
@@ -39,7 +39,9 @@ func affectedGroups(v *fsm.View, changes []fsm.Change) (groups []cairn.GroupID) 
 			if task := v.Task(cairn.ShareID(change.Key)); task.Running() && task.Group != "" {
 				groups = append(groups, task.Group)
 			}
-		case fsm.TableShares: // The first member may have become active on another node.
+		case fsm.TableShares:
+			// The group's actor runs on the node of its first share's active replica, so a share
+			// change may move the actor.
 			if s := v.Share(cairn.ShareID(change.Key)); s != nil && s.Group != "" {
 				groups = append(groups, s.Group)
 			}

@@ -15,8 +15,8 @@ import (
 type Reason struct {
 	Cause string // Generic cause that groups shares in the log. Empty causes are not logged.
 	Text  string // Detailed explanation for this share.
-	// Rejected is the attempt that the state machine rejected, if any. The attempt is not proposed
-	// again until one of its rows changes.
+	// Rejected is the proposal that the state machine rejected, if any. It is not proposed again
+	// until a record that it depends on changes.
 	Rejected Attempt
 }
 
@@ -25,7 +25,8 @@ func UnknownOutcomeReason(err error) Reason {
 	return Reason{Cause: "the proposal was not confirmed", Text: "the proposal was not confirmed: " + err.Error()}
 }
 
-// Attempt identifies a proposed failover, promotion or move by the rows that it depends on.
+// Attempt identifies a proposed failover, promotion or move by the cluster state records that it
+// depends on.
 type Attempt struct {
 	Share            *cairn.Share
 	Task             *cairn.Task
@@ -35,7 +36,7 @@ type Attempt struct {
 	SyncPoint        cairn.SnapshotID
 }
 
-// Equal reports whether two attempts depend on equal rows.
+// Equal reports whether two attempts were based on identical cluster state records.
 func (a Attempt) Equal(other Attempt) bool { return reflect.DeepEqual(a, other) }
 
 // RejectionReason returns the Reason for an attempt that the state machine rejected with err.

@@ -15,7 +15,7 @@ type Standby struct {
 	Row      *cairn.Replica
 	Node     *cairn.Node
 	QueryErr error  // Error from querying the standby's node, if the query failed.
-	Obstacle string // Reason why the standby cannot serve the share now, or "" if none is known.
+	Obstacle string // Obstacle explains why the standby cannot serve the share now. It is "" if no problem is known.
 }
 
 // Standbys returns the replicas of a share that are not active.

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/actors/share"
 )
 
-// deputy runs a share's steps in place of the share's actor if the actor's node is down or hangs.
-// It also runs them while an older node in the cluster prevents actors from sending the required
-// commands.
+// deputy is the leader job that stands in for a share's actor when the actor's node is down or
+// hangs. It also stands in during a rolling upgrade, while the cluster does not yet support the
+// commands that the actors would send.
 type deputy struct {
 	job
 	toPurge []cairn.ShareID // Expired shares from the last recycle bin scan that are not purged yet.
@@ -25,7 +25,7 @@ type deputy struct {
 func (d *deputy) expireTasksAndPurgeShares(ctx context.Context) {
 	running := d.watch.tasks.RunningTasks()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
-		view, seen, in := d.Viewer.View(), running[id], d.planInput(share.ByDeputy)
+		view, seen, in := d.Viewer.View(), running[id], d.newSharePlanInput(share.ByDeputy)
 		if task := view.Task(id); task == nil || task.ID != seen.Task.ID || task.Replica != seen.Task.Replica {
 			continue
 		}
@@ -34,7 +34,7 @@ func (d *deputy) expireTasksAndPurgeShares(ctx context.Context) {
 			return
 		}
 	}
-	if len(d.toPurge) == 0 && d.startScanIfDue() {
+	if len(d.toPurge) == 0 && d.startScanIntervalIfDue() {
 		now := time.Now().UnixNano()
 		for s := range d.Viewer.View().InBin("") {
 			if s.Bin.Until <= now {
@@ -43,7 +43,7 @@ func (d *deputy) expireTasksAndPurgeShares(ctx context.Context) {
 		}
 	}
 	for start := time.Now(); len(d.toPurge) > 0 && time.Since(start) < d.Timing.Interval; d.toPurge = d.toPurge[1:] {
-		if err := d.proposePlannedSteps(ctx, d.Viewer.View(), d.toPurge[0], d.planInput(share.ByDeputy)); err != nil {
+		if err := d.proposePlannedSteps(ctx, d.Viewer.View(), d.toPurge[0], d.newSharePlanInput(share.ByDeputy)); err != nil {
 			return
 		}
 	}

@@ -232,8 +232,8 @@ func advanceTime(d time.Duration) {
 	synctest.Wait()
 }
 
-// wantCommands checks the commands that were proposed since the last call.
-func (f *fixture) wantCommands(want ...string) {
+// wantProposedCommands checks the commands that were proposed since the last call.
+func (f *fixture) wantProposedCommands(want ...string) {
 	f.Helper()
 	synctest.Wait()
 	var got []string
@@ -242,14 +242,14 @@ func (f *fixture) wantCommands(want ...string) {
 	}
 }
 
-func (f *fixture) wantActive(name string, node int) {
+func (f *fixture) wantShareActiveOnNode(name string, node int) {
 	f.Helper()
 	if got := f.View().Share(cairn.ShareID(name)).Active; got != replicaID(name, node) {
 		f.Errorf("share %s: %s is active, want node %d", name, got, node)
 	}
 }
 
-func (f *fixture) wantReason(l *Leader, name, want string) {
+func (f *fixture) wantWaitReason(l *Leader, name, want string) {
 	f.Helper()
 	if got := l.Reason(cairn.ShareID(name)); want == "" && got != "" || !strings.Contains(got, want) {
 		f.Errorf("share %s: reason %q, want %q", name, got, want)

@@ -31,7 +31,7 @@ type Leader struct {
 	*failover.Controller
 	config  failover.Config
 	observe func(job string) (done func(error))
-	limiter atomic.Pointer[limiter] // Set only while Run is running.
+	limiter atomic.Pointer[limiter] // limiter is the running limiter job. It is nil unless Run is running.
 }
 
 // New returns the leader jobs for a node. observe, which may be nil, is called before each round
@@ -64,7 +64,7 @@ func (l *Leader) Run(ctx context.Context) {
 	defer l.limiter.Store(nil)
 	var jobs sync.WaitGroup
 	jobs.Go(func() { l.Controller.Run(ctx) })
-	jobs.Go(func() { limiter.runLoop(ctx, limiter.runLimiterRound) })
+	jobs.Go(func() { limiter.runLoop(ctx, limiter.runPlacementRound) })
 	jobs.Go(func() { deputy.runLoop(ctx, deputy.expireTasksAndPurgeShares) })
 	jobs.Wait()
 }
@@ -79,14 +79,14 @@ func (l *Leader) Reason(id cairn.ShareID) string {
 	return reason
 }
 
-// job is the periodic loop that the limiter and the deputy both embed.
+// job is a periodic background loop of the Raft leader. The limiter and deputy types embed it.
 type job struct {
 	failover.Config
 	name     string
 	watch    *taskWatcher
 	signal   chan struct{}
 	lastScan time.Time
-	lastErr  error // Error of this round's last read or proposal that had an unknown outcome.
+	lastErr  error // lastErr is the error of the most recent read or proposal in this round whose outcome is unknown.
 }
 
 func (l *Leader) newJob(name string, w *taskWatcher) job {
@@ -124,9 +124,9 @@ func (j *job) runLoop(ctx context.Context, round func(context.Context)) {
 	}
 }
 
-// startScanIfDue reports whether scanInterval has passed since the last scan, and if so restarts
-// the interval.
-func (j *job) startScanIfDue() bool {
+// startScanIntervalIfDue reports whether scanInterval has passed since the last scan, and if so
+// restarts the interval.
+func (j *job) startScanIntervalIfDue() bool {
 	if time.Since(j.lastScan) < scanInterval {
 		return false
 	}
@@ -159,7 +159,7 @@ func (j *job) propose(ctx context.Context, c fsm.Command) (rejected, err error) 
 	return result.Err, err
 }
 
-func (j *job) planInput(runner share.Runner) share.Input {
+func (j *job) newSharePlanInput(runner share.Runner) share.Input {
 	return share.Input{Runner: runner, Now: time.Now(), NewID: newID, Timeout: j.Timing.Promotion}
 }
 

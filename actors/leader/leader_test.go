@@ -65,7 +65,7 @@ func TestFullRecycleBinDoesNotDelayFailover(t *testing.T) {
 		}
 		f.markNodeDown(1)
 		advanceTime(commit)
-		f.wantActive("a", 2)
+		f.wantShareActiveOnNode("a", 2)
 		advanceTime(5*time.Second + 2*interval)
 		if f.View().Task("b").Running() || inBin() == 0 {
 			t.Errorf("task %+v with %d shares in the bin, want it cancelled during the purge", f.View().Task("b"), inBin())
@@ -77,7 +77,7 @@ func TestFullRecycleBinDoesNotDelayFailover(t *testing.T) {
 	})
 }
 
-func TestActorOrLeaderPurgesExpiredShare(t *testing.T) {
+func TestExpiredShareIsPurgedByActorOrLeader(t *testing.T) {
 	for name, c := range map[string]struct {
 		fixture func(*testing.T, int) *fixture
 		node    func(*fixture)
@@ -96,11 +96,11 @@ func TestActorOrLeaderPurgesExpiredShare(t *testing.T) {
 				c.node(f)
 				defer f.startTerm(f.newLeader())()
 				advanceTime(time.Minute + c.delay - time.Second)
-				f.wantCommands()
+				f.wantProposedCommands()
 				advanceTime(scanInterval + time.Second)
-				f.wantCommands(c.want)
+				f.wantProposedCommands(c.want)
 				advanceTime(time.Hour)
-				f.wantCommands()
+				f.wantProposedCommands()
 			})
 		})
 	}
@@ -136,14 +136,14 @@ func TestActorOrLeaderCancelsOverduePromotion(t *testing.T) {
 				defer f.startTerm(f.newLeader())()
 				c.promote(f)
 				advanceTime(promotionTimeout + c.delay - time.Second)
-				f.wantCommands()
+				f.wantProposedCommands()
 				advanceTime(3 * time.Second)
-				f.wantCommands(c.want)
+				f.wantProposedCommands(c.want)
 				if f.View().Task("a").Running() || f.View().Task("b").Running() {
 					t.Error("a promotion still runs")
 				}
 				advanceTime(time.Hour)
-				f.wantCommands()
+				f.wantProposedCommands()
 			})
 		})
 	}

@@ -20,8 +20,8 @@ const (
 	// Tasks that operators start count against both limits.
 	maxMoves      = 2
 	maxPromotions = 8
-	// maxQueried limits how many standbys one round queries for obstacles. If a standby that was
-	// not queried has an obstacle, its promotion is cancelled immediately.
+	// maxQueried limits how many standbys the leader asks per round whether they can take over. If
+	// an unasked standby turns out to be unable to, its promotion is cancelled immediately.
 	maxQueried = 512
 )
 
@@ -32,12 +32,13 @@ type limiter struct {
 	failover *failover.Controller
 	reasons  handover.Reasons
 	plan     rebalancePlan
-	// The slots in use and the number of shares that each node serves. Each round recounts them.
+	// moves and promotions count the running tasks of each kind. They are recounted in each round,
+	// as is the number of shares that each node serves.
 	moves, promotions int
 	load              map[cairn.NodeID]int
 }
 
-func (l *limiter) runLimiterRound(ctx context.Context) {
+func (l *limiter) runPlacementRound(ctx context.Context) {
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
@@ -50,7 +51,7 @@ func (l *limiter) runLimiterRound(ctx context.Context) {
 		// first.
 		l.advanceRebalance(ctx, view)
 	}
-	if l.startScanIfDue() {
+	if l.startScanIntervalIfDue() {
 		l.purgeRecycleBinOfFullPools(ctx, l.Viewer.View())
 		l.reportPoolUsage(ctx, l.Viewer.View())
 	}
@@ -99,7 +100,7 @@ func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
 	shares, reasons := l.sharesNeedingPlacement(view), make(map[cairn.ShareID]handover.Reason)
 	standbys := l.queryStandbys(ctx, view, shares)
-	in := l.planInput(share.ByLimiter)
+	in := l.newSharePlanInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
 	for node := range view.Nodes() {
 		if node.State == cairn.NodeDown {
@@ -111,7 +112,7 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
-			why, err := l.proposeStepIfSlotFree(ctx, view, s, step)
+			why, err := l.proposeStepIfUnderLimit(ctx, view, s, step)
 			if err != nil {
 				reasons[s.ID] = handover.UnknownOutcomeReason(err)
 				// The proposal's outcome is unknown, so stop. The next round learns it from a
@@ -163,9 +164,9 @@ func countServedShares(view *fsm.View, node cairn.NodeID) (n int) {
 	return n
 }
 
-// proposeStepIfSlotFree proposes a step if a slot is free and a pool fits. Otherwise it returns why
-// the share has to wait.
-func (l *limiter) proposeStepIfSlotFree(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
+// proposeStepIfUnderLimit proposes a step if the cluster-wide concurrency limit allows it and a
+// suitable target pool exists. Otherwise it returns why the share has to wait.
+func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
 	attempt := handover.Attempt{Share: s, Task: view.Task(s.ID), Type: view.Type(s.Type), From: view.Replica(s.Active)}
 	var slots *int
 	switch c := step.Command.(type) {

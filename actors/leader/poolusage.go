@@ -63,7 +63,7 @@ func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(chosen)) {
-		in := l.planInput(share.ByLimiter)
+		in := l.newSharePlanInput(share.ByLimiter)
 		in.Telemetry.NeedsSpace = true
 		if err := l.proposePlannedSteps(ctx, view, id, in); err != nil {
 			return

@@ -10,13 +10,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// completePromotion sends the node reports that complete a promotion: the active replica is sealed,
-// and the target receives the final sync point and is exported.
+// completePromotion sends the node reports that complete a promotion. The active replica becomes
+// read-only, and the target receives the final sync point and is exported.
 func (f *fixture) completePromotion(share string, from, to int) {
 	f.Helper()
 	f.swapRoles(share, from, to)
-	f.reportReplica(share, to, func(*cairn.ReplicaHave) {}) // The target's data matches the sync point.
-	f.reportReplica(share, to, func(*cairn.ReplicaHave) {}) // The target is exported.
+	// Report that the target's data matches the final sync point.
+	f.reportReplica(share, to, func(*cairn.ReplicaHave) {})
+	f.reportReplica(share, to, func(*cairn.ReplicaHave) {}) // Report that the target is exported.
 }
 
 func (f *fixture) swapRoles(share string, from, to int) {
@@ -24,7 +25,7 @@ func (f *fixture) swapRoles(share string, from, to int) {
 	const last = "sync-00000001-00000009-000000000001"
 	f.reportReplica(share, from, func(h *cairn.ReplicaHave) { h.Sealed = last })
 	f.reportReplica(share, to, func(h *cairn.ReplicaHave) { h.InSync, h.Synced = true, last })
-	f.wantActive(share, to)
+	f.wantShareActiveOnNode(share, to)
 }
 
 func TestOverduePromotionIsCancelled(t *testing.T) {
@@ -43,19 +44,19 @@ func TestOverduePromotionIsCancelled(t *testing.T) {
 		// task's start.
 		defer f.startTerm(c)()
 		advanceTime(promotionTimeout - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		advanceTime(time.Second)
-		f.wantCommands("cancel a") // Share b is not cancelled, because its roles have already changed.
+		f.wantProposedCommands("cancel a") // Share b is not cancelled, because its roles have already changed.
 		if want := f.View().Replica("a-1").Want; want.Sealed {
 			t.Error("the active replica is still sealed")
 		}
 		// A new promotion gets a new timeout.
 		f.mustApply(&fsm.PromoteShare{Share: "a", Replica: "a-2", Task: "task-3"})
 		advanceTime(promotionTimeout - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		f.completePromotion("a", 1, 2)
 		advanceTime(promotionTimeout)
-		f.wantCommands()
+		f.wantProposedCommands()
 	})
 }
 
@@ -72,22 +73,22 @@ func TestTimeoutScaleExtendsPromotionTimeout(t *testing.T) {
 		c := f.newLeader()
 		defer f.startTerm(c)()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
-		f.wantCommands("promote a-2")
+		f.wantProposedCommands("promote a-2")
 		advanceTime(3*(promotionTimeout+deputyGrace) - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		advanceTime(time.Second)
-		f.wantCommands("cancel a")
+		f.wantProposedCommands("cancel a")
 		if task := f.View().Task("a"); task.State != cairn.TaskFailed || task.Fault.Message != "called off after 3m0s, so that clients can write again: node n1 has not stopped all writes; nothing was changed" {
 			t.Errorf("task %+v", task)
 		}
 		advanceTime(3*promotionCooldown - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		advanceTime(time.Second)
-		f.wantCommands("promote a-2")
+		f.wantProposedCommands("promote a-2")
 	})
 }
 
-func TestDrainPromotesStandbysWithinSlotLimit(t *testing.T) {
+func TestDrainLimitsConcurrentPromotions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 4)
 		for i := range 20 {
@@ -101,22 +102,22 @@ func TestDrainPromotesStandbysWithinSlotLimit(t *testing.T) {
 		f.mustApply(&fsm.DrainNode{Node: "n4", Draining: true})
 		c := f.newLeader()
 		defer f.startTerm(c)()
-		f.wantCommands()
+		f.wantProposedCommands()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
 		// Each share goes to the node that serves the fewest shares, so the targets alternate.
-		f.wantCommands("promote s00-3", "promote s01-2", "promote s02-3", "promote s03-2", "promote s04-3", "promote s05-2", "promote s06-3", "promote s07-2")
-		f.wantReason(c, "s00", "")
-		f.wantReason(c, "s08", "waiting for a free slot: at most 8 promotions run at a time")
-		f.wantReason(c, "single", "no other replica")
-		f.wantReason(c, "late", "the replica on node n4 is out_of_sync")
-		f.wantReason(c, "stuck", "node n4 is also draining")
+		f.wantProposedCommands("promote s00-3", "promote s01-2", "promote s02-3", "promote s03-2", "promote s04-3", "promote s05-2", "promote s06-3", "promote s07-2")
+		f.wantWaitReason(c, "s00", "")
+		f.wantWaitReason(c, "s08", "waiting for a free slot: at most 8 promotions run at a time")
+		f.wantWaitReason(c, "single", "no other replica")
+		f.wantWaitReason(c, "late", "the replica on node n4 is out_of_sync")
+		f.wantWaitReason(c, "stuck", "node n4 is also draining")
 		f.completePromotion("s00", 1, 3)
-		f.wantCommands("promote s08-3")
+		f.wantProposedCommands("promote s08-3")
 		f.mustApply(&fsm.DrainNode{Node: "n1"})
 		f.completePromotion("s01", 1, 2)
 		advanceTime(interval)
-		f.wantCommands()
-		f.wantReason(c, "single", "")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "single", "")
 	})
 }
 
@@ -131,21 +132,21 @@ func TestDrainMovesSharesWithoutStandby(t *testing.T) {
 		c := f.newLeader()
 		defer f.startTerm(c)()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
-		f.wantCommands() // Not every node supports moves yet.
-		f.wantReason(c, "a", "it has no other replica")
+		f.wantProposedCommands() // Not every node supports moves yet.
+		f.wantWaitReason(c, "a", "it has no other replica")
 		for i := range 2 {
 			f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: nodeID(i + 1), Name: string(nodeID(i + 1)), Address: "a", CommandVersion: fsm.CurrentVersion}})
 		}
-		f.wantCommands("move a-1 to n2/p", "move b-1 to n2/p")
+		f.wantProposedCommands("move a-1 to n2/p", "move b-1 to n2/p")
 		advanceTime(interval)
-		f.wantCommands()
-		f.wantReason(c, "a", "it is moving to pool n2/p: copying")
-		f.wantReason(c, "c", "waiting for a free slot: at most 2 shares are copied at a time")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "it is moving to pool n2/p: copying")
+		f.wantWaitReason(c, "c", "waiting for a free slot: at most 2 shares are copied at a time")
 		f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID})
 		f.mustApply(&fsm.DrainNode{Node: "n2", Draining: true})
 		advanceTime(interval)
-		f.wantCommands()
-		f.wantReason(c, "c", "no pool can take it")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "c", "no pool can take it")
 	})
 }
 
@@ -165,12 +166,13 @@ func TestRebuildReplacesStandbyOnDownNode(t *testing.T) {
 		defer f.startTerm(c)()
 		f.markNodeDown(2)
 		advanceTime(time.Hour - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		advanceTime(2 * time.Second)
-		f.wantCommands("move a-2 to n4/p") // Share c has no active replica to copy from.
+		// Only share a is rebuilt. Share c has no available active replica to copy from.
+		f.wantProposedCommands("move a-2 to n4/p")
 		advanceTime(time.Minute)
-		f.wantCommands()
-		f.wantReason(c, "a", "node n2, which has a replica, is down, and it is moving to pool n4/p: copying")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "node n2, which has a replica, is down, and it is moving to pool n4/p: copying")
 	})
 }
 
@@ -189,7 +191,7 @@ func TestFormerActiveReplicaIsRebuiltOnce(t *testing.T) {
 		defer f.startTerm(f.newLeader())()
 		f.markNodeDown(1)
 		advanceTime(time.Minute)
-		f.wantActive("a", 2)
+		f.wantShareActiveOnNode("a", 2)
 		for range 2 {
 			f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
 		}
@@ -217,14 +219,14 @@ func TestDrainCoolsDownAfterCancelledPromotion(t *testing.T) {
 		c := f.newLeader()
 		defer f.startTerm(c)()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
-		f.wantCommands("promote a-2")
+		f.wantProposedCommands("promote a-2")
 		advanceTime(promotionTimeout)
-		f.wantCommands("cancel a")
+		f.wantProposedCommands("cancel a")
 		advanceTime(promotionCooldown - time.Second)
-		f.wantCommands()
-		f.wantReason(c, "a", "the next attempt is in 1s")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "the next attempt is in 1s")
 		advanceTime(time.Second)
-		f.wantCommands("promote a-3")
+		f.wantProposedCommands("promote a-3")
 	})
 }
 
@@ -239,10 +241,10 @@ func TestDrainStopsRoundAfterFailedProposal(t *testing.T) {
 		c := f.newLeader()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
 		defer f.startTerm(c)()
-		f.wantCommands("promote a-2")
-		f.wantReason(c, "a", "the proposal was not confirmed: disk")
+		f.wantProposedCommands("promote a-2")
+		f.wantWaitReason(c, "a", "the proposal was not confirmed: disk")
 		f.withLock(func() { f.beforeApply = nil })
 		advanceTime(interval)
-		f.wantCommands("promote a-2", "promote b-2")
+		f.wantProposedCommands("promote a-2", "promote b-2")
 	})
 }

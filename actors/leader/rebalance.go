@@ -20,8 +20,8 @@ type rebalancePlan struct {
 	shifts []placement.Change
 }
 
-// advanceRebalance starts the next moves or promotions of the running rebalance while slots are
-// free, and finishes the rebalance when none remain.
+// advanceRebalance starts the next moves or promotions of the running rebalance, up to the
+// concurrency limits. It finishes the rebalance when none remain.
 func (l *limiter) advanceRebalance(ctx context.Context, view *fsm.View) {
 	for r := view.Rebalance(); r != nil; r = view.Rebalance() {
 		command := l.nextRebalanceCommand(view, r)

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func (f *fixture) wantRebalance(state cairn.TaskState, text string) {
+func (f *fixture) wantRebalanceTaskState(state cairn.TaskState, text string) {
 	f.Helper()
 	task := f.View().DescribeTask(f.View().TaskByID("rebalance"))
 	if got := task.Step + task.Result + "; " + task.Fault.Message + task.Warnings; task.State != state || !strings.Contains(got, text) {
@@ -30,23 +30,23 @@ func TestRoleRebalanceResumesAfterLeaderChange(t *testing.T) {
 		}
 		f.mustApply(&fsm.StartRebalance{Task: "rebalance", Roles: true, Total: 10})
 		stop := f.startTerm(f.newLeader())
-		f.wantCommands(first[:8]...)
+		f.wantProposedCommands(first[:8]...)
 		f.completePromotion("s00", 1, 2)
-		f.wantCommands("shift s08-2")
-		f.wantRebalance(cairn.TaskRunning, "1 of 10 done")
+		f.wantProposedCommands("shift s08-2")
+		f.wantRebalanceTaskState(cairn.TaskRunning, "1 of 10 done")
 		stop()
 		defer f.startTerm(f.newLeader())()
 		for i := 1; i <= 8; i++ {
 			f.completePromotion(fmt.Sprintf("s%02d", i), 1, 2)
 		}
-		f.wantCommands("shift s09-2")
+		f.wantProposedCommands("shift s09-2")
 		f.completePromotion("s09", 1, 2)
-		f.wantCommands("finish")
-		f.wantRebalance(cairn.TaskSucceeded, "10 of 10 done")
+		f.wantProposedCommands("finish")
+		f.wantRebalanceTaskState(cairn.TaskSucceeded, "10 of 10 done")
 	})
 }
 
-func TestRebalancePools(t *testing.T) {
+func TestRebalanceMovesSharesBetweenPools(t *testing.T) {
 	finishMove := func(f *fixture) {
 		move := f.View().Move("a")
 		const last = "sync-00000001-00000009-000000000001"
@@ -95,10 +95,10 @@ func TestRebalancePools(t *testing.T) {
 				f.mustApply(&fsm.StartRebalance{Task: "rebalance", Total: 2})
 				defer f.startTerm(f.newLeader())()
 				advanceTime(interval)
-				f.wantCommands("shift a-1 n2/p")
+				f.wantProposedCommands("shift a-1 n2/p")
 				c.meanwhile(f)
-				f.wantCommands(c.commands...)
-				f.wantRebalance(c.state, c.text)
+				f.wantProposedCommands(c.commands...)
+				f.wantRebalanceTaskState(c.state, c.text)
 			})
 		})
 	}

@@ -22,28 +22,29 @@ func (f *fixture) setTakeoverObstacle(share string, node int, obstacle string) {
 	f.withLock(func() { f.obstacles[replicaID(share, node)] = obstacle })
 }
 
-// TestFailingTargetIsRolledBack checks that a drain's promotion rolls back if the target cannot
-// export the share, and is not retried immediately.
-func TestFailingTargetIsRolledBack(t *testing.T) {
+// TestPromotionRollsBackIfTargetCannotExport checks that a drain's promotion rolls back if the
+// target cannot export the share, and is not retried immediately.
+func TestPromotionRollsBackIfTargetCannotExport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newUpgradedFixture(t, 2)
 		f.addShare("a", "manual", 1, 2)
 		c := f.newLeader()
 		defer f.startTerm(c)()
 		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
-		f.wantCommands("promote a-2")
+		f.wantProposedCommands("promote a-2")
 		f.swapRoles("a", 1, 2)
 		f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
 		f.reportReplica("a", 2, func(h *cairn.ReplicaHave) { h.Fault = cairn.Fault{Code: cairn.FaultExport, Message: "broken"} })
 		advanceTime(promotionTimeout/4 + deputyGrace - time.Second)
-		f.wantCommands()
+		f.wantProposedCommands()
 		advanceTime(time.Second)
-		f.wantCommands("cancel a")
-		advanceTime(promotionTimeout - time.Second) // The rollback gets a new timeout.
+		f.wantProposedCommands("cancel a")
+		// Rolling back the promotion restarts the timeout, so nothing expires during this wait.
+		advanceTime(promotionTimeout - time.Second)
 		f.completePromotion("a", 2, 1)
 		advanceTime(interval)
-		f.wantCommands()
-		f.wantReason(c, "a", "its last promotion was cancelled")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "its last promotion was cancelled")
 	})
 }
 
@@ -64,11 +65,11 @@ func TestStandbyThatCannotTakeOverIsSkipped(t *testing.T) {
 				controller := f.newLeader()
 				defer f.startTerm(controller)()
 				c.leave(f)
-				f.wantCommands()
-				f.wantReason(controller, "a", "the replica on node n2 is corrupt; the replica on node n3 needs space")
+				f.wantProposedCommands()
+				f.wantWaitReason(controller, "a", "the replica on node n2 is corrupt; the replica on node n3 needs space")
 				f.setTakeoverObstacle("a", 3, "")
 				advanceTime(interval)
-				f.wantCommands(c.want)
+				f.wantProposedCommands(c.want)
 			})
 		})
 	}

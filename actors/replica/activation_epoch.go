@@ -18,8 +18,8 @@ import (
 // a standby. On most pools a standby's live data lags behind the sync points that it has received,
 // so exporting that data would hide acknowledged writes.
 
-// isActiveWithCurrentEpoch reports whether the replica is active and its object records the current
-// epoch.
+// isActiveWithCurrentEpoch reports whether the replica is active and its storage object is tagged
+// with the current epoch.
 func (s *subject) isActiveWithCurrentEpoch() bool {
 	return s.want.Replica.Role == cairn.RoleActive && s.have.isReady() && s.have.Object.Epoch == s.want.Replica.Epoch
 }
@@ -41,14 +41,14 @@ func (a activation) writeEpochUnlessReadOnly(ctx context.Context) error {
 	if a.have.Object.Sealed {
 		return nil
 	}
-	return a.writeEpochToObject(ctx)
+	return a.storeEpochOnStorageObject(ctx)
 }
 
-// writeEpochToObject stores the active replica's epoch on its storage object. After a revert this
-// is necessary even if the object is read-only. A revert drops partial uploads, so the reverted
-// data may differ slightly from the snapshot. If the object kept its old epoch, the actor would
-// take that difference for stale data, and save and revert it forever.
-func (s *subject) writeEpochToObject(ctx context.Context) error {
+// storeEpochOnStorageObject stores the active replica's epoch on its storage object. After a revert
+// this is necessary even if the object is read-only. A revert drops partial uploads, so the
+// reverted data may differ slightly from the snapshot. If the object kept its old epoch, the actor
+// would take that difference for stale data, and save and revert it forever.
+func (s *subject) storeEpochOnStorageObject(ctx context.Context) error {
 	row := s.want.Replica
 	receiver, ok := s.pool().(drivers.Receiver)
 	if !ok || s.isActiveWithCurrentEpoch() {

@@ -35,16 +35,17 @@ func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
 	})
 }
 
-// TestRestoredStandbyImageServesNewestData restores the active replica's disk from an image taken
+// TestNewestDataIsServedAfterDiskRestore restores the active replica's disk from an image taken
 // before it became active, while no other replica is reachable. The replica must serve the newest
 // data in the image and preserve the rest.
-func TestRestoredStandbyImageServesNewestData(t *testing.T) {
+func TestNewestDataIsServedAfterDiskRestore(t *testing.T) {
 	var stuck bool
 	standby := func(f *fleet) map[cairn.ReplicaID]memoryObject { return f.nodes["node-2"].disk.takeImage() }
 	for _, test := range []struct {
-		name  string
-		image func(f *fleet) map[cairn.ReplicaID]memoryObject // Takes the image before r2's final promotion.
-		alone bool                                            // The other replica is removed, rather than just down.
+		name string
+		// image takes the disk image to restore. It is called before r2's final promotion.
+		image func(f *fleet) map[cairn.ReplicaID]memoryObject
+		alone bool // The other replica is removed, rather than just down.
 		// served is the data that clients should see, and kept is the data expected in diverged
 		// snapshots. If keptSealed is not nil, pools that can make objects read-only use
 		// servedSealed and keptSealed instead.
@@ -62,15 +63,15 @@ func TestRestoredStandbyImageServesNewestData(t *testing.T) {
 			f.reconcileAllUntilStable()
 			image := standby(f)
 			stuck = false
-			f.bringUp("node-1")
-			f.advanceInterval()
+			f.bringNodeBackUp("node-1")
+			f.advanceOneSyncInterval()
 			return image
 		}, false, "second", "", []string{"first"}, nil},
 		{"image of an active replica with unsynced writes", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			f.promoteReplica("r2")
 			f.writeData("third")
 			image := standby(f)
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.promoteReplica("r1")
 			return image
 		}, false, "second", "third", []string{"third"}, []string{}},
@@ -86,26 +87,26 @@ func TestRestoredStandbyImageServesNewestData(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				f := newLaggingDataFleet(t, seals, &stuck)
 				f.writeData("first")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				f.promoteReplica("r2")
 				f.promoteReplica("r1")
 				f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 				f.writeData("second")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				image := test.image(f)
 				if f.View().Share(fleetShare).Active != "r2" {
 					f.promoteReplica("r2")
 				}
 				f.writeData("newest")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				if test.alone {
 					f.mustApply(t, &fsm.RemoveReplica{Replica: "r1"})
-					f.advanceInterval()
+					f.advanceOneSyncInterval()
 				}
 				f.partitionAndMarkDown("node-1")
 				f.nodes["node-2"].disk.restoreImage(image)
 				f.restartNode(f.nodes["node-2"])
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != served {
 					t.Errorf("data = %q, exported = %t; want %q and exported", f.replicaData("r2"), f.writableNode() != nil, served)
 				}
@@ -123,25 +124,25 @@ func TestFailoverDropsPartialUploads(t *testing.T) {
 	for _, seals := range []bool{true, false} {
 		f := newLaggingDataFleet(t, seals, new(bool))
 		f.writeData("first" + partialUpload)
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		f.partitionAndMarkDown("node-1")
 		f.failOver("r2", "kept-1")
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != "first" || len(f.divergedData()) > 0 {
 			t.Errorf("seals %t: data = %q, exported = %t, diverged data = %v", seals, f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
 		}
 	}
 }
 
-// TestRestoredStandbyImageServesNewestDataOnDirPool repeats
-// TestRestoredStandbyImageServesNewestData with real dir pools, whose live data always lags after a
+// TestDirPoolServesNewestDataAfterDiskRestore repeats
+// TestNewestDataIsServedAfterDiskRestore with real dir pools, whose live data always lags after a
 // receive.
-func TestRestoredStandbyImageServesNewestDataOnDirPool(t *testing.T) {
+func TestDirPoolServesNewestDataAfterDiskRestore(t *testing.T) {
 	f := &fileFleet{newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), dirPoolOpener(t)), rand.New(rand.NewPCG(1, 1))}
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeRandomFile("file", 1000)
-	f.advanceInterval()
-	synced := f.hashTree(f.statReplica("r1").Root)
+	f.advanceOneSyncInterval()
+	synced := f.hashFileTree(f.statReplica("r1").Root)
 	r2 := f.nodes["node-2"]
 	disk := strings.TrimSuffix(f.statReplica("r2").Root, "/r2/data")
 	copyDisk := func(from, to string) {
@@ -152,14 +153,14 @@ func TestRestoredStandbyImageServesNewestDataOnDirPool(t *testing.T) {
 	copyDisk(disk, disk+".image")
 	f.promoteReplica("r2")
 	f.writeRandomFile("file", 1000)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	closePool(r2)
 	mustSucceed(t, os.RemoveAll(disk))
 	copyDisk(disk+".image", disk)
 	f.restartNode(r2)
-	f.advanceInterval()
-	if f.writableNode() != r2 || f.hashTree(f.statReplica("r2").Root) != synced {
+	f.advanceOneSyncInterval()
+	if f.writableNode() != r2 || f.hashFileTree(f.statReplica("r2").Root) != synced {
 		t.Errorf("exported = %t; want r2 to export the image's newest sync point", f.writableNode() != nil)
 	}
 	if f.View().Replica("r2").Have.Epoch != f.statReplica("r2").Epoch {
@@ -176,7 +177,7 @@ func TestReplicaPromotedByOldVersionKeepsWrites(t *testing.T) {
 		f.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: id, Name: []string{"n1", "n2"}[i], Address: "a", CommandVersion: 2}})
 	}
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.promoteReplica("r2")
 	disk := f.nodes["node-2"].disk
 	object := disk.objects["r2"]
@@ -189,7 +190,7 @@ func TestReplicaPromotedByOldVersionKeepsWrites(t *testing.T) {
 	disk.objects["r2"] = object
 	f.writeData("written")
 	f.restartNode(f.nodes["node-2"])
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if f.writableNode() == nil || f.replicaData("r2") != "written" || len(f.divergedData()) > 0 {
 		t.Errorf("data = %q, exported = %t, diverged data = %v", f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
 	}

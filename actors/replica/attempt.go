@@ -21,7 +21,7 @@ type attempt struct {
 }
 
 func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error) {
-	if err := a.converge(ctx); err != nil {
+	if err := a.runStepsUntilConverged(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
 	a.replication.reportReplicationHealth(ctx)
@@ -40,10 +40,10 @@ func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error)
 	return actors.Outcome{Again: min(a.cfg.Recheck, again)}, nil
 }
 
-// converge repeatedly observes the replica, plans, and performs the first step that has not run
-// yet, until none is left. A failed step does not block the other steps. If converge returns an
-// error, the attempt ends without a report.
-func (a *attempt) converge(ctx context.Context) error {
+// runStepsUntilConverged repeatedly observes the replica, plans, and performs the first step that
+// has not run yet, until none is left. A failed step does not block the other steps. If converge
+// returns an error, the attempt ends without a report.
+func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 	for range maxSteps {
 		if a.have, a.observeErr = a.observeReplica(ctx); a.observeErr != nil {
 			return shutdownError(ctx)
@@ -59,7 +59,7 @@ func (a *attempt) converge(ctx context.Context) error {
 		a.results.blocked = next.blocked
 		step, ok := a.results.nextStep(next.steps)
 		if !ok {
-			a.results.failIneffectiveSteps(next.steps)
+			a.results.markNoEffectStepsFailed(next.steps)
 			return nil
 		}
 		if step.Op.changesData() && !a.isLinearizable {

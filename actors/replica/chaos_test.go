@@ -36,9 +36,9 @@ func TestReplicasSurviveRandomFaults(t *testing.T) {
 	}
 }
 
-// TestSameSeedSameHistory checks that a seed determines the whole history of three nodes, including
-// the state after each step.
-func TestSameSeedSameHistory(t *testing.T) {
+// TestSameSeedReproducesChaosHistory checks that a seed determines the whole history of three
+// nodes, including the state after each step.
+func TestSameSeedReproducesChaosHistory(t *testing.T) {
 	seed := testseed.Get(t)
 	const actions = 8
 	want, others := runChaos(t, seed, actions), make(map[string]bool)
@@ -96,9 +96,11 @@ type chaosRun struct {
 	lastWrite  string // Newest acknowledged write.
 	// minServedSeq is the sequence number of the oldest write that clients may see after a disk
 	// restore has lost lastWrite.
-	minServedSeq     int
-	snapshotData     map[string]string           // Data of each acknowledged snapshot.
-	divergedWrites   []string                    // Acknowledged writes that must be in a diverged snapshot.
+	minServedSeq int
+	snapshotData map[string]string // Data of each acknowledged snapshot.
+	// divergedWrites are acknowledged writes that must survive in a diverged snapshot, which saves
+	// a replica's unreplicated data.
+	divergedWrites   []string
 	deletedSnapshots map[cairn.SnapshotID]bool   // Snapshots that a user has deleted.
 	discardedWrites  map[string]bool             // Diverged data that an operator has reviewed and deleted.
 	syncPointData    map[cairn.SnapshotID]string // Data of each sync point when the active replica created it.
@@ -108,8 +110,8 @@ type chaosRun struct {
 	// state no longer lists it, so it stays on the disk.
 	restoredSnapshots map[cairn.SnapshotID]bool
 	lastEvent         uint64 // Sequence number of the last event examined.
-	// awaitedWrites are writes that a restored active replica lost but a standby has. Each must
-	// reappear.
+	// awaitedWrites are the writes that the active replica lost in a disk restore but that a
+	// standby still has. Each must reappear.
 	awaitedWrites map[string]bool
 	hasMoves      bool   // The history includes moves of replicas between nodes.
 	hasReverted   bool   // A failover has reverted to a user snapshot.
@@ -126,7 +128,7 @@ func (h *chaosRun) randomizeShareType(t *cairn.ShareType) {
 func (h *chaosRun) runRandomActions(actions int) {
 	h.snapshotData, h.discardedWrites, h.deletedSnapshots = make(map[string]string), make(map[string]bool), make(map[cairn.SnapshotID]bool)
 	h.images, h.restoredSnapshots, h.awaitedWrites = make(map[cairn.NodeID]map[cairn.ReplicaID]memoryObject), make(map[cairn.SnapshotID]bool), make(map[string]bool)
-	h.advanceInterval()
+	h.advanceOneSyncInterval()
 	h.staleView = h.View()
 	for range actions {
 		h.count++
@@ -147,7 +149,7 @@ func (h *chaosRun) runRandomActions(actions int) {
 	}
 	for range 4 {
 		h.failOverIfNeeded()
-		h.advanceInterval()
+		h.advanceOneSyncInterval()
 	}
 	for range 3 {
 		h.resolveFaultsAsOperator()
@@ -191,7 +193,7 @@ func (h *chaosRun) doRandomAction() {
 		h.writeAsClient()
 	case 3:
 		h.tracef("time passes")
-		h.randomizeReaders()
+		h.randomlyMarkSyncPointsInUse()
 		h.elapsed.Add(int64(defaultInterval))
 		h.reconcileAFewTimes()
 	case 4:
@@ -223,8 +225,9 @@ func (h *chaosRun) doRandomAction() {
 	case 10:
 		h.toggleViewLag(h.nodes[id])
 	case 11:
-		// Skip disk restores after a move or revert. After a move, the image might predate the only
-		// replica. After a revert, its sync points might be newer than the data that clients see.
+		// Skip disk restores after a move or revert. After a move, the disk image might be older
+		// than the only replica. After a revert, the image's sync points might be newer than the
+		// data that clients see.
 		if !h.hasMoves && !h.hasReverted {
 			h.backUpOrRestoreDisk(h.nodes[id])
 		}
@@ -403,8 +406,8 @@ func (h *chaosRun) resolveFaultsAsOperator() {
 	for snap := range v.SnapshotsOf(fleetShare) {
 		if snap.Fault.Code == cairn.FaultMissing {
 			h.tracef("%s is lost, and deleted by an operator: %v", snap.ID, h.tryApply(&fsm.DeleteSnapshot{ID: snap.ID}))
-			h.advanceInterval()
-			h.advanceInterval()
+			h.advanceOneSyncInterval()
+			h.advanceOneSyncInterval()
 		}
 	}
 	for r := range v.ReplicasOf(fleetShare) {
@@ -416,11 +419,12 @@ func (h *chaosRun) resolveFaultsAsOperator() {
 				continue
 			}
 			h.discardedWrites[h.nodes[r.Node].disk.objects[r.ID].snapshots[i.Snapshot]] = true
-			// The deletion may fail, because two replicas can have the same snapshot.
+			// Only log a failed deletion: two replicas can have the same snapshot, so it may
+			// already be deleted.
 			h.tracef("%s is deleted by an operator: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
 		}
-		h.advanceInterval()
-		h.advanceInterval()
+		h.advanceOneSyncInterval()
+		h.advanceOneSyncInterval()
 	}
 }
 
@@ -472,7 +476,9 @@ func (h *chaosRun) checkConverged() {
 		object := h.nodes[r.Node].disk.objects[r.ID]
 		points := filterSyncPoints(slices.Collect(maps.Keys(object.snapshots)))
 		newest := newestSyncPoint(points)
-		if object.snapshots[newest] != h.replicaData(active) && copies > 1 { // A single replica needs no sync points.
+		// Check the newest sync point only if the share has standbys. A single replica creates no
+		// sync points.
+		if object.snapshots[newest] != h.replicaData(active) && copies > 1 {
 			h.Errorf("healed, but %s has %q at %s and the active one %q", r.ID, object.snapshots[newest], newest, h.replicaData(active))
 		}
 		for id := range object.snapshots {
@@ -484,7 +490,7 @@ func (h *chaosRun) checkConverged() {
 			h.Errorf("healed, but %s keeps %d sync points", r.ID, len(points))
 		}
 	}
-	h.checkStandbysServeLatest()
+	h.checkStandbysServeLatestData()
 	kept := maps.Clone(h.discardedWrites)
 	for snap := range v.SnapshotsOf(fleetShare) {
 		for i := range v.InstancesOf(snap.ID) {

@@ -22,7 +22,7 @@ type Content struct {
 	// links. For a volume it covers the non-zero blocks and their offsets.
 	SHA256 [sha256.Size]byte
 	Files  int64 // Number of regular files; 1 for a volume.
-	Bytes  int64 // Total size of those files.
+	Bytes  int64 // Total size of the counted files, in bytes.
 }
 
 // zfsControlDir is the directory that ZFS adds to the root of each file system. It is not user
@@ -31,7 +31,7 @@ const zfsControlDir = ".zfs"
 
 // digestContent reads a whole volume or directory tree and returns its digest.
 func digestContent(ctx context.Context, path string) (Content, error) {
-	read := digestTree
+	read := digestDirectoryTree
 	info, err := os.Stat(path)
 	if err == nil && !info.IsDir() {
 		read = digestVolume
@@ -42,7 +42,7 @@ func digestContent(ctx context.Context, path string) (Content, error) {
 	return read(ctx, path)
 }
 
-func digestTree(ctx context.Context, path string) (c Content, err error) {
+func digestDirectoryTree(ctx context.Context, path string) (c Content, err error) {
 	root, err := os.OpenRoot(path)
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)

@@ -28,8 +28,9 @@ func NeedsCopy(v *fsm.View, row *cairn.Replica) bool {
 	if source == nil || source.Pool != row.Pool {
 		return true
 	}
-	// Copying a share ends by deleting the source snapshot. If the pool's clones depend on their
-	// snapshot, the data must be transferred instead of cloned.
+	// Within one pool, transfer the data only for a share copy on a pool whose clones depend on
+	// their snapshot. A share copy ends by deleting the source snapshot, which such a clone would
+	// prevent.
 	share, pool := v.Share(row.Share), v.Pool(row.Pool)
 	return share != nil && share.CopyOf != "" && pool != nil && slices.Contains(pool.Capabilities, cairn.CapLinkedClone)
 }
@@ -111,7 +112,9 @@ func (c copier) copySnapshot(ctx context.Context) error {
 		return localErr
 	case err == nil:
 		return nil
-	case errors.Is(err, cairn.ErrNotFound) && request.Resume != "": // The partial copy does not match the source.
+	case errors.Is(err, cairn.ErrNotFound) && request.Resume != "":
+		// The interrupted transfer cannot be resumed, because the partial copy does not match the
+		// source.
 		if err := receiver.Abandon(ctx, c.id, row.Epoch); err != nil {
 			return fmt.Errorf("delete the partial copy: %w", err)
 		}
@@ -130,7 +133,7 @@ func (c copier) receiveCopy(ctx context.Context, receiver drivers.Receiver, offe
 			return err
 		}
 	}
-	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: c.createSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
+	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: c.buildCreateSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
 }
 
 // detachFromSource reverts a received replica to the source snapshot and deletes that snapshot. The
@@ -144,8 +147,8 @@ func (c copier) detachFromSource(ctx context.Context, pool drivers.Pool) error {
 	if !canSnapshot || !canRevert || !canSend {
 		return fmt.Errorf("pool %s: cannot delete a snapshot: %w", row.Pool, cairn.ErrNotSupported)
 	}
-	// A snapshot that is not ready is partly deleted, which means that the revert has already
-	// completed.
+	// Revert only if the source snapshot is intact. If it is partly deleted, an earlier attempt has
+	// already completed the revert.
 	if snap := c.have.findSnapshot(source); snap.Ready {
 		changed, err := sender.Changed(ctx, c.id, source)
 		if err != nil {

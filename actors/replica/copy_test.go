@@ -68,9 +68,9 @@ func newCopyFleet(t *testing.T, d *testDisks) *copyFleet {
 	return c
 }
 
-// hashTree returns a fingerprint of the tree at root. It enters root first, because ZFS mounts a
-// snapshot on first access.
-func (c *copyFleet) hashTree(root string) string {
+// mountAndHashFileTree returns a fingerprint of the tree at root. It enters root first, because ZFS
+// mounts a snapshot on first access.
+func (c *copyFleet) mountAndHashFileTree(root string) string {
 	c.Helper()
 	_, err := os.Stat(root + "/.")
 	mustSucceed(c, err)
@@ -120,7 +120,7 @@ func (c *copyFleet) verifyCopy(want string) error {
 		return fmt.Errorf("share %+v, replica %+v", share, row.Have)
 	case !object.Ready || object.Sealed || object.Size != 256*mib || object.Epoch != 1 || len(object.Snapshots) > 0:
 		return fmt.Errorf("object %+v", object)
-	case c.hashTree(object.Root) != want:
+	case c.mountAndHashFileTree(object.Root) != want:
 		return fmt.Errorf("the data in %s differs from the snapshot", object.Root)
 	case c.nodes["node-2"].exporter.specs[drivers.ExportID{Replica: "r-c"}].Root != object.Root:
 		return fmt.Errorf("the copy is not exported: %+v", c.nodes["node-2"].exporter.specs)
@@ -154,7 +154,7 @@ func TestBtrfsSnapshotCopySurvivesCrash(t *testing.T) {
 func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampleEvery int) {
 	clean := newCopyFleet(t, disks(t))
 	before := clean.disks.listContents(t, "node-2")
-	want := clean.hashTree(clean.statReplica("r1").Snapshots[0].Root)
+	want := clean.mountAndHashFileTree(clean.statReplica("r1").Snapshots[0].Root)
 	for _, m := range clean.nodes {
 		m.stepsUntilCrash = 1 << 20
 	}
@@ -179,7 +179,7 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 				continue
 			}
 			c := newCopyFleet(t, disks(t))
-			want := c.hashTree(c.statReplica("r1").Snapshots[0].Root)
+			want := c.mountAndHashFileTree(c.statReplica("r1").Snapshots[0].Root)
 			m := c.nodes[id]
 			m.stepsUntilCrash = at
 			c.createShareFromSnapshot()
@@ -213,7 +213,9 @@ func newDirDisks(t *testing.T) *testDisks {
 			mustSucceed(t, err)
 			return pool
 		},
-		listContents: func(t testing.TB, id cairn.NodeID) string { return listTree(t, filepath.Join(base, string(id))) },
+		listContents: func(t testing.TB, id cairn.NodeID) string {
+			return listPathsRecursively(t, filepath.Join(base, string(id)))
+		},
 	}
 }
 
@@ -232,7 +234,9 @@ func newBtrfsDisks(t *testing.T) *testDisks {
 			mustSucceed(t, err)
 			return pool
 		},
-		listContents: func(t testing.TB, id cairn.NodeID) string { return listTree(t, filepath.Join(base, string(id))) },
+		listContents: func(t testing.TB, id cairn.NodeID) string {
+			return listPathsRecursively(t, filepath.Join(base, string(id)))
+		},
 	}
 }
 
@@ -293,8 +297,8 @@ func (m *fleetNode) applyDiskChangeUnlessCrashed(name string, do func() error) e
 	return m.applyChangeUnlessCrashed(context.Background(), name, do)
 }
 
-// listTree lists all paths below a directory.
-func listTree(t testing.TB, path string) string {
+// listPathsRecursively lists all paths below a directory.
+func listPathsRecursively(t testing.TB, path string) string {
 	t.Helper()
 	var b strings.Builder
 	mustSucceed(t, filepath.WalkDir(path, func(name string, d fs.DirEntry, err error) error {
@@ -310,9 +314,9 @@ func TestCopyRetriesFromAnotherReplica(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.addNode("node-3", drivers.CapabilitiesOf(&memoryPool{}))
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.mustApply(t, newFleetSnapshotCommand("p1"))
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("two")
 	create := fsm.CreateShare{
 		Share: cairn.Share{

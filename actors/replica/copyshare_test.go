@@ -105,12 +105,12 @@ func (c *copyFleet) verifyShareCopy(pool cairn.PoolID) error {
 		return fmt.Errorf("%w: %+v", err, share)
 	case share.Status != cairn.StatusAvailable || !share.Fault.Healthy() || !copied.Ready || len(copied.Snapshots) > 0:
 		return fmt.Errorf("share %+v, object %+v", share, copied)
-	case c.hashTree(copied.Root) != c.hashTree(source.Root):
+	case c.mountAndHashFileTree(copied.Root) != c.mountAndHashFileTree(source.Root):
 		return fmt.Errorf("the data in %s differs from %s", copied.Root, source.Root)
 	case len(source.Snapshots) != 1 || source.Snapshots[0].ID != "p1":
 		return fmt.Errorf("source has snapshots %+v", source.Snapshots)
 	}
-	data := c.hashTree(copied.Root)
+	data := c.mountAndHashFileTree(copied.Root)
 	c.mustApply(c, &fsm.DeleteSnapshot{ID: "p1"})
 	c.reconcileAllUntilStable()
 	c.mustApply(c, &fsm.DeleteShare{ID: fleetShare})
@@ -118,7 +118,7 @@ func (c *copyFleet) verifyShareCopy(pool cairn.PoolID) error {
 	if old := c.View().Share(fleetShare); old != nil {
 		return fmt.Errorf("the source cannot be deleted: %+v", old)
 	}
-	if c.hashTree(copied.Root) != data {
+	if c.mountAndHashFileTree(copied.Root) != data {
 		return fmt.Errorf("%s has changed with its source", copied.Root)
 	}
 	c.mustApply(c, &fsm.DeleteShare{ID: "s-c"})

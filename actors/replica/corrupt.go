@@ -24,15 +24,16 @@ func (d *drillRun) describeCorruption(result Drill, err error) string {
 	case err != nil || result.Content.SHA256 == result.Source.SHA256:
 		return ""
 	case d.object.LeftOut != "":
-		// A standby that is known to omit some data is not corrupt: a new copy would omit the same
-		// data.
+		// The standby is known to omit some of the active replica's data, which explains the
+		// difference. It is not corrupt: a new copy would omit the same data.
 		return ""
 	}
 	return fmt.Sprintf("a drill found that sync point %s differs from the one on the active replica", result.Snapshot)
 }
 
-// markCorrupt records the finding in the cluster state, even if the drill's caller has cancelled.
-func (d *drillRun) markCorrupt(ctx context.Context, finding string) error {
+// markStandbyCorrupt records in the cluster state that the standby is corrupt, even if the drill's
+// caller has cancelled.
+func (d *drillRun) markStandbyCorrupt(ctx context.Context, finding string) error {
 	row := d.standby
 	err := d.Actor.propose(context.WithoutCancel(ctx), &fsm.MarkCorrupt{Node: row.Node, Replica: row.ID, Epoch: row.Epoch, Finding: finding})
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 func newCorruptFleet(t *testing.T) *drillFleet {
 	f := newDrillFleet(t)
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	object, err := f.standby.pool.Stat(t.Context(), "r2")
 	mustSucceed(t, err)
 	for _, snap := range object.Snapshots {
@@ -39,10 +39,10 @@ func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 	f := newCorruptFleet(t)
 	f.writeFile("later", "three")
 	f.restartNode(f.standby)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectCorrupt()
 	index := f.View().Index()
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if f.View().Index() != index {
 		t.Error("the standby keeps reporting")
 	}
@@ -67,7 +67,7 @@ func TestCorruptStandbyIsCopiedAgain(t *testing.T) {
 			f.standby.stepsUntilCrash = steps
 			f.reconcileAllUntilStable()
 			f.restartNode(f.standby)
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.promoteReplica("r2")
 			object, err := f.standby.pool.Stat(t.Context(), "r2")
 			mustSucceed(t, err)
@@ -84,7 +84,7 @@ func TestCorruptStandbyKeepsItsDataWithoutASource(t *testing.T) {
 	f := newCorruptFleet(t)
 	f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
 	f.nodes["node-1"].isPartitioned = true
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectCorrupt()
 	if object, err := f.standby.pool.Stat(t.Context(), "r2"); err != nil || snapshotOrder(object, "p1") == 0 {
 		t.Errorf("%+v, %v", object, err)

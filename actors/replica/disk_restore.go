@@ -109,8 +109,9 @@ func (a activation) proposeFailoverToStandby(ctx context.Context, to SyncState) 
 	row := a.want.Replica
 	c := &fsm.GiveWay{Node: a.cfg.Node, To: fsm.Failover{Share: row.Share, Replica: to.Replica, Epoch: row.Epoch, Snapshot: to.Newest}}
 	if a.have.isReady() {
-		// Add a suffix to the ID of the snapshot that saves the old data. This replica may later
-		// receive the sync point to.Newest, and need the plain ID to save that too.
+		// Name the snapshot that saves this replica's old data with the suffix "@older". The ID
+		// without the suffix must stay free: this replica may later receive the sync point
+		// to.Newest and have to save that as well.
 		c.To.Keep = divergedSnapshotID(a.id, to.Newest+"@older")
 	}
 	if err := a.propose(ctx, c); err != nil {

@@ -55,7 +55,7 @@ func TestOfflineStandbyKeepsNewerDataAfterDiskRestore(t *testing.T) {
 		// than one leaves the replicas with no common sync point.
 		further int
 		written string // Data written after the restore, before the standby returns.
-		cut     bool   // A user snapshot is created after the image.
+		cut     bool   // If cut is true, a user snapshot is created after the disk image is taken.
 	}{
 		{"nothing is written after the restore", 0, "", false},
 		{"the share is written to after the restore", 0, "after", false},
@@ -68,34 +68,34 @@ func TestOfflineStandbyKeepsNewerDataAfterDiskRestore(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverManual)
 			active, standby := f.nodes["node-1"], f.nodes["node-2"]
 			f.writeData("in the image")
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			image := active.disk.takeImage()
 			for range test.further {
 				f.writeData("further")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 			}
 			if test.cut {
 				f.writeData("snapshot")
 				f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 			}
 			f.writeData("newest")
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 
 			f.partitionAndMarkDown("node-2")
 			active.disk.restoreImage(image)
 			f.restartNode(active)
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			if test.written != "" {
 				for range 3 {
 					f.writeData(test.written)
-					f.advanceInterval()
+					f.advanceOneSyncInterval()
 				}
 			}
-			f.bringUp("node-2")
+			f.bringNodeBackUp("node-2")
 			for range 4 {
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 			}
 			if kept := f.divergedData(); kept["newest"] != "r2" || test.cut && kept["snapshot"] != "r2" {
 				t.Errorf("diverged snapshots hold %v; %+v", kept, standby.disk.objects["r2"].snapshots)
@@ -119,7 +119,7 @@ func TestOfflineStandbyKeepsNewerDataAfterDiskRestore(t *testing.T) {
 				f.mustApply(t, &fsm.DeleteSnapshot{ID: snap.ID})
 			}
 			for range 4 {
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 			}
 			f.expectReplica("r2", cairn.ReplicaInSync, f.replicaData("r1"))
 			if f.replicaData("r1") != map[string]string{"": "in the image", "after": "after"}[test.written] {
@@ -134,7 +134,8 @@ func TestOfflineStandbyKeepsNewerDataAfterDiskRestore(t *testing.T) {
 func (h *chaosRun) backUpOrRestoreDisk(m *fleetNode) {
 	image := h.images[m.id]
 	active := h.View().Replica(h.View().Share(fleetShare).Active)
-	// A restore must not remove the sync point of a running takeover.
+	// Do not restore the disk while its replica is taking over, because that would remove the sync
+	// point that the replica reverts to.
 	busy := active.Node == m.id && active.Want.Revert != ""
 	if image == nil || busy || h.random.IntN(3) == 0 {
 		h.tracef("%s is backed up", m.id)
@@ -264,18 +265,18 @@ func TestNewerStandbyTakesOverAfterDiskRestore(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverManual)
 			active := f.nodes["node-1"]
 			f.writeData("in the image")
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			image := test.image(active.disk)
 			f.writeData("newest")
 			f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 
 			active.disk.restoreImage(image)
 			f.restartNode(active)
 			if test.restart {
 				f.restartNode(f.nodes["node-2"])
 			}
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.expectReplica("r2", cairn.ReplicaActive, "newest")
 			if m := f.writableNode(); m == nil || m.id != "node-2" {
 				t.Errorf("writable node = %v, want node-2", m)
@@ -294,8 +295,8 @@ func TestNewerStandbyTakesOverAfterDiskRestore(t *testing.T) {
 				}
 			}
 			f.writeData("and on")
-			f.advanceInterval()
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
+			f.advanceOneSyncInterval()
 			f.expectReplica("r1", cairn.ReplicaInSync, "and on")
 			if snap := f.View().Snapshot("p1"); !snap.Fault.Healthy() || active.disk.objects["r1"].snapshots["p1"] != "newest" {
 				t.Errorf("snapshot p1: %+v", snap)
@@ -324,29 +325,29 @@ func TestRestoringBothDisksKeepsUnsyncedWrites(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverManual)
 			f.writeData("in both images")
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			image := f.nodes["node-2"].disk.takeImage()
 			if test.further {
 				f.writeData("further")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 			}
 			if test.written != "" {
 				f.writeData(test.written)
 			}
 			written := f.nodes["node-1"].disk.takeImage()
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.promoteReplica("r2")
 
 			f.partitionAndMarkDown("node-1")
 			f.nodes["node-2"].disk.restoreImage(image)
 			f.restartNode(f.nodes["node-2"])
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.writeData("after")
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.nodes["node-1"].disk.restoreImage(written)
-			f.bringUp("node-1")
-			f.advanceInterval()
-			f.advanceInterval()
+			f.bringNodeBackUp("node-1")
+			f.advanceOneSyncInterval()
+			f.advanceOneSyncInterval()
 			if kept := slices.Sorted(maps.Keys(f.divergedData())); !slices.Equal(kept, test.kept) {
 				t.Errorf("diverged snapshots hold %q, want %q", kept, test.kept)
 			}
@@ -361,46 +362,46 @@ func TestRestoringBothDisksKeepsUnsyncedWrites(t *testing.T) {
 func TestDiskRestoreAfterFailoverKeepsNewestData(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("in the image")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	image := f.nodes["node-2"].disk.takeImage()
 	f.writeData("newest")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
 	f.nodes["node-2"].disk.restoreImage(image)
 	f.restartNode(f.nodes["node-2"])
-	f.advanceInterval()
-	f.bringUp("node-1")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.bringNodeBackUp("node-1")
+	f.advanceOneSyncInterval()
 	if kept := f.divergedData(); kept["newest"] != "r1" {
 		t.Errorf("diverged snapshots hold %v", kept)
 	}
 	f.expectReplica("r1", cairn.ReplicaInSync, "in the image")
 }
 
-// TestInterruptedTakeoverPreservesReceivedData covers a standby whose node fails before its
+// TestInterruptedFailoverKeepsReceivedData covers a standby whose node fails before its
 // takeover starts. It must preserve the newest data that it received, not its outdated live data.
-func TestInterruptedTakeoverPreservesReceivedData(t *testing.T) {
+func TestInterruptedFailoverKeepsReceivedData(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverAuto)
 	for _, m := range f.nodes {
 		m.disk.keepsLiveData = true
 	}
 	f.writeData("old")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-3")
 	f.writeData("newest")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	f.commitFailover("r2", "kept-1")
 	f.nodes["node-2"].isPartitioned = true
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-2", State: cairn.NodeDown})
-	f.bringUp("node-3")
+	f.bringNodeBackUp("node-3")
 	f.mustApply(t, &fsm.FailoverShares{Failovers: []fsm.Failover{{
 		Share: fleetShare, Replica: "r3", Epoch: f.View().Replica("r3").Epoch, Snapshot: f.querySyncState("r3").Newest, Keep: "kept-2", Forced: true,
 	}}})
-	f.advanceInterval()
-	f.bringUp("node-2")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.bringNodeBackUp("node-2")
+	f.advanceOneSyncInterval()
 	if kept := f.divergedData(); len(kept) != 1 || kept["newest"] != "r2" {
 		t.Errorf("diverged snapshots hold %v", kept)
 	}
@@ -409,13 +410,13 @@ func TestInterruptedTakeoverPreservesReceivedData(t *testing.T) {
 	}
 }
 
-// TestForcedFailbackPreservesDataFirst forces a failover to a former active replica that has not
-// yet preserved its unsynced writes. It must preserve them first, and then continue from the sync
-// point named in the failover.
-func TestForcedFailbackPreservesDataFirst(t *testing.T) {
+// TestForcedFailbackSavesUnsyncedWritesFirst forces a failover to a former active replica that has
+// not yet preserved its unsynced writes. It must preserve them first, and then continue from the
+// sync point named in the failover.
+func TestForcedFailbackSavesUnsyncedWritesFirst(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("in the sync point")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("written after it")
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
@@ -438,7 +439,7 @@ func TestForcedFailbackPreservesDataFirst(t *testing.T) {
 func TestStartupWaitsForUnresponsiveStandby(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.nodes["node-2"].hasCrashed = true
 	f.restartNode(f.nodes["node-1"])
 	f.reconcileNode(f.nodes["node-1"])

@@ -20,9 +20,9 @@ import (
 // Driller runs failover drills for the standbys on this node. A drill tests a clone of the standby,
 // so it affects neither the standby's data nor the active replica's.
 //
-// The clone has no row. It belongs to the process that runs the drill, and its ID marks it as the
-// clone of a particular standby. If a restart or a failed cleanup leaves a clone behind, no drill
-// owns it, and the actor deletes it like any incomplete object.
+// The clone has no record in the cluster state. It belongs to the process that runs the drill, and
+// its ID marks it as the clone of a particular standby. If a restart or a failed cleanup leaves a
+// clone behind, no drill owns it, and the actor deletes it like any incomplete object.
 type Driller struct {
 	Actor *Actor
 	// Clients holds a test client for each protocol. If the share's protocol has none, the drill
@@ -78,12 +78,12 @@ type Drill struct {
 const (
 	drillPrefix = "drill-"
 	drillUser   = "drill"
-	// drillCleanupTimeout bounds the removal of a drill's clone. After that, the actor finishes the
-	// removal.
+	// drillCleanupTimeout bounds how long a failover drill spends deleting its clone. If it
+	// expires, the replica actor finishes the deletion.
 	drillCleanupTimeout = 30 * time.Second
 )
 
-// newDrillCloneID returns a unique ID for a drill's clone of the standby.
+// newDrillCloneID returns a unique ID for the clone of a standby that a failover drill tests.
 func newDrillCloneID(standby cairn.ReplicaID) cairn.ReplicaID {
 	return cairn.ReplicaID(drillPrefix + strings.ToLower(rand.Text()[:10]) + "-" + string(standby))
 }
@@ -133,9 +133,9 @@ func (a *Actor) isCloneOfRunningDrill(id cairn.ReplicaID) bool {
 	return a.drillClone == id && id != ""
 }
 
-// acquireDrillSlot reserves the right to run a failover drill. A node runs one at a time, because
-// each drill reads a whole replica.
-func (a *Actor) acquireDrillSlot(id cairn.ReplicaID) error {
+// acquireFailoverDrillLock reserves the right to run a failover drill. A node runs one at a time,
+// because each drill reads a whole replica.
+func (a *Actor) acquireFailoverDrillLock(id cairn.ReplicaID) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.drillClone != "" {
@@ -145,7 +145,7 @@ func (a *Actor) acquireDrillSlot(id cairn.ReplicaID) error {
 	return nil
 }
 
-func (a *Actor) releaseDrillSlot() {
+func (a *Actor) releaseFailoverDrillLock() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.drillClone = ""
@@ -154,7 +154,7 @@ func (a *Actor) releaseDrillSlot() {
 // drillRun is the state of a running failover drill.
 type drillRun struct {
 	*Driller
-	id       cairn.ReplicaID // ID of the clone.
+	id       cairn.ReplicaID // ID of the standby's clone that the drill tests.
 	standby  *cairn.Replica
 	active   *cairn.Replica
 	protocol cairn.Protocol
@@ -179,12 +179,12 @@ func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) 
 	size := time.Duration(run.object.Size/minCopyRate) * time.Second
 	ctx, cancel := context.WithTimeout(ctx, min(d.Actor.cfg.StepTimeout+3*size, maxCopyDuration))
 	defer cancel()
-	if err := d.Actor.acquireDrillSlot(run.id); err != nil {
+	if err := d.Actor.acquireFailoverDrillLock(run.id); err != nil {
 		return Drill{}, err
 	}
 	result, err := run.cloneStandbyAndCompareData(ctx, startedAt)
 	if finding := run.describeCorruption(result, err); finding != "" {
-		err = cmp.Or(run.markCorrupt(ctx, finding), err)
+		err = cmp.Or(run.markStandbyCorrupt(ctx, finding), err)
 	}
 	if cleanupErr := run.deleteClone(ctx); err == nil {
 		err = cleanupErr
@@ -278,8 +278,8 @@ func wrapError(prefix string, err error) error {
 	return nil
 }
 
-// notMeasured is the value of Drill.Exported and Drill.Answered if the protocol has no drill
-// client.
+// notMeasured marks the durations Drill.Exported and Drill.Answered as unavailable, because there
+// is no test client for the share's protocol.
 const notMeasured = -time.Millisecond
 
 // cloneStandbyAndProbeExport creates the clone, exports and accesses it if the protocol has a drill
@@ -335,7 +335,7 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillCleanupTimeout)
 	defer cancel()
 	defer d.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(d.id)})
-	defer d.Actor.releaseDrillSlot()
+	defer d.Actor.releaseFailoverDrillLock()
 	err := d.Actor.exportTables[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
 	if err == nil {
 		err = d.Actor.pools()[d.standby.Pool].Delete(ctx, d.id, d.standby.Epoch)

@@ -52,7 +52,7 @@ func newDrillFleet(t *testing.T) *drillFleet {
 	f.standby = f.nodes["node-2"]
 	f.writeFile("file", "one")
 	f.writeFile("sub/other", "two")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	return f
 }
 
@@ -106,7 +106,7 @@ func (f *drillFleet) expectDrillCleanedUp() {
 	}
 }
 
-func TestDrillLeavesStandbyUnchanged(t *testing.T) {
+func TestFailoverDrillLeavesStandbyUnchanged(t *testing.T) {
 	f := newDrillFleet(t)
 	before, err := f.standby.pool.Stat(t.Context(), "r2")
 	mustSucceed(t, err)
@@ -129,7 +129,7 @@ func TestDrillLeavesStandbyUnchanged(t *testing.T) {
 
 // If the drill client has addresses, the clone's rules grant access by address and have no
 // password.
-func TestDrillGrantsAccessByAddress(t *testing.T) {
+func TestFailoverDrillGrantsAccessByAddress(t *testing.T) {
 	f := newDrillFleet(t)
 	d := f.newDriller()
 	var seen []drivers.ExportSpec
@@ -155,7 +155,7 @@ func TestDrillGrantsAccessByAddress(t *testing.T) {
 }
 
 // A drill detects a standby whose data differs from the active replica's.
-func TestDrillDetectsDifferingStandbyData(t *testing.T) {
+func TestFailoverDrillDetectsDifferingData(t *testing.T) {
 	for name, damage := range map[string]func(root string) error{
 		"content":    func(root string) error { return os.WriteFile(filepath.Join(root, "file"), []byte("0ne"), 0o600) },
 		"name":       func(root string) error { return os.Rename(filepath.Join(root, "file"), filepath.Join(root, "File")) },
@@ -221,9 +221,9 @@ func TestFailoverDrillReportsCauseOfFailure(t *testing.T) {
 	}
 }
 
-// TestDrillComparesContentWithoutClient checks that a drill still compares the contents if the
+// TestFailoverDrillComparesDataWithoutClient checks that a drill still compares the contents if the
 // protocol has no drill client.
-func TestDrillComparesContentWithoutClient(t *testing.T) {
+func TestFailoverDrillComparesDataWithoutClient(t *testing.T) {
 	f := newDrillFleet(t)
 	d := f.newDriller()
 	clear(d.Clients)
@@ -243,7 +243,7 @@ func (f *drillFleet) markOutOfSync() {
 }
 
 // Replication continues during a drill, and neither node prunes the sync point that is being read.
-func TestReplicationContinuesDuringDrill(t *testing.T) {
+func TestReplicationContinuesDuringFailoverDrill(t *testing.T) {
 	f := newDrillFleet(t)
 	d := f.newDriller()
 	read := d.Source
@@ -253,7 +253,7 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 		defer release()
 		for i := range 3 {
 			f.writeFile("file", fmt.Sprint("later ", i))
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 		}
 		return read(ctx, node, id, snap)
 	}
@@ -263,8 +263,8 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	f.writeFile("file", "last")
-	f.advanceInterval()
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.advanceOneSyncInterval()
 	f.expectDrillCleanedUp()
 	for _, m := range f.nodes {
 		for r := range f.View().ReplicasOn(m.id) {
@@ -277,9 +277,9 @@ func TestReplicationContinuesDuringDrill(t *testing.T) {
 	}
 }
 
-// TestDrillCloneIsDeletedAfterCrash crashes the standby's process at every step of a drill. After a
-// restart, the node must delete the clone and nothing else.
-func TestDrillCloneIsDeletedAfterCrash(t *testing.T) {
+// TestFailoverDrillCloneIsDeletedAfterCrash crashes the standby's process at every step of a drill.
+// After a restart, the node must delete the clone and nothing else.
+func TestFailoverDrillCloneIsDeletedAfterCrash(t *testing.T) {
 	f := newDrillFleet(t)
 	left := 0
 	for at := 1; ; at++ {
@@ -334,9 +334,9 @@ func (f *drillFleet) runSweeper() {
 	}
 }
 
-// A sweep leaves a running drill's clone alone. If the drill cannot delete its clone, the actor
-// does.
-func TestDrillCloneIsDeletedOnlyAfterDrill(t *testing.T) {
+// The orphan sweeper must not delete the clone of a running failover drill. If the drill cannot
+// delete its clone, the replica actor does.
+func TestCloneIsKeptUntilFailoverDrillEnds(t *testing.T) {
 	f := newDrillFleet(t)
 	d := f.newDriller()
 	reach := d.Clients[cairn.ProtocolWebDAV].Reach

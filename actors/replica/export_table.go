@@ -23,8 +23,10 @@ type exportTable struct {
 	isLoaded    bool      // The exporter's list has been read at least once.
 	isStale     bool      // The table may be wrong, for example after a failed call.
 	isReloading bool
-	changed     map[cairn.ReplicaID]bool // Replicas updated during a reload, whose entries are newer than the list.
-	table       map[cairn.ReplicaID][]drivers.ExportSpec
+	// changed is the set of replicas whose exports changed during a reload. Their cached entries
+	// are newer than the list being read.
+	changed map[cairn.ReplicaID]bool
+	table   map[cairn.ReplicaID][]drivers.ExportSpec
 }
 
 // replicaExports returns the exports of the replica. The caller must not modify the result.

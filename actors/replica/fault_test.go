@@ -467,7 +467,7 @@ type noopResizePool struct{ faultyPool }
 
 func (noopResizePool) Resize(context.Context, cairn.ReplicaID, uint64, int64) error { return nil }
 
-func TestStepWithoutEffectIsAFault(t *testing.T) {
+func TestDriverCallWithoutEffectReportsFault(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
 	f.reconcileShareUntilStable("a")

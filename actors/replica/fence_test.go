@@ -8,11 +8,11 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// The Fencer seals and unexports a replica that the guard rejects. Once the guard accepts it again,
-// the Fencer wakes the actor, which exports it.
+// The Fencer makes a replica read-only and unexports it when the node may no longer serve it. Once
+// the node may serve it again, the Fencer wakes the actor, which exports it.
 func TestFencerUnexportsWithoutLease(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	m := f.nodes["node-1"]
 	var woken []actors.Key
 	fencer := &Fencer{
@@ -44,7 +44,7 @@ func TestFencerUnexportsWithoutLease(t *testing.T) {
 // The Fencer unexports the share even if the pool does not respond.
 func TestFencerUnexportsDespiteBrokenPool(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	m := f.nodes["node-1"]
 	m.disk.broken = true
 	fencer := &Fencer{Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(actors.Key) {}, Guard: rejectingGuard{}}

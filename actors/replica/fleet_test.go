@@ -210,8 +210,9 @@ func (f *fleet) now() time.Time {
 	return time.UnixMilli(1_700_000_000_000).Add(time.Duration(f.elapsed.Load()))
 }
 
-// advanceInterval advances the clock by one sync interval and runs the actors until they converge.
-func (f *fleet) advanceInterval() {
+// advanceOneSyncInterval advances the clock by one sync interval and runs the actors until they
+// converge.
+func (f *fleet) advanceOneSyncInterval() {
 	f.Helper()
 	f.elapsed.Add(int64(defaultInterval))
 	f.reconcileAllUntilStable()
@@ -277,8 +278,8 @@ func (f *fleet) partitionAndMarkDown(id cairn.NodeID) {
 	f.reconcileAllUntilStable()
 }
 
-// bringUp restarts a node's process, reconnects it and marks it up.
-func (f *fleet) bringUp(id cairn.NodeID) {
+// bringNodeBackUp restarts a node's process, reconnects it and marks it up.
+func (f *fleet) bringNodeBackUp(id cairn.NodeID) {
 	m := f.nodes[id]
 	m.isPartitioned = false
 	f.restartNode(m)

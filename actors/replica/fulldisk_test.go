@@ -48,7 +48,7 @@ func TestFullDiskSweepRecoversAtEveryStep(t *testing.T) {
 				if stuck != nil && !f.reportsNoSpace() {
 					return fmt.Errorf("%s: no fault reports the full disk: %w", step, stuck)
 				}
-				if err := f.checkExported(); err != nil {
+				if err := f.checkAvailableSharesExported(); err != nil {
 					return fmt.Errorf("%s: %w", step, err)
 				}
 				f.faults.disk.FillAt(0)
@@ -78,9 +78,9 @@ func (f *fixture) reportsNoSpace() bool {
 	return false
 }
 
-// checkExported returns an error unless every available share that is not being reverted is
-// exported.
-func (f *fixture) checkExported() error {
+// checkAvailableSharesExported returns an error unless every available share that is not being
+// reverted is exported.
+func (f *fixture) checkAvailableSharesExported() error {
 	exports, err := f.exporter.Exports(context.Background())
 	served := make(map[drivers.ExportID]bool)
 	for _, spec := range exports {
@@ -124,7 +124,7 @@ func TestFullDiskSweepResumesReplication(t *testing.T) {
 				f := newDirFleet(t)
 				mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 				f.disks[node].FillAt(fullAt)
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				return f
 			}
 			steps, _ := start(0).disks[node].Steps()
@@ -138,7 +138,7 @@ func TestFullDiskSweepResumesReplication(t *testing.T) {
 					return fmt.Errorf("%s: the standby is behind, with fault %+v", step, row.Have.Fault)
 				}
 				f.disks[node].FillAt(0)
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				if row := f.View().Replica("r2"); !f.standbyHasData("new") || row.State != cairn.ReplicaInSync || !row.Have.Fault.Healthy() {
 					return fmt.Errorf("%s: the standby does not catch up: %+v", step, row)
 				}
@@ -168,13 +168,13 @@ func TestFullPoolPrunesSyncPoints(t *testing.T) {
 		return len(object.Snapshots)
 	}
 	write("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if points() != 2 {
 		t.Fatalf("%d sync points, want the newest and an obsolete one", points())
 	}
 	write("two")
 	f.disks["node-1"].FillAt(1)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if points() != 1 {
 		t.Errorf("%d sync points on a full pool, want 1", points())
 	}
@@ -193,7 +193,7 @@ func TestRevertWithoutSpaceAbortsOnlyIfSafe(t *testing.T) {
 		if task.State != cairn.TaskFailed || string(data) != "two" || !f.shareRow("a").Fault.Healthy() {
 			t.Errorf("task %s, data %q (%v), fault %+v", task.State, data, err, f.shareRow("a").Fault)
 		}
-		mustSucceed(t, f.checkExported())
+		mustSucceed(t, f.checkAvailableSharesExported())
 	})
 	t.Run("succeeds if an earlier attempt has reverted the data", func(t *testing.T) {
 		f := newCrashFixture(t)
@@ -208,9 +208,9 @@ func TestRevertWithoutSpaceAbortsOnlyIfSafe(t *testing.T) {
 		f := newDirFleet(t)
 		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 		f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})
-		f.reconcileNode(f.nodes["node-1"]) // Run the revert's check phase.
+		f.reconcileNode(f.nodes["node-1"]) // The first reconciliation only checks that the revert is possible.
 		f.nodes["node-1"].isPartitioned = true
 		standby := f.nodes["node-2"]
 		standby.actor.SetPool("node-2/data", faultyPool{standby.pool.(*dir.Pool), &faultInjector{before: failCall("revert", drivers.ErrOverBudget)}})

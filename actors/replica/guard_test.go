@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestGuardRejectsWrongNodeOrEpoch(t *testing.T) {
+func TestAccessCheckRejectsWrongNodeOrEpoch(t *testing.T) {
 	s := newTestState(t, []cairn.Capability{cairn.CapClone, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot})
 	s.mustApply(t, newCreateShareCommand("a"))
 	lease := false

@@ -102,7 +102,8 @@ func (f *fixture) checkResizeAndClone() {
 	if s := f.shareRow("a"); s.Size != 128*mib || !s.Fault.Healthy() {
 		f.Fatalf("share after a rejected shrink: %+v", s)
 	}
-	f.putFile("a", "big2", strings.Repeat("x", int(2*mib))) // The old size limit applies again.
+	// This write succeeds, because the rejected shrink has left the original size limit in force.
+	f.putFile("a", "big2", strings.Repeat("x", int(2*mib)))
 	f.mustApply(f.T, &fsm.ResizeShare{ID: "s-a", Size: 16 * mib, Task: "task-5"})
 	f.reconcileShareUntilStable("a")
 	if s := f.shareRow("a"); s.Size != 16*mib {

@@ -7,8 +7,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// lineage compares a standby's snapshots with an offer from the active replica. Its methods have no
-// side effects.
+// lineage compares a standby's snapshots with the snapshot stream that the active replica offers to
+// send. Its methods have no side effects.
 type lineage struct {
 	want   *Want
 	object drivers.Object
@@ -26,8 +26,8 @@ func (l lineage) divergentSyncPoint() cairn.SnapshotID {
 }
 
 // mustPreserveData reports whether the standby must save its data in a snapshot before it resumes
-// replication. It must if it has a sync point that is newer than the offer's base and that the
-// active replica lacks.
+// replication. That is the case if the active replica lacks the standby's newest sync point, and
+// that sync point is newer than the incoming stream's base snapshot.
 //
 // Data is never saved twice: the replica's record names the saved snapshot until the standby is in
 // sync again. If a former active replica has saved its own writes, that snapshot also covers all
@@ -42,9 +42,9 @@ func (l lineage) mustPreserveData() bool {
 	return !row.Have.Diverged || point.Epoch == row.Epoch || isReceivedSince
 }
 
-// isAheadOfActive reports whether the standby has a sync point that the active replica lacks and
-// that is newer than all of the active replica's. The standby appears to be ahead until that sync
-// point is deleted.
+// isAheadOfActive reports whether the standby's newest sync point is unknown to the active replica
+// and newer than all of the active replica's. The standby appears to be ahead until that sync point
+// is deleted.
 func (l lineage) isAheadOfActive() bool {
 	return l.offer.Newest != "" && l.divergentSyncPoint() > l.offer.Newest
 }

@@ -26,7 +26,9 @@ type Locker struct {
 // lockRequest asks the replica's next Reconcile call to block until the requesting session ends,
 // which locks the replica.
 type lockRequest struct {
-	granted chan struct{}   // Closed once Reconcile has blocked, which grants the lock.
+	// granted is closed when the lock is acquired, which happens once the replica's Reconcile call
+	// has blocked.
+	granted chan struct{}
 	session context.Context // The lock is released when this context ends.
 	// driverCall is a semaphore of size one. It is held during a driver call, which may outlast the
 	// session.
@@ -51,8 +53,8 @@ type lockedReplica struct {
 	device   string // Path of the block device, or "" if the replica is not one.
 }
 
-// yieldToLockRequest grants a pending lock request for the replica, and blocks the pass until that
-// session has ended.
+// yieldToLockRequest grants a pending lock request for the replica. It blocks the calling Reconcile
+// until the requester has released the lock.
 func (a *Actor) yieldToLockRequest(ctx context.Context, id cairn.ReplicaID) {
 	a.mu.Lock()
 	g := a.lockRequests[id]
@@ -233,7 +235,7 @@ func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	return group.Wait()
 }
 
-// Cut creates the snapshots of all replicas in the session.
+// Cut creates a snapshot of each replica that the session has locked.
 func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	if pool := v.atomicGroupPool(); pool != nil {
 		var cuts []drivers.SnapshotRequest
@@ -290,8 +292,8 @@ func (v *ExclusiveSession) Confirm(ctx context.Context) error {
 	return err
 }
 
-// readViewIfReplicasActive returns a linearizable view, or an error unless all replicas are active
-// on this node in it.
+// readViewIfReplicasActive returns a linearizable view. It fails unless that view shows all
+// replicas of the session as active on this node.
 func (v *ExclusiveSession) readViewIfReplicasActive(ctx context.Context) (*fsm.View, error) {
 	view, err := v.cfg.Viewer.ReadView(ctx)
 	if err != nil {

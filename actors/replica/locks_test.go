@@ -19,14 +19,14 @@ import (
 
 const lockBody = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
 
-// TestLocksSurviveFailoverDir and TestLocksSurviveFailoverBtrfs check that only the holder of a
-// WebDAV lock can save the document after a promotion or a failover. The locks are replicated in
-// the streams of the real drivers.
-func TestLocksSurviveFailoverDir(t *testing.T) {
+// TestWebDAVLocksSurviveFailoverOnDirPool and TestWebDAVLocksSurviveFailoverOnBtrfs check that only
+// the holder of a WebDAV lock can save the document after a promotion or a failover. The locks are
+// replicated in the streams of the real drivers.
+func TestWebDAVLocksSurviveFailoverOnDirPool(t *testing.T) {
 	checkLocksSurviveFailover(t, dirPoolOpener(t), drivers.CapabilitiesOf(&dir.Pool{}))
 }
 
-func TestLocksSurviveFailoverBtrfs(t *testing.T) {
+func TestWebDAVLocksSurviveFailoverOnBtrfs(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) {
 		checkLocksSurviveFailover(t, btrfsPoolOpener(t), drivers.CapabilitiesOf(&btrfs.Pool{}))
 	})
@@ -34,11 +34,11 @@ func TestLocksSurviveFailoverBtrfs(t *testing.T) {
 
 func checkLocksSurviveFailover(t *testing.T, open func(*fleetNode) drivers.Pool, caps []cairn.Capability) {
 	s := &fileFleet{fleet: newFleetWithPools(t, 2, cairn.FailoverAuto, caps, open)}
-	s.advanceInterval()
+	s.advanceOneSyncInterval()
 	if status, _ := s.sendWebDAV("PUT", "letter", "draft"); status != http.StatusCreated {
 		t.Fatalf("PUT: %d", status)
 	}
-	s.advanceInterval()
+	s.advanceOneSyncInterval()
 	status, header := s.sendWebDAV("LOCK", "letter", lockBody)
 	token := header.Get("Lock-Token")
 	if status != http.StatusOK {
@@ -55,15 +55,15 @@ func checkLocksSurviveFailover(t *testing.T, open func(*fleetNode) drivers.Pool,
 	}
 	s.promoteReplica("r2") // The lock is the only change since the last sync point.
 	saves("after a promotion")
-	s.advanceInterval()
+	s.advanceOneSyncInterval()
 	s.partitionAndMarkDown("node-2")
 	s.failOver("r1", "kept-1")
 	saves("after a failover")
 	if status, _ := s.sendWebDAV("UNLOCK", "letter", "", "Lock-Token", token); status != http.StatusNoContent {
 		t.Errorf("UNLOCK: %d", status)
 	}
-	s.bringUp("node-2")
-	s.advanceInterval()
+	s.bringNodeBackUp("node-2")
+	s.advanceOneSyncInterval()
 	s.promoteReplica("r2")
 	if status, _ := s.sendWebDAV("PUT", "letter", "of another client"); status != http.StatusNoContent {
 		t.Errorf("PUT by another client after the unlock = %d, want 204", status)

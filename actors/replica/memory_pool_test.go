@@ -55,7 +55,7 @@ var errMemory = errors.New("input/output error")
 // passes drivertest.Conformance.
 type memoryPool struct {
 	*memoryDisk
-	cannotSeal bool // Received objects are not sealed.
+	cannotSeal bool // If cannotSeal is true, received objects are not made read-only.
 	do         func(ctx context.Context, name string, change func() error) error
 }
 
@@ -415,7 +415,7 @@ func newMemoryHarness(keepsLiveData bool) drivertest.Harness {
 	}}
 }
 
-func TestMemoryPoolConforms(t *testing.T) {
+func TestMemoryPoolPassesDriverConformance(t *testing.T) {
 	drivertest.Conformance(t, newMemoryHarness(false))
 	drivertest.Conformance(t, newMemoryHarness(true))
 }

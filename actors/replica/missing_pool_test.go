@@ -21,11 +21,11 @@ func (f *fleet) setPoolFault(id cairn.NodeID, fault cairn.Fault) {
 func TestMissingPoolIsNotTouched(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("only here")
 	f.setPoolFault(node1, cairn.Fault{Code: cairn.FaultPool, Message: "storage is missing"})
 	f.restartNode(f.nodes[node1])
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if m := f.writableNode(); m != nil {
 		t.Errorf("%s exports from a pool that the cluster considers missing", m.id)
 	}
@@ -40,7 +40,7 @@ func TestMissingPoolIsNotTouched(t *testing.T) {
 	f.expectReplica("r2", cairn.ReplicaActive, "synced")
 	f.writeData("new")
 	f.setPoolFault(node1, cairn.Fault{})
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	if f.nodes[node1].disk.objects["r1"].snapshots["kept"] != "only here" {
 		t.Error("the data that only the old disk had was not preserved")
@@ -52,14 +52,14 @@ func TestMissingPoolIsNotTouched(t *testing.T) {
 func TestLostDiskHasNothingToPreserve(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("lost")
 	f.partitionAndMarkDown(node1)
 	f.failOver("r2", "kept")
 	f.writeData("new")
 	delete(f.nodes[node1].disk.objects, "r1")
-	f.bringUp(node1)
-	f.advanceInterval()
+	f.bringNodeBackUp(node1)
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	if snap := f.View().Snapshot("kept"); snap != nil {
 		t.Errorf("unexpected diverged snapshot: %+v", snap)

@@ -66,7 +66,7 @@ func sweepMoveCrashPoints(t *testing.T, from, to func(*testing.T) *testDisks, sa
 			m := c.nodes[id]
 			check := c.moveToOtherDriver(func() { m.stepsUntilCrash = at })
 			c.restartNode(m)
-			c.advanceInterval()
+			c.advanceOneSyncInterval()
 			if err := check(); err != nil {
 				t.Fatalf("crash of %s at %d of %d: %v", id, at, points[id], err)
 			}
@@ -78,11 +78,11 @@ func sweepMoveCrashPoints(t *testing.T, from, to func(*testing.T) *testDisks, sa
 // nodes that crash. The returned function verifies the result.
 func (c *copyFleet) moveToOtherDriver(begin func()) (check func() error) {
 	c.Helper()
-	snapshot, data := c.hashTree(c.statReplica("r1").Snapshots[0].Root), c.hashTree(c.statReplica("r1").Root)
+	snapshot, data := c.mountAndHashFileTree(c.statReplica("r1").Snapshots[0].Root), c.mountAndHashFileTree(c.statReplica("r1").Root)
 	begin()
 	c.mustApply(c, &fsm.MoveShare{Share: fleetShare, Task: "m1", From: "r1", To: fsm.Placement{ID: "r2", Pool: "node-2/data"}})
 	for range 5 {
-		c.advanceInterval()
+		c.advanceOneSyncInterval()
 		for _, m := range c.nodes {
 			if m.hasCrashed {
 				c.restartNode(m)
@@ -104,9 +104,9 @@ func (c *copyFleet) verifyMove(snapshot, data string) error {
 	}
 	i := slices.IndexFunc(moved.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == "p1" })
 	switch {
-	case i < 0 || c.hashTree(moved.Snapshots[i].Root) != snapshot:
+	case i < 0 || c.mountAndHashFileTree(moved.Snapshots[i].Root) != snapshot:
 		return fmt.Errorf("the snapshot changed during the move: %+v", moved.Snapshots)
-	case c.hashTree(moved.Root) != data:
+	case c.mountAndHashFileTree(moved.Root) != data:
 		return fmt.Errorf("the data in %s changed during the move", moved.Root)
 	case v.Replica("r1") != nil || c.writableNode() != c.nodes["node-2"]:
 		return fmt.Errorf("source replica %+v still exists, or node-2 does not serve the share", v.Replica("r1"))

@@ -102,7 +102,7 @@ func (h *chaosRun) advancePastMoveCooldown() {
 	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveCooldownEnd(move) > h.now().UnixNano() {
 		h.elapsed.Add(h.View().MoveCooldownEnd(move) - h.now().UnixNano())
 		for range 4 {
-			h.advanceInterval()
+			h.advanceOneSyncInterval()
 		}
 	}
 }
@@ -121,8 +121,8 @@ func (h *chaosRun) deleteSnapshotsBlockingMove() {
 			h.tracef("an operator reviews and deletes %s: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
 		}
 	}
-	h.advanceInterval()
-	h.advanceInterval()
+	h.advanceOneSyncInterval()
+	h.advanceOneSyncInterval()
 }
 
 // doRandomMoveAction starts a move to a node without a replica. If a move is running, it may cancel

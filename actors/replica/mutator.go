@@ -20,7 +20,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 	pool := m.pool()
 	switch s.Op {
 	case OpCreate:
-		_, err := pool.Create(ctx, m.createSpec())
+		_, err := pool.Create(ctx, m.buildCreateSpec())
 		return err
 	case OpDelete:
 		if err := m.cancelRestore(ctx, row.ID); err != nil {
@@ -29,12 +29,12 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		return pool.Delete(ctx, row.ID, epoch)
 	case OpClone:
 		if d, ok := pool.(drivers.Cloner); ok {
-			_, err := d.Clone(ctx, m.createSpec(), row.Want.SourceReplica, row.Want.Source)
+			_, err := d.Clone(ctx, m.buildCreateSpec(), row.Want.SourceReplica, row.Want.Source)
 			return err
 		}
 	case OpAdopt:
 		if d, ok := pool.(drivers.Adopter); ok {
-			_, err := d.Adopt(ctx, m.createSpec(), row.Want.Adopt)
+			_, err := d.Adopt(ctx, m.buildCreateSpec(), row.Want.Adopt)
 			return err
 		}
 	case OpRelease:
@@ -50,7 +50,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		}
 	case OpTune:
 		if d, ok := pool.(drivers.Tuner); ok {
-			return d.Tune(ctx, m.createSpec())
+			return d.Tune(ctx, m.buildCreateSpec())
 		}
 	case OpSeal:
 		if d, ok := pool.(drivers.Sealer); ok {
@@ -98,7 +98,7 @@ func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter dri
 			return m.classifyRevertError(ctx, pool, to, err)
 		}
 	}
-	if err := m.writeEpochToObject(ctx); err != nil {
+	if err := m.storeEpochOnStorageObject(ctx); err != nil {
 		return err
 	}
 	if task := m.view.Task(m.want.Share.ID); !task.Running() || task.Kind != cairn.TaskRevert {
@@ -195,8 +195,8 @@ func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to 
 		!m.isActiveWithCurrentEpoch(), want.Keep != (cairn.Divergence{}), want.Back != (cairn.Divergence{}):
 		return failure
 	}
-	// Do not abort if the data already equals the snapshot: a revert before a crash may have
-	// succeeded. The next reconciliation detects that success.
+	// Do not abort the revert if the data already equals the snapshot. An earlier revert may have
+	// succeeded just before a crash, and the next reconciliation detects that.
 	if changed, err := sender.Changed(ctx, m.id, to); err != nil || changed == 0 {
 		return errors.Join(failure, err)
 	}

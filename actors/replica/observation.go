@@ -29,9 +29,9 @@ type observation struct {
 	// UnsyncedBytes estimates how much clients have written to an active replica since SyncPoint.
 	// It is measured only if SyncDue is true.
 	UnsyncedBytes int64
-	// StandbyBlocked is true if a snapshot is newer than SyncPoint while a standby is out of sync.
-	// The standby may already have that snapshot and can then only receive newer ones. It therefore
-	// needs a new sync point to get back in sync, even if no client has written.
+	// StandbyBlocked is true if an out-of-sync standby may need a new sync point, even though no
+	// client has written. That happens when a snapshot is newer than SyncPoint. The standby may
+	// already have that snapshot, and can then receive only newer ones.
 	StandbyBlocked bool
 	// HasUnusedSyncPoints is true if an active replica has sync points that no standby needs.
 	HasUnusedSyncPoints bool
@@ -45,8 +45,8 @@ type observation struct {
 	// revert (see revertTarget), so that the revert can be skipped.
 	MatchesRevertTarget bool
 	// HasWritesAfterBase is true if the data may have changed since the snapshot Want.Keep.Base.
-	// Such writes may exist on no other replica. They must be preserved in a diverged snapshot
-	// before the replica is rolled back.
+	// Such writes may exist on no other replica, so they must be saved in a snapshot before the
+	// replica is rolled back.
 	HasWritesAfterBase bool
 	// CanExportStandby is true if the share's exporter can serve standbys read-only.
 	CanExportStandby bool

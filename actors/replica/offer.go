@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// unknownStandbyRetention protects a standby whose progress is unknown because it has not pulled
-// yet. The active replica retains this many of its oldest sync points, and as many of its newest.
-// The standby's base snapshot is probably among the oldest.
+// unknownStandbyRetention is how many of its oldest sync points, and how many of its newest, an
+// active replica retains for a standby that has not pulled yet. That standby's progress is unknown,
+// but its base snapshot is probably among the oldest.
 const unknownStandbyRetention = 8
 
 // SendFunc writes the offered stream.
@@ -201,10 +201,12 @@ func chooseSnapshotToOffer(source []cairn.SnapshotID, request PullRequest, wante
 	return offer, found
 }
 
-// wasReceivedOutOfOrder reports whether the standby received the snapshot base after the newer
-// snapshot id. This can happen if a restore of the cluster state dropped the record of id, because
-// the standby never deletes unrecorded snapshots. With id as the next incremental base, the standby
-// would delete and fetch the older snapshot forever.
+// wasReceivedOutOfOrder reports whether the standby received two snapshots in the wrong order:
+// first the newer one (the id argument), then the older one (the base argument).
+//
+// This can happen if a restore of the cluster state dropped the newer snapshot's record, because
+// the standby never deletes unrecorded snapshots. If the newer snapshot became the next incremental
+// base, the standby would delete and fetch the older one forever.
 func wasReceivedOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
 	_, point := ParseSyncPoint(id)
 	at := slices.Index(have, id)
@@ -234,13 +236,14 @@ func (a *Actor) lastSyncPointDuration(active *cairn.Replica) time.Duration {
 	return a.sourceStateLocked(active).createDuration
 }
 
-// standbyBase lists the snapshots from which a standby may continue. A standby acknowledges an
-// offer only with its next request, and may be idle until then.
+// standbyBase lists the snapshots that a standby may use as the base of its next incremental
+// stream. There are several, because only the standby's next request shows whether it received the
+// last stream, and that request may come much later.
 type standbyBase struct {
 	common  cairn.SnapshotID // Newest common sync point at the standby's last request.
 	offered cairn.SnapshotID // Snapshot offered in response to the standby's last request.
 	// newest is the standby's newest sync point as of its last request. The active replica retains
-	// this sync point, which shows the standby that the active replica has lost no data.
+	// it. Otherwise the standby would conclude that the active replica has lost data.
 	newest cairn.SnapshotID
 }
 
@@ -252,16 +255,17 @@ func newestCommonSyncPoint(source, have []cairn.SnapshotID, base cairn.SnapshotI
 	return newestSyncPoint(common)
 }
 
-// recordStandbyBase stores the snapshots from which a standby may continue.
+// recordStandbyBase stores the snapshots that a standby may use as the base of its next incremental
+// stream.
 func (a *Actor) recordStandbyBase(active *cairn.Replica, standby cairn.ReplicaID, from standbyBase) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.sourceStateLocked(active).bases[standby] = from
 }
 
-// syncPointsToRetain returns the sync points of an active replica that must not be pruned: the
-// newest one, pinned ones, and each standby's base. The base is unknown for a standby that has not
-// pulled from this process in this epoch; see unknownStandbyRetention.
+// syncPointsToRetain returns the sync points that an active replica must not prune: the newest one,
+// those being read, and the base of each standby's next incremental stream. That base is unknown if
+// the standby has not pulled from this process in this epoch; see unknownStandbyRetention.
 func (a *Actor) syncPointsToRetain(v *fsm.View, row *cairn.Replica, source []cairn.SnapshotID) []cairn.SnapshotID {
 	points := filterSyncPoints(source)
 	needed := map[cairn.SnapshotID]bool{newestSyncPoint(points): true}

@@ -78,8 +78,9 @@ func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.
 	return object, err
 }
 
-// statOrphan returns an object that has no row. It returns cairn.ErrNotFound for objects that the
-// actor deletes anyway: incomplete ones and drill clones.
+// statOrphan looks up a storage object that has no replica record. It returns cairn.ErrNotFound for
+// incomplete objects and for clones made by failover drills, because the actor deletes those
+// anyway.
 func statOrphan(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (drivers.Object, error) {
 	object, err := pool.Stat(ctx, id)
 	if _, isDrillClone := parseDrillCloneID(id); err == nil && (isDrillClone || !object.Ready) {
@@ -142,14 +143,14 @@ func (l strayReplica) cleanUp(ctx context.Context, isLinearizable bool) error {
 	}
 	var problems []error
 	for _, id := range slices.Sorted(maps.Keys(l.pools())) {
-		if err := l.deleteOrRetainObject(ctx, id); err != nil {
+		if err := l.deleteOrRecordAsOrphan(ctx, id); err != nil {
 			problems = append(problems, err)
 		}
 	}
 	return errors.Join(problems...)
 }
 
-func (l strayReplica) deleteOrRetainObject(ctx context.Context, id cairn.PoolID) error {
+func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolID) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
 	pool := l.pools()[id]

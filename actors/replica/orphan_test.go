@@ -87,9 +87,10 @@ func TestSweepRetainsOnlyCompleteOrphans(t *testing.T) {
 	}
 }
 
-// TestOrphanBecomesAShare manages orphans as shares and reads them as a client. An orphan with a
-// sync point continues from it, and its live data is preserved.
-func TestOrphanBecomesAShare(t *testing.T) {
+// TestOrphanCanBeAdoptedAsShare adopts orphaned storage objects as shares and reads them as a
+// client. If an orphan has a sync point, the share serves that sync point's data, and the orphan's
+// live data is preserved.
+func TestOrphanCanBeAdoptedAsShare(t *testing.T) {
 	f := newFixture(t)
 	f.addOrphans()
 	f.runSweeper()
@@ -120,7 +121,7 @@ func TestOrphanBecomesAShare(t *testing.T) {
 	}
 }
 
-func TestOrphanIsNotServed(t *testing.T) {
+func TestOrphanIsUnexportedButKeepsItsData(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
 	f.reconcileShareUntilStable("a")

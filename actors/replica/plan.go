@@ -110,8 +110,8 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	wasPresent := w.Replica.Have.Presence == cairn.Present
 	switch {
 	case h.Object == nil && w.Replica.Role == cairn.RoleStandby && w.Replica.Want.Keep != (cairn.Divergence{}):
-		// The standby's disk was lost. Before pulling, report that there is no data left to
-		// preserve.
+		// The standby was asked to save its data, but its disk was lost. Do not pull yet: the actor
+		// must first report that there is no data left to save.
 		return planUnexportAll(h), nil
 	case !h.isReady() && w.Replica.Role == cairn.RoleStandby:
 		// A standby that is missing or incomplete pulls from the active replica, even if it was
@@ -185,8 +185,8 @@ func planReplication(w *Want, h *observation) []Step {
 		// would be missing from the new active replica.
 		canSnapshot := !row.Want.Sealed || !isServed && (h.Object.Sealed || !h.CanSeal)
 		// Always create the first sync point of an epoch, even without writes. Otherwise another
-		// replica could hold a sync point from before the failover that is newer than every sync
-		// point here.
+		// replica could appear to be ahead of this one, because of a sync point from before the
+		// failover.
 		point, _ := ParseSyncPoint(h.SyncPoint)
 		if len(w.Standbys) > 0 && row.Want.Revert == "" && canSnapshot && h.SyncDue && (point.Epoch != row.Epoch || h.UnsyncedBytes > 0 || h.StandbyBlocked) {
 			return []Step{{Op: OpSync}}
@@ -200,8 +200,8 @@ func planReplication(w *Want, h *observation) []Step {
 	if isServed || h.CanSeal && !h.Object.Sealed {
 		return nil
 	}
-	// The target of a promotion reverts its live data to the final sync point before the roles
-	// change. That may be a full copy, which can fail.
+	// If this standby is being promoted and has the final sync point, revert its live data to that
+	// sync point now, before the roles change. The revert may be a full copy, which can fail.
 	if last := row.Want.SyncTo; last != "" && last == h.newestSyncPoint() {
 		return []Step{{Op: OpPull}, {Op: OpPrepare, Snapshot: last}}
 	}
@@ -238,7 +238,8 @@ func planReplicaRemoval(h *observation, last Op) []Step {
 		// snapshots are deleted, because nothing else would clean them up.
 		_, isInternal := ParseSyncPoint(s.ID)
 		isInternal = isInternal || isTempSnapshot(s.ID)
-		// Deleting an incomplete or partly deleted object also deletes its snapshots.
+		// Delete snapshots one by one only if the object is complete. An incomplete or partly
+		// deleted object is deleted together with its snapshots.
 		if h.Object.Ready && (last == OpDelete || isInternal) {
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: s.ID})
 		}

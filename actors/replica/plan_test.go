@@ -43,8 +43,8 @@ func (s *planInput) setWantedExports() {
 	}
 }
 
-// resetToNew makes the replica one that was never reported and has no object.
-func (s *planInput) resetToNew() {
+// resetToUncreatedReplica makes the replica one that was never reported and has no object.
+func (s *planInput) resetToUncreatedReplica() {
 	s.Replica.Have, s.Object, s.Exports = cairn.ReplicaHave{}, nil, nil
 }
 
@@ -82,20 +82,20 @@ func TestPlanSteps(t *testing.T) {
 	}{
 		{"nothing to do", func(*planInput) {}, ""},
 
-		{"new", func(s *planInput) { s.resetToNew() }, "create"},
+		{"new", func(s *planInput) { s.resetToUncreatedReplica() }, "create"},
 		{"new from a snapshot", func(s *planInput) {
-			s.resetToNew()
+			s.resetToUncreatedReplica()
 			s.Replica.Want.Source, s.Replica.Want.SourceReplica = "snap", "other"
 		}, "clone"},
-		{"new from an existing object", func(s *planInput) { s.resetToNew(); s.Replica.Want.Adopt = "theirs" }, "adopt"},
-		{"partly created before a crash", func(s *planInput) { s.resetToNew(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
+		{"new from an existing object", func(s *planInput) { s.resetToUncreatedReplica(); s.Replica.Want.Adopt = "theirs" }, "adopt"},
+		{"partly created before a crash", func(s *planInput) { s.resetToUncreatedReplica(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
 		{"partly cloned before a crash", func(s *planInput) {
-			s.resetToNew()
+			s.resetToUncreatedReplica()
 			s.Object, s.Replica.Want.Source = &drivers.Object{ID: "r", Epoch: 2}, "snap"
 		}, "clone"},
 		{"created, not yet exported", func(s *planInput) { s.Replica.Have, s.Exports = cairn.ReplicaHave{}, nil }, "export"},
 		{"created and exported, not yet reported", func(s *planInput) { s.Replica.Have = cairn.ReplicaHave{} }, "export"},
-		{"reported absent before", func(s *planInput) { s.resetToNew(); s.Replica.Have.Presence = cairn.Absent }, "create"},
+		{"reported absent before", func(s *planInput) { s.resetToUncreatedReplica(); s.Replica.Have.Presence = cairn.Absent }, "create"},
 
 		{"missing", func(s *planInput) { s.Object, s.Exports = nil, nil }, "! not found"},
 		{"missing and still exported", func(s *planInput) { s.Object = nil }, "unexport ! not found"},

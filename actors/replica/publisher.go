@@ -12,9 +12,10 @@ import (
 type publisher struct {
 	*subject
 	locations map[cairn.SnapshotID][]cairn.ExportLocation // Locations of the exports created in this attempt.
-	ruleErr   error                                       // Why the exporter rejected the newest rules.
-	// rejectedRules lists the access rules that the exporter rejected. If it is empty although
-	// ruleErr is set, every rule that no exporter has accepted yet counts as rejected.
+	// ruleErr is the error with which the exporter rejected the newest access rules.
+	ruleErr error
+	// rejectedRules lists the access rules that the exporter rejected. It may be empty although
+	// ruleErr is set. In that case, all rules that were never accepted count as rejected.
 	rejectedRules []cairn.RuleID
 }
 
@@ -94,9 +95,9 @@ func (p *publisher) replicaLocations(before []cairn.ExportLocation) (at []cairn.
 	return at
 }
 
-// hasRuleUpdates reports whether the attempt has a result for access rules that the state machine
-// does not know yet.
-func (p *publisher) hasRuleUpdates(failure error) bool {
+// hasUnreportedRuleResults reports whether the exporter has applied or rejected access rule changes
+// that the state machine does not know about yet.
+func (p *publisher) hasUnreportedRuleResults(failure error) bool {
 	switch w := p.want; {
 	case failure != nil: // A replica with a fault cannot confirm that rules are enforced.
 		return false

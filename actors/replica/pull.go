@@ -18,12 +18,12 @@ type follower struct {
 	*subject
 	syncPoints syncPointManager
 	inSync     bool  // The standby had all sync points as of its last request.
-	sourceErr  error // Why the active replica's node sent nothing.
+	sourceErr  error // sourceErr is the reason why no stream arrived from the active replica's node.
 }
 
-// pullFromActive brings a standby up to date. If the row of a readable standby changed during the
-// transfer, pull returns cairn.ErrStale, so that the pass does not export with outdated access
-// rules.
+// pullFromActive brings a standby up to date. It returns cairn.ErrStale if the standby is readable
+// by clients and its record changed during the transfer. This prevents an export with outdated
+// access rules.
 func (f *follower) pullFromActive(ctx context.Context) error {
 	err := f.pullUntilCaughtUp(ctx)
 	if row := f.cfg.Viewer.View().Replica(f.id); f.want.isReadableStandby() && (row == nil || row.Generation != f.want.Replica.Generation) {
@@ -70,8 +70,8 @@ func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again
 	row := f.want.Replica
 	pool := f.pool()
 	receiver, ok := pool.(drivers.Receiver)
-	// The leader may have queried this standby's progress for a failover, so the standby must not
-	// advance.
+	// Do not pull while the active replica's node is down. The leader may already have queried this
+	// standby's progress for a failover, so that progress must not change.
 	if f.want.ActiveDown {
 		return false, fmt.Errorf("%w: node %s is down", errSource, f.want.ActiveNode)
 	}
@@ -103,7 +103,7 @@ func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again
 	case errors.Is(localErr, errStandbyDiverged), err == nil && l.mustPreserveData():
 		return true, rewind.preserveDivergedData(ctx, l)
 	case errors.Is(localErr, errNeedsRollback), err == nil && l.isAheadOfActive():
-		return true, rewind.returnToOfferBase(ctx, l)
+		return true, rewind.rollBackToStreamBase(ctx, l)
 	case localErr != nil:
 		return false, localErr
 	case err != nil:
@@ -136,7 +136,7 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 		}
 	}
 	f.updateSyncState(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, offer.Size, "" })
-	spec := drivers.ReceiveSpec{CreateSpec: f.createSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: f.want.Exchange, Estimate: offer.Size}
+	spec := drivers.ReceiveSpec{CreateSpec: f.buildCreateSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: f.want.Exchange, Estimate: offer.Size}
 	// failpoint: receiving
 	err := receiver.Receive(ctx, spec, io.TeeReader(r, progressWriter{f.subject}))
 	// failpoint: received

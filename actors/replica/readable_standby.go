@@ -18,8 +18,9 @@ const (
 	// whose snapshots may be full copies.
 	maxStandbyExports     = 64
 	maxStandbyCopyExports = 4
-	// maxStandbyExportAge is the number of newer sync points after which a sync point is unexported
-	// even while it is being read. It equals an hour at the default interval.
+	// maxStandbyExportAge limits how long a standby keeps exporting an old sync point that clients
+	// are still reading. It is counted in newer sync points, and equals an hour at the default
+	// interval.
 	maxStandbyExportAge = 360
 )
 
@@ -30,8 +31,8 @@ func (w *Want) isReadableStandby() bool {
 	return w.Readable && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && r.Want.Keep == (cairn.Divergence{}) && r.Corrupt.Healthy()
 }
 
-// hasPublishedLocations reports whether the row has export locations for the replica's current
-// role. Locations from its previous role do not count.
+// hasPublishedLocations reports whether the cluster state lists export locations for the replica's
+// current role. Locations from its previous role do not count.
 func (w *Want) hasPublishedLocations() bool {
 	standby := w.Replica.Role == cairn.RoleStandby
 	return slices.ContainsFunc(w.Replica.Have.Locations, func(l cairn.ExportLocation) bool { return l.ReadOnly == standby })

@@ -82,7 +82,7 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverAuto, withReadableStandbys)
 	f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: "rule-1", Share: fleetShare, Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectStandbyServes("r2", "one")
 	f.expectStandbyServes("r3", "one")
 	f.expectStandbyNotExported("r1")
@@ -91,7 +91,7 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.reconcileAllUntilStable()
 	f.expectStandbyServes("r2", "one")
 	log := f.index
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectStandbyServes("r2", "two")
 	if f.index != log {
 		t.Errorf("routine replication wrote %d log entries, want 0", f.index-log)
@@ -104,7 +104,7 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.promoteReplica("r2")
 	f.expectStandbyNotExported("r2")
 	f.writeData("three")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectStandbyServes("r1", "three")
 	f.expectStandbyServes("r3", "three")
 
@@ -117,10 +117,10 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	f.expectStandbyServes("r3", "three")
 	f.failOver("r1", "kept-1")
 	f.writeData("four")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectStandbyServes("r3", "four")
-	f.bringUp("node-2")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-2")
+	f.advanceOneSyncInterval()
 	f.expectStandbyServes("r2", "four")
 	f.mustApply(t, &fsm.RemoveReplica{Replica: "r3"})
 	f.reconcileAllUntilStable()
@@ -129,15 +129,15 @@ func TestReadableStandbyServesNewestSyncPoint(t *testing.T) {
 	}
 }
 
-// A former active replica never exports a sync point of its abandoned history, at any point of its
-// rollback.
+// After a failover, the former active replica rolls back and discards its unreplicated sync points.
+// It must not export any of them at any point of that rollback.
 func TestAbandonedSyncPointIsNeverExported(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto, withReadableStandbys)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.nodes["node-2"].isPartitioned = true
 	f.writeData("lost")
-	f.advanceInterval() // r1 creates a sync point that r2 never receives.
+	f.advanceOneSyncInterval() // r1 creates a sync point that r2 never receives.
 	f.nodes["node-2"].isPartitioned = false
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
@@ -157,11 +157,12 @@ func TestAbandonedSyncPointIsNeverExported(t *testing.T) {
 }
 
 // A standby whose export fails still replicates, stays in sync, has no fault and keeps its previous
-// export. Its pass fails with the reason, which cairn why displays, and is retried.
+// export. Reconcile returns the export error and is retried. The command "cairn why" displays that
+// error.
 func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual, withReadableStandbys)
 	f.writeData("before")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	m := f.nodes["node-2"]
 	broken := true
 	m.exporter.do = func(ctx context.Context, name string, change func() error) error {
@@ -172,7 +173,7 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 	}
 	for _, text := range []string{"one", "two"} {
 		f.writeData(text)
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		f.expectReplica("r2", cairn.ReplicaInSync, text)
 		f.expectStandbyServes("r2", "before")
 	}
@@ -192,7 +193,7 @@ func TestStandbyStaysInSyncWhenExportFails(t *testing.T) {
 func TestDRStandbyIsNotExported(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "one")
 	f.expectStandbyNotExported("r2")
 }
@@ -202,13 +203,13 @@ func TestDRStandbyIsNotExported(t *testing.T) {
 func TestSyncPointStaysExportedWhileRead(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual, withReadableStandbys)
 	f.writeData("begin")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	m := f.nodes["node-2"]
 	first := m.exportedSyncPoints()[0]
 	m.exporter.reading[drivers.ExportID{Replica: "r2", Snapshot: first}] = true
 	for n := range 2 * maxStandbyCopyExports {
 		f.writeData(fmt.Sprint("text ", n))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		f.expectReplica("r2", cairn.ReplicaInSync, fmt.Sprint("text ", n))
 		f.expectStandbyServes("r2", fmt.Sprint("text ", n))
 		if points := m.exportedSyncPoints(); len(points) != 2 || points[0] != first || m.disk.objects["r2"].snapshots[first] != "begin" {
@@ -223,7 +224,7 @@ func TestSyncPointStaysExportedWhileRead(t *testing.T) {
 	for n := range maxStandbyExports + 5 { // No reader ever finishes.
 		m.exporter.reading[drivers.ExportID{Replica: "r2", Snapshot: m.exportedSyncPoints()[len(m.exportedSyncPoints())-1]}] = true
 		f.writeData(fmt.Sprint("more ", n))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		f.expectStandbyServes("r2", fmt.Sprint("more ", n))
 		if served := len(m.exportedSyncPoints()); served != min(n+2, maxStandbyExports) || len(m.disk.objects["r2"].snapshots) > maxStandbyExports+1 {
 			t.Errorf("round %d: serves %v, has %d", n, m.exportedSyncPoints(), len(m.disk.objects["r2"].snapshots))
@@ -231,8 +232,8 @@ func TestSyncPointStaysExportedWhileRead(t *testing.T) {
 	}
 }
 
-// randomizeReaders randomly marks each exported sync point as being read or not.
-func (h *chaosRun) randomizeReaders() {
+// randomlyMarkSyncPointsInUse randomly marks each exported sync point as being read or not.
+func (h *chaosRun) randomlyMarkSyncPointsInUse() {
 	for _, id := range slices.Sorted(maps.Keys(h.nodes)) {
 		m := h.nodes[id]
 		for _, snap := range m.exportedSyncPoints() {
@@ -271,9 +272,9 @@ func (h *chaosRun) checkStandbyExports() {
 	}
 }
 
-// checkStandbysServeLatest checks that every readable standby exports the active replica's data and
-// has published its location.
-func (h *chaosRun) checkStandbysServeLatest() {
+// checkStandbysServeLatestData checks that every readable standby exports the active replica's data
+// and has published its location.
+func (h *chaosRun) checkStandbysServeLatestData() {
 	v := h.View()
 	active := v.Share(fleetShare).Active
 	for r := range v.ReplicasOf(fleetShare) {
@@ -290,7 +291,7 @@ func (h *chaosRun) checkStandbysServeLatest() {
 func TestAccessRevocationAppliesDuringTransfer(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual, withReadableStandbys)
 	f.mustApply(t, &fsm.AllowAccess{Rule: cairn.AccessRule{ID: "rule-1", Share: fleetShare, Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	m := f.nodes["node-2"]
 	snap := m.exportedSyncPoints()[0]
 	if rules := m.exporter.specs[drivers.ExportID{Replica: "r2", Snapshot: snap}].Rules; len(rules) != 1 {

@@ -22,10 +22,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestDirPromotionsNeedNoFullCopy and TestBtrfsPromotionsNeedNoFullCopy promote three replicas in
-// random order, using the streams of real drivers. The 2 MiB share is sent in full only to seed the
-// two standbys. After that, only changes are sent.
-func TestDirPromotionsNeedNoFullCopy(t *testing.T) {
+// TestPromotionsOnDirPoolsNeedNoFullCopy and TestBtrfsPromotionsNeedNoFullCopy promote three
+// replicas in random order, using the streams of real drivers. The 2 MiB share is sent in full only
+// to seed the two standbys. After that, only changes are sent.
+func TestPromotionsOnDirPoolsNeedNoFullCopy(t *testing.T) {
 	checkPromotionsInAnyOrder(t, dirPoolOpener(t), drivers.CapabilitiesOf(&dir.Pool{}))
 }
 
@@ -124,7 +124,7 @@ func checkPromotionsInAnyOrder(t *testing.T, open func(*fleetNode) drivers.Pool,
 	for n := range files {
 		s.writeRandomFile(fmt.Sprint("file-", n), size)
 	}
-	s.advanceInterval()
+	s.advanceOneSyncInterval()
 	s.expectReplicasEqual()
 	if s.fullStreams != 2 || s.bytesSent < 2*files*size {
 		t.Fatalf("%d full streams, %d bytes", s.fullStreams, s.bytesSent)
@@ -135,22 +135,23 @@ func checkPromotionsInAnyOrder(t *testing.T, open func(*fleetNode) drivers.Pool,
 		if round%3 == 0 {
 			s.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: cairn.SnapshotID(fmt.Sprint("p", round)), Share: fleetShare, Name: fmt.Sprint("p", round)}})
 		}
-		want := s.hashTree(s.statReplica(active).Root)
+		want := s.hashFileTree(s.statReplica(active).Root)
 		next := cairn.ReplicaID(fmt.Sprint("r", 1+random.IntN(3)))
 		if next == active {
 			next = cairn.ReplicaID(fmt.Sprint("r", 1+(int(active[1]-'0'))%3))
 		}
 		s.promoteReplica(next)
-		if got := s.hashTree(s.statReplica(next).Root); got != want {
+		if got := s.hashFileTree(s.statReplica(next).Root); got != want {
 			t.Errorf("round %d: the data on %s differs from what %s had", round, next, active)
 		}
 		// For a path this long, the btrfs driver sends a file tree instead of the kernel's stream.
 		deep := strings.Repeat(strings.Repeat("d", 250)+"/", round%2*13)
 		s.writeRandomFile(filepath.Join(deep, "another"), size)
-		s.advanceInterval()
+		s.advanceOneSyncInterval()
 		s.expectReplicasEqual()
-		// The limit allows for two files to each of two standbys, for data that btrfs sends before
-		// it falls back to a file tree, and for driver overhead of less than four files.
+		// Allow 12 file sizes of traffic. That covers two files for each of two standbys, and
+		// driver overhead of less than four files. It also covers the data that btrfs sends before
+		// it falls back from its native stream to a file tree.
 		if moved := s.bytesSent - before; moved > 12*size {
 			t.Errorf("round %d: %d bytes moved for %d that were written", round, moved, 2*size)
 		}
@@ -186,7 +187,7 @@ func (s *fileFleet) writeRandomFile(name string, size int) {
 	mustSucceed(s, os.WriteFile(path, data, 0o600))
 }
 
-func (s *fileFleet) hashTree(root string) string {
+func (s *fileFleet) hashFileTree(root string) string {
 	s.Helper()
 	sum, err := drivertest.Tree{}.Fingerprint(root)
 	mustSucceed(s, err)
@@ -215,7 +216,7 @@ func (s *fileFleet) expectReplicasEqual() {
 					continue
 				}
 				compared++
-				if s.hashTree(here.Root) != s.hashTree(there.Root) {
+				if s.hashFileTree(here.Root) != s.hashFileTree(there.Root) {
 					s.Errorf("%s is in sync, but its snapshot %s differs from that on %s", r.ID, here.ID, source.ID)
 				}
 			}
@@ -224,7 +225,7 @@ func (s *fileFleet) expectReplicasEqual() {
 			s.Errorf("%s is in sync without sync point %s", r.ID, newest)
 		}
 		shown := s.nodes[r.Node].exporter.specs[drivers.ExportID{Replica: r.ID, Snapshot: newest}]
-		if !shown.Standby || !shown.ReadOnly || s.hashTree(shown.Root) != s.hashTree(source.Root) {
+		if !shown.Standby || !shown.ReadOnly || s.hashFileTree(shown.Root) != s.hashFileTree(source.Root) {
 			s.Errorf("%s is in sync, but its export %+v is not a read-only copy of the active replica", r.ID, shown)
 		}
 	}

@@ -57,8 +57,8 @@ type Config struct {
 	// Puller fetches snapshots from the nodes of active replicas. It is nil on a node that cannot
 	// host standbys.
 	Puller Puller
-	// Asker queries the nodes of standbys. It may be nil if no standby can have newer data than a
-	// local active replica.
+	// Asker queries other nodes for the replication progress of their standbys. It may be nil if no
+	// standby can have newer data than a local active replica.
 	Asker SyncStateClient
 	// Patience multiplies the timeouts for responses from other nodes. The default is 1.
 	Patience int
@@ -109,11 +109,12 @@ type Actor struct {
 	// Sync states read from the pool, for standbys that are not yet in syncStates.
 	syncStateCache map[cairn.ReplicaID]cachedSyncState
 	sources        map[cairn.ReplicaID]*sourceState
-	intervalStarts map[cairn.ReplicaID]time.Time    // Start of each active replica's current sync interval.
-	snapshotTimes  map[cairn.SnapshotID]int64       // Creation times of user snapshots, until they are reported.
-	pins           map[pinKey]int                   // Number of readers of each pinned snapshot.
-	drillClone     cairn.ReplicaID                  // Clone of the running drill, or "".
-	lockRequests   map[cairn.ReplicaID]*lockRequest // Pending requests to lock a replica.
+	intervalStarts map[cairn.ReplicaID]time.Time // Start of each active replica's current sync interval.
+	snapshotTimes  map[cairn.SnapshotID]int64    // Creation times of user snapshots, until they are reported.
+	pins           map[pinKey]int                // Number of readers of each pinned snapshot.
+	// ID of the standby clone that the running failover drill uses, or "" if no drill is running.
+	drillClone   cairn.ReplicaID
+	lockRequests map[cairn.ReplicaID]*lockRequest // Pending requests to lock a replica.
 }
 
 // New returns an Actor with the given configuration.
@@ -171,7 +172,7 @@ func (a *Actor) pools() map[cairn.PoolID]drivers.Pool { return *a.storage.Load()
 // snapshots to create or delete approaches the limit. The next pass does the rest.
 const maxSteps = 1000
 
-// maxAttempts bounds how often one pass restarts because the desired state changed.
+// maxAttempts bounds how often one Reconcile call starts over because the desired state changed.
 const maxAttempts = 4
 
 // Reconcile moves the replica towards its desired state and reports the result. It returns the
@@ -185,7 +186,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	var outcome actors.Outcome
 	var err error
 	for range maxAttempts {
-		outcome, err = p.runAttempt(ctx)
+		outcome, err = p.reconcileWithCurrentView(ctx)
 		switch {
 		case errors.Is(err, errNeedsLinearizableView), errors.Is(err, cairn.ErrStale):
 			if err := p.loadLinearizableView(ctx); err != nil {
@@ -247,7 +248,7 @@ func (p *pass) loadLinearizableView(ctx context.Context) error {
 	return nil
 }
 
-func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
+func (p *pass) reconcileWithCurrentView(ctx context.Context) (actors.Outcome, error) {
 	row := p.view.Replica(p.id)
 	rest := strayReplica{p.Actor, p.id}
 	if row == nil {
@@ -257,19 +258,19 @@ func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
 	if row.Node != p.cfg.Node {
 		return actors.Outcome{}, rest.unexportFromAllExporters(ctx)
 	}
-	if p.isPoolBackButListedMissing(row.Pool) {
+	if p.isLocalPoolStillMarkedMissing(row.Pool) {
 		return actors.Outcome{Again: time.Second}, nil
 	}
-	s := p.newSubject(p.view, row)
+	s := p.newReconcileSubject(p.view, row)
 	a := &attempt{subject: s, isLinearizable: p.isLinearizable, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
 	a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
 	return a.convergeAndReport(ctx)
 }
 
-// isPoolBackButListedMissing reports whether a pool is available locally while the cluster still
+// isLocalPoolStillMarkedMissing reports whether a pool is available locally while the cluster still
 // considers it missing. Until the cluster learns otherwise, it may fail over the pool's shares
 // without consulting this node.
-func (p *pass) isPoolBackButListedMissing(id cairn.PoolID) bool {
+func (p *pass) isLocalPoolStillMarkedMissing(id cairn.PoolID) bool {
 	row, pool := p.view.Pool(id), p.pools()[id]
 	if _, missing := pool.(Missing); row == nil || pool == nil || missing {
 		return false

@@ -15,10 +15,10 @@ import (
 
 func TestStandbysReplicateIncrementally(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverManual)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "")
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "one")
 	f.expectReplica("r3", cairn.ReplicaInSync, "one")
 	if f.fullStreams != 2 || f.incrementalStreams != 2 {
@@ -27,13 +27,13 @@ func TestStandbysReplicateIncrementally(t *testing.T) {
 	log := f.index
 	for range 5 {
 		f.writeData(fmt.Sprint("more ", log))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 	}
 	if f.index != log {
 		t.Errorf("routine replication wrote %d log entries, want 0", f.index-log)
 	}
 	streams := f.fullStreams + f.incrementalStreams
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if f.fullStreams+f.incrementalStreams != streams {
 		t.Error("something was sent though nothing had changed")
 	}
@@ -48,9 +48,9 @@ func TestStandbysReplicateIncrementally(t *testing.T) {
 
 // An active replica creates one sync point per interval, even if its actor is woken in between and
 // the runtime runs it a tenth early.
-func TestOneSyncPointPerInterval(t *testing.T) {
+func TestActiveCreatesOneSyncPointPerInterval(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	source := f.nodes["node-1"]
 	newest := func() cairn.SnapshotID {
 		return newestSyncPoint(slices.Collect(maps.Keys(source.disk.objects["r1"].snapshots)))
@@ -84,7 +84,7 @@ func TestStandbyEstimatesPromotionPause(t *testing.T) {
 		t.Errorf("pause without writes = %s, want promotionOverhead", got)
 	}
 	f.writeData("changed")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if got, want := pause(), promotionOverhead+2*cut+exchange; got != want {
 		t.Errorf("pause = %s, want %s", got, want)
 	}
@@ -95,9 +95,9 @@ func TestStandbyEstimatesPromotionPause(t *testing.T) {
 
 // Each stream starts where the previous one ended, although an up-to-date standby sends no request
 // until it is notified of a new sync point.
-func TestNothingIsSentTwice(t *testing.T) {
+func TestReplicationSendsNoDataTwice(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	for i := range 5 {
 		f.writeData(fmt.Sprint("write ", i))
 		f.elapsed.Add(int64(defaultInterval))
@@ -116,7 +116,7 @@ func TestNothingIsSentTwice(t *testing.T) {
 func TestStandbyGetsInSyncUnderContinuousWrites(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("first")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-2")
 	f.nodes["node-2"].isPartitioned = false
 	f.mustApply(t, &fsm.SetNodeState{Node: "node-2", State: cairn.NodeUp})
@@ -140,7 +140,7 @@ func TestStandbyGetsInSyncUnderContinuousWrites(t *testing.T) {
 func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	source, standby := f.nodes["node-1"], f.nodes["node-2"]
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 	requests := 0
@@ -166,8 +166,8 @@ func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 	}
 	full := f.fullStreams
 	f.onPull = nil
-	f.bringUp("node-2")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-2")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "write 4")
 	if f.fullStreams != full {
 		t.Errorf("got %d new full streams, want 0", f.fullStreams-full)
@@ -176,7 +176,7 @@ func TestStandbyContinuesAfterBaseIsDeleted(t *testing.T) {
 
 // A change to an empty standby also wakes the active replica's actor, which might otherwise sleep
 // for a minute. Once the standby is in sync, its changes wake only its own actor.
-func TestFirstStandbyWakesItsSource(t *testing.T) {
+func TestNewStandbyWakesActiveReplicaActor(t *testing.T) {
 	f := newFleet(t, 1, cairn.FailoverManual)
 	f.addNode("node-2", drivers.CapabilitiesOf(&memoryPool{}))
 	f.mustApply(t, &fsm.AddReplica{Share: fleetShare, Replica: fsm.Placement{ID: "r2", Pool: cairn.MakePoolID("node-2", "data")}})
@@ -185,8 +185,8 @@ func TestFirstStandbyWakesItsSource(t *testing.T) {
 	if len(before) != 1 || before[0].ID != "r1" {
 		t.Errorf("a new standby wakes %v, want r1", before)
 	}
-	f.advanceInterval()
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "")
 	if after := slices.Collect(KeysToWake(f.View(), node1, changes)); len(after) != 0 {
 		t.Errorf("a standby in sync wakes %v", after)
@@ -198,7 +198,7 @@ func TestFirstStandbyWakesItsSource(t *testing.T) {
 func TestUserSnapshotsAreReplicated(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("before")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 	f.nodes["node-2"].isPartitioned = true
 	f.reconcileAllUntilStable()
@@ -207,8 +207,8 @@ func TestUserSnapshotsAreReplicated(t *testing.T) {
 	}
 	f.writeData("after")
 	f.nodes["node-2"].isPartitioned = false
-	f.advanceInterval()
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.advanceOneSyncInterval()
 	if snap := f.View().Snapshot("p1"); snap.Status != cairn.StatusAvailable || f.nodes["node-2"].disk.objects["r2"].snapshots["p1"] != "before" {
 		t.Errorf("snapshot %+v; the standby has %q", snap, f.nodes["node-2"].disk.objects["r2"].snapshots["p1"])
 	}
@@ -223,7 +223,7 @@ func TestUserSnapshotsAreReplicated(t *testing.T) {
 // Replicas can be promoted repeatedly and in any order without another full stream.
 func TestPromotionsInAnyOrderNeedNoFullCopy(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverManual)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.fullStreams = 0
 	for round, id := range []cairn.ReplicaID{"r2", "r3", "r1", "r3", "r2", "r1", "r2"} {
 		text := fmt.Sprint("round ", round)
@@ -231,7 +231,7 @@ func TestPromotionsInAnyOrderNeedNoFullCopy(t *testing.T) {
 		f.promoteReplica(id)
 		f.expectReplica(id, cairn.ReplicaActive, text)
 		f.writeData(text + " and on")
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		for _, other := range []cairn.ReplicaID{"r1", "r2", "r3"} {
 			if other != id {
 				f.expectReplica(other, cairn.ReplicaInSync, text+" and on")
@@ -248,7 +248,7 @@ func TestPromotionsInAnyOrderNeedNoFullCopy(t *testing.T) {
 func TestFailoverKeepsDataOfUserSnapshot(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("in the snapshot")
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
 	f.reconcileAllUntilStable()
@@ -264,7 +264,7 @@ func TestFailoverKeepsDataOfUserSnapshot(t *testing.T) {
 func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.writeData("lost")
 	f.fullStreams = 0
 	f.partitionAndMarkDown("node-1")
@@ -274,10 +274,10 @@ func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 	f.failOver("r2", "kept-1")
 	f.expectReplica("r2", cairn.ReplicaActive, "synced")
 	f.writeData("new")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r3", cairn.ReplicaInSync, "new")
-	f.bringUp("node-1")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-1")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	snap := f.View().Snapshot("kept-1")
 	if snap == nil || !snap.Diverged || f.nodes["node-1"].disk.objects["r1"].snapshots["kept-1"] != "lost" {
@@ -299,14 +299,14 @@ func TestFailoverPreservesUnsyncedWrites(t *testing.T) {
 // Otherwise, when many shares fail over together, the last would wait for the sync points of all
 // the others.
 func TestFailoverPublishesLocationsBeforeSyncPoint(t *testing.T) {
-	checkLocationsPrecedeSyncPoint(t, newFleet(t, 2, cairn.FailoverAuto))
+	checkExportPublishedBeforeSync(t, newFleet(t, 2, cairn.FailoverAuto))
 	// The standby's read-only locations must not count as published.
-	checkLocationsPrecedeSyncPoint(t, newFleet(t, 2, cairn.FailoverAuto, withReadableStandbys))
+	checkExportPublishedBeforeSync(t, newFleet(t, 2, cairn.FailoverAuto, withReadableStandbys))
 }
 
-func checkLocationsPrecedeSyncPoint(t *testing.T, f *fleet) {
+func checkExportPublishedBeforeSync(t *testing.T, f *fleet) {
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	f.commitFailover("r2", "kept-1")
 	hasNewSyncPoint := func() bool {
@@ -340,10 +340,10 @@ func checkLocationsPrecedeSyncPoint(t *testing.T, f *fleet) {
 func TestFailoverUsesSyncPointNewerThanReported(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("told")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	told := f.querySyncState("r2")
 	f.writeData("fetched")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if _, there := f.nodes["node-2"].disk.objects["r2"].snapshots[told.Newest]; there {
 		t.Fatalf("%s is still there", told.Newest)
 	}
@@ -352,8 +352,8 @@ func TestFailoverUsesSyncPointNewerThanReported(t *testing.T) {
 	f.reconcileAllUntilStable()
 	f.expectReplica("r2", cairn.ReplicaActive, "fetched")
 	f.writeData("new")
-	f.bringUp("node-1")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-1")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	if f.nodes["node-1"].disk.objects["r1"].snapshots["kept-1"] != "fetched" {
 		t.Error("the old active replica did not preserve its data after the reported sync point")
@@ -365,14 +365,14 @@ func TestFailoverUsesSyncPointNewerThanReported(t *testing.T) {
 func TestFailoverUsesSyncPointOfNewerEpoch(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverAuto)
 	f.writeData("told")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.nodes["node-3"].isPartitioned = true
 	f.promoteReplica("r2")
 	f.writeData("fetched")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	told := f.querySyncState("r3")
 	f.nodes["node-3"].isPartitioned = false
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if _, there := f.nodes["node-3"].disk.objects["r3"].snapshots[told.Newest]; there {
 		t.Fatalf("%s is still there", told.Newest)
 	}
@@ -381,8 +381,8 @@ func TestFailoverUsesSyncPointOfNewerEpoch(t *testing.T) {
 	f.reconcileAllUntilStable()
 	f.expectReplica("r3", cairn.ReplicaActive, "fetched")
 	f.writeData("new")
-	f.bringUp("node-2")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-2")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "new")
 	f.expectReplica("r2", cairn.ReplicaInSync, "new")
 	if f.nodes["node-2"].disk.objects["r2"].snapshots["kept-1"] != "fetched" {
@@ -394,11 +394,11 @@ func TestFailoverUsesSyncPointOfNewerEpoch(t *testing.T) {
 func TestLosslessFailoverMakesNoDivergedSnapshot(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
-	f.bringUp("node-1")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-1")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r1", cairn.ReplicaInSync, "synced")
 	if f.View().Snapshot("kept-1") != nil {
 		t.Error("unexpected diverged snapshot")
@@ -406,18 +406,18 @@ func TestLosslessFailoverMakesNoDivergedSnapshot(t *testing.T) {
 }
 
 // The newly promoted node dies before the old active replica has pulled from it. The old replica
-// must take over with the data that it was sealed with, not with its progress from an earlier time
-// as standby.
+// must take over with the data that it had when it became read-only. It must not use its progress
+// from an earlier period as a standby.
 func TestOldActiveTakesOverAgain(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.promoteReplica("r2")
 	f.writeData("r1 follows")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.promoteReplica("r1")
 	for n := range 3 { // Prune the sync points that r1 had as a standby.
 		f.writeData(fmt.Sprint("more ", n))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 	}
 	f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t-last"})
 	for turn := 0; f.View().Share(fleetShare).Active != "r2"; turn++ {
@@ -441,10 +441,10 @@ func TestOldActiveTakesOverAgain(t *testing.T) {
 func TestOldEpochIsRejected(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("synced")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
-	f.bringUp("node-1")
+	f.bringNodeBackUp("node-1")
 	pool := &memoryPool{memoryDisk: f.nodes["node-1"].disk, do: func(_ context.Context, _ string, change func() error) error { return change() }}
 	if err := pool.Unseal(t.Context(), "r1", 1); err == nil {
 		t.Error("the old epoch can still unseal")
@@ -457,12 +457,12 @@ func TestOldEpochIsRejected(t *testing.T) {
 func TestStandbyWithNewerSnapshotGetsNewSyncPoint(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverManual)
 	f.writeData("one")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.partitionAndMarkDown("node-2")
 	f.nodes["node-2"].disk.loseSnapshots("r2", func(id cairn.SnapshotID) bool { return id != "p1" })
-	f.bringUp("node-2")
-	f.advanceInterval()
+	f.bringNodeBackUp("node-2")
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "one")
 }

@@ -33,7 +33,7 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 	}
 	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.State == cairn.ReplicaInSync)
-	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasRuleUpdates(failure) {
+	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasUnreportedRuleResults(failure) {
 		return nil
 	}
 	// failpoint: reporting
@@ -72,7 +72,7 @@ func (r reporter) firstError() error {
 func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 	row := r.want.Replica
 	have := row.Have
-	have.Generation, have.Led = 0, false // The state machine sets Generation.
+	have.Generation, have.Led = 0, false // Clear Generation, because only the state machine sets it.
 	have.Fault = cmp.Or(r.faultFromError(row.Have.Fault, failure), r.corruptionFault())
 	if r.observeErr != nil {
 		return have
@@ -119,9 +119,9 @@ func (a *Actor) recordSnapshotTime(snapshot cairn.SnapshotID) {
 	a.snapshotTimes[snapshot] = a.cfg.Now().UnixNano()
 }
 
-// snapshotTime returns a snapshot's creation time for the report. It returns 0 if the time is
-// unknown, or if the cluster's command version cannot carry it.
-func (r reporter) snapshotTime(s WantSnapshot) int64 {
+// snapshotCreationTime returns a snapshot's creation time for the report. It returns 0 if the time
+// is unknown, or if the cluster's command version cannot carry it.
+func (r reporter) snapshotCreationTime(s WantSnapshot) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.Want != cairn.Present || s.Have == cairn.Present {
@@ -133,13 +133,14 @@ func (r reporter) snapshotTime(s WantSnapshot) int64 {
 	return r.snapshotTimes[s.Snapshot]
 }
 
-// changedSnapshots returns the state of each snapshot that differs from its row.
+// changedSnapshots returns the observed state of each snapshot whose record in the cluster state is
+// out of date.
 func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	var list []fsm.SnapshotHave
 	for _, s := range r.want.Snapshots {
 		next := fsm.SnapshotHave{Snapshot: s.Snapshot, Have: cairn.Absent, Locations: r.publisher.exportLocations(s.Snapshot, s.Locations)}
 		if object := r.have.findSnapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
-			next.Have, next.Cut = cairn.Present, r.snapshotTime(s)
+			next.Have, next.Cut = cairn.Present, r.snapshotCreationTime(s)
 		}
 		if r.checkSnapshotNotLost(s) != nil {
 			// Keep the lost snapshot recorded as present, so that it is never recreated.

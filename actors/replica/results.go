@@ -12,7 +12,7 @@ import (
 type stepResults struct {
 	done    map[stepKey]Step
 	failed  map[stepKey]error
-	blocked error // Why the last plan could not reach the desired state.
+	blocked error // blocked is the reason why the last plan could not reach the desired state.
 }
 
 func newStepResults() *stepResults {
@@ -31,10 +31,10 @@ func (r *stepResults) nextStep(steps []Step) (Step, bool) {
 	return Step{}, false
 }
 
-// failIneffectiveSteps marks as failed the steps that reported success but are still planned. The
-// observation is more trustworthy than the driver's result, so the replica must not be reported as
-// converged.
-func (r *stepResults) failIneffectiveSteps(steps []Step) {
+// markNoEffectStepsFailed marks a step as failed if the driver reported success but the step is
+// still needed. The observed state is more trustworthy than the driver's result, so the replica
+// must not be reported as converged.
+func (r *stepResults) markNoEffectStepsFailed(steps []Step) {
 	for _, s := range steps {
 		if r.failed[s.key()] == nil && !s.Op.mayRecurAfterSuccess() {
 			r.failed[s.key()] = fmt.Errorf("%s: reported success but had no effect", s)
@@ -65,8 +65,8 @@ func (r *stepResults) replicaFailure(w *Want) error {
 			return err
 		}
 	}
-	// A failed sync point is a fault only while the replica is read-only for a promotion, which
-	// waits for that sync point.
+	// Failing to create a sync point is normally not a fault. It is one while the replica is
+	// read-only for a promotion, because the promotion waits for that sync point.
 	if err := r.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed {
 		return err
 	}

@@ -19,7 +19,8 @@ import (
 // does not count the standby as in sync, the active replica has every affected snapshot, and the
 // active replica can read them completely.
 
-// errNeedsRollback aborts a stream whose base is older than snapshots that the standby has.
+// errNeedsRollback aborts an incremental stream because the standby has snapshots newer than the
+// stream's base snapshot.
 var errNeedsRollback = errors.New("has to be rolled back first")
 
 // rewinder rolls a standby back to a snapshot that the active replica also has, so that the standby
@@ -29,25 +30,25 @@ type rewinder struct {
 	syncPoints syncPointManager
 }
 
-// returnToOfferBase rolls the standby back to the base snapshot of the offered stream. If that
+// rollBackToStreamBase rolls the standby back to the base snapshot of the offered stream. If that
 // deletes user snapshots, it first verifies that they can be fetched again.
-func (r rewinder) returnToOfferBase(ctx context.Context, l lineage) error {
+func (r rewinder) rollBackToStreamBase(ctx context.Context, l lineage) error {
 	if l.needsSnapshotRefetch() {
 		return r.rollBackToRefetchSnapshots(ctx, l)
 	}
 	return r.rollBackToSnapshot(ctx, l.object, l.offer.Base, errNeedsRollback)
 }
 
-// preserveDivergedData asks the state machine for a snapshot of the data that only the standby has.
-// The next plan creates that snapshot. If the standby's data equals the base of the offered stream,
-// there is nothing to save, and the standby just rolls back.
+// preserveDivergedData saves data that only the standby has. It asks the state machine for a
+// snapshot, which the next plan creates. If the standby's data equals the incoming stream's base
+// snapshot, there is nothing to save, and the standby just rolls back.
 func (r rewinder) preserveDivergedData(ctx context.Context, l lineage) error {
 	newest := l.divergentSyncPoint()
 	if err := r.syncPoints.revertToReceivedSnapshot(ctx, newest); err != nil {
 		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
 	}
 	if differs, err := r.syncPoints.mayDifferFromSnapshot(ctx, l.offer.Base); err != nil || !differs {
-		return cmp.Or(err, r.returnToOfferBase(ctx, l))
+		return cmp.Or(err, r.rollBackToStreamBase(ctx, l))
 	}
 	r.cfg.Logger.Warn("standby has data that the active replica lacks; preserving it before resuming replication",
 		"replica", r.id, "share", r.want.Share.ID, "node", r.want.ActiveNode, "sync_point", newest)
@@ -66,9 +67,9 @@ func (r rewinder) discardCorruptData(ctx context.Context, receiver drivers.Recei
 	return r.rollBackToRefetchSnapshots(ctx, lineage{want: r.want, object: object})
 }
 
-// rollBackToRefetchSnapshots rolls the standby back to the base of the offer, or deletes it if
-// there is no base. It first verifies that the active replica can send every user snapshot that
-// this deletes.
+// rollBackToRefetchSnapshots rolls the standby back to the base snapshot of the incoming stream, or
+// deletes the standby if the stream is a full one. This deletes user snapshots, so it first
+// verifies that the active replica can send them all again.
 func (r rewinder) rollBackToRefetchSnapshots(ctx context.Context, l lineage) error {
 	object, offer := l.object, l.offer
 	if err := r.checkStandbyNotInSync(); err != nil {
@@ -104,8 +105,8 @@ func (r rewinder) checkStandbyNotInSync() error {
 	return fmt.Errorf("must be fetched again in part, but still counts as in sync: %w", cairn.ErrBusy)
 }
 
-// verifyCanRefetchSnapshots pulls and discards every snapshot after those in have, to prove that
-// the active replica can send them. It returns the snapshots that were sent.
+// verifyCanRefetchSnapshots proves that the active replica can send every snapshot after those in
+// the have argument, by pulling and discarding them. It returns the snapshots that were sent.
 func (r rewinder) verifyCanRefetchSnapshots(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
 	row := r.want.Replica
 	actors.SetStep(ctx, "verify the active replica's data before deleting local snapshots")
@@ -157,7 +158,9 @@ func (r rewinder) rollBackToSnapshot(ctx context.Context, object drivers.Object,
 		if err := r.checkStandbyNotInSync(); err != nil {
 			return err
 		}
-		r.resetSyncState(base) // A concurrent query must not return snapshots that are being deleted.
+		// Reset the reported progress first, so that a concurrent query does not return snapshots
+		// that are being deleted.
+		r.resetSyncState(base)
 		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}

@@ -21,10 +21,10 @@ func (f *fleet) createSnapshots(n int) {
 		id := cairn.SnapshotID(fmt.Sprint("p", i+1))
 		f.writeData("text of " + string(id))
 		f.mustApply(f, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: fleetShare, Name: string(id)}})
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 	}
 	f.writeData("newest")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 }
 
@@ -69,7 +69,7 @@ func TestStaleSourceDoesNotResurrectSnapshot(t *testing.T) {
 	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 	active.viewer.old = nil
 	f.writeData("heard")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "heard")
 }
 
@@ -79,7 +79,7 @@ func TestStaleSourceDoesNotResurrectSnapshot(t *testing.T) {
 func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 	for _, test := range []struct {
 		lost              cairn.SnapshotID
-		aside             bool // Sets memoryDisk.keepsLiveData.
+		aside             bool // aside is the value for memoryDisk.keepsLiveData.
 		full, incremental int  // Expected streams, including aborted ones and those of verifyCanRefetchSnapshots.
 	}{
 		{"p1", false, 4, 6},
@@ -102,7 +102,7 @@ func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 					t.Fatal("in sync without an acknowledged snapshot")
 				}
 			}
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			object, err := m.pool.Stat(t.Context(), "r2")
 			mustSucceed(t, err)
 			order := readySnapshotIDs(object.Snapshots)
@@ -131,8 +131,8 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		damage func(f *fleet, active, standby *memoryDisk)
-		repair func(active *memoryDisk) // nil if the damage is permanent.
-		want   cairn.FaultCode          // Fault of the standby until the repair.
+		repair func(active *memoryDisk) // repair undoes the damage. It is nil if the damage is permanent.
+		want   cairn.FaultCode          // want is the fault that the standby must report until the damage is repaired.
 	}{
 		{"active replica is unreadable", func(f *fleet, active, standby *memoryDisk) {
 			// The standby loses every snapshot except p2 and p3, including p1.
@@ -158,10 +158,10 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 			test.damage(f, active, standby)
 			before := maps.Clone(standby.objects["r2"].snapshots)
 			for range 3 {
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
 			}
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			row := f.View().Replica("r2")
 			if row.State == cairn.ReplicaInSync || row.Have.Fault.Code != test.want {
 				t.Errorf("the standby is %s, fault %q %q, want %q", row.State, row.Have.Fault.Code, row.Have.Fault.Message, test.want)
@@ -178,7 +178,7 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 				return
 			}
 			test.repair(active)
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 			if got := standby.objects["r2"].snapshots["p1"]; got != "text of p1" {
 				t.Errorf("p1 holds %q", got)
@@ -206,8 +206,8 @@ func TestInSyncStandbyKeepsFailoverSyncPoint(t *testing.T) {
 			}
 		}
 	}
-	f.advanceInterval()
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 }
 
@@ -222,9 +222,9 @@ func (s *streamRejectingPool) Receive(context.Context, drivers.ReceiveSpec, io.R
 	return fmt.Errorf("changed since: %w", cairn.ErrPrecondition)
 }
 
-// TestRepeatedRollbackIsAFault checks that a standby reports a fault if the stream after a rollback
-// does not apply either. It must not keep requesting streams in that pass.
-func TestRepeatedRollbackIsAFault(t *testing.T) {
+// TestSecondRollbackToSameBaseReportsFault checks that a standby reports a fault if the stream
+// after a rollback does not apply either. It must not keep requesting streams in that pass.
+func TestSecondRollbackToSameBaseReportsFault(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.createSnapshots(1)
 	m := f.nodes["node-2"]
@@ -238,7 +238,7 @@ func TestRepeatedRollbackIsAFault(t *testing.T) {
 		t.Errorf("%d streams in one pass, fault %q; want 2 streams and a fault that names the rollback", pool.streams, fault.Message)
 	}
 	m.actor.cfg.Pools[cairn.MakePoolID(m.id, "data")] = m.pool
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.expectReplica("r2", cairn.ReplicaInSync, "later")
 }
 
@@ -248,10 +248,10 @@ func TestRepeatedRollbackIsAFault(t *testing.T) {
 func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.writeData("common")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.nodes["node-2"].isPartitioned = true
 	f.writeData("alone")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	f.nodes["node-2"].isPartitioned = false
 	f.partitionAndMarkDown("node-1")
 	f.failOver("r2", "kept-1")
@@ -279,18 +279,19 @@ func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 	}
 }
 
-// TestStandbyRecoversFromInterruptedRewind crashes a standby at each step of the rewind for a lost
-// snapshot. The snapshot is then deleted, so the rewind is no longer needed. The standby must still
-// be able to catch up.
-func TestStandbyRecoversFromInterruptedRewind(t *testing.T) {
-	// Losing the oldest snapshot leaves no common base, so the replica is deleted.
+// TestStandbyRecoversFromInterruptedRollback crashes a standby at each step of the rewind for a
+// lost snapshot. The snapshot is then deleted, so the rewind is no longer needed. The standby must
+// still be able to catch up.
+func TestStandbyRecoversFromInterruptedRollback(t *testing.T) {
+	// Lose each snapshot in turn. Losing the oldest, p1, leaves no common base, so the standby is
+	// deleted and copied again.
 	for _, lost := range []cairn.SnapshotID{"p1", "p2", "p3"} {
 		for steps := 1; steps <= 12; steps++ {
 			t.Run(fmt.Sprintf("%s, step %d", lost, steps), func(t *testing.T) {
 				f := newFleet(t, 2, cairn.FailoverAuto)
 				f.createSnapshots(3)
 				f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p4", Share: fleetShare, Name: "p4"}})
-				f.advanceInterval() // No write follows, so p4 is newer than the newest sync point.
+				f.advanceOneSyncInterval() // No write follows, so p4 is newer than the newest sync point.
 				m := f.nodes["node-2"]
 				m.disk.loseSnapshots("r2", matchSnapshot(lost))
 				m.stepsUntilCrash = steps
@@ -300,7 +301,7 @@ func TestStandbyRecoversFromInterruptedRewind(t *testing.T) {
 				f.mustApply(t, &fsm.DeleteSnapshot{ID: lost})
 				f.restartNode(m)
 				for range 4 {
-					f.advanceInterval()
+					f.advanceOneSyncInterval()
 				}
 				f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 			})

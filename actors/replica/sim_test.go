@@ -59,9 +59,11 @@ func newSimulation(t testing.TB, seed uint64, actions int) *simulation {
 	s.runtime.Handle(cairn.KindReplica, actor)
 	s.runtime.Handle(cairn.KindPool, &Sweeper{Actor: actor, Wake: s.runtime.Wake})
 	dispatcher := &wake.Dispatcher{Node: node1, Machine: s.machine, Sources: []wake.Source{KeysToWake}, Wake: s.runtime.Wake}
-	s.machine.Subscribe(dispatcher.Dispatch) // Dispatcher.Run would start a goroutine that the seed does not control.
+	// Dispatch changes synchronously. Dispatcher.Run would start a goroutine, which would make the
+	// simulation nondeterministic.
+	s.machine.Subscribe(dispatcher.Dispatch)
 	dispatcher.Dispatch(nil)
-	s.Go(s.runUsers)
+	s.Go(s.performRandomUserActions)
 	return s
 }
 
@@ -104,7 +106,7 @@ func (s *simulation) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (f
 	return result, err
 }
 
-func (s *simulation) runUsers() {
+func (s *simulation) performRandomUserActions() {
 	for range s.actions {
 		s.Sleep(time.Duration(s.Random.IntN(300)) * time.Millisecond)
 		if s.Random.IntN(3) == 0 {
@@ -202,7 +204,7 @@ func (s *simulation) areAllRequestsComplete() bool {
 	return true
 }
 
-// checkConsistency compares the rows with the disk and the exports.
+// checkConsistency checks that the cluster state matches the disk and the exports.
 func (s *simulation) checkConsistency() error {
 	var problems []error
 	report := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
@@ -281,7 +283,7 @@ func TestSimulationConvergesUnderRandomFaults(t *testing.T) {
 	}
 }
 
-func TestSameSeedSameTrace(t *testing.T) {
+func TestSameSeedReproducesSimulationTrace(t *testing.T) {
 	seed := testseed.Get(t)
 	want, others := runSimulation(t, seed, 25), make(map[uint64]bool)
 	for i := range uint64(100) {

@@ -55,7 +55,7 @@ func TestStaleViewCannotRepeatRevert(t *testing.T) {
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.reconcileShareUntilStable("a")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
-	mustSucceed(t, f.reconcileOnce("a")) // Run the revert's check phase.
+	mustSucceed(t, f.reconcileOnce("a")) // The first reconciliation only checks that the revert is possible.
 	old := f.View()
 	f.reconcileShareUntilStable("a")
 	written := filepath.Join(f.path, "r-a", "data", "x")
@@ -137,9 +137,9 @@ func (f *fixture) expectExports(want ...cairn.ReplicaID) {
 	}
 }
 
-// TestRestartDoesNotExportFromStaleView restarts a node with an old state after it has sealed its
-// replica for a promotion and reported that. It must not export the share, because new writes would
-// never reach the new active replica.
+// TestRestartDoesNotExportFromStaleView makes a replica read-only for a promotion, and then
+// restarts its node with an older cluster state. The node must not export the share, because new
+// writes would never reach the new active replica.
 func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 	for _, policy := range []cairn.FailoverPolicy{cairn.FailoverAuto, cairn.FailoverManual} {
 		t.Run(string(policy), func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 			active := f.nodes[node1]
 			active.pool = unsealablePool{&memoryPool{memoryDisk: active.disk, cannotSeal: true, do: active.applyChangeUnlessCrashed}}
 			active.actor.cfg.Pools[cairn.MakePoolID(node1, "data")] = active.pool
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			old := f.View()
 			f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
 			for f.View().Replica("r1").Have.Sealed == "" {
@@ -168,7 +168,7 @@ func TestRestartDoesNotExportFromStaleView(t *testing.T) {
 	}
 }
 
-func TestStaleReportIsRetriedInSamePass(t *testing.T) {
+func TestStaleReportIsRetriedInSameReconcile(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
 	f.reconcileShareUntilStable("a")
@@ -189,7 +189,7 @@ func TestStaleReportIsRetriedInSamePass(t *testing.T) {
 	}
 }
 
-func TestPassEndsIfDesiredStateKeepsChanging(t *testing.T) {
+func TestReconcileEndsIfDesiredStateKeepsChanging(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")
 	f.reconcileShareUntilStable("a")
@@ -217,7 +217,7 @@ func TestShareStaysUnexportedUntilTheRevertIsReported(t *testing.T) {
 	f.reconcileShareUntilStable("a")
 	f.writePoolFile("r-a/data/x", "later")
 	f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
-	mustSucceed(t, f.reconcileOnce("a")) // Run the revert's check phase.
+	mustSucceed(t, f.reconcileOnce("a")) // The first reconciliation only checks that the revert is possible.
 	reverts := 0
 	f.faults.before = func(ctx context.Context, call string) error {
 		switch call {

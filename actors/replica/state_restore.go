@@ -10,14 +10,14 @@ import (
 // share has the newest data nor the share's current size. No replica is modified or exported until
 // all of them have reported their state.
 
-// isFrozenForRecovery reports whether the replica may only be observed and reported, because its
-// share is recovering from a restore of the cluster state.
+// isFrozenForRecovery reports whether the replica must not be modified because the cluster state
+// was just restored from a backup. The actor then only observes the replica and reports its state.
 func (s *subject) isFrozenForRecovery() bool {
 	return s.want.Share.Restored != 0 && s.want.Replica.Want.Presence == cairn.Present
 }
 
-// checkReplicaNotLost returns an error if the replica was reported present and is missing or
-// incomplete. planSteps makes the same check.
+// checkReplicaNotLost returns an error if the replica was once reported present but is now missing
+// or incomplete. planSteps makes the same check.
 func (h *observation) checkReplicaNotLost(w *Want) error {
 	if h.isReady() || w.Replica.Have.Presence != cairn.Present {
 		return nil
@@ -39,8 +39,9 @@ func (a *asyncStrategy) addRecoveryStateToReport(have *cairn.ReplicaHave) {
 	object := a.have.Object
 	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(readySnapshotIDs(object.Snapshots))
 	point, isSyncPoint := ParseSyncPoint(object.Reverted)
-	// Infer that the replica became active if it reverted to a sync point of the previous epoch. A
-	// standby that was rolled back to such a sync point looks the same.
+	// Led reports that the replica appears to have become active: it reverted to a sync point of
+	// the previous epoch. This is only a guess, because a standby that was rolled back to such a
+	// sync point looks the same.
 	have.Led = isSyncPoint && point.Epoch+1 == object.Epoch
 	if object.Sealed {
 		have.Sealed = have.Synced

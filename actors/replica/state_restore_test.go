@@ -64,7 +64,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 		{"the share was promoted back to the first replica", func(f *fleet) { f.promoteReplica("r2") }, func(f *fleet) { f.promoteReplica("r1") }},
 		{"a revert was under way", func(f *fleet) {
 			f.mustApply(f, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-			f.advanceInterval()
+			f.advanceOneSyncInterval()
 			f.mustApply(f, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "t-revert"})
 		}, nil},
 		{"a promotion was under way", func(f *fleet) {
@@ -82,19 +82,19 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 			t.Run(test.name+" on "+pools, func(t *testing.T) {
 				f := newFleetWithPools(t, 3, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), open)
 				f.writeData("old")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				if test.before != nil {
 					test.before(f)
 				}
 				saved := f.machine.Snapshot()
 				f.reconcileAllUntilStable()
 				f.writeData("newer")
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				if test.since != nil {
 					test.since(f)
 				}
 				f.mustApply(t, &fsm.SetSize{ID: fleetShare, Kind: cairn.TaskExtend, Size: 256 * mib, Task: "t-size"})
-				f.advanceInterval()
+				f.advanceOneSyncInterval()
 				f.writeData("in no sync point")
 
 				f.restoreClusterState(t, saved, "node-1")
@@ -104,7 +104,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 				}
 				f.rejoinNode(t, "node-2")
 				for range 3 {
-					f.advanceInterval()
+					f.advanceOneSyncInterval()
 				}
 				active := f.View().Share(fleetShare).Active
 				data := f.replicaData(active)
@@ -182,7 +182,7 @@ func (h *chaosRun) restoreRandomState(t testing.TB) {
 		h.rejoinNode(t, id)
 	}
 	for range 5 {
-		h.advanceInterval()
+		h.advanceOneSyncInterval()
 		h.tracef("an interval passes")
 	}
 	if data := h.replicaData(h.View().Share(fleetShare).Active); served != "" && data != served && h.divergedData()[served] == "" {

@@ -22,7 +22,7 @@ type subject struct {
 	observeErr error        // Error of the last observation.
 }
 
-func (a *Actor) newSubject(view *fsm.View, row *cairn.Replica) *subject {
+func (a *Actor) newReconcileSubject(view *fsm.View, row *cairn.Replica) *subject {
 	return &subject{Actor: a, id: row.ID, view: view, want: buildDesiredState(view, row)}
 }
 
@@ -47,7 +47,7 @@ func (s *subject) stepTimeout(op Op) time.Duration {
 	return s.cfg.StepTimeout + time.Duration(seconds)*time.Second
 }
 
-func (s *subject) createSpec() drivers.CreateSpec {
+func (s *subject) buildCreateSpec() drivers.CreateSpec {
 	row, share := s.want.Replica, s.want.Share
 	return drivers.CreateSpec{
 		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: string(share.Project) + "/" + share.Name,

@@ -16,7 +16,8 @@ import (
 // errStandbyDiverged aborts a stream that would overwrite data that the active replica lacks.
 var errStandbyDiverged = errors.New("has data that the active replica lacks")
 
-// syncPointManager maintains a replica's sync points and preserves data that none of them contains.
+// syncPointManager maintains a replica's sync points. It also saves live data that is in no sync
+// point.
 type syncPointManager struct{ *subject }
 
 // pruneSyncPoints deletes the sync points that are not in keep, not exported and not pinned.
@@ -85,8 +86,9 @@ func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, newest c
 	return reverter.Revert(ctx, p.id, row.Epoch, newest)
 }
 
-// requestDivergedSnapshot asks the state machine to set Want.Keep, so that the next plan preserves
-// the data. On success it returns cairn.ErrStale, which restarts the attempt with a new view.
+// requestDivergedSnapshot asks the state machine to order a snapshot of data that only this replica
+// has (Want.Keep). On success it returns cairn.ErrStale, which restarts reconciliation with a new
+// view.
 func (p syncPointManager) requestDivergedSnapshot(ctx context.Context, divergence cairn.Divergence) error {
 	err := p.propose(ctx, &fsm.PutAside{Node: p.cfg.Node, Replica: p.id, Epoch: p.want.Replica.Epoch, Keep: divergence})
 	if err != nil {
@@ -95,10 +97,10 @@ func (p syncPointManager) requestDivergedSnapshot(ctx context.Context, divergenc
 	return fmt.Errorf("%w: %w", errStandbyDiverged, cairn.ErrStale)
 }
 
-// preserveUnsyncedWrites requests a snapshot of any data on a still-writable standby that is in
-// none of its sync points. A standby is still writable if its disk dates from when the replica was
-// active, before its writes were saved. If that disk was restored from an image, no other copy of
-// those writes may exist.
+// preserveUnsyncedWrites requests a snapshot if a standby has writes that are in none of its sync
+// points. It applies to a standby that is still writable, because its disk dates from when the
+// replica was active. If that disk was restored from an image, no other copy of those writes may
+// exist.
 func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
 	row := p.want.Replica
 	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) {

@@ -48,8 +48,8 @@ func ParseSyncPoint(id cairn.SnapshotID) (p SyncPoint, ok bool) {
 type PullRequest struct {
 	Share   cairn.ShareID
 	Standby cairn.ReplicaID
-	// Epoch is the epoch of the standby's row. If the active replica has another one, the request
-	// fails with cairn.ErrStale.
+	// Epoch is the standby's epoch in the cluster state. If the active replica's epoch differs, the
+	// request fails with cairn.ErrStale.
 	Epoch uint64
 	// Have lists the standby's complete snapshots, including sync points, oldest first.
 	Have []cairn.SnapshotID
@@ -69,15 +69,15 @@ type Offer struct {
 	Base     cairn.SnapshotID // Base of an incremental stream; "" for a full stream.
 	Resume   string           // Token from which the stream resumes; "" if it starts from the beginning.
 	Size     int64            // Estimated size of the stream in bytes.
-	// Last is true if no snapshot follows Snapshot. Behind and Age are valid only if Last is true
-	// or Snapshot is "".
+	// Last is true if Snapshot is the last one that the standby lacks. The Behind and Age fields
+	// are valid only if Last is true or Snapshot is "".
 	Last bool
 	// Newest is the active replica's newest sync point. Age is its age at the time of the offer, by
 	// the active node's clock. Behind estimates the bytes written since.
 	Newest cairn.SnapshotID
 	Age    time.Duration
 	Behind int64
-	Cut    time.Duration // Time taken to create the sync point Newest; 0 if unknown.
+	Cut    time.Duration // Cut is how long it took to create the sync point in the Newest field, or 0 if unknown.
 	// Keep lists the sync points that the standby must retain, so that it has a common base with
 	// every other replica.
 	Keep []cairn.SnapshotID

@@ -77,12 +77,12 @@ func (f *lowSpaceFleet) expectTaskFailed(words, data string) {
 func TestPromotionWithoutSpaceIsCancelled(t *testing.T) {
 	f := newLowSpaceFleet(t)
 	*f.free["node-2"] = 0
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
 		t.Errorf("a standby that needs no copy reports %q", obstacle)
 	}
 	f.writeData("data")
-	f.advanceInterval()
+	f.advanceOneSyncInterval()
 	if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "needs 1MiB of free space") {
 		t.Errorf("obstacle %q", obstacle)
 	}
@@ -100,7 +100,7 @@ func TestPromotionWithoutSpaceIsCancelled(t *testing.T) {
 	f.expectReplica("r2", cairn.ReplicaActive, "data")
 }
 
-func TestPromotionIsRolledBack(t *testing.T) {
+func TestPromotionRollsBackIfTargetFails(t *testing.T) {
 	stop := func(f *lowSpaceFleet) { f.mustApply(f, &fsm.StopTask{Share: fleetShare, Task: "t", Overdue: 1}) }
 	for name, c := range map[string]struct {
 		step string // Step that fails on the target after the roles have changed.
@@ -133,8 +133,8 @@ func TestPromotionIsRolledBack(t *testing.T) {
 			f.reconcileAllUntilStable()
 			f.expectTaskFailed("node n1 serves it again", c.data)
 			clear(f.broken)
-			f.bringUp("node-2")
-			f.advanceInterval()
+			f.bringNodeBackUp("node-2")
+			f.advanceOneSyncInterval()
 			f.promoteReplica("r2")
 			f.expectReplica("r2", cairn.ReplicaActive, c.data)
 		})
@@ -158,7 +158,7 @@ func TestStandbyReportsLackOfSpaceForTakeover(t *testing.T) {
 			return pool
 		})
 		mustSucceed(t, os.WriteFile(filepath.Join(base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "of free space") {
 			t.Errorf("obstacle %q", obstacle)
 		}

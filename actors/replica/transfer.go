@@ -86,7 +86,7 @@ func (t *transfer) refreshExports(ctx context.Context) {
 	}
 	t.exportMu.Lock()
 	defer t.exportMu.Unlock()
-	if err := reconcileExports(ctx, t.newSubject(view, row)); err != nil && ctx.Err() == nil {
+	if err := reconcileExports(ctx, t.newReconcileSubject(view, row)); err != nil && ctx.Err() == nil {
 		t.cfg.Logger.Warn("cannot update the exports of a readable standby; will retry", "replica", t.id, "share", row.Share, "error", err)
 	}
 }

@@ -18,22 +18,23 @@ type Want struct {
 	Readable bool              // Clients may read the replica while it is a standby.
 	// Fenced is true if the share type has automatic failover, whatever the number of replicas.
 	// Another node may then become the writer without this node's knowledge.
-	Fenced    bool
-	Address   netip.Prefix       // Service address; invalid if the share has none.
+	Fenced bool
+	// Address is the share's service IP address. It is the zero Prefix if the share has none.
+	Address   netip.Prefix
 	Squash    cairn.Squash       // User ID mapping of an NFS share.
 	Rules     []cairn.AccessRule // Access rules of the share, sorted by ID.
 	Snapshots []WantSnapshot     // Snapshots of the replica, sorted by ID.
-	// Unproven is the set of rules, of the share or its snapshots, that no exporter has accepted
-	// yet. They are either being applied or were rejected before.
+	// Unproven is the set of access rules that no exporter has accepted yet, because they are new
+	// or were rejected before. It covers the share and its snapshots.
 	Unproven map[cairn.RuleID]bool
 	Copied   bool  // The replica has yet to be copied from a snapshot; see NeedsCopy.
-	Uncut    error // Why the source snapshot of a share copy is not available yet.
+	Uncut    error // Uncut is the reason why the snapshot from which the share is to be copied is not available yet.
 	WantOthers
 	// InFlight is true if some rules await confirmation that they are enforced. Refused is true if
 	// some were rejected on the last try. Denying is true if some are being revoked.
 	InFlight, Refused, Denying bool
 
-	isIncomplete bool // A restore has not finished writing the data.
+	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
 }
 
 // WantOthers describes the other replicas of the same share.
@@ -41,8 +42,10 @@ type WantOthers struct {
 	Standbys   []*cairn.Replica // The share's standbys, if this replica is active.
 	ActiveNode cairn.NodeID     // Node of the active replica, if this replica is a standby.
 	ActiveDown bool             // The cluster has declared ActiveNode down.
-	Exchange   bool             // This standby's pool has another driver than the active replica's.
-	Interval   time.Duration    // Time between sync points.
+	// Exchange is true if this standby's pool uses a different driver than the active replica's
+	// pool.
+	Exchange bool
+	Interval time.Duration // Time between sync points.
 }
 
 // WantSnapshot is the desired state of a snapshot that the replica should have or remove.

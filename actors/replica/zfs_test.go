@@ -68,7 +68,7 @@ func TestZFSReplicationKeepsPropertiesAndKeys(t *testing.T) {
 	write := func(text string) {
 		t.Helper()
 		mustSucceed(t, os.WriteFile(file(f.View().Share(fleetShare).Active), []byte(text), 0o600))
-		f.advanceInterval()
+		f.advanceOneSyncInterval()
 		check(text)
 	}
 	write("one")

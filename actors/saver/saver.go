@@ -58,8 +58,8 @@ type Actor struct {
 // callTimeout is the timeout of one linearizable read or proposal.
 const callTimeout = 10 * time.Second
 
-// HasBackupPlan reports whether the share is available and has a backup plan that node is
-// responsible for.
+// HasBackupPlan reports whether the share is available and has a backup plan, and the given node is
+// responsible for running that plan.
 func HasBackupPlan(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	if s == nil || s.Deleted() || s.Status != cairn.StatusAvailable || s.Backups == (cairn.BackupPlan{}) {
 		return false
@@ -94,7 +94,7 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 // Reconcile creates a backup if one is due, and otherwise deletes the backups that the plan no
 // longer retains.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	share, err := a.readShare(ctx, cairn.ShareID(id))
+	share, err := a.readShareIfBackedUpHere(ctx, cairn.ShareID(id))
 	if share == nil || err != nil {
 		return actors.Outcome{}, err
 	}
@@ -137,9 +137,10 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	return actors.Outcome{Again: max(due.Sub(a.Now())*9/10, time.Second)}, nil
 }
 
-// readShare returns the share if this node runs its backup plan, and nil otherwise. The read is
-// linearizable, because a stale plan could delete backups that the current plan retains.
-func (a *Actor) readShare(ctx context.Context, id cairn.ShareID) (*cairn.Share, error) {
+// readShareIfBackedUpHere returns the share if this node runs its backup plan, and nil otherwise.
+// The read is linearizable, because a stale plan could delete backups that the current plan
+// retains.
+func (a *Actor) readShareIfBackedUpHere(ctx context.Context, id cairn.ShareID) (*cairn.Share, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
 	defer cancel()
 	view, err := a.Viewer.ReadView(ctx)

@@ -22,7 +22,7 @@ const (
 // scheduledRun is a share's most recent scheduled backup that is not known to have succeeded.
 type scheduledRun struct {
 	task  cairn.TaskID
-	since time.Time // Start of the first attempt in the current run of unsuccessful backups.
+	since time.Time // since is when the current series of unsuccessful backup attempts began.
 }
 
 func (w *Workers) recordScheduledRun(share cairn.ShareID, task cairn.TaskID) {
@@ -58,7 +58,9 @@ func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cair
 		}
 	}
 	outcome, err := actor.Reconcile(ctx, string(s.ID))
-	if !store.hasStarted { // If a task was started, that task reports the result instead.
+	// Report the scheduled run's result here only if it started no backup task. A task reports its
+	// own result.
+	if !store.hasStarted {
 		done(cmp.Or(err, outcome.Blocked))
 	}
 	return outcome, err

@@ -17,7 +17,7 @@ import (
 
 // Job describes one backup or restore: a copy between a share's active replica and a repository.
 type Job struct {
-	Task       cairn.TaskID // Empty if the job has no task.
+	Task       cairn.TaskID // Task is the backup or restore task that the job belongs to, or "" if there is none.
 	Share      *cairn.Share
 	Repository string
 	Backup     string                  // ID of the backup to restore.
@@ -34,7 +34,8 @@ type Copier interface {
 	Recover(ctx context.Context, job Job) (cairn.BackupResult, error)
 	// Restore writes a backup into an empty replica, and returns when the data is durable.
 	Restore(ctx context.Context, job Job) (warnings []string, err error)
-	// Made lists scheduled backups and Remove deletes backups, as in Store.
+	// Made lists a share's scheduled backups, and Remove deletes the given backups. Both behave as
+	// in Store.
 	Made(ctx context.Context, repository string, share cairn.ShareID) ([]Backup, error)
 	Remove(ctx context.Context, repository string, made []Backup) error
 }
@@ -117,7 +118,7 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 	case isNew && task.Attempts >= fsm.MaxAttempts:
 		err = errInterrupted
 	case isNew:
-		if end.Attempt, err = w.startAttempt(ctx, task); err != nil {
+		if end.Attempt, err = w.recordTaskAttemptStart(ctx, task); err != nil {
 			return actors.Outcome{}, err
 		}
 		end.Saved, err = w.copier.Save(ctx, job)
@@ -154,11 +155,11 @@ func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share
 	task := view.TaskByID(step.Task)
 	defer w.progress.Delete(task.ID)
 	end := &fsm.EndAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts}
-	// A restore that has left the step RestoreReady was interrupted and has written partial data,
-	// so it fails.
+	// Fail the restore unless it is still at the step RestoreReady. A later step means that an
+	// earlier attempt was interrupted and left partial data.
 	err := errInterrupted
 	if task.Step == fsm.RestoreReady {
-		if end.Attempt, err = w.startAttempt(ctx, task); err != nil {
+		if end.Attempt, err = w.recordTaskAttemptStart(ctx, task); err != nil {
 			return actors.Outcome{}, err
 		}
 		var warnings []string
@@ -186,8 +187,9 @@ func shouldRetryProposal(err error) bool {
 	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// startAttempt commits a new attempt before any data is copied, and returns the attempt's number.
-func (w *Workers) startAttempt(ctx context.Context, task *cairn.Task) (int64, error) {
+// recordTaskAttemptStart commits a new attempt before any data is copied, and returns the attempt's
+// number.
+func (w *Workers) recordTaskAttemptStart(ctx context.Context, task *cairn.Task) (int64, error) {
 	// failpoint: starting-attempt
 	err := w.proposeWithRetry(ctx, &fsm.StartAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts + 1})
 	// failpoint: started-attempt

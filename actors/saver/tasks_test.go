@@ -129,7 +129,7 @@ func TestBackupTaskRetriesOnlyTransientErrors(t *testing.T) {
 }
 
 // TestFailingScheduledBackupBacksOff checks that failing scheduled backups are retried after delays
-// of up to a minute, and that the loop stays unhealthy until a backup completes.
+// of up to a minute. The schedule must be reported as unhealthy until a backup completes.
 func TestFailingScheduledBackupBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNode(t, cairn.ErrNoSpace, dailyPlanCommand())
@@ -157,9 +157,9 @@ func TestCancelledScheduledBackupIsNotRetried(t *testing.T) {
 	})
 }
 
-// TestScheduledBackupDuringRollingUpgrade checks that scheduled backups run without a task while a
-// node is too old for backup tasks.
-func TestScheduledBackupDuringRollingUpgrade(t *testing.T) {
+// TestScheduledBackupRunsDuringRollingUpgrade checks that scheduled backups run without a task
+// while a node is too old for backup tasks.
+func TestScheduledBackupRunsDuringRollingUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hash := make([]byte, 32)
 		n := startNode(t, nil, dailyPlanCommand(),

@@ -26,8 +26,9 @@ func (p *planner) canActorProposeExpiry() bool {
 	return p.view.CommandVersion() >= fsm.ExpiryVersion && active != nil && p.view.Node(active.Node).State == cairn.NodeUp
 }
 
-// gracePeriod returns how long the runner waits so that the share's actor can run a due step first.
-// It returns d for the deputy if the actor is able to act, and 0 otherwise.
+// gracePeriod returns how long to wait so that the share's own actor can run a due step first. The
+// result is d if the leader is planning in place of that actor (ByDeputy) and the actor is able to
+// act. Otherwise it is 0.
 func (p *planner) gracePeriod(d time.Duration) time.Duration {
 	if p.Runner == ByDeputy && p.canActorProposeExpiry() {
 		return d
@@ -96,7 +97,9 @@ func (p *planner) taskTimeout(task *cairn.Task) time.Duration {
 		return p.Timeout
 	case !p.view.CanRollBackPromotion(task):
 		return 0
-	case !task.Fault.Healthy(): // The target has a fault, so cancel early to leave time for the rollback.
+	case !task.Fault.Healthy():
+		// The promotion's target replica has a fault, so cancel early to leave time for the
+		// rollback.
 		return p.Timeout / 4
 	}
 	return p.Timeout
@@ -124,7 +127,8 @@ func (w *Stopwatch) Observe(id cairn.ShareID, task *cairn.Task) time.Duration {
 		delete(w.seen, id)
 		return 0
 	}
-	// A rollback changes Task.Replica, which restarts the measurement.
+	// Keep the start time only for the same task and replica. Rolling back a promotion changes
+	// Task.Replica, which restarts the measurement.
 	if old, ok := w.seen[id]; ok && old.Task.ID == task.ID && old.Task.Replica == task.Replica {
 		return time.Since(old.Since)
 	}

@@ -50,7 +50,7 @@ func (f *fixture) startImport() {
 	})
 }
 
-func (f *fixture) reportVolume() {
+func (f *fixture) reportVolumeReplicaState() {
 	r := f.View().Replica("rv")
 	f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: r.Want.Presence, Size: r.Want.Size}})
 }
@@ -62,10 +62,10 @@ func TestPlanImport(t *testing.T) {
 		steps   []Action
 	}{
 		"not created yet": {func(*fixture) {}, "n1", nil},
-		"created":         {(*fixture).reportVolume, "n1", []Action{Import}},
-		"another node":    {func(f *fixture) { f.reportVolume(); f.now = f.now.Add(time.Hour) }, "n2", nil},
+		"created":         {(*fixture).reportVolumeReplicaState, "n1", []Action{Import}},
+		"another node":    {func(f *fixture) { f.reportVolumeReplicaState(); f.now = f.now.Add(time.Hour) }, "n2", nil},
 		"abandoned":       {func(f *fixture) { f.now = f.now.Add(cairn.TransferLease) }, "n1", []Action{ExpireLease}},
-		"cancelled":       {func(f *fixture) { f.reportVolume(); f.mustApply(&fsm.StopTask{Share: "v", Task: "i"}) }, "n1", nil},
+		"cancelled":       {func(f *fixture) { f.reportVolumeReplicaState(); f.mustApply(&fsm.StopTask{Share: "v", Task: "i"}) }, "n1", nil},
 		"renewed": {func(f *fixture) {
 			f.now = f.now.Add(cairn.TransferLease)
 			f.mustApply(&fsm.RenewLease{Task: "i", Duration: int64(cairn.TransferLease)})
@@ -107,18 +107,18 @@ func TestImporterCompletesOrFailsImport(t *testing.T) {
 					return sector, cmp.Or(wait(ctx), c.flush)
 				})}
 				f.startImport()
-				f.reportVolume()
+				f.reportVolumeReplicaState()
 				if c.isRestarted {
 					f.mustApply(&fsm.AdvanceImport{Node: "n1", Task: "i", Replica: "rv", Step: cairn.StepOpening})
 				}
 				f.startActor(f.first)
 				if advanceTime(time.Second); !c.isRestarted {
-					f.reportVolume()
+					f.reportVolumeReplicaState()
 					f.mustApply(&fsm.RenewLease{Task: "i", Complete: true})
 					if advanceTime(time.Second); f.View().RunningImport("v") == nil {
 						t.Fatal("the import ended while its client could still write")
 					}
-					f.reportVolume()
+					f.reportVolumeReplicaState()
 					advanceTime(time.Second)
 				}
 				task, volume := f.View().TaskByID("i"), f.View().Share("v")

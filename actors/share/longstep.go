@@ -41,9 +41,10 @@ func RunActor(actor actors.Actor) Worker {
 	}
 }
 
-// longSteps returns the long steps that the active replica's node must run. The steps depend only
-// on the replicated state, so a state change is enough to start or interrupt them.
-func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
+// longRunningSteps returns the imports, restores and backups that the active replica's node must
+// run. The steps depend only on the replicated state, so a state change is enough to start or
+// interrupt them.
+func longRunningSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	steps = importSteps(view, share)
 	if task := view.Task(share.ID); task.Running() && task.Kind == cairn.TaskRestore && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
 		steps = append(steps, Step{Action: Restore, Task: task.ID})
@@ -55,7 +56,7 @@ func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 			steps = append(steps, Step{Action: Backup, Task: task.ID})
 		}
 	}
-	if isLive(share) && share.Backups != (cairn.BackupPlan{}) {
+	if isAvailableAndNotRecycled(share) && share.Backups != (cairn.BackupPlan{}) {
 		steps = append(steps, Step{Action: ScheduledBackup})
 	}
 	return steps
@@ -67,22 +68,23 @@ type runningStep struct {
 	cancel context.CancelCauseFunc
 }
 
-// LongStepActor returns the actor for KindWork.
+// LongStepActor returns the actor that runs a share's long-running steps, such as backups. Its kind
+// is KindWork.
 func (a *Actor) LongStepActor() actors.Actor { return longStepActor{a} }
 
 type longStepActor struct{ *Actor }
 
-// Reconcile runs the long steps of the share's plan sequentially.
+// Reconcile runs the long-running steps of the share's plan, such as backups, one after another.
 func (a longStepActor) Reconcile(ctx context.Context, id string) (outcome actors.Outcome, err error) {
 	for _, step := range a.planShare(a.Viewer.View(), id).Long {
-		next, failed := a.runLongStep(ctx, cairn.ShareID(id), step)
+		next, failed := a.runLongRunningStep(ctx, cairn.ShareID(id), step)
 		outcome = actors.Outcome{Again: MinDelay(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
 		err = errors.Join(err, failed)
 	}
 	return outcome, err
 }
 
-func (a *Actor) runLongStep(ctx context.Context, id cairn.ShareID, step Step) (actors.Outcome, error) {
+func (a *Actor) runLongRunningStep(ctx context.Context, id cairn.ShareID, step Step) (actors.Outcome, error) {
 	worker := a.Workers[step.Action]
 	if worker == nil {
 		return actors.Outcome{}, fmt.Errorf("%s: this node has no worker for it: %w", step.Action, cairn.ErrNotSupported)
@@ -106,7 +108,7 @@ func (a *Actor) runLongStep(ctx context.Context, id cairn.ShareID, step Step) (a
 
 func (a *Actor) isStepPlanned(view *fsm.View, id cairn.ShareID, step Step) bool {
 	share := view.Share(id)
-	return isActiveOn(view, share, a.Node) && slices.Contains(longSteps(view, share), step)
+	return isActiveOn(view, share, a.Node) && slices.Contains(longRunningSteps(view, share), step)
 }
 
 // Interrupt cancels each running long step that the changes have removed from its share's plan.

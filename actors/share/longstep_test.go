@@ -43,8 +43,8 @@ func TestLongStepRunsConcurrentlyAndIsInterrupted(t *testing.T) {
 		"the share is deleted": func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "s", Snapshots: true}) },
 		"the share leaves the node": func(f *fixture) {
 			f.mustApply(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"})
-			f.reportReplicas()
-			f.reportReplicas()
+			f.reportReplicasConverged()
+			f.reportReplicasConverged()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -62,7 +62,7 @@ func TestLongStepRunsConcurrentlyAndIsInterrupted(t *testing.T) {
 				advanceTime(time.Hour)
 				f.scheduleSnapshots()
 				advanceTime(time.Second)
-				f.reportReplicas()
+				f.reportReplicasConverged()
 				f.wantSnapshots("during the backup", "auto-20261222-0120")
 				if len(causes) > 0 {
 					t.Fatalf("the step ended early: %v", <-causes)

@@ -11,10 +11,10 @@ import (
 // share's rows, such as the wait for another share that is being created from its snapshot.
 const movePollInterval = time.Minute
 
-// HasRunningMove reports whether the share has a running move that node is responsible for
-// advancing.
+// HasRunningMove reports whether the share has a running move and the given node is responsible for
+// advancing it.
 func HasRunningMove(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return isActiveOn(v, s, node) && isLive(s) && v.Move(s.ID).Running()
+	return isActiveOn(v, s, node) && isAvailableAndNotRecycled(s) && v.Move(s.ID).Running()
 }
 
 // planMove plans the next step of a running move once the replicated state allows it.

@@ -23,7 +23,7 @@ func TestPausedMoveCompletesAfterCutover(t *testing.T) {
 	}
 	f.mustApply(&fsm.CutOver{Share: "s", Move: "m"})
 	for range 4 {
-		f.reconcile(f.second) // n2 does not have the active replica, so this does nothing.
+		f.reconcile(f.second) // Running n2's actor does nothing, because n2 does not have the active replica.
 		f.reconcile(f.first)
 	}
 	view := f.machine.View()
@@ -38,7 +38,7 @@ func TestMoveCoolsDownAfterCancelledPromotion(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.machine.View().Pool("n1/data"), newSparePool(f, "n1")}})
 	f.mustApply(&fsm.MoveShare{Share: "s", Task: "m", From: "r1", To: fsm.Placement{ID: "r3", Pool: "n1/spare"}})
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	if _, err := f.first.Reconcile(t.Context(), "s"); err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +47,7 @@ func TestMoveCoolsDownAfterCancelledPromotion(t *testing.T) {
 		t.Fatalf("task = %+v after the target got in sync, want a running promotion", task)
 	}
 	f.mustApply(&fsm.StopTask{Share: "s", Task: task.ID})
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	if again := f.reconcile(f.first); again != 5*time.Minute || f.machine.View().Task("s").Running() {
 		t.Errorf("the actor is requeued after %s, with task %+v", again, f.machine.View().Task("s"))
 	}

@@ -36,8 +36,9 @@ type Telemetry struct {
 	NeedsSpace bool
 }
 
-// planPlacement plans at most one step for the limiter. The command for a move or relocation has no
-// target pool yet; the limiter chooses the pool.
+// planPlacement plans at most one purge, relocation, drain or rebuild step, for the leader to
+// propose. The command for a move or relocation has no target pool yet, because the leader chooses
+// the pool.
 func (p *planner) planPlacement() {
 	switch {
 	case isRecycled(p.share) && p.Telemetry.NeedsSpace:
@@ -106,8 +107,8 @@ func (p *planner) planDrain() {
 	}
 }
 
-// planStandbyRebuild plans to replace a standby whose node has been down for the type's
-// RebuildAfter.
+// planStandbyRebuild plans to replace a standby whose node has been down for longer than the share
+// type's RebuildAfter setting.
 func (p *planner) planStandbyRebuild() {
 	after, active := time.Duration(p.view.Type(p.share.Type).RebuildAfter), p.view.Replica(p.share.Active)
 	if after == 0 || p.view.Node(active.Node).State == cairn.NodeDown || p.view.Pool(active.Pool).Fault.Code == cairn.FaultPool {
@@ -115,8 +116,8 @@ func (p *planner) planStandbyRebuild() {
 	}
 	last := p.view.Move(p.share.ID)
 	for row := range p.view.ReplicasOf(p.share.ID) {
-		// A replica that was already replaced still exists if it has diverged data. Do not rebuild
-		// it again.
+		// Do not rebuild a replica that was already replaced. Such a replica is retained if it
+		// holds data that no other replica has.
 		isReplaced := last != nil && last.From == row.ID && last.State == cairn.TaskSucceeded
 		if p.Telemetry.DownFor[row.Node] >= after && row.Want.Presence == cairn.Present && !isReplaced {
 			p.planMoveOffNode(Rebuild, row, "node "+p.view.Node(row.Node).Name+", which has a replica, is down")

@@ -40,7 +40,7 @@ const (
 type Step struct {
 	Action  Action
 	Command fsm.Command
-	// Task is the task that a long step works on, or "" if it has none.
+	// Task is the task that a long-running step works on, or "" if the step has none.
 	Task cairn.TaskID
 	// Trigger explains why a promotion or move is needed, such as "its node is draining".
 	Trigger string
@@ -66,16 +66,17 @@ type Input struct {
 	Node   cairn.NodeID // Node that runs the actor. Empty for the leader's jobs.
 	Now    time.Time
 	NewID  func() string // Generates IDs for the rows that steps create.
-	// TaskAge is how long the runner has observed the share's task running, by its monotonic clock.
+	// TaskAge is how long the share's task has been running, measured on the caller's monotonic
+	// clock since it first saw the task.
 	TaskAge time.Duration
 	// Timeout is the timeout of a planned promotion. The default is PromotionTimeout.
 	Timeout   time.Duration
-	Telemetry Telemetry // Used only with ByLimiter.
+	Telemetry Telemetry // Telemetry holds data that only the leader has. It is used only if Runner is ByLimiter.
 }
 
 // Decision is the result of Plan.
 type Decision struct {
-	Steps []Step // Steps that are state machine commands, in the order in which to propose them.
+	Steps []Step // Steps lists the state machine commands to propose, in order.
 	Long  []Step // Long-running steps, such as backups, which run concurrently with Steps.
 	// WaitReason explains why a replica that must leave its node cannot leave yet.
 	WaitReason handover.Reason
@@ -102,7 +103,7 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planSnapshots()
 		p.planLeaseExpiry()
 		p.planMove() // Plan the move last, because its promotion locks the share.
-		p.Long = longSteps(view, share)
+		p.Long = longRunningSteps(view, share)
 	}
 	return p.Decision
 }

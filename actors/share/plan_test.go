@@ -15,7 +15,7 @@ import (
 // decision.
 type planCase struct {
 	prepare func(*fixture)
-	in      Input // Node defaults to n1, which has the active replica.
+	in      Input // in is the input for Plan. Its Node defaults to n1, which has the active replica.
 	steps   string
 	again   time.Duration
 }
@@ -62,12 +62,12 @@ func TestPlanBackupsAndRestores(t *testing.T) {
 		start := &fsm.StartRestore{Task: "t", Repository: "vault", Backup: "b", Size: f.View().Share("s").Size}
 		start.Create.Create = fsm.CreateShare{Share: *f.View().Share("s"), Replicas: []fsm.Placement{{ID: "r9", Pool: "n1/data"}}}
 		f.mustApply(&fsm.DeleteShare{ID: "s"})
-		f.reportReplicas()
+		f.reportReplicasConverged()
 		f.mustApply(start)
 	}
 	copying := func(f *fixture) {
 		create(f)
-		f.reportReplicas()
+		f.reportReplicasConverged()
 		f.mustApply(&fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1})
 	}
 	for name, c := range map[string]planCase{
@@ -76,7 +76,7 @@ func TestPlanBackupsAndRestores(t *testing.T) {
 		"backup on the standby":  {prepare: backUp, in: Input{Node: "n2"}},
 		"backup is cancelled":    {prepare: func(f *fixture) { backUp(f); f.mustApply(&fsm.StopTask{Share: "s", Task: "b"}) }},
 		"restore has no object":  {prepare: create},
-		"restore has its object": {prepare: func(f *fixture) { create(f); f.reportReplicas() }, steps: "restore"},
+		"restore has its object": {prepare: func(f *fixture) { create(f); f.reportReplicasConverged() }, steps: "restore"},
 		"restore has started":    {prepare: copying, steps: "restore"},
 		"restore has copied":     {prepare: func(f *fixture) { copying(f); f.mustApply(&fsm.EndAttempt{Node: "n1", Task: "t", Attempt: 1}) }},
 		"restore is cancelled":   {prepare: func(f *fixture) { copying(f); f.mustApply(&fsm.StopTask{Share: "s", Task: "t"}) }},
@@ -85,11 +85,16 @@ func TestPlanBackupsAndRestores(t *testing.T) {
 	}
 }
 
-func TestPlanSnapshotsMovesAndBackups(t *testing.T) {
-	everything := func(f *fixture) { f.scheduleSnapshots(); f.scheduleBackups(); f.startMove(); f.reportReplicas() }
+func TestPlanSchedulesSnapshotsMovesAndBackups(t *testing.T) {
+	everything := func(f *fixture) {
+		f.scheduleSnapshots()
+		f.scheduleBackups()
+		f.startMove()
+		f.reportReplicasConverged()
+	}
 	for name, c := range map[string]planCase{
 		"idle":            {prepare: func(*fixture) {}},
-		"gone":            {prepare: func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "s"}); f.reportReplicas() }},
+		"gone":            {prepare: func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "s"}); f.reportReplicasConverged() }},
 		"snapshot is due": {prepare: (*fixture).scheduleSnapshots, steps: "scheduled snapshot", again: time.Second},
 		"snapshot is not due": {
 			prepare: func(f *fixture) { f.scheduleSnapshots(); f.reconcile(f.first) },
@@ -105,7 +110,7 @@ func TestPlanSnapshotsMovesAndBackups(t *testing.T) {
 			steps: "expire snapshot", again: 36 * time.Minute,
 		},
 		"move copies":     {prepare: (*fixture).startMove, again: movePollInterval},
-		"move is in sync": {prepare: func(f *fixture) { f.startMove(); f.reportReplicas() }, steps: "advance move"},
+		"move is in sync": {prepare: func(f *fixture) { f.startMove(); f.reportReplicasConverged() }, steps: "advance move"},
 		"backup plan":     {prepare: (*fixture).scheduleBackups, steps: "scheduled backup"},
 		"everything":      {prepare: everything, steps: "scheduled snapshot, advance move, scheduled backup", again: time.Second},
 		"on the standby":  {prepare: everything, in: Input{Node: "n2"}},
@@ -127,7 +132,7 @@ func TestPlanPurgesAndTaskDeadlines(t *testing.T) {
 			&fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: "c", Group: "g", Name: "c"}, Members: []fsm.MemberSnapshot{{Share: "s", Snapshot: "p"}}},
 			&fsm.CutGroupSnapshot{Node: "n1", ID: "c"},
 			&fsm.CommitGroupSnapshot{Node: "n1", ID: "c", At: f.now.UnixNano(), Cuts: []fsm.Cut{{Snapshot: "p", Replica: "r1", Epoch: 1}}})
-		f.reportReplicas()
+		f.reportReplicasConverged()
 		f.mustApply(&fsm.RevertGroup{Snapshot: "c", Tasks: []cairn.TaskID{"t"}})
 	}
 	const poll, cancel = PromotionTimeout / 4, string(ExpireTask)
@@ -142,7 +147,7 @@ func TestPlanPurgesAndTaskDeadlines(t *testing.T) {
 		"group revert in time":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 9 * time.Minute}, again: poll},
 		"group revert overdue":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 10 * time.Minute}, steps: cancel, again: poll},
 		"group revert, member's actor":  {prepare: revertGroup, in: Input{TaskAge: time.Hour}, again: poll},
-		"group revert, past its checks": {prepare: func(f *fixture) { revertGroup(f); f.reportReplicas() }, in: Input{Runner: ByGroup, TaskAge: time.Hour}, again: poll},
+		"group revert, past its checks": {prepare: func(f *fixture) { revertGroup(f); f.reportReplicasConverged() }, in: Input{Runner: ByGroup, TaskAge: time.Hour}, again: poll},
 	} {
 		t.Run(name, func(t *testing.T) { c.checkDecision(t) })
 	}
@@ -187,7 +192,7 @@ func TestPlanPlacement(t *testing.T) {
 			f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "healing", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, RebuildAfter: int64(time.Hour)}})
 			create("single", "n1/data")
 			create("healing", "n1/data", "n2/data")
-			f.reportReplicas()
+			f.reportReplicasConverged()
 			create("new", "n1/data")
 			f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: "new0", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{
 				Presence: cairn.Absent, Fault: cairn.Fault{Code: cairn.FaultNoSpace, Message: "full"},

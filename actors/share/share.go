@@ -52,7 +52,8 @@ type Actor struct {
 // callTimeout is the timeout of one linearizable read or proposal.
 const callTimeout = 10 * time.Second
 
-// Reconcile runs the short steps of the share's plan.
+// Reconcile plans the share's next steps and proposes those that are state machine commands. It
+// does not run long-running steps, such as backups.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	if plan := a.planShare(a.Viewer.View(), id); len(plan.Steps) == 0 {
 		return plan.Outcome, nil

@@ -84,12 +84,12 @@ func newFixture(t *testing.T) *fixture {
 		},
 		Replicas: []fsm.Placement{{ID: "r1", Pool: "n1/data"}, {ID: "r2", Pool: "n2/data"}},
 	})
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	return f
 }
 
-// reportReplicas reports that every replica has reached its desired state.
-func (f *fixture) reportReplicas() {
+// reportReplicasConverged reports that every replica has reached its desired state.
+func (f *fixture) reportReplicasConverged() {
 	f.Helper()
 	for r := range f.machine.View().Replicas() {
 		id, view := r.ID, f.machine.View()
@@ -117,7 +117,7 @@ func (f *fixture) reconcile(a *Actor) time.Duration {
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	return outcome.Again
 }
 
@@ -143,7 +143,7 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 	}
 	f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p", Share: "s", Name: "manual"}},
 		&fsm.SetSchedule{Type: cairn.DefaultType, Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
-	f.reportReplicas()
+	f.reportReplicasConverged()
 	f.reconcile(f.second)
 	f.wantSnapshots("at the standby", "manual")
 	for range 3 {
@@ -195,7 +195,7 @@ func TestRejectedSnapshotIsRetriedLater(t *testing.T) {
 	f.wantSnapshots("beyond the quota", "")
 }
 
-func TestOnlyActiveNodeIsWoken(t *testing.T) {
+func TestShareActorWakesOnlyOnActiveNode(t *testing.T) {
 	f := newFixture(t)
 	woken := func(node cairn.NodeID, changes ...fsm.Change) string {
 		return fmt.Sprint(slices.Collect(KeysToWake(f.machine.View(), node, changes)))

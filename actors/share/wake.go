@@ -8,10 +8,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// HasSnapshotSchedule reports whether the share is available and has a snapshot schedule that node
-// is responsible for.
+// HasSnapshotSchedule reports whether the share is available and has a snapshot schedule, and the
+// given node is responsible for running that schedule.
 func HasSnapshotSchedule(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return isActiveOn(v, s, node) && isLive(s) && v.ScheduleOf(s) != (cairn.Schedule{})
+	return isActiveOn(v, s, node) && isAvailableAndNotRecycled(s) && v.ScheduleOf(s) != (cairn.Schedule{})
 }
 
 // isActiveOn reports whether the share's active replica is on node. The share may be nil.
@@ -23,11 +23,13 @@ func isActiveOn(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return active != nil && active.Node == node
 }
 
-// isLive reports whether the share is available and not in the recycle bin.
-func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !s.Deleted() }
+// isAvailableAndNotRecycled reports whether the share is available and not in the recycle bin.
+func isAvailableAndNotRecycled(s *cairn.Share) bool {
+	return s.Status == cairn.StatusAvailable && !s.Deleted()
+}
 
-// mayPlanCommands reports whether Plan may return a command for this node to propose, either now or
-// merely because time passes.
+// mayPlanCommands reports whether this node may have a command to propose for the share. The
+// command may be due now, or become due later without any state change.
 func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return HasSnapshotSchedule(v, s, node) ||
 		isRecycled(s) ||
@@ -48,7 +50,7 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 			if mayPlanCommands(v, s, node) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
 				return
 			}
-			if len(longSteps(v, s)) > 0 && !yield(actors.Key{Kind: KindWork, ID: string(id)}) {
+			if len(longRunningSteps(v, s)) > 0 && !yield(actors.Key{Kind: KindWork, ID: string(id)}) {
 				return
 			}
 		}

@@ -59,7 +59,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 			return
 		case <-time.After(batchDelay):
 		}
-		if changes, all := d.takePending(); all {
+		if changes, all := d.takePendingChanges(); all {
 			d.Dispatch(nil)
 		} else if len(changes) > 0 {
 			d.Dispatch(changes)
@@ -94,7 +94,7 @@ func (d *Dispatcher) queueChanges(changes []fsm.Change) {
 	}
 }
 
-func (d *Dispatcher) takePending() (changes []fsm.Change, all bool) {
+func (d *Dispatcher) takePendingChanges() (changes []fsm.Change, all bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	changes, all = d.pending, d.all
