@@ -73,8 +73,8 @@ type decision struct {
 	attempt  handover.Attempt
 }
 
-// failOverShares decides and proposes the failover of each stranded share. It adds an entry to
-// reasons for each share that cannot fail over.
+// failOverShares decides and proposes a failover for each share whose active replica is
+// unavailable. It adds an entry to reasons for each share that cannot fail over.
 func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
 	shares := sharesNeedingFailover(view)
 	querySyncStates(ctx, t.Config, standbysToQuery(shares))

@@ -31,30 +31,30 @@ func TestFreshestStandbyIsPromoted(t *testing.T) {
 		f.setSyncPoint("c", 3, 2, 1, 5*time.Second)
 		c := f.newController()
 		defer f.startTerm(c)()
-		f.wantCommands()
+		f.wantProposedCommands()
 		began := time.Now()
 		f.markNodeDown(1)
-		f.wantCommands("failover a-3 -12s b-2 -5s c-3 -5s")
+		f.wantProposedCommands("failover a-3 -12s b-2 -5s c-3 -5s")
 		if took := time.Since(began); took != 0 {
 			t.Errorf("took %s", took)
 		}
-		f.wantActive("a", 3)
-		f.wantActive("b", 2)
-		f.wantActive("elsewhere", 4)
+		f.wantShareActiveOnNode("a", 3)
+		f.wantShareActiveOnNode("b", 2)
+		f.wantShareActiveOnNode("elsewhere", 4)
 		for _, id := range []cairn.ReplicaID{"a-1", "b-1"} {
 			if keep := f.View().Replica(id).Want.Keep; keep.Snapshot == "" || keep.Base == "" {
 				t.Errorf("%s: its diverged data is not preserved: %+v", id, keep)
 			}
 		}
 		advanceTime(10 * time.Second)
-		f.wantCommands()
-		f.wantReason(c, "a", "")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "")
 	})
 }
 
-// TestEqualStandbysShareSmallestLossWindow checks that standbys with the same sync point share the
-// most recent AsOf, because they have the same data.
-func TestEqualStandbysShareSmallestLossWindow(t *testing.T) {
+// TestSameSyncPointUsesSmallestLossWindow gives two standbys the same sync point with different
+// reported ages. They have the same data, so the failover must use the smaller data loss window.
+func TestSameSyncPointUsesSmallestLossWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 3)
 		f.addShare("a", "auto", 1, 2, 3)
@@ -62,7 +62,7 @@ func TestEqualStandbysShareSmallestLossWindow(t *testing.T) {
 		f.setSyncPoint("a", 3, 1, 7, 2*time.Second)
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(1)
-		f.wantCommands("failover a-2 -2s")
+		f.wantProposedCommands("failover a-2 -2s")
 	})
 }
 
@@ -77,13 +77,14 @@ func TestUnresponsiveStandbyIsSkipped(t *testing.T) {
 		defer f.startTerm(c)()
 		f.markNodeDown(1)
 		advanceTime(queryTimeout)
-		f.wantCommands("failover a-3 -1s") // The unresponsive node is skipped, but only after the timeout.
-		f.wantReason(c, "only", "node n2 does not respond: timed out after 500ms")
-		f.wantActive("only", 1)
+		f.wantProposedCommands("failover a-3 -1s") // The unresponsive node is skipped, but only after the timeout.
+		f.wantWaitReason(c, "only", "node n2 does not respond: timed out after 500ms")
+		f.wantShareActiveOnNode("only", 1)
 		f.withLock(func() { f.slow["n2"] = 0 })
 		advanceTime(roundInterval)
-		f.wantCommands("failover only-2 -1s") // The wait does not increase the loss window.
-		f.wantActive("only", 2)
+		// The failover's data loss window is still one second, although the share had to wait.
+		f.wantProposedCommands("failover only-2 -1s")
+		f.wantShareActiveOnNode("only", 2)
 	})
 }
 
@@ -123,14 +124,14 @@ func TestBlockedFailoverReportsReason(t *testing.T) {
 				stop := f.startTerm(c)
 				f.markNodeDown(1)
 				advanceTime(10 * roundInterval)
-				f.wantCommands()
-				f.wantActive("a", 1)
-				f.wantReason(c, "a", test.want)
+				f.wantProposedCommands()
+				f.wantShareActiveOnNode("a", 1)
+				f.wantWaitReason(c, "a", test.want)
 				if n := strings.Count(f.logged.String(), "shares wait"); n != 1 {
 					t.Errorf("logged %d times:\n%s", n, &f.logged)
 				}
 				stop()
-				f.wantReason(c, "a", "")
+				f.wantWaitReason(c, "a", "")
 			})
 		})
 	}
@@ -148,10 +149,10 @@ func TestLossWindowEndsWhenNodeGoesDown(t *testing.T) {
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(1)
 		advanceTime(time.Hour)
-		f.wantCommands()
+		f.wantProposedCommands()
 		f.reportReplica("a", 2, func(h *cairn.ReplicaHave) { h.InSync = true })
 		advanceTime(roundInterval)
-		f.wantCommands("failover a-2 -5s")
+		f.wantProposedCommands("failover a-2 -5s")
 	})
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 2)
@@ -167,8 +168,8 @@ func TestLossWindowEndsWhenNodeGoesDown(t *testing.T) {
 		f.markNodeDown(1)
 		f.withLock(func() { f.slow["n2"] = 0 })
 		advanceTime(2 * roundInterval)
-		f.wantCommands()
-		f.wantReason(c, "a", "without the last 1m5s of writes")
+		f.wantProposedCommands()
+		f.wantWaitReason(c, "a", "without the last 1m5s of writes")
 	})
 }
 
@@ -183,9 +184,9 @@ func TestFailoverIsDroppedIfNodeReturns(t *testing.T) {
 		defer f.startTerm(c)()
 		f.markNodeDown(1)
 		advanceTime(10 * roundInterval)
-		f.wantCommands("failover a-2 -1s")
-		f.wantActive("a", 1)
-		f.wantReason(c, "a", "")
+		f.wantProposedCommands("failover a-2 -1s")
+		f.wantShareActiveOnNode("a", 1)
+		f.wantWaitReason(c, "a", "")
 	})
 }
 
@@ -200,13 +201,13 @@ func TestRejectedFailoverIsNotRepeated(t *testing.T) {
 		defer f.startTerm(c)()
 		f.markNodeDown(1)
 		advanceTime(10 * roundInterval)
-		f.wantCommands("failover a-2 -1s")
-		f.wantReason(c, "a", "rejected: not today")
+		f.wantProposedCommands("failover a-2 -1s")
+		f.wantWaitReason(c, "a", "rejected: not today")
 		f.withLock(func() { f.rejection = nil })
 		f.setSyncPoint("a", 2, 1, 2, 11*time.Second)
 		advanceTime(roundInterval)
-		f.wantCommands("failover a-2 -1s")
-		f.wantActive("a", 2)
+		f.wantProposedCommands("failover a-2 -1s")
+		f.wantShareActiveOnNode("a", 2)
 	})
 }
 
@@ -230,15 +231,15 @@ func TestUnknownOutcomeIsRetriedOnlyIfNotApplied(t *testing.T) {
 				defer f.startTerm(c)()
 				f.markNodeDown(1)
 				synctest.Wait()
-				f.wantReason(c, "a", "the proposal was not confirmed: lost")
+				f.wantWaitReason(c, "a", "the proposal was not confirmed: lost")
 				advanceTime(3 * roundInterval)
-				f.wantReason(c, "a", "")
+				f.wantWaitReason(c, "a", "")
 				want := []string{"failover a-2 -1s", "failover a-2 -1s"}
 				if happened {
 					want = want[:1]
 				}
-				f.wantCommands(want...)
-				f.wantActive("a", 2)
+				f.wantProposedCommands(want...)
+				f.wantShareActiveOnNode("a", 2)
 				if epoch := f.View().Replica("a-2").Epoch; epoch != 2 {
 					t.Errorf("epoch %d: promoted %d times", epoch, epoch-1)
 				}
@@ -257,10 +258,10 @@ func TestNoFailoverWithoutLinearizableRead(t *testing.T) {
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(1)
 		advanceTime(3 * roundInterval)
-		f.wantCommands()
+		f.wantProposedCommands()
 		f.failReads.Store(false)
 		advanceTime(roundInterval)
-		f.wantCommands("failover a-2 -1s")
+		f.wantProposedCommands("failover a-2 -1s")
 	})
 }
 
@@ -279,7 +280,7 @@ func TestSharesFailOverOnceDespiteLeaderChange(t *testing.T) {
 		f.markNodeDown(1)
 		// End the leader's term while it is querying the standbys.
 		stop()
-		f.wantCommands()
+		f.wantProposedCommands()
 		stop = f.startTerm(first)
 		n := 0
 		f.withLock(func() {
@@ -294,11 +295,11 @@ func TestSharesFailOverOnceDespiteLeaderChange(t *testing.T) {
 		// End the term after both failover commands were applied. The controller never learns the
 		// outcome of the second.
 		stop()
-		f.wantCommands(fmt.Sprintf("failover of %d", maxFailoversPerCommand), "failover of 44")
+		f.wantProposedCommands(fmt.Sprintf("failover of %d", maxFailoversPerCommand), "failover of 44")
 		f.withLock(func() { f.beforeApply = nil })
 		defer f.startTerm(second)()
 		advanceTime(10 * roundInterval)
-		f.wantCommands()
+		f.wantProposedCommands()
 		for share := range f.View().Shares("") {
 			if row := f.View().Replica(share.Active); row.Node != "n2" || row.Epoch != 2 {
 				t.Fatalf("share %s: on %s, epoch %d", share.Name, row.Node, row.Epoch)
@@ -317,7 +318,7 @@ func TestThousandFailoversAreBatched(t *testing.T) {
 		}
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(1)
-		f.wantCommands("failover of 256", "failover of 256", "failover of 256", "failover of 232")
+		f.wantProposedCommands("failover of 256", "failover of 256", "failover of 256", "failover of 232")
 		if len(f.queries) != 2 || !strings.Contains(strings.Join(f.queries, ","), "n2 500") {
 			t.Errorf("asked %q", f.queries)
 		}
@@ -355,18 +356,18 @@ func TestMissingPoolCausesFailover(t *testing.T) {
 		advanceTime(missingPoolTimeout / 2)
 		setPoolFault("")
 		advanceTime(missingPoolTimeout)
-		f.wantCommands()
+		f.wantProposedCommands()
 		setPoolFault(cairn.FaultPool)
 		advanceTime(missingPoolTimeout + roundInterval)
-		f.wantCommands("failover a-2 -16s")
-		f.wantActive("a", 2)
-		f.wantActive("m", 1)
-		f.wantActive("elsewhere", 3)
-		f.wantReason(c, "m", "type manual leaves failover to an operator")
+		f.wantProposedCommands("failover a-2 -16s")
+		f.wantShareActiveOnNode("a", 2)
+		f.wantShareActiveOnNode("m", 1)
+		f.wantShareActiveOnNode("elsewhere", 3)
+		f.wantWaitReason(c, "m", "type manual leaves failover to an operator")
 		if _, err := c.Force(t.Context(), fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, "forced", ""); err != nil || len(f.leaseEvents) > 0 {
 			t.Errorf("Force() = %v with lease events %v; want success without withholding a lease", err, f.leaseEvents)
 		}
-		f.wantActive("forced", 2)
+		f.wantShareActiveOnNode("forced", 2)
 
 		late := fsm.Failover{
 			Share: "m", Replica: replicaID("m", 2), Epoch: f.View().Replica(replicaID("m", 1)).Epoch, Snapshot: f.states[replicaID("m", 2)].Newest,
@@ -396,6 +397,6 @@ func TestControllerProposesOnlyFailovers(t *testing.T) {
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(3)
 		advanceTime(time.Hour)
-		f.wantCommands("failover stranded-2 -1s")
+		f.wantProposedCommands("failover stranded-2 -1s")
 	})
 }

@@ -49,9 +49,11 @@ type SyncStateClient interface {
 // Leases fences a node that is up by withholding its lease, which stops its writes.
 type Leases interface {
 	// Withhold stops renewing the node's lease, and returns once the lease has definitely expired.
-	// The node gets no new lease until release is called and the node has applied the log entry at
-	// index. holds reports whether the lease is still withheld. It returns false after a leader
-	// change, because the next leader grants leases again.
+	// The node gets no new lease until the release function is called with a log index and the node
+	// has applied that entry.
+	//
+	// The holds function reports whether the lease is still withheld. It returns false after a
+	// leader change, because the next leader grants leases again.
 	Withhold(ctx context.Context, node cairn.NodeID) (holds func() bool, release func(index uint64), err error)
 }
 
@@ -93,7 +95,7 @@ type Config struct {
 
 // Timing holds the intervals and timeouts of the leader's jobs.
 type Timing struct {
-	Interval time.Duration // Interval between rounds, which retry pending decisions.
+	Interval time.Duration // Interval is the time between the leader's periodic checks, which retry pending decisions.
 	// Ask is the timeout for querying the standbys' sync state. Shares that need a failover stay
 	// unavailable during the query.
 	Ask       time.Duration
@@ -121,7 +123,7 @@ func (t Timing) scaledBy(n int) Timing {
 // only while the node is the Raft leader.
 type Controller struct {
 	config        Config
-	term          atomic.Pointer[term] // Set only while Run is running.
+	term          atomic.Pointer[term] // term is the state of the current leader term. It is nil unless Run is running.
 	failoverCount atomic.Uint64
 }
 
@@ -183,7 +185,9 @@ type term struct {
 	outages    *outageTracker
 	reasons    handover.Reasons
 	failedOver *atomic.Uint64 // Counts the shares that were failed over.
-	lastErr    error          // Error of this round's last read or proposal that had an unknown outcome.
+	// lastErr is the error of the most recent read or proposal in this round whose outcome is
+	// unknown.
+	lastErr error
 }
 
 // runPendingFailovers decides all pending failovers. It uses a linearizable view, which includes

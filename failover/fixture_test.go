@@ -284,8 +284,8 @@ func advanceTime(d time.Duration) {
 	synctest.Wait()
 }
 
-// wantCommands checks the commands that the controller has proposed since the last call.
-func (f *fixture) wantCommands(want ...string) {
+// wantProposedCommands checks the commands that the controller has proposed since the last call.
+func (f *fixture) wantProposedCommands(want ...string) {
 	f.Helper()
 	synctest.Wait()
 	f.mu.Lock()
@@ -297,14 +297,14 @@ func (f *fixture) wantCommands(want ...string) {
 	}
 }
 
-func (f *fixture) wantActive(share string, node int) {
+func (f *fixture) wantShareActiveOnNode(share string, node int) {
 	f.Helper()
 	if got := f.View().Share(cairn.ShareID(share)).Active; got != replicaID(share, node) {
 		f.Errorf("share %s: active is %s, want it on node %d", share, got, node)
 	}
 }
 
-func (f *fixture) wantReason(c *Controller, share, want string) {
+func (f *fixture) wantWaitReason(c *Controller, share, want string) {
 	f.Helper()
 	if got := c.Reason(cairn.ShareID(share)); want == "" && got != "" || !strings.Contains(got, want) {
 		f.Errorf("share %s: reason %q, want %q", share, got, want)

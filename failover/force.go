@@ -36,7 +36,7 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	for _, s := range chosen {
 		if s.QueryErr != nil {
 			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
-				share.Ref(), s.Node.Name, s.QueryErr, hintToNameReplica(to), cairn.ErrUnavailable)
+				share.Ref(), s.Node.Name, s.QueryErr, nameReplicaErrorHint(to), cairn.ErrUnavailable)
 		}
 	}
 	best := freshestStandby(chosen)
@@ -51,8 +51,9 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	}, nil
 }
 
-// hintToNameReplica returns a hint for the error message if the operator did not name a replica.
-func hintToNameReplica(to cairn.ReplicaID) string {
+// nameReplicaErrorHint returns an error message suffix that advises the operator to name a target
+// replica. It returns "" if the operator has named one.
+func nameReplicaErrorHint(to cairn.ReplicaID) string {
 	if to != "" {
 		return ""
 	}

@@ -50,7 +50,7 @@ func TestForcedFailoverChoosesAndValidatesTarget(t *testing.T) {
 				if window != test.window {
 					t.Errorf("window %s, want %s", window, test.window)
 				}
-				f.wantActive("a", test.active)
+				f.wantShareActiveOnNode("a", test.active)
 				want := []string{"n1 withheld, commands 0", "n1 released at true, commands 1"}
 				if test.want == nil && !slices.Equal(f.leaseEvents, want) || test.want != nil && len(f.leaseEvents) > 0 {
 					t.Errorf("lease events = %q, want %q around a proposal and none without one", f.leaseEvents, want)

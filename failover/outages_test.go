@@ -8,9 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestSnapshotRestoreResetsDownTime checks that restoring a state snapshot restarts the
-// measurement, because a node that is down may have been up in the skipped entries.
-func TestSnapshotRestoreResetsDownTime(t *testing.T) {
+// TestRaftSnapshotRestoreResetsDownTime checks that restoring a Raft snapshot resets each node's
+// measured downtime. A node that is down may have been up in the skipped log entries.
+func TestRaftSnapshotRestoreResetsDownTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 2)
 		w := newOutageTracker(f, DefaultTiming())

@@ -17,8 +17,8 @@ import (
 // 150 bytes per standby plus the error of its last sync, and gRPC rejects responses over 4 MiB.
 const maxStandbysPerQuery = 512
 
-// QueryObstacles queries the standbys' nodes, and stores in each standby the reported obstacle or
-// the query error.
+// QueryObstacles asks the standbys' nodes whether anything prevents each standby from taking over.
+// It stores the answer, or the query error, in the standby.
 func (c *Controller) QueryObstacles(ctx context.Context, standbys []*handover.Standby) {
 	queried := make([]*standby, len(standbys))
 	for i, s := range standbys {
@@ -43,13 +43,13 @@ func querySyncStates(ctx context.Context, config Config, candidates []*standby) 
 	var calls sync.WaitGroup
 	for node, standbys := range byNode {
 		for chunk := range slices.Chunk(standbys, maxStandbysPerQuery) {
-			calls.Go(func() { queryNode(ctx, config, node, chunk) })
+			calls.Go(func() { queryNodeSyncStates(ctx, config, node, chunk) })
 		}
 	}
 	calls.Wait()
 }
 
-func queryNode(ctx context.Context, config Config, node cairn.NodeID, standbys []*standby) {
+func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, standbys []*standby) {
 	ids := make([]cairn.ReplicaID, len(standbys))
 	byID := make(map[cairn.ReplicaID]*standby, len(standbys))
 	for i, s := range standbys {
