@@ -54,11 +54,13 @@ type node struct {
 	*cluster
 	id       cairn.NodeID
 	identity *identity.Identity
-	peers    string // Peer address. All three addresses survive a restart.
-	files    string
-	volumes  string
-	open     func() drivers.Pool
-	process  atomic.Pointer[process]
+	// Address of the node's peer service. It stays the same across restarts, as do the files and
+	// volumes addresses.
+	peers   string
+	files   string
+	volumes string
+	open    func() drivers.Pool
+	process atomic.Pointer[process]
 }
 
 // process is the part of a node's state that is lost when the node is killed.

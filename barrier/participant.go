@@ -37,7 +37,7 @@ type localParticipant struct {
 	abort         context.CancelCauseFunc
 	storage       Storage
 	session       Session
-	quiesceCtx    context.Context // Done when writes resume. cancelQuiesce cancels it.
+	quiesceCtx    context.Context // quiesceCtx is done when client writes resume. Calling cancelQuiesce cancels it.
 	cancelQuiesce context.CancelFunc
 	stopAbort     func() bool // Stops the callback that aborts the barrier when quiesceCtx is done.
 	quiescedAt    time.Time
@@ -82,8 +82,8 @@ func (p *localParticipant) takeSnapshots() error {
 	return p.rootCause(p.session.Cut(p.quiesceCtx))
 }
 
-// rootCause returns the real cause of a step's error. If the quiesce period is over, err is only a
-// consequence, so rootCause returns the reason why the period ended.
+// rootCause returns the real cause of a step's error. If writes have already resumed, err is only a
+// consequence, so rootCause returns the reason why they resumed.
 func (p *localParticipant) rootCause(err error) error {
 	if err != nil && p.quiesceCtx.Err() != nil {
 		return context.Cause(p.quiesceCtx)

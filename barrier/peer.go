@@ -39,7 +39,7 @@ func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest
 		} else if err != nil {
 			return err
 		}
-		held, err := p.handleStep(request)
+		held, err := p.runRequestedBarrierStep(request)
 		if err != nil {
 			return errs.ToStatus(err)
 		}
@@ -49,7 +49,7 @@ func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest
 	}
 }
 
-func (p *localParticipant) handleStep(request *peerv1.TakePartRequest) (held time.Duration, err error) {
+func (p *localParticipant) runRequestedBarrierStep(request *peerv1.TakePartRequest) (held time.Duration, err error) {
 	switch request.GetStep() {
 	case peerv1.BarrierStep_BARRIER_STEP_ENTER:
 		var cuts []drivers.SnapshotRequest
@@ -87,25 +87,25 @@ func (r *remoteParticipant) lockReplicas(cuts []drivers.SnapshotRequest) error {
 	for _, c := range cuts {
 		request.Cuts = append(request.Cuts, &peerv1.BarrierCut{Replica: string(c.Replica), Epoch: c.Epoch, Snapshot: string(c.Snapshot)})
 	}
-	_, err = r.sendStep(request)
+	_, err = r.requestBarrierStep(request)
 	return err
 }
 
 func (r *remoteParticipant) quiesceWrites(limit time.Duration, alone bool) error {
-	_, err := r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_HOLD, MostNanos: int64(limit), Alone: alone})
+	_, err := r.requestBarrierStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_HOLD, MostNanos: int64(limit), Alone: alone})
 	return err
 }
 
 func (r *remoteParticipant) takeSnapshots() error {
-	_, err := r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_CUT})
+	_, err := r.requestBarrierStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_CUT})
 	return err
 }
 
 func (r *remoteParticipant) resumeWrites() (time.Duration, error) {
-	return r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_RELEASE})
+	return r.requestBarrierStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_RELEASE})
 }
 
-func (r *remoteParticipant) sendStep(request *peerv1.TakePartRequest) (time.Duration, error) {
+func (r *remoteParticipant) requestBarrierStep(request *peerv1.TakePartRequest) (time.Duration, error) {
 	// If Send returns io.EOF, Recv returns the actual error.
 	if err := r.stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
 		return 0, errs.FromStatus(err)
