@@ -24,7 +24,7 @@ type settings struct {
 	rules []grant
 	// maxUserLevel is the highest level that any password rule grants.
 	maxUserLevel level
-	// usage is nil unless the exporter enforces the size.
+	// usage tracks the share's used space. It is nil unless the exporter enforces the share's size.
 	usage *spaceTracker
 	locks *lockTable
 }
@@ -115,7 +115,7 @@ func (t *settings) authorize(r *http.Request, want level) error {
 
 // identity holds the client's credentials that access rules match against.
 type identity struct {
-	user        string // set only if the client sent a valid password
+	user        string // user name; set only if the client sent a valid password
 	certificate string
 	address     netip.Addr
 }

@@ -76,9 +76,9 @@ func readExtendedAttributes(file *os.File) (map[string]string, error) {
 	return extended, nil
 }
 
-// includes reports whether a has the same owner, mode and ACLs as other, and all of other's
-// extended attributes.
-func (a attributes) includes(other attributes) bool {
+// includesAttributes reports whether a has the same owner, mode and ACLs as other, and all of
+// other's extended attributes.
+func (a attributes) includesAttributes(other attributes) bool {
 	if a.uid != other.uid || a.gid != other.gid || a.mode != other.mode {
 		return false
 	}
@@ -175,14 +175,14 @@ func (en entry) copyAttributesTo(file *os.File) (old version, changed bool, err 
 			return version{}, false, err
 		}
 	}
-	if current.includes(oldAttrs) {
+	if current.includesAttributes(oldAttrs) {
 		return found.version, false, nil
 	}
 	return found.version, true, oldAttrs.applyTo(file)
 }
 
-// preserveAttributes durably copies the attributes of dst to src, which is about to replace it. A
-// staged entry already has them, unless they changed after staging.
+// preserveAttributes durably copies the attributes of dst to its replacement src. It does nothing
+// if src inherited them when it was staged and dst has not changed since.
 func (x *export) preserveAttributes(src, dst entry) error {
 	old, err := dst.lstat()
 	if err != nil || !old.exists || old.version == src.attributesFrom {

@@ -242,7 +242,7 @@ func TestUnprivilegedServerNeverWidensAccess(t *testing.T) {
 			}
 			done := make(chan error)
 			go func() {
-				runtime.LockOSThread() // Never unlocked, so the thread exits with the goroutine.
+				runtime.LockOSThread() // Leave the thread locked, so that it exits with the goroutine.
 				done <- errors.Join(unix.Setfsgid(1000), unix.Setfsuid(1000), c.had.applyTo(file))
 			}()
 			if err := <-done; err != nil {

@@ -19,8 +19,8 @@ import (
 type entry struct {
 	dir  *os.File
 	name string
-	// attributesFrom is the version of the file whose attributes this staged entry has inherited,
-	// if any.
+	// attributesFrom is set if this staged entry has inherited the attributes of an existing file.
+	// It is that file's version at the time.
 	attributesFrom version
 }
 
@@ -104,8 +104,8 @@ func (x *export) syncParent(en entry) error {
 	return nil
 }
 
-// commitChange runs change if the replica is still writable. Quiesce, Fence and Export wait for
-// running commits.
+// commitChange calls the change function if the replica is still writable. Quiesce, Fence and
+// Export wait until that function has returned.
 func (q *request) commitChange(change func() error) error {
 	if err := q.x.writes.enter(q.Context()); err != nil {
 		return err
@@ -125,15 +125,15 @@ func (x *export) newStagingEntry() entry { return entry{dir: x.stagingDir, name:
 // system lacks O_TMPFILE or cannot link the file (EXDEV), it gets those of the staging directory.
 func (x *export) createStagedFile(dst entry) (entry, *os.File, error) {
 	en := x.newStagingEntry()
-	file, err := en.createViaTmpfile(dst)
+	file, err := en.createFileViaTmpfile(dst)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EXDEV) {
 		file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 	}
 	return en, file, err
 }
 
-// createViaTmpfile creates an unnamed file in the directory of dst, and links it as en.
-func (en entry) createViaTmpfile(dst entry) (*os.File, error) {
+// createFileViaTmpfile creates an unnamed file in the directory of dst, and links it as en.
+func (en entry) createFileViaTmpfile(dst entry) (*os.File, error) {
 	fd, err := unix.Openat(int(dst.dir.Fd()), ".", unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o666)
 	if err != nil {
 		return nil, fmt.Errorf("create file for %s: %w", dst.name, err)
@@ -146,9 +146,9 @@ func (en entry) createViaTmpfile(dst entry) (*os.File, error) {
 	return file, nil
 }
 
-// publishEntry durably renames src to dst and deletes the entry that it replaces, whose attributes
-// it preserves. checkOld can reject the replacement of the existing entry. publishEntry reports
-// whether an entry was replaced.
+// publishEntry durably renames src to dst, and reports whether that replaced an existing entry. The
+// new entry inherits the old one's attributes, and the old one is deleted. The checkOld callback
+// can reject the replacement.
 func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func(old status) error) (replaced bool, err error) {
 	trash := q.x.newStagingEntry()
 	var trashed bool
@@ -172,46 +172,47 @@ func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func
 	return replaced, err
 }
 
-// inheritAttributes copies the attributes of dst to src, which replaces it, and updates the share's
-// usage. A staged src is accounted for elsewhere; for a moved src, the inherited properties are
-// added here. They need no free space, because dst and its properties are being removed.
+// inheritAttributes copies the attributes of dst to its replacement src. If src is being moved
+// within the share, it adds the inherited properties to the share's usage. They need no free space,
+// because dst and its properties are being removed. The usage of a staged src is counted elsewhere.
 func (x *export) inheritAttributes(src, dst entry, l *spaceTracker) error {
 	if src.dir == x.stagingDir {
 		return x.preserveAttributes(src, dst)
 	}
-	before, err := src.overhead(l)
+	before, err := src.metadataOverhead(l)
 	if err != nil {
 		return err
 	}
 	keepErr := x.preserveAttributes(src, dst)
-	after, err := src.overhead(l)
+	after, err := src.metadataOverhead(l)
 	if err == nil {
 		l.subtractUsage(0, before-after)
 	}
 	return errors.Join(keepErr, err)
 }
 
-// spaceNeededToReplace returns the exact space needed to replace dst with src. An entry that goes
-// to the trash gives no credit, because its space is freed only when the trash is emptied.
+// spaceNeededToReplace returns the exact space needed to replace dst with src. If dst is moved to
+// the trash (trashed), its space is not subtracted, because it is freed only when the trash is
+// emptied.
 func (x *export) spaceNeededToReplace(src, dst entry, space *reservation, old status, trashed bool) (d demand, err error) {
 	d.bytes = space.bytes
 	if src.dir == x.stagingDir {
-		if d.overhead, err = src.overhead(space.tracker); err != nil {
+		if d.overhead, err = src.metadataOverhead(space.tracker); err != nil {
 			return demand{}, err
 		}
 		d.overhead += space.overhead - space.top
 	}
 	if !trashed {
 		d.credit = old.bytes
-		d.overheadCredit, err = dst.overhead(space.tracker)
+		d.overheadCredit, err = dst.metadataOverhead(space.tracker)
 	}
 	return d, err
 }
 
 // renameIntoPlace renames src to dst and updates the usage. A file replaces a file in one rename.
 //
-// If either is a directory, a staged entry is atomically exchanged with the old one, which then
-// moves to trash. After a crash the destination thus holds either the old or the new entry.
+// If src or dst is a directory, a staged src is atomically exchanged with dst, and the old entry
+// then moves to trash. After a crash the destination thus holds either the old or the new entry.
 //
 // The source of a client's MOVE is never exchanged. After a crash the source name would hold the
 // old destination. The client, which got no response, would retry the MOVE and overwrite the new
@@ -243,7 +244,7 @@ func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, chec
 	}
 	switch {
 	case source.id == old.id:
-		err = src.unlink() // Both are hard links to one file, so a rename would do nothing.
+		err = src.unlink() // src and dst are hard links to one file, so a rename would do nothing.
 	case !trashed:
 		err = src.rename(dst, 0)
 	case src.dir == x.stagingDir:
@@ -303,12 +304,12 @@ func (q *request) deleteEntry(en entry) error {
 // from the share's usage.
 func (x *export) emptyTrash(trash string, l *spaceTracker) {
 	// failpoint: emptying
-	x.removeGarbageOrQueue(garbageEntry{name: trash, committed: true, usage: l})
+	x.removeGarbageOrRetryLater(garbageEntry{name: trash, committed: true, usage: l})
 }
 
 // discardStaged removes a staged entry that was not published. A published entry has been renamed,
 // so it is not affected.
-func (x *export) discardStaged(en entry) { x.removeGarbageOrQueue(garbageEntry{name: en.name}) }
+func (x *export) discardStaged(en entry) { x.removeGarbageOrRetryLater(garbageEntry{name: en.name}) }
 
 // createEmptyFile creates the empty file for a LOCK request on a path that does not exist.
 func (q *request) createEmptyFile() error {

@@ -131,9 +131,9 @@ func TestQuiesceBlocksEveryWriteMethod(t *testing.T) {
 	}
 }
 
-// TestStoppingWritesWaitsForCommit checks that Quiesce, Fence and Export wait for a running commit
-// until their context is done.
-func TestStoppingWritesWaitsForCommit(t *testing.T) {
+// TestQuiesceFenceAndExportWaitForCommit checks that Quiesce, Fence and Export wait for a running
+// commit until their context is done.
+func TestQuiesceFenceAndExportWaitForCommit(t *testing.T) {
 	f := newMutationFixture(t)
 	entered, proceed := make(chan struct{}), make(chan struct{})
 	release := sync.OnceFunc(func() { close(proceed) })
@@ -387,9 +387,9 @@ func TestCloseAndDrainBlocksNewOperations(t *testing.T) {
 	}
 }
 
-// TestCommitHeadersNameReplicaAndEpoch checks that responses to committed changes, and no others,
-// carry the replica and epoch headers.
-func TestCommitHeadersNameReplicaAndEpoch(t *testing.T) {
+// TestCommitResponseReportsReplicaAndEpoch checks that responses to committed changes, and no
+// others, carry the replica and epoch headers.
+func TestCommitResponseReportsReplicaAndEpoch(t *testing.T) {
 	f := newFixture(t)
 	f.mustExport()
 	expectEpoch := func(epoch string, res result) {

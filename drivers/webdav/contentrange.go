@@ -13,7 +13,7 @@ import (
 // (RFC 9110, section 14.5).
 type contentRange struct {
 	isPartial  bool
-	start, end int64 // end is inclusive
+	start, end int64 // byte offsets in the file; end is inclusive
 }
 
 func (q *request) parseContentRange() (p contentRange, err error) {
@@ -30,9 +30,9 @@ func (q *request) parseContentRange() (p contentRange, err error) {
 	return p, nil
 }
 
-// prefillFromExisting copies the current contents of dst into the staged file, and seeks to the
+// copyExistingContents copies the current contents of dst into the staged file, and seeks to the
 // start of the range.
-func (q *request) prefillFromExisting(dst entry, file *os.File, space *reservation, p contentRange) error {
+func (q *request) copyExistingContents(dst entry, file *os.File, space *reservation, p contentRange) error {
 	found, err := dst.lstat()
 	if err != nil {
 		return err

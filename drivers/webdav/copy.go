@@ -89,8 +89,8 @@ func (c *copier) Leave(*tree.Node) error {
 	return c.cursor.Up()
 }
 
-// pushDirAttributes saves the attributes of a source directory, which its copy gets once it is
-// filled.
+// pushDirAttributes saves the attributes of a source directory on a stack. They are applied to the
+// directory's copy after its contents have been copied.
 func (c *copier) pushDirAttributes(dir *tree.Dir) error {
 	file, err := tree.OpenFile(dir.FD(), ".", os.O_RDONLY, 0)
 	if err != nil {
@@ -133,7 +133,7 @@ func (c *copier) copyNonDir(from int, name string, to int, as string, st *unix.S
 		return err
 	}
 	if strings.HasPrefix(name, lockNamePrefix) && strings.HasPrefix(target, lockTargetPrefix) {
-		return nil // Locks are not copied.
+		return nil // Skip the symbolic links that store WebDAV locks.
 	}
 	if err := c.space.reserveEntryOverhead(dirCost); err != nil {
 		return err
@@ -181,9 +181,10 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 	return errors.Join(err, out.Close())
 }
 
-// finishCopy gives the copy the attributes of dest, makes it durable and returns dest's version. A
-// tree is flushed with one syncfs call, which is faster than one fsync per file.
-func (c *copier) finishCopy(en, dest entry) (version, error) {
+// inheritAttributesAndSync gives the staged copy en the attributes of the destination that it will
+// replace, and makes the copy durable. It returns the destination's version. A tree is flushed with
+// one syncfs call, which is faster than one fsync per file.
+func (c *copier) inheritAttributesAndSync(en, dest entry) (version, error) {
 	found, err := en.lstat()
 	if err != nil || !found.isFileOrDir() {
 		return version{}, err // A symbolic link has no contents or attributes to flush.

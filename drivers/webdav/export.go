@@ -23,17 +23,19 @@ type export struct {
 	owner *Exporter
 	path  string // URL path, without the trailing slash
 	root  *os.Root
-	// staging is nil if the spec has no staging directory. Renames between staging and root use
-	// stagingDir.
+	// staging is the directory in which changes are prepared, or nil if the spec has none.
+	// stagingDir is the same directory, opened for renames to and from root.
 	staging    *os.Root
 	stagingDir *os.File
 	garbage    garbageQueue
 	settings   atomic.Pointer[settings]
 	memoryUsed int64 // this export's usage of the Exporter's memory budget; guarded by the budget's mutex
 
-	requests gate       // tracks every request in progress, so that Unexport can drain them
-	writes   gate       // tracks every commit in progress, so that writes can be blocked
-	renameMu sync.Mutex // makes stat, space check and rename atomic; never held during fsync
+	requests gate // tracks every request in progress, so that Unexport can drain them
+	writes   gate // tracks every commit in progress, so that writes can be blocked
+	// renameMu makes the stat, the space check and the rename of a commit atomic. It is never held
+	// during fsync.
+	renameMu sync.Mutex
 
 	ctx   context.Context // canceled to abort the requests in progress
 	abort context.CancelFunc
@@ -159,7 +161,7 @@ func (x *export) applySettings(ctx context.Context, next *settings) error {
 		} else if next.usage, err = measureUsage(ctx, x.root); err != nil {
 			return fmt.Errorf("count used bytes: %w", err)
 		}
-		next.usage.resize(next.spec.Size)
+		next.usage.setSizeLimit(next.spec.Size)
 	}
 	switch current := x.settings.Load(); {
 	case next.isReadOnly():
@@ -183,12 +185,12 @@ func measureUsage(ctx context.Context, root *os.Root) (*spaceTracker, error) {
 	}
 	defer top.Close()
 	en := entry{dir: top, name: "."}
-	size, below, err := en.measureTree(ctx)
+	size, below, err := en.measureTreeSize(ctx)
 	if err != nil {
 		return nil, err
 	}
 	l := &spaceTracker{used: size.Used}
-	own, err := en.overhead(l)
+	own, err := en.metadataOverhead(l)
 	l.overhead = own + below
 	return l, err
 }

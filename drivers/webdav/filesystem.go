@@ -42,14 +42,14 @@ func cleanPath(u *url.URL, prefix string) (string, error) {
 	return path.Clean("/" + rest), nil
 }
 
-// requestPath returns the path within the export for a URL below base. It rejects the paths of lock
-// links.
+// requestPath returns the path within the export for a URL below base. It rejects the paths of the
+// symbolic links that store WebDAV locks.
 func (x *export) requestPath(u *url.URL, base string) (string, error) {
 	name, err := cleanPath(u, base)
 	if err != nil {
 		return "", err
 	}
-	if isLock, err := x.isLockLink(name); err != nil {
+	if isLock, err := x.isLockSymlink(name); err != nil {
 		return "", err
 	} else if isLock {
 		return "", newReservedLockNameError()
@@ -127,9 +127,9 @@ func contentType(name string) string {
 	return "application/octet-stream"
 }
 
-// requestFS is the file system passed to x/net/webdav for one request that does not modify files
-// (see mutationFS for those that do). It only reads, and creates the empty file of a LOCK. err is
-// the first error, which the library would hide.
+// requestFS is the file system passed to x/net/webdav for one reading or locking request;
+// mutationFS handles the others. Its only write is the empty file that a LOCK may create. The err
+// field keeps the first error, which the library would hide.
 type requestFS struct {
 	request *request
 	err     error

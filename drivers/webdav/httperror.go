@@ -69,7 +69,7 @@ func toHTTPError(err error) (response *httpError, known bool) {
 		response.retryAfter = "2"
 		return response, true
 	case errors.Is(err, cairn.ErrStale):
-		// Not 410, which sync clients would interpret as "permanently deleted".
+		// Respond with 503, because sync clients would interpret 410 as "permanently deleted".
 		return newRetryElsewhereError("this node does not serve the share in this role now; look up the share's current location"), true
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return newHTTPError(http.StatusServiceUnavailable, "the export was withdrawn during the request"), true

@@ -29,23 +29,24 @@ type spaceTracker struct {
 	reservedTotal int64 // content and metadata bytes that writes in progress have reserved
 }
 
-// quota returns the free and the used bytes as clients see them.
-func (l *spaceTracker) quota() (available, used int64) {
+// freeAndUsedBytes returns the free and the used bytes as clients see them.
+func (l *spaceTracker) freeAndUsedBytes() (available, used int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return max(0, min(l.size-l.used-l.reserved, l.freeBytesWithOverhead())), l.used + l.overheadBeyondAllowance()
+	return max(0, min(l.size-l.used-l.reserved, l.freeBytesWithOverhead())), l.used + l.chargedMetadataBytes()
 }
 
 func (l *spaceTracker) freeBytesWithOverhead() int64 {
 	return l.size + overheadAllowance(l.size) - l.used - l.overhead - l.reservedTotal
 }
 
-func (l *spaceTracker) overheadBeyondAllowance() int64 {
+func (l *spaceTracker) chargedMetadataBytes() int64 {
 	return max(0, l.overhead-overheadAllowance(l.size))
 }
 
-// withOverheadReserved calls the do function if the share has room for its effect: changing an
-// entry's metadata overhead from the before value to the after value.
+// withOverheadReserved reserves space for a change of an entry's metadata, and then calls the do
+// function to make the change. The before and after parameters are the old and new metadata sizes
+// in bytes.
 func (l *spaceTracker) withOverheadReserved(before, after int64, do func() error) error {
 	space := l.newReservation(0)
 	defer space.cancel()
@@ -59,9 +60,9 @@ func (l *spaceTracker) withOverheadReserved(before, after int64, do func() error
 	return nil
 }
 
-// resize changes the size limit. If the new limit is below the usage, only writes that need no
-// additional space succeed.
-func (l *spaceTracker) resize(size int64) {
+// setSizeLimit changes the size limit. If the new limit is below the usage, only writes that need
+// no additional space succeed.
+func (l *spaceTracker) setSizeLimit(size int64) {
 	if l == nil {
 		return
 	}
@@ -98,8 +99,8 @@ func (d demand) requiredSpace() (bytes, total int64) {
 type reservation struct {
 	tracker *spaceTracker
 	demand
-	// top is the estimated metadata overhead of the written tree's root, excluding the entries
-	// below it. The commit replaces it with the exact value.
+	// top is the estimated metadata space, in bytes, of the top file or directory of a write. It
+	// excludes the entries below. The commit replaces the estimate with the exact value.
 	top int64
 }
 
@@ -142,7 +143,7 @@ func (r *reservation) resize(next demand) error {
 	}
 	if more := nextTotal - total; more > 0 && more > l.freeBytesWithOverhead() {
 		return fmt.Errorf("share is full: of its %s, file contents use %s, and folders, partial blocks and properties use %s; delete files or extend the share: %w",
-			cairn.FormatSize(l.size), cairn.FormatSize(l.used), cairn.FormatSize(l.overheadBeyondAllowance()), cairn.ErrNoSpace)
+			cairn.FormatSize(l.size), cairn.FormatSize(l.used), cairn.FormatSize(l.chargedMetadataBytes()), cairn.ErrNoSpace)
 	}
 	l.reserved += nextBytes - bytes
 	l.reservedTotal += nextTotal - total
@@ -150,7 +151,8 @@ func (r *reservation) resize(next demand) error {
 	return nil
 }
 
-// commit converts the reservation into used space, minus the credit for the replaced entry.
+// commit converts the reservation into used space, and subtracts the space of the entry that the
+// write replaced.
 func (r *reservation) commit() { r.releaseAndAddUsage(r.bytes-r.credit, r.overhead-r.overheadCredit) }
 
 // cancel releases the reservation. It does nothing after commit.

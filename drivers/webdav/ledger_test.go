@@ -38,7 +38,8 @@ func TestShareSizeLimitIsEnforced(t *testing.T) {
 	f.expectStatus(201, "PUT", "/b", strings.Repeat("b", 20*kib)) // This fills the share to the last byte.
 	f.expectStatus(507, "PUT", "/c", "c")
 	f.expectStatus(201, "PUT", "/empty", "")
-	f.expectStatus(204, "PUT", "/a", strings.Repeat("A", 50*kib)) // The replaced file's bytes are credited.
+	// The space of the replaced file is available to its replacement.
+	f.expectStatus(204, "PUT", "/a", strings.Repeat("A", 50*kib))
 	f.expectStatus(507, "PUT", "/a", strings.Repeat("A", 50*kib+1))
 	f.expectStatus(507, "COPY", "/a", "", "Destination: /copy")
 	f.expectStatus(507, "COPY", "/dir", "", "Destination: /copy")
@@ -72,7 +73,8 @@ func TestChunkedUploadIsLimitedBySize(t *testing.T) {
 		}
 		w, response, err := startUpload(f.ctx, f.server, f.client, f.url(path), "")
 		f.must(err)
-		_, _ = io.WriteString(w, strings.Repeat("n", c.bytes)) // The response reports any failure.
+		// Ignore a write error, because the HTTP response reports any failure.
+		_, _ = io.WriteString(w, strings.Repeat("n", c.bytes))
 		_ = w.Close()
 		if res := <-response; res.err != nil || res.status != c.status {
 			t.Errorf("%s: %d %q %v, want %d", path, res.status, res.body, res.err, c.status)

@@ -53,10 +53,10 @@ func (l *garbageQueue) add(e garbageEntry, retry func()) {
 	}
 }
 
-// removeGarbageOrQueue removes a staging entry, or queues it for a retry. A failure is not reported
-// to the client, because the entry was either never acknowledged or is already deleted from the
-// share.
-func (x *export) removeGarbageOrQueue(e garbageEntry) {
+// removeGarbageOrRetryLater removes a staging entry, or queues it for a retry. A failure is not
+// reported to the client, because the entry was either never acknowledged or is already deleted
+// from the share.
+func (x *export) removeGarbageOrRetryLater(e garbageEntry) {
 	err := x.removeGarbage(&e)
 	if err == nil || errors.Is(err, context.Canceled) {
 		// Cancellation means that the share was unexported. The next Export empties the staging
@@ -82,11 +82,11 @@ func (x *export) removeGarbage(e *garbageEntry) error {
 	staging := int(dir.Fd())
 	if e.committed && e.usage != nil && !e.counted {
 		en := entry{dir: dir, name: e.name}
-		size, below, err := en.measureTree(x.ctx)
+		size, below, err := en.measureTreeSize(x.ctx)
 		if err != nil {
 			return err
 		}
-		own, err := en.overhead(e.usage)
+		own, err := en.metadataOverhead(e.usage)
 		if err != nil {
 			return err
 		}

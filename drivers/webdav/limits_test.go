@@ -25,7 +25,8 @@ func repeatNumbered(format string, n int) string {
 	return b.String()
 }
 
-// measureAllocations returns the bytes that do allocates, including garbage.
+// measureAllocations calls the do function and returns the bytes that it allocated, including
+// garbage.
 func measureAllocations(do func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

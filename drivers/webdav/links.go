@@ -39,7 +39,7 @@ func (x *export) resolvePath(name string, allowBadLink bool) (resolvedPath, erro
 		return resolvedPath{}, err
 	}
 	found := resolvedPath{path: name, name: path.Join(dir, path.Base(name))}
-	if isLock, err := x.isLockLink(found.name); err != nil {
+	if isLock, err := x.isLockSymlink(found.name); err != nil {
 		return resolvedPath{}, err
 	} else if isLock {
 		return resolvedPath{}, newReservedLockNameError()
@@ -63,7 +63,7 @@ func (q *request) resolveLockPath(name string) string {
 	if leads, err := q.x.evalSymlinks(name); err == nil {
 		return leads
 	}
-	return name // A path that cannot be resolved cannot be locked either.
+	return name // Return the name unchanged: a path that cannot be resolved cannot be locked.
 }
 
 // evalSymlinks returns name with all symbolic links resolved. Callers that modify the file open the
@@ -71,7 +71,7 @@ func (q *request) resolveLockPath(name string) string {
 func (x *export) evalSymlinks(name string) (string, error) {
 	names, links := splitPath(name), 0
 	for range maxResolveSteps {
-		n, text, err := x.findFirstLink(names)
+		n, text, err := x.findFirstSymlink(names)
 		switch {
 		case err != nil:
 			return "", err
@@ -103,10 +103,10 @@ func splitPath(name string) []string {
 	return slices.DeleteFunc(strings.Split(name, "/"), func(part string) bool { return part == "" || part == "." })
 }
 
-// findFirstLink returns the index of the first component that is a symbolic link or "..", and the
-// link's target. It returns len(names) if there is none. Components after a missing one cannot be
-// links.
-func (x *export) findFirstLink(names []string) (n int, text string, err error) {
+// findFirstSymlink returns the index of the first component that is a symbolic link or "..", and
+// the link's target. It returns len(names) if there is none. Components after a missing one cannot
+// be links.
+func (x *export) findFirstSymlink(names []string) (n int, text string, err error) {
 	dir, err := x.root.Open(".")
 	if err != nil {
 		return 0, "", err
@@ -153,8 +153,9 @@ func (x *export) openDir(name string) (*os.File, error) {
 	return dir, err
 }
 
-// moveLink moves a symbolic link to another directory, and rewrites it to point to the same target.
-func (q *request) moveLink(source, dest entry, checkOld func(old status) error) (int, error) {
+// moveSymlink moves a symbolic link to another directory, and rewrites it to point to the same
+// target.
+func (q *request) moveSymlink(source, dest entry, checkOld func(old status) error) (int, error) {
 	text, err := filepath.Rel(path.Dir(q.dest.target), q.resolved.target)
 	if err != nil {
 		return 0, err
@@ -172,7 +173,7 @@ func (q *request) moveLink(source, dest entry, checkOld func(old status) error) 
 	}
 	// Delete the source last, so that a crash leaves both the old and the new link instead of
 	// neither.
-	return successStatus(replaced), q.deleteEntry(source)
+	return createdOrReplacedStatus(replaced), q.deleteEntry(source)
 }
 
 func errLinkEscapes() *httpError {

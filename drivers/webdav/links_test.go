@@ -91,7 +91,7 @@ func TestOnlyDeleteAndMoveActOnSymlinkItself(t *testing.T) {
 		"DELETE, circle":                     {"DELETE /circle", 204, map[string]string{"circle": "", "round": "-> circle"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newLinkFixture(t)
+			f := newSymlinkFixture(t)
 			words := strings.Fields(c.request + " -")
 			method, path, to := words[0], words[1], words[2]
 			body := map[string]string{"PUT": "new", "LOCK": lockBody, "PROPPATCH": proppatchBody}[method]
@@ -115,7 +115,7 @@ func TestOnlyDeleteAndMoveActOnSymlinkItself(t *testing.T) {
 
 const proppatchBody = `<propertyupdate xmlns="DAV:"><set><prop><displayname>x</displayname></prop></set></propertyupdate>`
 
-func newLinkFixture(t *testing.T) *fixture {
+func newSymlinkFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.spec.EnforceSize = true
 	f.writeFile("private", "old")
@@ -141,7 +141,7 @@ func newLinkFixture(t *testing.T) *fixture {
 func TestLockAppliesThroughEverySymlink(t *testing.T) {
 	paths := []string{"/private", "/link", "/d/chain", "/dir/chain", "/top/link"}
 	for _, locked := range paths {
-		f := newLinkFixture(t)
+		f := newSymlinkFixture(t)
 		token := f.acquireLock(locked)
 		for _, path := range paths {
 			f.expectStatus(423, "PUT", path, "x")
@@ -173,7 +173,7 @@ func TestUploadNeverFollowsNewSymlink(t *testing.T) {
 		"its directory": {"d", 204, "d-moved/file", "600 new"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newLinkFixture(t)
+			f := newSymlinkFixture(t)
 			w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/d/file"), "new")
 			f.must(err)
 			path := filepath.Join(f.spec.Root, c.replaced)

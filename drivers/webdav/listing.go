@@ -24,9 +24,9 @@ type listing struct {
 	memory  int64
 }
 
-// listDir returns the entries of a directory and charges them to the request's memory claim. The
-// walk is depth-first, so listDir releases every earlier listing that is not an ancestor of this
-// one.
+// listDir returns the entries of a directory and counts their memory against the request's budget.
+// The walk is depth-first, so listDir releases every earlier listing that is not an ancestor of
+// this one.
 func (f *requestFS) listDir(name string) ([]fs.FileInfo, error) {
 	q := f.request
 	if strings.Count(name, "/")-strings.Count(q.path, "/") > maxListDepth {
@@ -46,7 +46,7 @@ func (f *requestFS) listDir(name string) ([]fs.FileInfo, error) {
 		f.listings = f.listings[:len(f.listings)-1]
 	}
 	found := listing{path: name}
-	if err := f.readNames(&found); err != nil {
+	if err := f.readDirNames(&found); err != nil {
 		q.memory.release(found.memory)
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (f *requestFS) listDir(name string) ([]fs.FileInfo, error) {
 	return found.entries, nil
 }
 
-func (f *requestFS) readNames(into *listing) error {
+func (f *requestFS) readDirNames(into *listing) error {
 	q := f.request
 	dir, _, err := openForReading(q.x.root, into.path)
 	if err != nil {
@@ -71,7 +71,7 @@ func (f *requestFS) readNames(into *listing) error {
 		memory := int64(len(into.path))
 		for _, name := range names {
 			if into.path == "/" {
-				if isLock, err := q.x.isLockLink("/" + name); err != nil {
+				if isLock, err := q.x.isLockSymlink("/" + name); err != nil {
 					return err
 				} else if isLock {
 					continue

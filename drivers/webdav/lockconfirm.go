@@ -13,9 +13,10 @@ import (
 // request modifies, whichever list it appears in (RFC 4918, section 10.4.1).
 var tokenPattern = regexp.MustCompile(`<([^>]+)>`)
 
-// Confirm evaluates one list of an If header against the request's path or the tagged path. It then
-// acquires the locks that the request needs: the client's own locks, and temporary ones for
-// unlocked paths. This lets a client move a file that it has locked, which is how Office saves.
+// Confirm evaluates one condition list of an If header. The list applies to the path that it is
+// tagged with, or else to the request's path. Confirm then acquires the locks that the request
+// needs: the client's own locks, and temporary ones for unlocked paths. This lets a client move a
+// file that it has locked, which is how Microsoft Office saves.
 func (r *requestLocks) Confirm(now time.Time, tagged, destination string, conditions ...dav.Condition) (func(), error) {
 	r.releaseExpired(now)
 	subject := cmp.Or(tagged, r.path)
@@ -65,7 +66,7 @@ func (r *requestLocks) lockPaths(now time.Time, names []string) (release func(),
 		switch {
 		case inner != "" && slices.Contains(held, inner):
 			continue
-		case inner != "" && !r.hasForeignLocksInside(name):
+		case inner != "" && !r.hasOtherClientsLocksUnder(name):
 			var one func()
 			if one, err = r.system.Confirm(now, r.lockPath(name), "", dav.Condition{Token: inner}); err == nil {
 				held, releases = append(held, inner), append(releases, one)
@@ -97,9 +98,9 @@ func (r *requestLocks) findSubmittedLock(name string) string {
 	return ""
 }
 
-// hasForeignLocksInside reports whether the request would remove or replace a directory that
+// hasOtherClientsLocksUnder reports whether the request would remove or replace a directory that
 // contains another client's lock.
-func (r *requestLocks) hasForeignLocksInside(name string) bool {
+func (r *requestLocks) hasOtherClientsLocksUnder(name string) bool {
 	if r.method != "DELETE" && r.method != "MOVE" && r.method != "COPY" {
 		return false
 	}

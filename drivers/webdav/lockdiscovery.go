@@ -15,7 +15,8 @@ import (
 // maxOwner is the maximum stored length of a lock's owner text, in characters.
 const maxOwner = 100
 
-// propfindNode is a file or directory whose properties, including its locks, PROPFIND lists.
+// propfindNode is a file or directory in a PROPFIND response. It provides the properties, including
+// the locks.
 type propfindNode struct{ *node }
 
 // lockDiscovery is the property of RFC 4918, section 15.8, which x/net/webdav does not implement.
@@ -50,10 +51,10 @@ func (q *request) lockDiscoveryXML(name string) string {
 	return b.String()
 }
 
-// sanitizeOwner reduces an owner element to its text, wrapped in href if it was a link. Other
-// markup may use namespace prefixes declared elsewhere in the request, which would make every
+// sanitizeLockOwnerXML reduces an owner element to its text, wrapped in href if it was a link.
+// Other markup may use namespace prefixes declared elsewhere in the request, which would make every
 // listing with this lock unparsable. If there is no text, the holder's name is used.
-func sanitizeOwner(inner string, h holder) string {
+func sanitizeLockOwnerXML(inner string, h holder) string {
 	decoder := xml.NewDecoder(strings.NewReader("<owner>" + inner + "</owner>"))
 	decoder.Strict = false
 	var text strings.Builder

@@ -33,7 +33,9 @@ const (
 
 // lockRecord is the on-disk form of a lock.
 type lockRecord struct {
-	Share  cairn.ShareID `json:"share"` // A share created from a snapshot ignores the locks of its source.
+	// Share is the share in which the lock was taken. A share created from a snapshot thus ignores
+	// the locks of its source.
+	Share  cairn.ShareID `json:"share"`
 	Path   string        `json:"path"`
 	Deep   bool          `json:"deep,omitempty"` // whether the lock covers the whole subtree
 	Shared bool          `json:"shared,omitempty"`
@@ -46,26 +48,26 @@ type lockRecord struct {
 // persistLockChange writes to disk the lock that the request created, refreshed or released.
 func (q *request) persistLockChange(locks *requestLocks) error {
 	if locks.released != nil {
-		return q.commitChange(func() error { return q.x.removeLockLinks(locks.lockTable, locks.released) })
+		return q.commitChange(func() error { return q.x.removeLockSymlinks(locks.lockTable, locks.released) })
 	}
 	l := locks.acquired
 	if l == nil || l.expires.Unix() < l.Until {
-		return nil // The record on disk already outlasts the new expiry.
+		return nil // Skip the write: the expiry on disk is already later than the new one.
 	}
 	// A lock that was never stored is new, so the client has not received its token yet.
 	isNew := l.Until == 0
 	err := q.commitChange(func() error {
-		if err := q.x.removeLockLinks(locks.lockTable, locks.takeExpired()...); err != nil {
+		if err := q.x.removeLockSymlinks(locks.lockTable, locks.takeExpired()...); err != nil {
 			return err
 		}
 		err := q.x.writeLock(locks.lockTable, l.token)
 		if err != nil && isNew {
-			err = errors.Join(err, q.x.removeLockLinks(locks.lockTable, l))
+			err = errors.Join(err, q.x.removeLockSymlinks(locks.lockTable, l))
 		}
 		return err
 	})
 	if err != nil && isNew {
-		_ = locks.release(time.Now(), l) // This fails only if the lock is already released.
+		_ = locks.release(time.Now(), l) // Ignore the error, which means only that the lock is already released.
 	}
 	return err
 }
@@ -77,7 +79,7 @@ func (x *export) writeLock(t *lockTable, token string) error {
 		return err
 	}
 	defer dir.Close()
-	until, err := x.writeLockLink(t, token, dir)
+	until, err := x.writeLockSymlink(t, token, dir)
 	if err != nil || until == 0 {
 		return err
 	}
@@ -89,9 +91,9 @@ func (x *export) writeLock(t *lockTable, token string) error {
 	return nil
 }
 
-// writeLockLink creates or replaces the symbolic link of a lock. It returns the recorded expiry, or
-// 0 if the lock no longer exists.
-func (x *export) writeLockLink(t *lockTable, token string, dir *os.File) (until int64, err error) {
+// writeLockSymlink creates or replaces the symbolic link of a lock. It returns the recorded expiry,
+// or 0 if the lock no longer exists.
+func (x *export) writeLockSymlink(t *lockTable, token string, dir *os.File) (until int64, err error) {
 	t.recording.Lock()
 	defer t.recording.Unlock()
 	l := t.find(token)
@@ -113,22 +115,22 @@ func (x *export) writeLockLink(t *lockTable, token string, dir *os.File) (until 
 		return 0, fmt.Errorf("write lock: %w", err)
 	}
 	// failpoint: lock-staged
-	if err := staged.rename(entry{dir: dir, name: l.linkName()}, 0); err != nil {
+	if err := staged.rename(entry{dir: dir, name: l.symlinkName()}, 0); err != nil {
 		x.discardStaged(staged)
 		return 0, err
 	}
 	return next.Until, nil
 }
 
-func (l *lock) linkName() string { return lockNamePrefix + strings.TrimPrefix(l.token, tokenURN) }
+func (l *lock) symlinkName() string { return lockNamePrefix + strings.TrimPrefix(l.token, tokenURN) }
 
-// removeLockLinks removes the symbolic links that store the released locks. It does not fsync,
+// removeLockSymlinks removes the symbolic links that store the released locks. It does not fsync,
 // because a lock that reappears after a power failure expires on its own.
-func (x *export) removeLockLinks(t *lockTable, ended ...*lock) error {
+func (x *export) removeLockSymlinks(t *lockTable, ended ...*lock) error {
 	t.recording.Lock()
 	defer t.recording.Unlock()
 	for _, l := range ended {
-		if err := x.root.Remove(l.linkName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := x.root.Remove(l.symlinkName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove lock: %w", err)
 		}
 	}
@@ -143,7 +145,7 @@ func (q *request) releaseLocksUnder(name string) {
 	if len(ended) == 0 {
 		return
 	}
-	if err := q.commitChange(func() error { return q.x.removeLockLinks(q.settings.locks, ended...) }); err != nil {
+	if err := q.commitChange(func() error { return q.x.removeLockSymlinks(q.settings.locks, ended...) }); err != nil {
 		q.x.owner.config.Logger.Debug("webdav: cannot remove the locks of a deleted file", "export", q.x.path, "err", err)
 	}
 }
@@ -184,8 +186,8 @@ func readLockRecord(root *os.Root, name string, kind fs.FileMode) (text string, 
 	return text, ok, err
 }
 
-// isLockLink reports whether name is the path of a symbolic link that stores a WebDAV lock.
-func (x *export) isLockLink(name string) (bool, error) {
+// isLockSymlink reports whether name is the path of a symbolic link that stores a WebDAV lock.
+func (x *export) isLockSymlink(name string) (bool, error) {
 	if !strings.HasPrefix(name, "/"+lockNamePrefix) || path.Dir(name) != "/" {
 		return false, nil
 	}
@@ -233,7 +235,7 @@ func (x *export) loadLocks(share cairn.ShareID) (*lockTable, error) {
 }
 
 // buildLockTable returns a table with the given locks. If two locks conflict, it drops the older
-// one, which had been released and reappeared after a power failure.
+// one. That lock was already released, but a power failure undid the removal of its record.
 func (x *export) buildLockTable(live []*lock, now time.Time) (*lockTable, error) {
 	t := newLockTable()
 	slices.SortFunc(live, func(a, b *lock) int { return cmp.Compare(b.Taken, a.Taken) })
@@ -244,7 +246,7 @@ func (x *export) buildLockTable(live []*lock, now time.Time) (*lockTable, error)
 			l.inner = inner
 			t.add(l)
 		case errors.Is(err, dav.ErrLocked):
-			x.removeStaleLock(l.linkName())
+			x.removeStaleLock(l.symlinkName())
 		default:
 			return nil, fmt.Errorf("lock %s: %w", l.Path, err)
 		}

@@ -18,8 +18,8 @@ import (
 // section 10.7, lets the server choose the timeout.
 const maxLockTime = "Second-3600"
 
-// lockMargin is the maximum time by which a lock's record outlasts the expiry reported to the
-// client. It lets most refreshes skip the disk write.
+// lockMargin is how much later than the expiry reported to the client a lock may expire on disk.
+// The margin lets most refreshes skip the disk write.
 const lockMargin = 10 * time.Minute
 
 // maxSharedLocks limits the shared locks on one path, because a listing of the path includes all of
@@ -39,7 +39,7 @@ type lock struct {
 	lockRecord
 	token   string
 	inner   string    // token in the x/net/webdav lock system
-	expires time.Time // expiry reported to the client; see lockRecord.Until
+	expires time.Time // expiry reported to the client; the one on disk may be later
 }
 
 // covers reports whether the lock is on name, or is a depth-infinity lock on one of its ancestors.
@@ -87,8 +87,8 @@ func (t *lockTable) checkLockLimits(name string, limit int) error {
 	return nil
 }
 
-// acquire creates a lock in the inner lock system. A shared lock reuses the inner lock of other
-// shared locks on its path.
+// acquire creates a lock in the x/net/webdav lock system and returns its token there. All shared
+// locks on one path use the same token.
 func (t *lockTable) acquire(now time.Time, details dav.LockDetails, shared bool) (inner string, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,8 +155,8 @@ func (t *lockTable) find(token string) *lock {
 	return t.held[token]
 }
 
-// update replaces a lock with a copy modified by do, and returns the copy. It returns nil if the
-// lock no longer exists.
+// update copies the lock with the given token, lets the do function modify the copy, and stores and
+// returns it. It returns nil if the lock no longer exists.
 func (t *lockTable) update(token string, do func(*lock)) *lock {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -222,10 +222,10 @@ type requestLocks struct {
 	lockPath  func(path string) string
 	shared    bool  // whether the request asks for a shared lock
 	blocked   bool  // whether a conflicting lock, rather than a failed condition, rejected the request
-	size      int64 // share size in bytes
+	size      int64 // share size in bytes, which determines the maximum number of locks
 	overLimit error // set if the request would exceed a limit on locks
-	// acquired is the lock that the request created or refreshed, and released the lock that it
-	// unlocked. Both must be written to disk.
+	// acquired is the lock that the request created or refreshed. released is the lock that it
+	// unlocked. Both changes must be written to disk.
 	acquired, released *lock
 }
 
@@ -252,7 +252,7 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 	// A lock outlives its request, so it must not refer to the request's headers or body.
 	holder := r.client.asLockHolder()
 	holder.Name = strings.Clone(holder.Name)
-	details.Root, details.OwnerXML = strings.Clone(details.Root), sanitizeOwner(details.OwnerXML, holder)
+	details.Root, details.OwnerXML = strings.Clone(details.Root), sanitizeLockOwnerXML(details.OwnerXML, holder)
 	inner, err := r.acquire(now, details, r.shared)
 	if err != nil {
 		return "", err

@@ -92,14 +92,14 @@ func TestLockIsDurableBeforeResponse(t *testing.T) {
 	f.expectStatus(204, "PUT", "/file", "free")
 	token := f.acquireLock("/file", "Timeout: Second-100")
 	f.e.disk.sync = func(*os.File) error { return errors.New("broken disk") }
-	// The record on disk outlasts this timeout, so no write is needed.
+	// The expiry on disk is later than this timeout, so the refresh needs no disk write.
 	f.expectStatus(200, "LOCK", "/file", "", "If: ("+token+")", "Timeout: Second-100")
 	f.expectStatus(500, "LOCK", "/file", "", "If: ("+token+")", "Timeout: Second-1000")
 }
 
-// TestLockRefreshDuringUpload checks that a client can refresh its lock while it saves a large
-// document.
-func TestLockRefreshDuringUpload(t *testing.T) {
+// TestLockCanBeRefreshedDuringUpload checks that a client can refresh its lock while it saves a
+// large document.
+func TestLockCanBeRefreshedDuringUpload(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("file", "old")
 	f.mustExport()
@@ -274,14 +274,14 @@ func TestLockDiscovery(t *testing.T) {
 	}
 }
 
-// TestLockLinksAreHiddenFromClients checks that clients can neither list nor access the links that
-// store locks.
-func TestLockLinksAreHiddenFromClients(t *testing.T) {
+// TestLockSymlinksAreHiddenFromClients checks that clients can neither list nor access the links
+// that store locks.
+func TestLockSymlinksAreHiddenFromClients(t *testing.T) {
 	f := newFixture(t)
 	f.writeFile("file", "old")
 	f.writeFile(lockNamePrefix+"of-a-user", "old")
-	// Create a link with a lock's target but an ordinary name. Releases that predate stored locks
-	// treat every lock as such a link.
+	// Create a link that has a lock's target but an ordinary name. To releases from before locks
+	// were stored, every lock looks like such an ordinary link.
 	f.must(os.Symlink(lockTargetPrefix+"record", filepath.Join(f.spec.Root, "unknown")))
 	f.mustExport()
 	token := f.acquireLock("/file")

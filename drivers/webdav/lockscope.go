@@ -25,9 +25,9 @@ func (l *lock) scope() string {
 	return "exclusive"
 }
 
-// rewriteSharedScope records whether the LOCK body asks for a shared lock, and if so rewrites it to
-// ask for an exclusive one.
-func (q *request) rewriteSharedScope(body []byte, locks *requestLocks) {
+// rewriteSharedLockRequest records whether the LOCK body asks for a shared lock, and if so rewrites
+// it to ask for an exclusive one.
+func (q *request) rewriteSharedLockRequest(body []byte, locks *requestLocks) {
 	decoder := xml.NewDecoder(bytes.NewReader(body))
 	for {
 		token, err := decoder.Token()

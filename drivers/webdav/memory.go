@@ -23,7 +23,7 @@ type memoryBudget struct {
 	used int64
 }
 
-// memoryClaim is one request's part of the budget.
+// memoryClaim is the memory that one request has reserved from the exporter's memory budget.
 type memoryClaim struct {
 	export *export
 	bytes  int64

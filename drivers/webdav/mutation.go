@@ -15,8 +15,8 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
-// errChanged stops x/net/webdav after the exporter has applied the change. The library's response
-// is discarded.
+// errChanged is returned to x/net/webdav after the exporter has made the requested change itself,
+// so that the library does nothing more. The library's response is discarded.
 var errChanged = errors.New("the change was made by the exporter")
 
 // mutationFS is the file system passed to x/net/webdav for methods that modify files. The library
@@ -119,7 +119,7 @@ func (q *request) servePut() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := checkPutTarget(old); err != nil {
+	if err := checkReplaceableByFile(old); err != nil {
 		return 0, err
 	}
 	space, err := q.reserveSpaceToReplace(to, old)
@@ -127,36 +127,37 @@ func (q *request) servePut() (int, error) {
 		return 0, err
 	}
 	defer space.cancel()
-	from, tag, err := q.stageBody(to, space, part)
+	from, tag, err := q.writeBodyToStaging(to, space, part)
 	if err != nil {
 		return 0, err
 	}
-	replaced, err := q.publishEntry(from, to, space, checkPutTarget)
+	replaced, err := q.publishEntry(from, to, space, checkReplaceableByFile)
 	if err != nil {
 		q.x.discardStaged(from)
 		return 0, err
 	}
 	q.out.Header().Set("ETag", tag)
-	return successStatus(replaced), nil
+	return createdOrReplacedStatus(replaced), nil
 }
 
-// reserveSpaceToReplace starts a space reservation for a write that replaces dst, whose status is
-// old.
+// reserveSpaceToReplace starts a space reservation for a write that replaces dst. The old parameter
+// is the lstat result of dst.
 func (q *request) reserveSpaceToReplace(dst entry, old status) (space *reservation, err error) {
 	space = q.settings.usage.newReservation(old.bytes)
-	space.overheadCredit, err = dst.overhead(space.tracker)
+	space.overheadCredit, err = dst.metadataOverhead(space.tracker)
 	return space, err
 }
 
-func checkPutTarget(old status) error {
+func checkReplaceableByFile(old status) error {
 	if old.dir {
 		return newHTTPError(http.StatusMethodNotAllowed, "this is a directory; a file cannot replace it")
 	}
 	return checkReplaceable(old)
 }
 
-// checkReplaceable rejects replacing entries that clients cannot read: pipes, devices, and symbolic
-// links created after the path was resolved.
+// checkReplaceable returns an error if the existing entry is neither a regular file nor a
+// directory. Such an entry is a pipe, a device, or a symbolic link that appeared after the path was
+// resolved.
 func checkReplaceable(old status) error {
 	if old.exists && !old.isFileOrDir() {
 		return errNotAFile()
@@ -206,16 +207,16 @@ func matchesETag(header, tag string) bool {
 	return false
 }
 
-func successStatus(replaced bool) int {
+func createdOrReplacedStatus(replaced bool) int {
 	if replaced {
 		return http.StatusNoContent
 	}
 	return http.StatusCreated
 }
 
-// stageBody writes the request body durably to the staging directory, with the attributes of dst.
-// It returns the staged entry and its entity tag.
-func (q *request) stageBody(dst entry, space *reservation, part contentRange) (entry, string, error) {
+// writeBodyToStaging writes the request body durably to the staging directory, with the attributes
+// of dst. It returns the staged entry and its entity tag.
+func (q *request) writeBodyToStaging(dst entry, space *reservation, part contentRange) (entry, string, error) {
 	if err := space.grow(max(0, q.ContentLength)); err != nil {
 		return entry{}, "", err
 	}
@@ -236,7 +237,7 @@ func (q *request) stageBody(dst entry, space *reservation, part contentRange) (e
 		body = &reservingWriter{file, space}
 	}
 	if part.isPartial {
-		err = q.prefillFromExisting(dst, file, space, part)
+		err = q.copyExistingContents(dst, file, space, part)
 	}
 	if err == nil {
 		_, err = io.Copy(body, q.Body)
@@ -246,7 +247,7 @@ func (q *request) stageBody(dst entry, space *reservation, part contentRange) (e
 		en.attributesFrom, _, err = dst.copyAttributesTo(file)
 	}
 	if err == nil {
-		err = setModTime(file, q.modTime())
+		err = setModTime(file, q.requestedModTime())
 	}
 	if err == nil {
 		err = q.x.owner.disk.sync(file)
@@ -260,9 +261,9 @@ func (q *request) stageBody(dst entry, space *reservation, part contentRange) (e
 	return en, entityTag(info), nil
 }
 
-// modTime returns the time in the X-OC-Mtime header, which rclone and ownCloud clients send, or
-// else the current time.
-func (q *request) modTime() time.Time {
+// requestedModTime returns the time in the X-OC-Mtime header, which rclone and ownCloud clients
+// send, or else the current time.
+func (q *request) requestedModTime() time.Time {
 	seconds, err := strconv.ParseInt(q.Header.Get("X-OC-Mtime"), 10, 64)
 	if err != nil || seconds <= 0 {
 		return time.Now()
@@ -376,12 +377,12 @@ func (q *request) serveCopyOrMove() (int, error) {
 	case q.Method == "COPY":
 		return q.serveCopy(source, dest, old, checkOld)
 	case q.resolved.name != q.resolved.target && path.Dir(q.resolved.name) != path.Dir(q.dest.target):
-		return q.moveLink(source, dest, checkOld)
+		return q.moveSymlink(source, dest, checkOld)
 	}
 	space := q.settings.usage.newReservation(0)
 	defer space.cancel()
 	replaced, err := q.publishEntry(source, dest, space, checkOld)
-	return successStatus(replaced), err
+	return createdOrReplacedStatus(replaced), err
 }
 
 // serveCopy stages the complete copy before it publishes it, so the destination may be inside the
@@ -396,7 +397,7 @@ func (q *request) serveCopy(source, dest entry, old status, checkOld func(old st
 	from := q.x.newStagingEntry()
 	err = c.copyEntry(source, from)
 	if err == nil {
-		from.attributesFrom, err = c.finishCopy(from, dest)
+		from.attributesFrom, err = c.inheritAttributesAndSync(from, dest)
 	}
 	replaced := false
 	if err == nil {
@@ -405,5 +406,5 @@ func (q *request) serveCopy(source, dest entry, old status, checkOld func(old st
 	if err != nil {
 		q.x.discardStaged(from)
 	}
-	return successStatus(replaced), err
+	return createdOrReplacedStatus(replaced), err
 }

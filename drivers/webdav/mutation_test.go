@@ -288,7 +288,7 @@ func TestLockBlocksWritesWithoutToken(t *testing.T) {
 	f.expectStatus(204, "PUT", "/dir/empty", "free")
 }
 
-func TestParallelUploads(t *testing.T) {
+func TestParallelUploadsAllSucceed(t *testing.T) {
 	f := newFixture(t)
 	f.spec.EnforceSize = true
 	f.mustExport()

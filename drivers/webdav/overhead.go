@@ -15,8 +15,8 @@ import (
 // computed as on ext4 rather than measured, so that all replicas get the same number.
 const (
 	blockSize = 4 << 10
-	nameCost  = 512                  // the inode and the directory entry
-	dirCost   = nameCost + blockSize // overhead of a directory or a symbolic link
+	nameCost  = 512                  // bytes for an inode and its directory entry
+	dirCost   = nameCost + blockSize // metadata bytes of a directory or a symbolic link
 )
 
 // overheadAllowance returns the metadata overhead that does not count against a share's size, so
@@ -28,7 +28,8 @@ func blockPadding(bytes int64) int64 { return -bytes & (blockSize - 1) }
 
 func propertiesOverhead(bytes int) int64 { return int64(bytes) + blockPadding(int64(bytes)) }
 
-// entryOverhead returns the overhead of one name in dir, without that of the entries below it.
+// entryOverhead returns the disk space that one entry of dir takes besides file contents. It
+// excludes the entries below that one.
 func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	cost := int64(dirCost)
 	switch {
@@ -37,7 +38,9 @@ func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	case !tree.IsDir(stat):
 		if strings.HasPrefix(name, lockNamePrefix) {
 			if target, err := tree.Readlink(dir, name); err == nil && strings.HasPrefix(target, lockTargetPrefix) {
-				return 0, nil // Locks have a separate limit.
+				// This link stores a WebDAV lock. Locks have their own limit and do not count
+				// against the size.
+				return 0, nil
 			}
 		}
 		return cost, nil
@@ -52,8 +55,9 @@ func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	return 0, fmt.Errorf("properties of %s: %w", name, err)
 }
 
-// overhead returns the entry's own overhead. It returns 0 if the entry does not exist or l is nil.
-func (en entry) overhead(l *spaceTracker) (int64, error) {
+// metadataOverhead returns the disk space that the entry takes besides file contents, without the
+// entries below it. It returns 0 if the entry does not exist or l is nil.
+func (en entry) metadataOverhead(l *spaceTracker) (int64, error) {
 	if l == nil {
 		return 0, nil
 	}
@@ -66,8 +70,9 @@ func (en entry) overhead(l *spaceTracker) (int64, error) {
 	return entryOverhead(int(en.dir.Fd()), en.name, &stat)
 }
 
-// measureTree returns the size of an entry and the overhead of the entries below it.
-func (en entry) measureTree(ctx context.Context) (size tree.Size, below int64, err error) {
+// measureTreeSize returns the size of an entry's tree, and the metadata space of all entries below
+// its root.
+func (en entry) measureTreeSize(ctx context.Context) (size tree.Size, below int64, err error) {
 	err = tree.Visit(ctx, int(en.dir.Fd()), en.name, func(n *tree.Node) error {
 		// Skip the root of the tree, whose Dir is nil.
 		if n.Dir != nil {

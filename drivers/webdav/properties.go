@@ -26,8 +26,8 @@ import (
 // every snapshot and replication stream includes them.
 const propertiesAttribute = "user.cairn.properties"
 
-// XML namespaces of the properties that map to file attributes. Other programs see the values that
-// a client sets, and vice versa.
+// XML namespaces of the properties that map to file attributes. Local programs see the values that
+// a WebDAV client sets, and the client sees their changes.
 const (
 	nsDAV       = "DAV:"
 	nsApache    = "http://apache.org/dav/props/"
@@ -229,7 +229,7 @@ func (q *request) availableAndUsedBytes() ([2]int64, error) {
 	}
 	free := int64(disk.Bavail) * disk.Frsize
 	if l := q.settings.usage; l != nil {
-		available, used := l.quota()
+		available, used := l.freeAndUsedBytes()
 		return [2]int64{min(free, available), used}, nil
 	}
 	return [2]int64{free, int64(disk.Blocks-disk.Bfree) * disk.Frsize}, nil

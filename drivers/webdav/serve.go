@@ -9,7 +9,8 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
-// maxRanges bounds the parts of a response, each of which has its own headers and its own seek.
+// maxRanges limits the byte ranges in one GET response, because each range needs its own headers
+// and its own seek.
 const maxRanges = 256
 
 // request is an HTTP request that an export has admitted.
@@ -17,7 +18,8 @@ type request struct {
 	*http.Request
 	out *requestStream
 	x   *export
-	// settings are the export's settings when the request started; see checkWritable.
+	// settings are the export's settings when the request started. checkWritable checks the current
+	// ones.
 	settings *settings
 	client   identity
 	base     string        // URL prefix under which the client addresses the export
@@ -33,7 +35,7 @@ type request struct {
 func (e *Exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.counters.requests.Add(1)
 	out := newRequestStream(w, &e.counters, e.stall)
-	defer out.finish()
+	defer out.freezeDeadlines()
 	if err := e.serve(out, r); err != nil {
 		response, known := toHTTPError(err)
 		if !known {
@@ -91,8 +93,8 @@ func (e *Exporter) admitRequest(path string) (x *export, base string, err error)
 	return nil, "", errNotServed()
 }
 
-// resolveExportPath returns the ID-based path of the export that a URL path addresses, and the
-// prefix of path that names the export.
+// resolveExportPath finds the export that a URL path addresses. at is the export's canonical path,
+// such as /shares/ID. base is the part of the URL path that names the export.
 func (e *Exporter) resolveExportPath(path string) (at, base string) {
 	parts := strings.SplitN(path, "/", 5)
 	if len(parts) < 3 || parts[0] != "" || parts[2] == "" {
@@ -123,18 +125,18 @@ func (q *request) serve() (err error) {
 	}
 	switch q.Method {
 	case "GET", "HEAD":
-		return q.serveRead(q.serveGet)
+		return q.authorizeAndServeRead(q.serveGet)
 	case "OPTIONS", "PROPFIND":
-		return q.serveRead(q.servePropfind)
+		return q.authorizeAndServeRead(q.servePropfind)
 	case "PUT", "DELETE", "MKCOL", "COPY", "MOVE":
-		return q.serveWrite(q.serveMutation)
+		return q.authorizeAndServeWrite(q.serveMutation)
 	case "LOCK", "UNLOCK", "PROPPATCH":
-		return q.serveWrite(q.serveLockOrProppatch)
+		return q.authorizeAndServeWrite(q.serveLockOrProppatch)
 	}
 	return newHTTPError(http.StatusMethodNotAllowed, "this method is not served here")
 }
 
-func (q *request) serveRead(do func() error) error {
+func (q *request) authorizeAndServeRead(do func() error) error {
 	if err := q.settings.authorize(q.Request, levelRead); err != nil {
 		return err
 	}
@@ -147,7 +149,7 @@ func (q *request) serveRead(do func() error) error {
 	return do()
 }
 
-func (q *request) serveWrite(do func() error) (err error) {
+func (q *request) authorizeAndServeWrite(do func() error) (err error) {
 	if err := q.checkWritable(); err != nil {
 		return err
 	}
@@ -161,8 +163,8 @@ func (q *request) checkLeaseAndEpoch() error {
 	return q.x.owner.config.Guard.Check(q.settings.spec.ID.Replica, q.settings.spec.Epoch)
 }
 
-// checkWritable returns an error if the current settings, the fence or the guard forbid the write.
-// It runs when the request starts and again just before the commit.
+// checkWritable returns an error if the current settings, a fenced epoch or the node's lease check
+// forbid the write. It runs when the request starts and again just before the commit.
 func (q *request) checkWritable() error {
 	current := q.x.settings.Load()
 	if err := current.authorize(q.Request, levelWrite); err != nil {
@@ -173,7 +175,7 @@ func (q *request) checkWritable() error {
 		return newHTTPError(http.StatusForbidden, "this is a snapshot or a standby, which is read-only")
 	case current.spec.Epoch != spec.Epoch || current.usage != q.settings.usage || current.locks != q.settings.locks:
 		return errRoleChanged()
-	case q.x.owner.fenceEpoch(spec.ID.Replica) > spec.Epoch:
+	case q.x.owner.minWritableEpoch(spec.ID.Replica) > spec.Epoch:
 		return errRoleChanged()
 	}
 	return q.checkLeaseAndEpoch()
@@ -243,7 +245,7 @@ func (q *request) serveLockOrProppatch() error {
 	}
 	view, response, locks := &requestFS{request: q}, &recorder{header: http.Header{}}, q.newLockSystem()
 	if q.Method == "LOCK" {
-		q.rewriteSharedScope(body, locks)
+		q.rewriteSharedLockRequest(body, locks)
 	}
 	q.newDAVHandler(view, locks).ServeHTTP(response, q.Request)
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// newSyncPointSpec creates a directory with one file, and returns the spec that exports it as a
-// standby's sync point.
+// newSyncPointSpec creates a directory with one file, and returns a spec that exports it as a
+// standby's replicated snapshot (sync point).
 func (f *fixture) newSyncPointSpec(name, content string) drivers.ExportSpec {
 	f.Helper()
 	spec := drivers.ExportSpec{
@@ -31,11 +31,11 @@ func (f *fixture) expectInUse(id drivers.ExportID, want bool) {
 	}
 }
 
-// TestStandbySwitchesSnapshotWithoutDowntime checks that new requests read the next sync point,
-// while a running download finishes from the previous one.
+// TestStandbySwitchesSnapshotWithoutDowntime checks that new requests read the next replicated
+// snapshot, while a running download finishes from the previous one.
 func TestStandbySwitchesSnapshotWithoutDowntime(t *testing.T) {
 	f := newFixture(t)
-	big := make([]byte, 64<<20) // larger than the socket buffers
+	big := make([]byte, 64<<20) // The file is larger than the socket buffers.
 	first, second := f.newSyncPointSpec("sync-1", string(big)), f.newSyncPointSpec("sync-2", "two")
 	locations, err := f.e.Export(f.ctx, first)
 	f.must(err)
@@ -55,7 +55,8 @@ func TestStandbySwitchesSnapshotWithoutDowntime(t *testing.T) {
 	if newLocations[0] != locations[0] {
 		t.Errorf("the location changed to %v", newLocations)
 	}
-	// Re-exporting the old sync point, as for a rule change, must not give it precedence.
+	// Re-exporting the old snapshot, as a rule change does, must not give it precedence over the
+	// new one.
 	if _, err := f.e.Export(f.ctx, first); err != nil {
 		t.Fatal(err)
 	}

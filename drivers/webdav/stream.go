@@ -38,8 +38,10 @@ type requestStream struct {
 	started  bool // whether the status line has been sent
 	broken   bool // whether the handler failed after the status was sent
 
-	mu     sync.Mutex
-	closed bool // set by abort and finish; deadlines then no longer change
+	mu sync.Mutex
+	// closed is set once the request is aborted or has ended. The stream then no longer changes the
+	// connection's deadlines.
+	closed bool
 }
 
 func newRequestStream(w http.ResponseWriter, c *counters, stall time.Duration) *requestStream {
@@ -68,9 +70,9 @@ func (w *requestStream) abort() {
 	}
 }
 
-// finish stops changing deadlines, because the connection may be reused. The server resets them for
-// the next request.
-func (w *requestStream) finish() {
+// freezeDeadlines keeps the stream from changing the connection's deadlines after the request has
+// ended, because the connection may be reused. The server resets them for the next request.
+func (w *requestStream) freezeDeadlines() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.closed = true

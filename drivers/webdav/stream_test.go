@@ -45,8 +45,8 @@ func TestQuiescedRequestDoesNotTimeOut(t *testing.T) {
 	resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 	f.must(err)
 	response := make(chan result, 1)
-	// For a request without a body, net/http starts its background read for disconnects at once, so
-	// no read deadline may expire during the wait.
+	// Send a request without a body. net/http then starts its background read for disconnects at
+	// once, so no read deadline may expire while the request waits.
 	go func() { response <- f.sendRequest("PUT", "/file", "") }()
 	f.waitForBlockedCommits(1)
 	f.sleepFor(5 * f.e.stall)

@@ -152,7 +152,7 @@ func (e *Exporter) lookupExport(id drivers.ExportID) (*export, uint64) {
 }
 
 // addRoute registers x under its URL path. If several exports share the path, a writable one takes
-// precedence, then the higher epoch, then a standby's later sync point.
+// precedence, then the higher epoch, then a standby's newer replicated snapshot.
 func (e *Exporter) addRoute(x *export) {
 	served := append(slices.DeleteFunc(e.paths[x.path], func(o *export) bool { return o == x }), x)
 	slices.SortFunc(served, func(a, b *export) int {
@@ -213,8 +213,9 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence rejects all writes from epochs lower than the given one, including those of future exports,
-// and returns when no such commit is in progress. Running uploads are rejected when they commit.
+// Fence rejects all writes from epochs lower than the given one, even after a later Export. It
+// returns when no commit of such an epoch is in progress. Running uploads are rejected when they
+// commit.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)
@@ -252,8 +253,8 @@ func (e *Exporter) InUse(_ context.Context, id drivers.ExportID) (bool, error) {
 	return x != nil && x.requests.hasActiveOperations(), nil
 }
 
-// fenceEpoch returns the lowest epoch that may write to the replica.
-func (e *Exporter) fenceEpoch(id cairn.ReplicaID) uint64 {
+// minWritableEpoch returns the lowest epoch that may write to the replica.
+func (e *Exporter) minWritableEpoch(id cairn.ReplicaID) uint64 {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
 	return e.fences[id]

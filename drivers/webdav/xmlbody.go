@@ -17,16 +17,21 @@ const (
 	maxXMLElements   = 4096
 	maxXMLAttributes = 16384
 	maxXMLDepth      = 64
-	maxXMLNames      = 256 << 10 // bytes of all names, with inherited namespaces and languages
-	maxXMLText       = 256 << 10 // bytes of text and attribute values; a file stores at most 64 KiB
-	// maxListXML is the smaller body limit of CheckPropfind, whose callers have no memory budget.
+	// maxXMLNames limits the total bytes of all names, including their inherited namespaces and
+	// languages.
+	maxXMLNames = 256 << 10
+	// maxXMLText limits the total bytes of text and attribute values. A file stores at most 64 KiB
+	// of them.
+	maxXMLText = 256 << 10
+	// maxListXML limits the body size in CheckPropfind. It is smaller than maxXML, because the
+	// callers of CheckPropfind have no memory budget.
 	maxListXML = 16 << 10
 )
 
 // Estimates of the memory that x/net/webdav needs for a request.
 const (
-	// In the worst case, a quote character is escaped twice (to &#34;, then to \u0026#34;) in
-	// buffers that grow by doubling.
+	// memoryPerXMLByte covers the worst case: a quote character is escaped twice (to &#34;, then to
+	// \u0026#34;) in buffers that grow by doubling.
 	memoryPerXMLByte    = 32
 	memoryPerXMLElement = 1 << 10
 )
