@@ -70,8 +70,9 @@ func exportName(spec drivers.ExportSpec) string {
 	return string(spec.Share)
 }
 
-// mustDisconnect reports whether c relies on something that these settings do not grant: its access
-// level, or being the volume's only writer.
+// mustDisconnect reports whether these settings require closing c. That is the case if its access
+// level was lowered, or if it was told that it is the only writer and the volume is now
+// multi-attached.
 func (t *settings) mustDisconnect(c *connection) bool {
 	return t.accessLevel(c.credential) < c.level || c.knowsState && t.spec.MultiAttach && !c.state.IsShared
 }

@@ -197,7 +197,7 @@ func (s *testServer) checkVolumeContent(want []byte) {
 	}
 }
 
-func TestNbdinfoHandshakeAndAccess(t *testing.T) {
+func TestNbdinfoNeedsTLSAndSecret(t *testing.T) {
 	s := newTestServer(t, overTLS, "nbdinfo")
 	for _, want := range []string{"with TLS", "using structured packets", "can_multi_conn: true", fmt.Sprint("export-size: ", volumeSize)} {
 		if out := s.mustRun("nbdinfo", s.uri); !strings.Contains(out, want) {
@@ -235,7 +235,7 @@ func TestNbdcopyRoundTrip(t *testing.T) {
 	}
 }
 
-func TestQemuImgAndQemuIO(t *testing.T) {
+func TestQemuToolsReadAndWriteVolume(t *testing.T) {
 	s := newTestServer(t, overTCP, "qemu-img", "qemu-io")
 	image, content := s.createSparseImage()
 	s.mustRun("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", "-W", "-m", "8", image, s.uri)

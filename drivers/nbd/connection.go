@@ -27,8 +27,8 @@ type connection struct {
 	raw     net.Conn // the transport beneath TLS
 	in      *bufio.Reader
 	buffers *buffers
-	// pending holds replies that the reader has batched. Only the reader uses it, and sends it
-	// before blocking.
+	// pending holds the replies that the reading goroutine has batched. Only that goroutine uses
+	// them, and it sends them before it blocks.
 	pending []byte
 	budget  *semaphore.Weighted
 
@@ -68,9 +68,9 @@ func (c *connection) serve() error {
 	return c.failure
 }
 
-// readRequests reads and executes requests until one may block. It then starts a new reader
-// goroutine, executes that request and returns. This keeps a write's payload on the CPU that
-// received it.
+// readRequests reads requests and executes those that cannot block. At the first request that may
+// block, it starts a new goroutine to continue reading, executes the request itself and returns.
+// This keeps a write's payload on the CPU that received it.
 func (c *connection) readRequests() {
 	for c.ctx.Err() == nil {
 		q, err := c.readRequest()
@@ -82,7 +82,7 @@ func (c *connection) readRequests() {
 			return
 		}
 		if !c.volume.memory.tryReserve(q.maxMemory()) {
-			if c.executeUnbudgeted(q) != nil {
+			if c.executeWithSmallBuffer(q) != nil {
 				return
 			}
 			continue
@@ -121,8 +121,8 @@ type violation string
 
 func (v violation) Error() string { return string(v) }
 
-// readRequest reads a request header and waits until the request fits the connection's budget.
-// After an error the connection must be closed.
+// readRequest reads a request header and waits until the request fits the connection's in-flight
+// limit. After an error the connection must be closed.
 func (c *connection) readRequest() (request, error) {
 	var header [requestSize]byte
 	if err := c.readFull(header[:]); err != nil {
@@ -138,29 +138,30 @@ func (c *connection) readRequest() (request, error) {
 	case q.command == cmdWrite && q.length > maxPayload:
 		return q, violation("write exceeds the maximum payload size")
 	}
-	if c.budget.TryAcquire(q.budgetCost()) {
+	if c.budget.TryAcquire(q.inFlightCost()) {
 		return q, nil
 	}
 	c.sendPendingReplies()
-	return q, c.budget.Acquire(c.ctx, q.budgetCost())
+	return q, c.budget.Acquire(c.ctx, q.inFlightCost())
 }
 
-// budgetCost returns how much of the connection's in-flight byte limit the request uses: its
-// payload size, with a minimum that limits the number of small requests.
-func (q request) budgetCost() int64 {
+// inFlightCost returns how many bytes the request counts against the connection's in-flight limit.
+// That is its payload size, but at least a minimum, which limits the number of small requests.
+func (q request) inFlightCost() int64 {
 	if q.command != cmdRead && q.command != cmdWrite {
 		return maxPayload / maxInFlight
 	}
 	return min(max(maxPayload/maxInFlight, int64(q.length)), maxPayload)
 }
 
-// releaseRequest frees a request's buffer, memory reservation and budget.
+// releaseRequest frees a request's buffer, its memory reservation and its part of the connection's
+// in-flight limit.
 func (c *connection) releaseRequest(q request, payload *buffer) {
 	if payload != nil {
 		c.buffers.put(payload)
 	}
 	c.volume.memory.release(q.maxMemory())
-	c.budget.Release(q.budgetCost())
+	c.budget.Release(q.inFlightCost())
 }
 
 // readFull fills p from the client. It sends the pending replies first if the read may block.

@@ -63,8 +63,8 @@ func (d *device) close() { _ = d.file.Close() }
 // errReplaced means that the volume's path refers to a different device than the open one.
 var errReplaced = errors.New("the device was replaced")
 
-// exportedSize returns how many bytes of the device spec exports. If a writable volume has grown
-// beyond previous, it makes the new size durable first.
+// exportedSize returns the size in bytes at which the device is exported. If a writable volume has
+// grown beyond its previous size, it makes the new size durable first.
 func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, error) {
 	opened, err := d.file.Stat()
 	if err != nil {

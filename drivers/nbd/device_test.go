@@ -105,9 +105,9 @@ func (f *fixture) checkExtents(d *device, content []byte, at, end int64) {
 	}
 }
 
-// TestBlockDeviceInUse checks that a device in use by the host cannot be exported for writing, and
-// that the host cannot mount an exported device.
-func TestBlockDeviceInUse(t *testing.T) {
+// TestWritableBlockDeviceIsExclusive checks that a device in use by the host cannot be exported for
+// writing, and that the host cannot mount an exported device.
+func TestWritableBlockDeviceIsExclusive(t *testing.T) {
 	f := newFixture(t, nil)
 	f.spec.Root = f.attachLoopDevice(f.spec.Root)
 	mounted, err := os.OpenFile(f.spec.Root, os.O_RDWR|unix.O_EXCL, 0)

@@ -105,7 +105,7 @@ func newFaultFixture(t *testing.T) *faultFixture {
 func (f *faultFixture) killServer() {
 	f.disk.Set(disk.Fault{})
 	_ = f.server.Process.Kill()
-	_ = f.server.Wait() // Wait fails because of the kill, or on a second call.
+	_ = f.server.Wait() // Ignore the error: Wait fails because of the kill, or on a second call.
 }
 
 // readResponse returns the server's next response line.
@@ -120,7 +120,7 @@ func (f *faultFixture) readResponse() string {
 	return ""
 }
 
-func (f *faultFixture) sendCommand(what string) string {
+func (f *faultFixture) sendServerCommand(what string) string {
 	f.Helper()
 	_, err := fmt.Fprintln(f.stdin, what)
 	f.must(err)
@@ -158,18 +158,18 @@ func (f *faultFixture) testPowerLoss() {
 // succeeds once it responds.
 func (f *faultFixture) testHungDisk() {
 	c := f.newClient()
-	f.sendCommand("watch")
+	f.sendServerCommand("watch")
 	f.disk.Set(disk.Fault{Hang: true})
 	f.must(c.sendRequest(cmdWrite, 0, 0, 1, "x"))
 	f.must(c.sendRequest(cmdFlush, 0, 0, 0, ""))
 	f.readResponse()
 	for _, order := range []string{"fence", "unexport", "unexport"} {
-		if response := f.sendCommand(order); !strings.HasPrefix(response, "true ") {
+		if response := f.sendServerCommand(order); !strings.HasPrefix(response, "true ") {
 			f.Errorf("%s while the disk hangs: %s; want a timeout", order, response)
 		}
 	}
 	f.disk.Set(disk.Fault{})
-	if response := f.sendCommand("unexport"); response != "false <nil>" {
+	if response := f.sendServerCommand("unexport"); response != "false <nil>" {
 		f.Errorf("unexport after the disk recovered: %s", response)
 	}
 	f.checkDisconnected("a client of an unexported volume", c)
@@ -190,7 +190,7 @@ func (f *faultFixture) testFailedFlush() {
 			f.Errorf("a flush on %s connection after one has failed: %v, want EIO", what, err)
 		}
 	}
-	if response := f.sendCommand("unexport") + f.sendCommand("export"); response != "false <nil>false <nil>" {
+	if response := f.sendServerCommand("unexport") + f.sendServerCommand("export"); response != "false <nil>false <nil>" {
 		f.Errorf("export again: %s", response)
 	}
 	f.must(f.newClient().flush())

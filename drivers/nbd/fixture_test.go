@@ -58,7 +58,8 @@ type fixture struct {
 	e     *Exporter
 	guard *guard
 	spec  drivers.ExportSpec
-	// served tracks the connections from dial. The log is complete once they have finished.
+	// served counts the server goroutines that handle connections from f.dial. The log is complete
+	// once they have finished.
 	served *sync.WaitGroup
 	log    *bytes.Buffer
 }

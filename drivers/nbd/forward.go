@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxForwardWait leaves time to reply before the handshake's deadline.
+	// maxForwardWait limits how long a handshake waits for the serving node. It leaves time to
+	// reply before the handshake's deadline.
 	maxForwardWait = 15 * time.Second
 	dialTimeout    = 5 * time.Second
 	retryInterval  = 100 * time.Millisecond
@@ -35,9 +36,11 @@ type Forwarding struct {
 
 // Route identifies the node that serves a volume. It is zero for an unknown volume.
 type Route struct {
-	Rules   []cairn.AccessRule
-	Node    cairn.NodeID // node of the active replica; "" if it is this node
-	Address string       // host:port of that node; "" while it does not serve the volume
+	Rules []cairn.AccessRule
+	Node  cairn.NodeID // node of the active replica; "" if it is this node
+	// Address is the host:port of the active replica's node, or "" while that node does not serve
+	// the volume.
+	Address string
 }
 
 // allowsClient reports whether a rule matches the client's secret. The serving node makes the
@@ -59,43 +62,43 @@ func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
 
 // locateVolume finds a volume on this node or, through Forwarding, on another one. A forwarded
 // query is never forwarded again, so nodes with different views of the state create no loop.
-func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) (offer, error) {
+func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) (volumeAccess, error) {
 	f, start := e.config.Forwarding, time.Now()
 	for {
 		found, err := e.findLocalVolume(q.credential)
 		if err == nil {
 			return found, slot.acquireSlot()
 		}
-		if f == nil || q.isForwarded || !isTransient(err) {
-			return offer{}, err
+		if f == nil || q.isForwarded || !isTransientLookupError(err) {
+			return volumeAccess{}, err
 		}
 		route := f.Route(cairn.ShareID(q.volume))
 		if !route.allowsClient(q.credential) {
-			return offer{}, err
+			return volumeAccess{}, err
 		}
 		if err := slot.acquireSlot(); err != nil || q.isProbe {
-			return offer{}, err
+			return volumeAccess{}, err
 		}
 		if route.Address != "" {
-			if found, err = f.connect(ctx, route, q); !isTransient(err) {
+			if found, err = f.connectUpstream(ctx, route, q); !isTransientLookupError(err) {
 				return found, err
 			}
 			e.config.Logger.Debug("nbd: cannot forward a client", "volume", q.volume, "to", route.Address, "err", err)
 		}
 		if time.Since(start) >= min(f.Wait, maxForwardWait) {
-			return offer{}, errNotServed
+			return volumeAccess{}, errNotServed
 		}
 		select {
 		case <-time.After(retryInterval):
 		case <-ctx.Done():
-			return offer{}, errNotServed
+			return volumeAccess{}, errNotServed
 		}
 	}
 }
 
-// isTransient reports whether, after the lookup error err, the volume may still be available on
-// another node or later.
-func isTransient(err error) bool {
+// isTransientLookupError reports whether a failed volume lookup may succeed on another node or
+// later.
+func isTransientLookupError(err error) bool {
 	var rejected *optionError
 	if errors.As(err, &rejected) {
 		return rejected.reply == repErrUnknown || rejected.reply == repErrShut
@@ -103,22 +106,22 @@ func isTransient(err error) bool {
 	return err != nil
 }
 
-// connect opens the volume on its node with the client's own secret.
-func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, error) {
+// connectUpstream opens the volume on the node that serves it, using the client's own secret.
+func (f *Forwarding) connectUpstream(ctx context.Context, route Route, q query) (volumeAccess, error) {
 	server, err := nbdclient.DialOnBehalfOf(ctx, q.Forwarded, route.Address, q.volume+"/"+q.secret, f.TLS(route.Node), dialTimeout)
 	var rejected *nbdclient.RejectedError
 	switch {
 	case errors.As(err, &rejected) && optionReply(rejected.Reply) == repErrUnsup:
 		// The serving node runs an older release, which cannot accept a forwarded plaintext client.
-		return offer{}, errNeedsTLS
+		return volumeAccess{}, errNeedsTLS
 	case errors.As(err, &rejected):
-		return offer{}, &optionError{optionReply(rejected.Reply), rejected.Text}
+		return volumeAccess{}, &optionError{optionReply(rejected.Reply), rejected.Text}
 	case err != nil:
-		return offer{}, err
+		return volumeAccess{}, err
 	}
 	state := server.State
 	state.IsForwarded = true
-	return offer{upstream: &upstream{server, route.Node}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
+	return volumeAccess{upstream: &upstream{server, route.Node}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
 }
 
 // proxyTraffic copies the transmission phase in both directions, until either side closes or the

@@ -38,9 +38,10 @@ type optionError struct {
 
 func (r *optionError) Error() string { return r.text }
 
-// offer describes a volume and the access that one client is granted to it.
-type offer struct {
-	volume     *volume   // nil if another node serves the volume
+// volumeAccess describes a volume and the access that one client is granted to it.
+type volumeAccess struct {
+	// volume is the local volume, or nil if another node serves it.
+	volume     *volume
 	upstream   *upstream // connection to the serving node; nil for a local volume
 	level      level
 	size       int64
@@ -50,7 +51,7 @@ type offer struct {
 
 // minBlockSize is the minimum block size to announce. NBD has no other way to report a sector size,
 // and clients assume 512 bytes.
-func (o offer) minBlockSize() uint32 {
+func (o volumeAccess) minBlockSize() uint32 {
 	if o.sectorSize == cairn.LargeSectorSize {
 		return cairn.LargeSectorSize
 	}
@@ -58,7 +59,7 @@ func (o offer) minBlockSize() uint32 {
 }
 
 // closeUpstream closes the connection to the node that serves a forwarded volume, if there is one.
-func (o offer) closeUpstream() {
+func (o volumeAccess) closeUpstream() {
 	if o.upstream != nil {
 		o.upstream.close()
 	}
@@ -74,7 +75,7 @@ type query struct {
 }
 
 // transmissionFlags returns the NBD flags that tell the client which commands it can use.
-func (o offer) transmissionFlags(structured bool) uint16 {
+func (o volumeAccess) transmissionFlags(structured bool) uint16 {
 	if o.upstream != nil {
 		return o.upstream.server.Flags
 	}
@@ -94,11 +95,11 @@ func (o offer) transmissionFlags(structured bool) uint16 {
 // sent before STARTTLS cannot be mistaken for data sent over TLS.
 type handshake struct {
 	conn net.Conn
-	tls  *tls.Config // nil disables TLS
+	tls  *tls.Config // server's TLS configuration; nil disables TLS
 	// allowPlain permits clients without TLS.
 	allowPlain bool
 	// find looks up the volume that a client requests. Its errors have the type *optionError.
-	find func(query) (offer, error)
+	find func(query) (volumeAccess, error)
 
 	encrypted   bool
 	isForwarded bool
@@ -110,8 +111,8 @@ type handshake struct {
 
 // session is the result of a successful handshake.
 type session struct {
-	offer
-	conn       net.Conn // the TLS connection, if TLS was negotiated
+	volumeAccess
+	conn       net.Conn // the client's connection, wrapped in TLS if that was negotiated
 	credential credential
 	structured bool
 	allocation bool
@@ -176,7 +177,8 @@ func (h *handshake) readOption() (option, []byte, error) {
 func (h *handshake) handleOption(ctx context.Context, option option, data []byte, noZeroes bool) (done bool, err error) {
 	switch {
 	case option == optAbort:
-		_ = h.reply(option, repAck, nil) // The client need not wait for this reply.
+		// Ignore a write error, because a client that aborts need not wait for the reply.
+		_ = h.reply(option, repAck, nil)
 		return false, errClosed
 	case option == optExportName:
 		return true, h.handleExportName(string(data), noZeroes)
@@ -215,7 +217,7 @@ func (h *handshake) dispatchOption(option option, data []byte) error {
 	}
 	switch option {
 	case optInfo, optGo:
-		return h.handleInfo(option, data)
+		return h.handleInfoOption(option, data)
 	case optListContexts, optSetContexts:
 		return h.handleMetaContexts(option, data)
 	case optForwarded:
@@ -233,8 +235,8 @@ func (h *handshake) dispatchOption(option option, data []byte) error {
 
 var errMalformed = &optionError{repErrInvalid, "the data of the option is malformed."}
 
-// handleForwardedOption records that the peer forwards a client's connection. The option only
-// removes rights, so the peer need not prove that it is a node.
+// handleForwardedOption records that the peer is forwarding a client's connection. The option can
+// only restrict access, so the peer need not prove that it is a cluster node.
 func (h *handshake) handleForwardedOption(data []byte) error {
 	if len(data) != 1 {
 		return errMalformed
@@ -279,7 +281,7 @@ func (h *handshake) selectExport(name string) error {
 	if err != nil {
 		return err
 	}
-	h.session.offer, h.session.credential, h.session.allocation, h.session.knowsState = found, q.credential, q.HasAllocation, false
+	h.session.volumeAccess, h.session.credential, h.session.allocation, h.session.knowsState = found, q.credential, q.HasAllocation, false
 	return nil
 }
 
@@ -301,10 +303,10 @@ func (h *handshake) handleExportName(name string, noZeroes bool) error {
 	return err
 }
 
-// handleInfo handles NBD_OPT_INFO and NBD_OPT_GO. Both describe a volume, and NBD_OPT_GO also
+// handleInfoOption handles NBD_OPT_INFO and NBD_OPT_GO. Both describe a volume, and NBD_OPT_GO also
 // selects it.
-func (h *handshake) handleInfo(option option, data []byte) error {
-	name, rest, ok := cutString(data)
+func (h *handshake) handleInfoOption(option option, data []byte) error {
+	name, rest, ok := cutLengthPrefixedString(data)
 	if !ok || len(rest) < 2 || len(rest) != 2+2*int(binary.BigEndian.Uint16(rest)) {
 		return errMalformed
 	}
@@ -336,14 +338,14 @@ func (h *handshake) handleInfo(option option, data []byte) error {
 		}
 	}
 	if h.session.knowsState {
-		if err := h.reply(option, repInfo, encodeState(h.session.state)); err != nil {
+		if err := h.reply(option, repInfo, encodeVolumeState(h.session.state)); err != nil {
 			return err
 		}
 	}
 	return h.reply(option, repAck, nil)
 }
 
-func encodeState(state nbdclient.State) []byte {
+func encodeVolumeState(state nbdclient.State) []byte {
 	var flags byte
 	if state.IsShared {
 		flags |= stateShared
@@ -360,7 +362,7 @@ func (h *handshake) handleMetaContexts(option option, data []byte) error {
 	if option == optSetContexts {
 		h.contextExport = nil
 	}
-	name, rest, ok := cutString(data)
+	name, rest, ok := cutLengthPrefixedString(data)
 	if !ok || len(rest) < 4 || !h.session.structured {
 		return errMalformed
 	}
@@ -369,7 +371,7 @@ func (h *handshake) handleMetaContexts(option option, data []byte) error {
 	found := count == 0 && option == optListContexts
 	for range count {
 		var query string
-		if query, rest, ok = cutString(rest); !ok {
+		if query, rest, ok = cutLengthPrefixedString(rest); !ok {
 			return errMalformed
 		}
 		found = found || query == allocation || query == "base:" && option == optListContexts
@@ -392,8 +394,8 @@ func (h *handshake) handleMetaContexts(option option, data []byte) error {
 	return h.reply(option, repAck, nil)
 }
 
-// cutString splits a length-prefixed string off the start of b.
-func cutString(b []byte) (s string, rest []byte, ok bool) {
+// cutLengthPrefixedString splits a length-prefixed string off the start of b.
+func cutLengthPrefixedString(b []byte) (s string, rest []byte, ok bool) {
 	if len(b) < 4 {
 		return "", nil, false
 	}

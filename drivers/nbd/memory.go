@@ -46,11 +46,11 @@ func (q request) maxMemory() int64 {
 	return requestOverhead + 2*pieceSize
 }
 
-// executeUnbudgeted runs a request when the memory budget is exhausted. It uses a small buffer and
-// finishes before the next request is read, so the client is slower but gets no error. After an
+// executeWithSmallBuffer runs a request when the memory budget is exhausted. It uses a small buffer
+// and finishes before the next request is read, so the client is slower but gets no error. After an
 // error the connection must be closed.
-func (c *connection) executeUnbudgeted(q request) error {
-	defer c.budget.Release(q.budgetCost())
+func (c *connection) executeWithSmallBuffer(q request) error {
+	defer c.budget.Release(q.inFlightCost())
 	c.sendPendingReplies()
 	result := c.validateRequest(q)
 	switch {

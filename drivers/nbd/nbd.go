@@ -187,8 +187,8 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence closes all connections to the replica if its epoch is less than below, rejects new ones,
-// and waits for in-flight requests. Snapshots stay readable.
+// Fence stops serving the replica in epochs lower than the given one. It closes the connections,
+// rejects new ones, and waits for in-flight requests. Snapshots stay readable.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)
@@ -222,8 +222,8 @@ var errNotServed = &optionError{repErrShut, "this server may not serve the volum
 
 // findLocalVolume looks up the volume that a client requests. An unauthorized client gets the same
 // error as for a volume that does not exist.
-func (e *Exporter) findLocalVolume(cred credential) (offer, error) {
-	var best offer
+func (e *Exporter) findLocalVolume(cred credential) (volumeAccess, error) {
+	var best volumeAccess
 	var bestSpec drivers.ExportSpec
 	e.mu.RLock()
 	for _, v := range e.volumes {
@@ -237,18 +237,18 @@ func (e *Exporter) findLocalVolume(cred credential) (offer, error) {
 		}
 		// This node may have two replicas of the volume. Prefer the active one.
 		if best.volume == nil || isReadOnly(bestSpec) && !isReadOnly(current.spec) || isReadOnly(bestSpec) == isReadOnly(current.spec) && bestSpec.Epoch < current.spec.Epoch {
-			best, bestSpec = offer{volume: v, level: granted, size: current.size, sectorSize: current.spec.SectorSize}, current.spec
+			best, bestSpec = volumeAccess{volume: v, level: granted, size: current.size, sectorSize: current.spec.SectorSize}, current.spec
 			best.state.Verifier, best.state.IsShared = v.verifier, current.spec.MultiAttach
 		}
 	}
 	e.mu.RUnlock()
 	switch {
 	case best.volume == nil:
-		return offer{}, &optionError{repErrUnknown, "this server has no such volume for you: check its location and secret."}
+		return volumeAccess{}, &optionError{repErrUnknown, "this server has no such volume for you: check its location and secret."}
 	case best.volume.checkLeaseAndEpoch() != nil:
-		return offer{}, errNotServed
+		return volumeAccess{}, errNotServed
 	case best.volume.isFull():
-		return offer{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
+		return volumeAccess{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
 	}
 	return best, nil
 }

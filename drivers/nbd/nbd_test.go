@@ -146,9 +146,9 @@ func TestActiveReplicaIsPreferred(t *testing.T) {
 	}
 }
 
-// TestVolumeGrows checks that new connections see the larger size, and that existing ones can write
-// up to it.
-func TestVolumeGrows(t *testing.T) {
+// TestClientsCanUseGrownVolume checks that new connections see the larger size, and that existing
+// ones can write up to it.
+func TestClientsCanUseGrownVolume(t *testing.T) {
 	f := newFixture(t, nil)
 	before := f.mustConnect(writer)
 	if err := before.write(testSize, "x"); err == nil {
@@ -167,7 +167,7 @@ func TestVolumeGrows(t *testing.T) {
 	}
 }
 
-func TestUnexportAndFence(t *testing.T) {
+func TestUnexportAndFenceDisconnectClients(t *testing.T) {
 	f := newFixture(t, nil)
 	c := f.mustConnect(writer)
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch)) // Fencing below epoch 4 does not affect epoch 4.
@@ -225,7 +225,7 @@ func TestLostLeaseOrEpochClosesConnection(t *testing.T) {
 }
 
 // TestCallsTimeOutWhileDiskHangs checks that Unexport, Fence and Quiesce return a timeout until the
-// disk responds. A blocking guard simulates the hung disk.
+// disk responds. A lease check that blocks simulates the hung disk.
 func TestCallsTimeOutWhileDiskHangs(t *testing.T) {
 	f := newFixture(t, nil)
 	c := f.mustConnect(writer)

@@ -78,12 +78,12 @@ func TestProtocolScripts(t *testing.T) {
 					c.Plain, c.TLS = false, &tls.Config{}
 				}
 			})
-			f.runScript(string(script))
+			f.runProtocolScript(string(script))
 		})
 	}
 }
 
-func (f *fixture) runScript(script string) {
+func (f *fixture) runProtocolScript(script string) {
 	conn := f.dial()
 	for i, line := range strings.Split(script, "\n") {
 		line, _, _ = strings.Cut(line, "#")
@@ -140,7 +140,7 @@ func TestProtocolViolationClosesConnection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := *f
 			f.TB = t
-			f.runScript(start + input + "\nend")
+			f.runProtocolScript(start + input + "\nend")
 		})
 	}
 }

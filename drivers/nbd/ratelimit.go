@@ -10,9 +10,9 @@ import (
 // burst is the longest idle period whose unused rate allowance clients can spend later.
 const burst = 100 * time.Millisecond
 
-// rateLimiter limits the combined request rate of a volume's clients. A request of any size waits
-// only for the time that the earlier requests cost at the allowed rate. Rate limiting libraries
-// would reject a request that exceeds the burst size.
+// rateLimiter limits the combined request rate of a volume's clients. A request waits until the
+// earlier requests have been paid for at the allowed rate; its own size delays only later requests.
+// Rate limiting libraries would reject a request that exceeds the burst size.
 type rateLimiter struct {
 	mu sync.Mutex
 	// operations and bytes are the earliest times at which the IOPS limit and the bandwidth limit

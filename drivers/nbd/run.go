@@ -30,10 +30,10 @@ func (c *connection) executeRequest(q request, payload *buffer) {
 	}
 }
 
-// withDevice calls do while holding one of the limited I/O slots. The slot is released before the
-// reply is sent, so a client that does not read replies blocks no other client. If this node may no
-// longer serve the volume, withDevice aborts the connection and returns errClosed. The client then
-// retries at the volume's new location instead of treating its data as lost.
+// withDevice calls the do function while holding one of the limited I/O slots. The slot is released
+// before the reply is sent, so a client that does not read replies blocks no other client. If this
+// node may no longer serve the volume, withDevice aborts the connection and returns errClosed. The
+// client then retries at the volume's new location instead of treating its data as lost.
 func (c *connection) withDevice(do func(*device) error) error {
 	v := c.volume
 	for _, threads := range []*semaphore.Weighted{v.threads, v.nodeThreads} {

@@ -49,8 +49,8 @@ func (e *Exporter) Serve(ctx context.Context, listener net.Listener) error {
 	}
 }
 
-// acceptLoop passes each new connection to serve until ctx is done. ctx must be the context that
-// closes the listener, because a derived context may be canceled later than that.
+// acceptLoop passes each new connection to the serve function until ctx is done. ctx must be the
+// context that closes the listener. A derived context may be canceled only after Accept has failed.
 func (e *Exporter) acceptLoop(ctx context.Context, listener net.Listener, serve func(net.Conn)) error {
 	var shortage throttle
 	for {
@@ -145,7 +145,7 @@ func (e *Exporter) runHandshake(ctx context.Context, conn net.Conn, slot *client
 	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return session{}, err
 	}
-	h := handshake{conn: conn, tls: e.config.TLS, allowPlain: e.config.Plain, find: func(q query) (offer, error) { return e.locateVolume(ctx, q, slot) }}
+	h := handshake{conn: conn, tls: e.config.TLS, allowPlain: e.config.Plain, find: func(q query) (volumeAccess, error) { return e.locateVolume(ctx, q, slot) }}
 	negotiated, err := h.run(ctx)
 	if err == nil {
 		err = conn.SetDeadline(time.Time{})

@@ -99,8 +99,8 @@ func (s *socket) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-// withPoller calls do with a temporary connection that is registered with Go's poller, so that
-// waiting occupies no thread.
+// withPoller calls the do function with a temporary connection that is registered with Go's poller,
+// so that waiting occupies no thread.
 func (s *socket) withPoller(do func(net.Conn) error) error {
 	var conn net.Conn
 	// withFD keeps the file from being closed while FileConn duplicates its descriptor.
@@ -111,7 +111,7 @@ func (s *socket) withPoller(do func(net.Conn) error) error {
 	if err != nil {
 		return err
 	}
-	// FileConn made both descriptors non-blocking.
+	// Restore blocking mode afterwards, because FileConn made both descriptors non-blocking.
 	defer func() { _ = withFD(s.blocking, func(fd int) error { return unix.SetNonblock(fd, false) }) }()
 	defer conn.Close()
 	if err := conn.SetWriteDeadline(s.writeDeadline); err != nil {

@@ -44,13 +44,16 @@ type volume struct {
 	threads, nodeThreads *semaphore.Weighted
 	limiter              rateLimiter
 	memory               memoryBudget
-	// verifier changes each time the device is opened. While it is unchanged, an acknowledged write
-	// is either retained or makes every later flush fail.
+	// verifier is a token that changes each time the device is opened, so that clients can detect
+	// lost writes. While it is unchanged, an acknowledged write is either retained or makes every
+	// later flush fail.
 	verifier string
 
 	deviceErrors, protocolErrors throttle
 
-	slowUntil atomic.Int64 // Unix time in ns until which writes do not run inline
+	// slowUntil is set after a slow write. Until that Unix time in ns, writes do not run in the
+	// connection's reading goroutine.
+	slowUntil atomic.Int64
 
 	mu          sync.Mutex
 	connections map[*connection]struct{}
@@ -185,9 +188,9 @@ func (t *throttle) shouldLog() bool {
 	return (last == 0 || now-last > int64(time.Minute)) && t.last.CompareAndSwap(last, now)
 }
 
-// runCancelable runs do in a goroutine and returns its result, or a timeout error once ctx is done,
-// because I/O on a hung disk cannot be interrupted. If do succeeds after that, its result is passed
-// to undo, which may be nil.
+// runCancelable calls the do function in a goroutine and returns its result. I/O on a hung disk
+// cannot be interrupted, so it returns a timeout error once ctx is done. If the function succeeds
+// later, its result is passed to the optional undo function.
 func runCancelable[T any](ctx context.Context, do func() (T, error), undo func(T)) (result T, err error) {
 	if err := ctx.Err(); err != nil {
 		return result, err

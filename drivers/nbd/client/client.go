@@ -105,8 +105,8 @@ func DialOnBehalfOf(ctx context.Context, origin Forwarded, hostPort, name string
 }
 
 func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeout time.Duration, origin *Forwarded) (*Client, error) {
-	// Set no TCP user timeout for a forwarded client. It may be unable to reconnect, so it must
-	// wait for a busy server.
+	// Set no TCP user timeout for a forwarded client. That client may be unable to reconnect, so
+	// the connection must survive while the server is busy.
 	return connect(ctx, hostPort, timeout, origin == nil, func(c *Client) error { return c.selectExport(ctx, name, secure, origin) })
 }
 
@@ -204,8 +204,9 @@ func (c *Client) announceForwarding(name string, origin Forwarded) error {
 		plain[0] = 1
 	}
 	_, err := c.sendOption(optForwarded, plain)
-	// Tolerate an older server that rejects optForwarded, because it never forwards connections
-	// itself. For a plaintext client, fail instead: that server could not apply its TLS policy.
+	// An older server rejects optForwarded. Ignore that, because such a server never forwards
+	// connections itself. For a plaintext client, fail instead: the older server could not apply
+	// its TLS policy.
 	var rejected *RejectedError
 	if errors.As(err, &rejected) && rejected.Reply == repErrUnsup && !origin.IsPlain {
 		err = nil

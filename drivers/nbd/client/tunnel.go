@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Tunnel lets a local program reach a server without TLS, so that it needs no certificate files.
-// It grants no access: the program must still send the secret export name.
+// Tunnel is a loopback proxy that adds TLS, so that a local program can reach an NBD server without
+// certificate files. It grants no access: the program must still send the secret export name.
 type Tunnel struct {
 	listener net.Listener
 	cancel   context.CancelFunc
