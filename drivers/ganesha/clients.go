@@ -37,8 +37,9 @@ func renderClientBlocks(rules []cairn.AccessRule, readOnly bool) (string, error)
 	return out.String(), nil
 }
 
-// IPv6 prefix lengths: maxLength is the longest that Ganesha up to version 9 can parse, and
-// minListed the shortest that is expanded into single addresses.
+// Limits on IPv6 prefix lengths. Ganesha up to version 9 cannot parse a prefix longer than
+// maxLength. A network with a prefix of at least minListed bits is listed as single addresses
+// instead.
 const (
 	maxLength   = 99
 	minListed   = 120

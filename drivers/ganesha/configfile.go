@@ -17,8 +17,8 @@ type configFile struct {
 	wanted []uint16 // IDs of the exports in text
 }
 
-// setContents sets the desired contents and writes them. They stay desired if the write fails, and
-// Ganesha cannot start until it succeeds.
+// setContents stores the desired contents of the file and writes them to disk. If the write fails,
+// it is retried before each start, and Ganesha cannot start until it succeeds.
 func (f *configFile) setContents(text []byte, wanted []uint16) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -26,8 +26,8 @@ func (f *configFile) setContents(text []byte, wanted []uint16) error {
 	return f.writeIfChanged()
 }
 
-// prepareForStart writes the desired contents before Ganesha starts, and returns the export IDs.
-func (f *configFile) prepareForStart() ([]uint16, error) {
+// writeBeforeStart writes the desired contents before Ganesha starts, and returns the export IDs.
+func (f *configFile) writeBeforeStart() ([]uint16, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.wanted, f.writeIfChanged()

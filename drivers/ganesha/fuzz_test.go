@@ -7,8 +7,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// FuzzLines checks that Ganesha's log yields the same lines however it is split into writes.
-func FuzzLines(f *testing.F) {
+// FuzzLogLineSplitting checks that Ganesha's log yields the same lines however it is split into
+// writes.
+func FuzzLogLineSplitting(f *testing.F) {
 	f.Add([]byte("01/01/2026 00:00:00 : epoch 1 : n1 : ganesha.nfsd-1[main] init :NFS STARTUP :EVENT :Export 7 pseudo (/a)\nrest"), 5)
 	f.Fuzz(func(t *testing.T, data []byte, piece int) {
 		if piece < 1 || len(data) > 64<<10 {

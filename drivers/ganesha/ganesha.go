@@ -117,7 +117,7 @@ func New(config Config) (*Exporter, error) {
 	}
 	e := &Exporter{config: config, file: &configFile{path: config.configPath(), text: text}, state: semaphore.NewWeighted(1), record: known,
 		rejected: make(map[drivers.ExportID]rejection)}
-	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.prepareForStart,
+	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart,
 		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.Port) }}
 	e.running, e.cancel = context.WithCancel(context.Background())
 	return e, nil
@@ -287,13 +287,13 @@ func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error 
 // such an epoch. If Ganesha does not comply, Fence kills it, which interrupts every export of the
 // node. Ganesha then restarts without the fenced export.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
-	err := e.tryFence(ctx, id, below)
+	err := e.fenceWithoutKilling(ctx, id, below)
 	for tries := 0; err != nil && tries < 2; tries++ {
 		e.config.Logger.Error("ganesha: killed to enforce a fence; all shares of this node are interrupted", "replica", id, "error", err)
 		if err := e.server.kill(ctx); err != nil {
 			return fmt.Errorf("fence %s: %w", id, err)
 		}
-		err = e.tryFence(ctx, id, below)
+		err = e.fenceWithoutKilling(ctx, id, below)
 	}
 	if err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)
@@ -301,7 +301,7 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 	return nil
 }
 
-func (e *Exporter) tryFence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
+func (e *Exporter) fenceWithoutKilling(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 	withdrawn := false
@@ -389,7 +389,8 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	served := e.record.Served()
 	for _, entry := range e.record.Entries() {
-		// active is this entry, or the entry that takes precedence for the same name.
+		// Look up the entry that is served under this export's name. Another entry may take
+		// precedence over this one.
 		active := served[record.Name(entry.Spec)]
 		if entry.Withdrawn || e.server.checkExportListed(active.Number) != nil {
 			entry.Spec.Rules = nil

@@ -42,7 +42,7 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 	}
 	s.logger.Error("ganesha: killed because it does not respond", "silence", s.silence)
 	s.updateState(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
-	// runProcess reports the resulting exit.
+	// Ignore the error, because runProcess reports the resulting exit.
 	_ = process.Kill()
 }
 
@@ -52,9 +52,9 @@ func (s *server) isReady() bool {
 	return s.ready
 }
 
-// pingServer requests the pseudo root from the local server, and accepts any reply. The pseudo root
-// is on no file system, so a hung disk blocks the reply only after it has tied up all threads and
-// thus all shares.
+// pingServer requests the NFSv4 pseudo root from the local server, and accepts any reply. The
+// pseudo root is on no file system, so one hung disk does not block the reply. The ping fails only
+// once all threads are blocked, when no share works anyway.
 //
 // pingServer also returns nil if the connection fails without being refused. A packet filter may be
 // the cause, so Ganesha's state is unknown.

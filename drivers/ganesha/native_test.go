@@ -46,7 +46,8 @@ func newNativeFixture(t *testing.T) *nativeFixture {
 			t.Skipf("needs root and %s: apt-get install nfs-ganesha nfs-ganesha-vfs libnfs-utils", program)
 		}
 	}
-	t.Parallel()                                                   // The tests mostly wait for grace periods.
+	// Run in parallel, because the tests mostly wait for grace periods.
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // Allow for a busy machine.
 	t.Cleanup(cancel)
 	n := &nativeFixture{T: t, ctx: ctx, config: ganesha.DefaultConfig()}
@@ -238,9 +239,9 @@ func TestNativeRejectsInvalidSpecs(t *testing.T) {
 	}
 }
 
-// TestNativeUnexportRejectedExport checks that Unexport does not wait for requests of an export
-// that Ganesha rejected, here because the file system has no file handles.
-func TestNativeUnexportRejectedExport(t *testing.T) {
+// TestNativeUnexportOfRejectedExportDoesNotWait checks that Unexport does not wait for requests of
+// an export that Ganesha rejected, here because the file system has no file handles.
+func TestNativeUnexportOfRejectedExportDoesNotWait(t *testing.T) {
 	n := newNativeFixture(t)
 	at := n.mustExport(n.spec)
 	spec := n.spec
@@ -318,9 +319,9 @@ func TestNativeFenceSurvivesRestart(t *testing.T) {
 	n.expectFileContent(n.mustExport(n.spec), "hello", "world")
 }
 
-// TestNativeFenceWithUnwritableConfig checks that a fence takes effect even if the configuration
-// cannot be written. Ganesha is killed and stays down until the write succeeds.
-func TestNativeFenceWithUnwritableConfig(t *testing.T) {
+// TestNativeFenceWorksIfConfigIsUnwritable checks that a fence takes effect even if the
+// configuration cannot be written. Ganesha is killed and stays down until the write succeeds.
+func TestNativeFenceWorksIfConfigIsUnwritable(t *testing.T) {
 	n := newNativeFixture(t)
 	at := n.mustExport(n.spec)
 	n.expectFileContent(at, "hello", "world")

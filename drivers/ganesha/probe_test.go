@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 )
 
-// TestNativeProbeExport checks that compound.Probe succeeds only for directories exported to this
-// machine.
-func TestNativeProbeExport(t *testing.T) {
+// TestNativeProbeFindsOnlyExportedDirs checks that compound.Probe succeeds only for directories
+// exported to this machine.
+func TestNativeProbeFindsOnlyExportedDirs(t *testing.T) {
 	n := newNativeFixture(t)
 	at := n.mustExport(n.spec)
 	n.requireNoError(compound.Probe(n.ctx, at.URL))

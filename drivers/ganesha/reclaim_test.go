@@ -118,10 +118,10 @@ func (c *client) mustCall(ops ...*compound.Args) (result []byte, status compound
 	return result, status
 }
 
-// TestNativeReclaimAfterRestart checks that the recovery records let a client reclaim its open file
-// and lock after Ganesha is killed, before any other client can open the file. A client without a
-// record cannot reclaim.
-func TestNativeReclaimAfterRestart(t *testing.T) {
+// TestNativeClientReclaimsLockAfterRestart checks that the recovery records let a client reclaim
+// its open file and lock after Ganesha is killed, before any other client can open the file. A
+// client without a record cannot reclaim.
+func TestNativeClientReclaimsLockAfterRestart(t *testing.T) {
 	n := newNativeFixture(t)
 	n.requireNoError(n.e.Close())
 	n.config.Grace = 90 * time.Second // Allow for a slow restart on a busy machine.

@@ -32,9 +32,9 @@ func (r rejection) appliesTo(spec drivers.ExportSpec, process int) bool {
 	return err == nil && r.err != nil && r.pid == process && r.clients == clients && r.squash == spec.Squash
 }
 
-// restorePreviousRules reapplies the previous rules, except those that are no longer granted, and
-// returns the reason why the new ones failed. That error wraps cairn.ErrNotSupported, because the
-// rules are at fault, not the server.
+// restorePreviousRules reapplies an export's previous rules after Ganesha has rejected the new
+// ones. It omits the rules that the new spec no longer grants. It returns the reason for the
+// rejection, which wraps cairn.ErrNotSupported because the rules are at fault, not the server.
 func (e *Exporter) restorePreviousRules(ctx context.Context, before, spec drivers.ExportSpec, cause error) error {
 	kept := spec
 	kept.Squash = before.Squash

@@ -47,9 +47,9 @@ type server struct {
 	errorLines []string
 	wanted     map[uint16]bool // export IDs in the configuration
 	live       map[uint16]bool // exports that Ganesha has listed as served
-	listing    map[uint16]bool // exports listed since the last reload
+	listing    map[uint16]bool // export IDs that Ganesha has logged since the last reload
 	inUse      map[uint16]bool // exports that Ganesha still has, or that still have requests in progress
-	everListed map[uint16]bool // exports that this process has ever listed
+	everListed map[uint16]bool // export IDs that this Ganesha process has ever logged as served
 	lastReload reloadState
 }
 
@@ -116,7 +116,7 @@ func (s *server) runProcess(ctx context.Context) error {
 
 func (s *server) killIfNotReady(process *tool.Process) {
 	if !s.isReady() {
-		// runProcess reports the resulting exit.
+		// Ignore the error, because runProcess reports the resulting exit.
 		_ = process.Kill()
 	}
 }
@@ -144,10 +144,10 @@ func (s *server) handleLogLine(text string) {
 	if l.isSevere() {
 		s.logger.Warn("ganesha: "+l.text, "component", l.component, "severity", l.level)
 	}
-	s.updateState(func() { s.applyLogEntry(l) })
+	s.updateState(func() { s.updateStateFromLog(l) })
 }
 
-func (s *server) applyLogEntry(l logEntry) {
+func (s *server) updateStateFromLog(l logEntry) {
 	parseFailed := l.function == "reread_config" && strings.HasPrefix(l.text, "Error while parsing new configuration file")
 	// Ganesha's config_errs_to_log and reread_config functions log only a summary, after the actual
 	// cause.
@@ -178,14 +178,15 @@ func (s *server) applyLogEntry(l logEntry) {
 			s.everListed[n] = true
 		}
 	}
-	// Ganesha also logs that it freed an export when it only frees the parsed configuration. The
-	// message refers to the real export only if the ID is no longer configured.
+	// Ganesha logs that it freed an export both for a served export and for its parsed
+	// configuration. The message refers to the served export only if the ID is no longer
+	// configured.
 	if n, ok := matchExportID(freedPattern, l.text); ok && !s.wanted[n] {
 		delete(s.inUse, n)
 	}
 }
 
-// updateState runs do under the mutex and wakes all waiters.
+// updateState calls the do function under the mutex and wakes all waiters.
 func (s *server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -285,8 +286,9 @@ func (s *server) recentErrors() string {
 	return strings.Join(s.errorLines, "; ")
 }
 
-// forgetRejectedExports stops tracking exports that were removed from the configuration and that
-// Ganesha never listed. No client uses them, and Ganesha will never log that it freed them.
+// forgetRejectedExports stops tracking the exports that Ganesha rejected (never listed in its log)
+// and that are no longer configured. No client uses them, and Ganesha will never log that it freed
+// them.
 //
 // This is safe once Ganesha has logged that it read a new configuration, because by then it has
 // listed the exports of all earlier ones.

@@ -37,9 +37,9 @@ func TestErrorLinesKeepRootCause(t *testing.T) {
 	}
 }
 
-// TestExportStaysInUseOnceGaneshaListsIt checks that an export that Ganesha never listed counts as
-// rejected and unused. An export that it lists late, because errors about another export ended the
-// reload early, stays in use until Ganesha logs that it is freed.
+// TestExportStaysInUseOnceGaneshaListsIt checks when an export counts as in use. If Ganesha never
+// lists it in the log, it is rejected and unused. Errors about another export can end a reload
+// early, so Ganesha may list it late. It then stays in use until Ganesha logs that it is freed.
 func TestExportStaysInUseOnceGaneshaListsIt(t *testing.T) {
 	const begin = "28/11/2026 19:10:19 : epoch 6b0b271b : vm : nfs-ganesha-4184[sigmgr] "
 	s := &server{

@@ -81,8 +81,8 @@ func findMountds(ctx context.Context) ([]string, error) {
 	return found, nil
 }
 
-// checkMountVisible returns nil if every mountd process sees the mount. One in another mount
-// namespace may not.
+// checkMountVisible returns nil if every rpc.mountd process sees the mount. A process in another
+// mount namespace may not see it.
 func (k kernel) checkMountVisible(ctx context.Context, path string, device mounts.Device) error {
 	daemons, err := findMountds(ctx)
 	if err != nil {
@@ -160,11 +160,11 @@ func (k kernel) flushCaches(ctx context.Context) error {
 	})
 }
 
-// canFlushNow reports whether a flush would free cache entries immediately. The kernel stamps each
-// flush with a distinct second, in the future if necessary, and frees the flushed entries only at
-// that time. Until then they are unused but keep mounts busy, so another flush would only extend
-// the wait.
-func (k kernel) canFlushNow() (bool, error) {
+// canFlushCachesNow reports whether flushing the NFS server's caches would free their entries
+// immediately. The kernel gives each flush its own second, in the future if necessary, and frees
+// the flushed entries only at that time. Until then they are unused but keep mounts busy, so
+// another flush would only extend the wait.
+func (k kernel) canFlushCachesNow() (bool, error) {
 	for _, cache := range caches {
 		text, err := os.ReadFile(filepath.Join("/proc/net/rpc", cache, "flush"))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -226,7 +226,7 @@ func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 		if err := k.revokeClientState(ctx, path, m.Device); err != nil {
 			return err
 		}
-		if ready, err := k.canFlushNow(); err != nil {
+		if ready, err := k.canFlushCachesNow(); err != nil {
 			return err
 		} else if ready {
 			if err := k.flushCaches(ctx); err != nil {

@@ -32,9 +32,9 @@ func deepestMount(all map[string]mounts.Mount, path string) string {
 	return last
 }
 
-// makeMountPrivate stops mounts below the file system's other mount points from propagating into
-// this one, where they would block the unmount. For example, ZFS mounts a snapshot below its
-// dataset and unmounts it only minutes later.
+// makeMountPrivate turns off mount propagation for a mount point, because propagated mounts would
+// block its unmount. For example, ZFS mounts a snapshot below its dataset and unmounts it only
+// minutes later.
 func makeMountPrivate(point string) error {
 	if err := unix.Mount("", point, "", unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("%s: make mount private: %w", point, err)

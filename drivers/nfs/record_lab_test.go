@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-func TestLabRecordTools(t *testing.T) {
+func TestLabRecordToolTranscript(t *testing.T) {
 	machine := tool.NewMachine()
 	version, err := machine.Run(t.Context(), tool.Cmd{Name: "dpkg-query", Args: []string{"-W", "nfs-kernel-server", "mount"}})
 	if err != nil {

@@ -111,15 +111,16 @@ func (e *Exporter) reconcileMount(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if err := e.setSuspended(ctx, name, false); err != nil {
+	if err := e.setExportSuspended(ctx, name, false); err != nil {
 		return err
 	}
 	return e.syncKernelCaches(ctx)
 }
 
-// deviceToExport returns the device of the file system to export. It reuses the existing bind mount
-// if that was created from the same root. ZFS unmounts an automounted snapshot after some minutes,
-// and cannot mount it again while the bind mount pins it.
+// deviceToExport returns the device of the file system to export. If the export's bind mount was
+// created from the same root, it returns that mount's device without opening the root. This matters
+// for ZFS, which unmounts an automounted snapshot after some minutes and cannot mount it again
+// while the bind mount pins it.
 func (e *Exporter) deviceToExport(ctx context.Context, spec drivers.ExportSpec) (mounts.Device, error) {
 	before, err := e.lookupEntry(ctx, spec.ID)
 	if err != nil {
@@ -137,9 +138,9 @@ func (e *Exporter) deviceToExport(ctx context.Context, spec drivers.ExportSpec) 
 }
 
 // unmount suspends the export and removes its bind mount. The export stays suspended until
-// setSuspended resumes it.
+// setExportSuspended resumes it.
 func (e *Exporter) unmount(ctx context.Context, name string) error {
-	if err := e.setSuspended(ctx, name, true); err != nil {
+	if err := e.setExportSuspended(ctx, name, true); err != nil {
 		return err
 	}
 	if err := e.kernel.unmountWhenIdle(ctx, e.mountPath(name)); err != nil {
@@ -151,8 +152,8 @@ func (e *Exporter) unmount(ctx context.Context, name string) error {
 	return nil
 }
 
-// mount bind-mounts root at the export's path. The empty mount point is never served; see
-// grantOptions.
+// mount bind-mounts root at the export's path. Clients never see the empty mount point, because the
+// export has the "mountpoint" option.
 func (e *Exporter) mount(ctx context.Context, name, root string) error {
 	if err := os.MkdirAll(e.mountPath(name), 0o700); err != nil {
 		return fmt.Errorf("mount point: %w", err)
@@ -170,9 +171,9 @@ func (e *Exporter) mount(ctx context.Context, name, root string) error {
 	return nil
 }
 
-// setSuspended removes the named export from the kernel's export table while its mount changes, or
-// restores it.
-func (e *Exporter) setSuspended(ctx context.Context, name string, suspend bool) error {
+// setExportSuspended removes the named export from the kernel's export table while its mount
+// changes, or restores it.
+func (e *Exporter) setExportSuspended(ctx context.Context, name string, suspend bool) error {
 	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return err

@@ -133,7 +133,7 @@ func parseExportfs(output []byte, root string) (table, error) {
 		}
 		list := strings.Split(strings.TrimSuffix(opts, ")"), ",")
 		for i, option := range list {
-			list[i] = fixSignedID(option)
+			list[i] = anonIDToUnsigned(option)
 		}
 		slices.Sort(list)
 		t[grant{fields[0], client}] = list
@@ -141,9 +141,10 @@ func parseExportfs(output []byte, root string) (table, error) {
 	return t, nil
 }
 
-// fixSignedID converts a negative anonuid or anongid option back to its unsigned value. exportfs
-// prints IDs as signed 32-bit integers (utils/exportfs/exportfs.c, dump, nfs-utils 2.6 to 2.8).
-func fixSignedID(option string) string {
+// anonIDToUnsigned converts a negative anonuid or anongid option back to its unsigned value.
+// exportfs prints IDs as signed 32-bit integers (utils/exportfs/exportfs.c, dump, nfs-utils 2.6 to
+// 2.8).
+func anonIDToUnsigned(option string) string {
 	name, id, _ := strings.Cut(option, "=")
 	if name+"=" != anonUID && name+"=" != anonGID {
 		return option
@@ -172,13 +173,13 @@ func isCustomAnonID(option string) bool {
 	return ok && id != strconv.FormatUint(uint64(cairn.Nobody), 10)
 }
 
-// change is one exportfs invocation for several grants.
+// change is one exportfs invocation, which adds or removes several lines of the export table.
 type change struct {
 	options string // export options; "" removes the grants
 	grants  []grant
 }
 
-// maxGrants is the maximum number of grants per exportfs command line.
+// maxGrants is the maximum number of client:path pairs on one exportfs command line.
 const maxGrants = 200
 
 // diffTables returns the exportfs changes that turn the current table into the desired one.
@@ -193,7 +194,7 @@ func diffTables(have, want table) []change {
 	}
 	var list []change
 	for _, key := range slices.Sorted(maps.Keys(groups)) {
-		list = appendChanges(list, key, groups[key])
+		list = appendExportfsCalls(list, key, groups[key])
 	}
 	var removed []grant
 	for g := range have {
@@ -201,10 +202,10 @@ func diffTables(have, want table) []change {
 			removed = append(removed, g)
 		}
 	}
-	return appendChanges(list, "", removed)
+	return appendExportfsCalls(list, "", removed)
 }
 
-func appendChanges(list []change, options string, grants []grant) []change {
+func appendExportfsCalls(list []change, options string, grants []grant) []change {
 	slices.SortFunc(grants, compareGrants)
 	for chunk := range slices.Chunk(grants, maxGrants) {
 		list = append(list, change{options, chunk})

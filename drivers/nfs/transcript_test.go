@@ -26,7 +26,7 @@ func TestReplayToolTranscript(t *testing.T) {
 }
 
 // runAllToolCommands runs every command that the exporter uses, and some that fail. The lab records
-// the output. hold keeps the mount busy until release is called.
+// the output. The hold function keeps the mount busy until the release function is called.
 func runAllToolCommands(t *testing.T, run tool.Runner, hold, release func()) {
 	k := kernel{run: run}
 	other := grant{"/srv/cairn/" + string(snapshotID), "10.0.0.0/8"}
