@@ -65,7 +65,7 @@ func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a acce
 	return a, nil
 }
 
-// includes reports whether a grants every client in other the same access.
+// includes reports whether this list grants every client of the other list the same access.
 func (a accessList) includes(other accessList) bool {
 	return a.hostsWrite == other.hostsWrite && containsAll(a.readers, other.readers) && containsAll(a.writers, other.writers) && containsAll(a.hosts, other.hosts)
 }

@@ -23,8 +23,8 @@ func (a Account) uid() uint32 {
 	return cairn.LoginUID(a.Name)
 }
 
-// partitionAccounts splits accounts with different names into those that Samba can distinguish and
-// the names of the others. Samba ignores the case of names, and checks access by user ID.
+// partitionAccounts returns the accounts that Samba can tell apart, and the names of those that it
+// cannot. Samba ignores the case of names, and checks access by user ID.
 func partitionAccounts(accounts []Account) (distinct []Account, ambiguous []string) {
 	names, ids := make(map[string]int), make(map[uint32]int)
 	for _, account := range accounts {

@@ -73,7 +73,7 @@ func isSafePath(path string) bool {
 
 const safePathHint = "want an absolute path without spaces and special characters"
 
-// settings are the export settings under which clients connect.
+// settings are the parts of an export that affect its clients: mount, epoch, access and quota.
 type settings struct {
 	bindMount
 	epoch  uint64
@@ -82,7 +82,8 @@ type settings struct {
 	quota  quota
 }
 
-// allowsLiveUpdate reports whether clients that connected under t may stay connected under next.
+// allowsLiveUpdate reports whether connected clients may stay connected when these settings change
+// to the next ones.
 func (t settings) allowsLiveUpdate(next settings) bool {
 	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && next.access.includes(t.access)
 }
@@ -90,15 +91,16 @@ func (t settings) allowsLiveUpdate(next settings) bool {
 // service is a share in smb.conf.
 type service struct {
 	settings
-	// admission names the service's admission file. Once that file is removed, no client can
-	// connect under these settings, even through an smbd process that has an old configuration.
+	// admission names a marker file that must exist for a client to connect to this share. Removing
+	// the file thus revokes these settings, even in an smbd process that has an old configuration.
 	admission string
 }
 
-// bindMount is the mount through which smbd reaches a share's files: root is mounted at point. The
-// name of point includes the device number, because Samba remembers a client's open files by path
-// and file ID for minutes (lease_match in source3/smbd/open.c). It rejects a file with the same ID
-// at another path, or with another ID at the same path.
+// bindMount is the mount through which smbd reaches a share's files: the share's root directory is
+// mounted at the point field's path. The mount point's name includes the device number, because
+// Samba remembers a client's open files by path and file ID for minutes (lease_match in
+// source3/smbd/open.c). Samba rejects a file with the same ID at another path, or with another ID
+// at the same path.
 type bindMount struct {
 	root, point string
 	readOnly    bool

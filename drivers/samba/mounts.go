@@ -33,7 +33,8 @@ func ensureBindMount(root, point string, readOnly bool) error {
 	} else if err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("%s: %w", point, err)
 	}
-	if err := os.MkdirAll(point, 0o755); err != nil { // Users must be able to list their share's versions.
+	// Use mode 0755, so that users can list their share's previous versions.
+	if err := os.MkdirAll(point, 0o755); err != nil {
 		return err
 	}
 	flags := uintptr(unix.MS_REMOUNT | unix.MS_BIND | unix.MS_NOSUID | unix.MS_NODEV)

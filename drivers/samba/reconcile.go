@@ -24,16 +24,17 @@ func (e *Exporter) updateExports(ctx context.Context, name string, mutate func()
 	if err := e.updateRecordAndRevoke(name, mutate); err != nil {
 		return err
 	}
-	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileService(ctx, name) })
+	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileSMBShare(ctx, name) })
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, cairn.ErrTimeout) {
 		err = fmt.Errorf("%w: %w", cairn.ErrTimeout, err)
 	}
 	return err
 }
 
-// updateRecordAndRevoke runs mutate on the recorded exports. If a client loses access, it removes
-// the share's admission file, which Samba checks on every connect. From then on no client can
-// connect under the old settings, and all that did are recorded in sessionsDir.
+// updateRecordAndRevoke calls the mutate function to change the recorded exports. If a client loses
+// access, it removes the share's admission file, whose existence Samba checks on every connect. No
+// client can then connect under the old settings. The clients that are already connected are
+// recorded in sessionsDir.
 func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -56,20 +57,20 @@ func (e *Exporter) admissionFilePath(name string) string {
 	return filepath.Join(e.server.dir, admissionDir, name)
 }
 
-// desiredSettings returns the recorded settings of a service, and false if the service should have
-// no clients.
+// desiredSettings returns the recorded settings of an smb.conf share, and false if the share should
+// have no clients.
 func (e *Exporter) desiredSettings(name string) (settings, bool) {
 	entry, ok := e.record.Served()[name]
 	return e.settings[entry.Spec.ID], ok && len(entry.Spec.Rules) > 0
 }
 
-// reconcileService disconnects the service's revoked clients, and then updates its mounts and
-// smbd's configuration to match the desired settings.
-func (e *Exporter) reconcileService(ctx context.Context, name string) error {
+// reconcileSMBShare disconnects the revoked clients of an smb.conf share. It then updates the
+// share's mounts and smbd's configuration to match the desired settings.
+func (e *Exporter) reconcileSMBShare(ctx context.Context, name string) error {
 	if err := e.reconcileSnapshotMount(ctx, name); err != nil {
 		return err
 	}
-	if err := e.drainRevokedClients(ctx, name); err != nil {
+	if err := e.disconnectRevokedClients(ctx, name); err != nil {
 		return err
 	}
 	e.mu.Lock()
@@ -92,14 +93,14 @@ func (e *Exporter) reconcileService(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if err := e.publishService(name, next.bindMount); err != nil {
+	if err := e.writeShareConfigAndReload(name, next.bindMount); err != nil {
 		return err
 	}
 	return e.waitForRevocationTick(ctx)
 }
 
-// drainRevokedClients terminates the share's sessions that connected under revoked settings.
-func (e *Exporter) drainRevokedClients(ctx context.Context, name string) error {
+// disconnectRevokedClients terminates the share's sessions that connected under revoked settings.
+func (e *Exporter) disconnectRevokedClients(ctx context.Context, name string) error {
 	e.mu.Lock()
 	leaving := maps.Clone(e.draining)
 	e.mu.Unlock()
@@ -119,10 +120,10 @@ func (e *Exporter) drainRevokedClients(ctx context.Context, name string) error {
 	return nil
 }
 
-// publishService writes the share's desired settings to smb.conf and reloads smbd. The at parameter
-// is the mount that the caller has set up. If a concurrent call now needs a different mount,
-// publishService returns cairn.ErrStale and leaves the update to that call.
-func (e *Exporter) publishService(name string, at bindMount) error {
+// writeShareConfigAndReload writes the share's desired settings to smb.conf and reloads smbd. The
+// at parameter is the mount that the caller has set up. If a concurrent call now needs a different
+// mount, it returns cairn.ErrStale and leaves the update to that call.
+func (e *Exporter) writeShareConfigAndReload(name string, at bindMount) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	next, wanted := e.desiredSettings(name)
@@ -167,7 +168,7 @@ func (e *Exporter) writeConfigFiles() error {
 	}
 	// Record the revocations after the files are written, when no new process can read an old
 	// password.
-	revoked, err := e.revocations.recordAccounts(accounts)
+	revoked, err := e.revocations.recordAndRevokeReplaced(accounts)
 	if err != nil {
 		return err
 	}
@@ -177,8 +178,8 @@ func (e *Exporter) writeConfigFiles() error {
 	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services), 0o600)
 }
 
-// servedAccounts returns the accounts of all services, sorted by name. It deletes the accounts that
-// no export uses.
+// servedAccounts returns the accounts of all smb.conf shares, sorted by name. It deletes the
+// accounts that no export uses.
 func (e *Exporter) servedAccounts() []Account {
 	exported, served := make(map[string]bool), make(map[string]Account)
 	for _, t := range e.settings {

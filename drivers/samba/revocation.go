@@ -11,9 +11,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A client stays logged in even when it is connected to no share, and removing an admission file
-// does not end such a session. So the preexec script rejects a user whose smbd process started
-// before the user's account was replaced, and kills that process.
+// A client stays logged in even when it is connected to no share, so disconnecting a share's
+// clients does not end its session. Samba's preexec script therefore checks each new connect. If
+// the user's smbd process started before the account was replaced, the script rejects the user and
+// kills the process.
 
 const (
 	// revokedFile has a line for each replaced account: its name, and the time of the replacement
@@ -29,14 +30,16 @@ const (
 
 // revocations tracks the accounts that sessions may have logged in with.
 type revocations struct {
-	published map[uint32]Account // the last account with each user ID
-	revoked   map[string]int64   // by account name: smbd processes started before this clock tick are rejected
-	newest    int64
+	published map[uint32]Account // the latest account written for each user ID
+	// revoked maps an account name to the clock tick of its revocation. smbd processes that started
+	// earlier are rejected for that account.
+	revoked map[string]int64
+	newest  int64
 }
 
-// recordAccounts records the accounts that smbd now has, revokes the ones they replace, and returns
-// the contents of revokedFile.
-func (r *revocations) recordAccounts(accounts []Account) ([]byte, error) {
+// recordAndRevokeReplaced records smbd's current accounts and revokes the older accounts that they
+// replace. It returns the new contents of revokedFile.
+func (r *revocations) recordAndRevokeReplaced(accounts []Account) ([]byte, error) {
 	now, err := timeSinceBoot()
 	if err != nil {
 		return nil, err

@@ -42,20 +42,23 @@ type Exporter struct {
 	running context.Context
 	wg      sync.WaitGroup
 
-	calls calls.Calls // serializes the operations on each service
+	calls calls.Calls // serializes the operations on each smb.conf share
 	exportState
 }
 
 // exportState holds the requested exports and how far smbd has applied them.
 type exportState struct {
-	mu              sync.Mutex // guards the fields below; never held while waiting for smbd or clients
-	record          *record.Record
-	settings        map[drivers.ExportID]settings
-	accounts        map[string]Account // the latest account for each name
-	services        map[string]service
-	draining        map[string]string    // revoked admission ID -> smb.conf share whose old clients may remain
-	mounts          map[string]bindMount // each service's mount, recorded before it is created
-	versions        map[string]version   // mounted snapshots by export name
+	mu       sync.Mutex // guards the fields below; never held while waiting for smbd or clients
+	record   *record.Record
+	settings map[drivers.ExportID]settings
+	accounts map[string]Account // the latest account for each name
+	services map[string]service
+	// draining maps each revoked admission file to its smb.conf share, until the clients that
+	// connected under that file are disconnected.
+	draining map[string]string
+	// mounts holds the bind mount of each smb.conf share. It is recorded before it is created.
+	mounts          map[string]bindMount
+	versions        map[string]version // mounted snapshots by export name
 	lastAdmissionID int
 	space           map[string]string // contents of each smb.conf share's free-space file
 
@@ -188,7 +191,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	var mount bindMount
 	var limit quota
 	err = calls.RunWithContext(ctx, func() (err error) {
-		if mount, err = e.prepareRoot(spec); err == nil {
+		if mount, err = e.prepareShareRoot(spec); err == nil {
 			limit, err = detectQuota(spec)
 		}
 		return err
@@ -230,9 +233,9 @@ func (e *Exporter) validateSpec(spec drivers.ExportSpec) error {
 	return nil
 }
 
-// prepareRoot returns the bind mount for an export. It makes the root of a writable share
+// prepareShareRoot returns the bind mount for an export. It makes the root of a writable share
 // accessible to all SMB users, subject to Samba's ACLs, and to no other user of the machine.
-func (e *Exporter) prepareRoot(spec drivers.ExportSpec) (bindMount, error) {
+func (e *Exporter) prepareShareRoot(spec drivers.ExportSpec) (bindMount, error) {
 	mount := bindMount{root: spec.Root, readOnly: record.ReadOnly(spec)}
 	info, err := os.Stat(spec.Root)
 	switch {
@@ -276,8 +279,8 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	return nil
 }
 
-// Fence rejects epochs less than below from now on, and removes an export that has such an epoch.
-// It locks clients out without waiting for other calls.
+// Fence rejects epochs lower than the given one from now on, and removes an export that has such an
+// epoch. It locks clients out without waiting for other calls.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	withdrawn := e.record.Fence(id, below)

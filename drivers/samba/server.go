@@ -122,7 +122,8 @@ func (s *server) waitUntilListening(ctx context.Context, process *tool.Process) 
 		if err != nil {
 			return err
 		}
-		if listens && acceptsConnections(ctx, s.port) { // smbd binds IPv6 first, so check IPv4 too.
+		// smbd binds IPv6 first, so also check that it accepts IPv4 connections.
+		if listens && acceptsConnections(ctx, s.port) {
 			s.updateState(func() { s.canReload = true })
 			if err := s.reloadConfig(); err != nil { // Apply configuration changes made during the start.
 				return err
@@ -171,7 +172,7 @@ func (s *server) handleLogLine(text string) {
 	})
 }
 
-// updateState runs do under the lock and wakes the goroutines that wait for a change.
+// updateState calls the do function under the lock and wakes the goroutines that wait for a change.
 func (s *server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

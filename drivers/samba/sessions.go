@@ -15,9 +15,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Subdirectories of smbd's runtime directory. admissionDir holds each service's admission file.
-// sessionsDir holds a record for each process that has admitted a client, named after the admission
-// file and the PID.
+// Subdirectories of smbd's runtime directory. admissionDir holds a marker file for each share,
+// which must exist for a client to connect. sessionsDir holds a record for each process that has
+// admitted a client, named after the marker file and the PID.
 const (
 	admissionDir = "doors"
 	sessionsDir  = "sessions"
@@ -51,9 +51,9 @@ const (
 	pollInterval    = 5 * time.Millisecond
 )
 
-// listSessionPIDs returns the group's live smbd processes that admitted a client under the given
-// admission file (one per version of a share's settings), or under any if it is "". It removes the
-// records of exited processes.
+// listSessionPIDs returns the live smbd processes of the process group that serve clients. A
+// non-empty admission selects the clients that connected under one version of a share's settings.
+// It also removes the records of exited processes.
 func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
 	notes, err := os.ReadDir(filepath.Join(dir, sessionsDir))
 	if err != nil {
@@ -83,8 +83,8 @@ func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
 	return pids, nil
 }
 
-// terminateSessions terminates the smbd processes that admitted clients under revoked settings,
-// identified by their admission file, and waits until they have exited.
+// terminateSessions terminates the smbd processes whose clients connected under revoked settings,
+// and waits until they have exited. The admission parameter identifies those settings.
 func terminateSessions(ctx context.Context, dir, admission string, group int) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()

@@ -53,8 +53,8 @@ func detectQuota(spec drivers.ExportSpec) (quota, error) {
 	return quota{spec.ID, spec.Size}, nil
 }
 
-// updateSpaceFiles writes a service's free-space files, or removes them if it has no quota. The
-// caller holds e.mu.
+// updateSpaceFiles writes the files from which Samba reads a share's size and free space. It
+// removes them if the share has no quota. The caller holds e.mu.
 func (e *Exporter) updateSpaceFiles(name string) error {
 	s, link := e.services[name], filepath.Join(e.server.dir, spaceDir, name)
 	old, exists := e.space[name]
@@ -88,7 +88,8 @@ func (e *Exporter) updateSpaceFiles(name string) error {
 	return nil
 }
 
-// refreshSpaceLoop updates the free space of all services periodically until ctx is done.
+// refreshSpaceLoop periodically updates the free space that Samba reports for each share, until ctx
+// is done.
 func (e *Exporter) refreshSpaceLoop(ctx context.Context) {
 	ticker := time.NewTicker(spaceInterval)
 	defer ticker.Stop()

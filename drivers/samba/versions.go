@@ -9,7 +9,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// version is a snapshot that clients see under Previous Versions. It is mounted at point.
+// version is a snapshot that Windows clients see under Previous Versions. Its directory (root) is
+// mounted at the path in the point field.
 type version struct{ root, point string }
 
 // reconcileSnapshotMount mounts or unmounts the named snapshot as a previous version of its share.
