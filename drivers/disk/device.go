@@ -212,7 +212,7 @@ func checkUnused(device string) error {
 	return withExclusiveOpen(device, func(int) error { return nil })
 }
 
-// withExclusiveOpen opens the device exclusively and calls do with its descriptor.
+// withExclusiveOpen opens the device exclusively and passes its descriptor to the do function.
 func withExclusiveOpen(device string, do func(fd int) error) error {
 	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
 	switch {

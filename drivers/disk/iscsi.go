@@ -68,8 +68,8 @@ func (l Login) Connect(ctx context.Context) (device string, err error) {
 // logoutStaleSession ends the session of an earlier attachment, which the target rejects after a
 // failover. It returns cairn.ErrInUse while that session's device is in use.
 //
-// Otherwise Connect would overwrite the node record. After a restart, iscsid would log in with the
-// new record and put a different disk under the mounted file system.
+// If the session stayed, Connect would overwrite its open-iscsi node record. After a restart,
+// iscsid would log in with the new record and put a different disk under the mounted file system.
 func (l Login) logoutStaleSession(ctx context.Context) error {
 	sessions, err := listSessionDirs(l.Target)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 // loses power loses these writes. The kernel would not notice, and would assume that its next flush
 // had made them durable, so the relay replays them.
 type journal struct {
-	// unflushed changes in acknowledgement order; exchange.after holds each one's sequence number
+	// changes holds the unflushed changes in the order in which the server acknowledged them. Each
+	// one's sequence number is in its after field.
 	changes      []*exchange
 	size         int64  // memory used by changes, in bytes
 	acknowledged uint64 // total number of acknowledged changes
@@ -22,8 +23,8 @@ type journal struct {
 // memorySize returns the memory that journaling the change uses, including overhead.
 func (x *exchange) memorySize() int64 { return int64(len(x.data)) + 128 }
 
-// recordReply updates the journal for a reply. If a change was lost, it turns the reply to the
-// kernel's next flush into an error.
+// recordReply updates the journal for a reply from the server. If an acknowledged change was lost,
+// it makes the kernel's next flush fail.
 func (j *journal) recordReply(x *exchange, reply *client.Reply) {
 	switch x.Command {
 	case client.Read:

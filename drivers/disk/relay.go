@@ -55,15 +55,15 @@ type Relay struct {
 	progress *sync.Cond // signaled after each reply and when the relay stops
 	server   net.Conn   // the current connection
 	ready    bool       // whether the server connection accepts requests
-	// isShared is set while changes are sent with FUA and not journaled. It changes between
-	// connections.
+	// isShared is set if other hosts may write to the volume. Changes are then sent with FUA and
+	// not journaled. The value changes only on a reconnect.
 	isShared bool
 	stopped  bool
 	waiting  map[uint64]*exchange // unanswered requests by cookie
 	journal  journal
 }
 
-// exchange is a request with its write payload.
+// exchange is an NBD request from the kernel or the relay, together with its write payload.
 type exchange struct {
 	client.Request
 	data []byte
@@ -100,7 +100,8 @@ func (r *Relay) Run(ctx context.Context) error {
 	return err
 }
 
-// reconnectLoop serves one server connection after another until Open or Grown fails.
+// reconnectLoop serves one server connection after another, until the Config.Open or Config.Grown
+// callback fails.
 func (r *Relay) reconnectLoop(ctx context.Context) (err error) {
 	for server := r.config.Server; ; {
 		r.serveConnection(server.Conn(), server.State)
@@ -345,8 +346,8 @@ func (r *Relay) forwardReplies(in io.Reader) error {
 	}
 }
 
-// completeRequest records a reply. It must run before the kernel sees the reply and can reuse the
-// cookie.
+// completeRequest removes an answered request from the waiting set and updates the journal. It must
+// run before the kernel sees the reply, because the kernel may then reuse the request's cookie.
 func (r *Relay) completeRequest(x *exchange, reply *client.Reply) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// TestSectorSize checks that the NBD server announces large sectors to the host.
-func TestSectorSize(t *testing.T) {
+// TestServerAnnouncesLargeSectors checks that the NBD server announces large sectors to the host.
+func TestServerAnnouncesLargeSectors(t *testing.T) {
 	m := newFixture(t, size)
 	for sectorSize, want := range map[int64]uint32{0: 1, 512: 1, 4096: 4096} {
 		m.spec.SectorSize = sectorSize

@@ -36,17 +36,18 @@ type TargetConfig struct {
 // Server is an iSCSI target implementation, such as LIO or tgtd. Calls for one volume are
 // serialized. Calls for different volumes may be concurrent.
 type Server interface {
-	// Open creates or updates a target so that it admits exactly the configured hosts. An existing
-	// target of that name has the same disk, size and epoch. When Open returns, the sessions of
-	// removed hosts are closed. The other hosts keep their access.
+	// Open creates or updates a target so that it admits exactly the configured hosts. The caller
+	// guarantees that an existing target of that name has the same disk, size and epoch. When Open
+	// returns, the sessions of removed hosts are closed. The other hosts keep their access.
 	Open(ctx context.Context, cfg TargetConfig) error
 	// Shut removes a target and waits for its in-flight requests. It succeeds if the target does
 	// not exist.
 	Shut(ctx context.Context, name string) error
 }
 
-// Pauser is a Server that keeps a target's disk, and with it the SCSI persistent reservations,
-// until Shut. Its Open also resumes a paused target, and accepts a larger size for an open one.
+// Pauser is an optional interface of a Server that can stop a target's I/O without losing its SCSI
+// persistent reservations. The server keeps the target's disk until the Shut method is called. Its
+// Open method must also resume a paused target, and accept a larger size for an open target.
 type Pauser interface {
 	// Pause closes the target's sessions and rejects logins until the next Open. It returns when no
 	// request is in progress. It succeeds for a target that is not open.
@@ -65,8 +66,8 @@ type Config struct {
 	Logger  *slog.Logger
 }
 
-// Exporter implements drivers.Exporter on top of a Server. It checks the guard only in Export, so
-// the caller must use Fence to stop a running export.
+// Exporter implements drivers.Exporter on top of a Server. It checks the node's right to serve
+// (drivers.Guard) only in Export, so the caller must use Fence to stop a running export.
 type Exporter struct {
 	config Config
 	calls  calls.Calls // serializes the operations on each disk
@@ -197,8 +198,8 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 	})
 }
 
-// registerExport checks the epoch and records spec as requested. Until markSpecApplied succeeds,
-// Exports lists the export without rules.
+// registerExport checks the epoch and records spec as the desired state of the export. Until
+// markSpecApplied succeeds, Exports lists the export without rules.
 func (e *Exporter) registerExport(spec drivers.ExportSpec) (*export, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -389,8 +390,8 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence closes the replica's sessions whose epoch is less than below, rejects new ones, and waits
-// for in-flight requests. Snapshots stay readable.
+// Fence stops serving the replica in epochs lower than the given one. It closes the sessions,
+// rejects new ones, and waits for in-flight requests. Snapshots stay readable.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)

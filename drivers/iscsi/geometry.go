@@ -18,7 +18,7 @@ import (
 // geometry describes the file or block device that backs a volume.
 type geometry struct {
 	size             int64 // bytes that hosts see
-	deviceSectorSize int64 // 0 for a file
+	deviceSectorSize int64 // sector size of a block device; 0 for a file
 	fileID           string
 }
 

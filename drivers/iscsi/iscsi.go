@@ -142,8 +142,8 @@ func hostFromRule(rule cairn.AccessRule, secrets Secrets) (Host, error) {
 		return Host{}, fmt.Errorf("access rule %s: %w", rule.ID, err)
 	}
 	secret := secrets(rule.ID)
-	// The derived secret differs from the password that the host was given, so the host could not
-	// log in.
+	// Reject the rule if the derived secret differs from the password that the host was given,
+	// because the host could not log in.
 	if !rule.Secret.Matches(secret) {
 		return Host{}, fmt.Errorf("access rule %s: its secret is not the one that this node derives: %w", rule.ID, cairn.ErrInvalid)
 	}

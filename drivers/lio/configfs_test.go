@@ -31,7 +31,7 @@ var objects = []struct {
 	{"adapter", regexp.MustCompile(`^core/(fileio|iblock)_\d+$`)},
 }
 
-func objectKind(dir string) string {
+func configfsDirKind(dir string) string {
 	for _, o := range objects {
 		if o.path.MatchString(dir) {
 			return o.kind
@@ -44,9 +44,11 @@ func objectKind(dir string) string {
 // real kernel (testdata/objects.txt). The rules for removal match the behavior seen in the lab
 // test.
 type fakeConfigfs struct {
-	recorded map[string][]string // directory entries by kind; subdirectories end with "/"
-	nodes    map[string]string   // file contents by path; "/" for a directory, "->path" for a link
-	created  map[string]bool     // directories that Mkdir has created explicitly
+	// recorded holds the entries that a real kernel puts in each kind of new directory.
+	// Subdirectories end with "/".
+	recorded map[string][]string
+	nodes    map[string]string // file contents by path; "/" for a directory, "->path" for a link
+	created  map[string]bool   // directories that Mkdir has created explicitly
 	device   bool
 }
 
@@ -68,7 +70,7 @@ func newFakeConfigfs(t *testing.T) *fakeConfigfs {
 func pathError(op, name string, err error) error { return &fs.PathError{Op: op, Path: name, Err: err} }
 
 func (k *fakeConfigfs) Mkdir(dir string) error {
-	kind := objectKind(dir)
+	kind := configfsDirKind(dir)
 	switch parent := path.Dir(dir); {
 	case k.nodes[dir] != "":
 		return pathError("mkdir", dir, syscall.EEXIST)

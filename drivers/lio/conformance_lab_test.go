@@ -51,7 +51,7 @@ func TestLabRecoversIfStoppedAtAnyConfigfsCall(t *testing.T) {
 	t.Cleanup(func() {
 		mustRunShell(t, "cd %s; rmdir iscsi/iqn.2003-01.org.linux-iscsi.theirs core/fileio_0/theirs core/fileio_0", root)
 	})
-	sweepCrashPoints(t, func() Files { return root }, disk)
+	checkCrashAtEachCall(t, func() Files { return root }, disk)
 }
 
 // TestLabLibiscsiSuite checks that libiscsi's tests fail no more often on a thin LVM volume than on

@@ -63,12 +63,12 @@ func (s *Server) configureACL(cfg iscsi.TargetConfig, host iscsi.Host) error {
 		setting{"userid", host.CHAP.User}, setting{"password", host.CHAP.Password})
 }
 
-// revokeIfDetached locks out an initiator whose ACL matches no host in cfg. It pauses the target
-// first, because the host would get I/O errors if its LUN disappeared during a session.
+// revokeInitiatorIfDetached locks out an initiator whose ACL matches no host in cfg. It pauses the
+// target first, because the host would get I/O errors if its LUN disappeared during a session.
 //
 // The holder of a reservation keeps its ACL, without a password. Removing the ACL would release the
 // reservation, and let fenced hosts write.
-func (s *Server) revokeIfDetached(ctx context.Context, cfg iscsi.TargetConfig, initiator string) error {
+func (s *Server) revokeInitiatorIfDetached(ctx context.Context, cfg iscsi.TargetConfig, initiator string) error {
 	group := portalGroupPath(cfg.Name)
 	acl := group + "/acls/" + initiator
 	password, err := s.readAttr(acl + "/auth/password")

@@ -38,8 +38,10 @@ type Server struct {
 	config Config
 	files  Files
 
-	mu       sync.Mutex
-	retained map[string]retainedTarget // by the disk's serial number
+	mu sync.Mutex
+	// retained holds the targets kept from an earlier process for their persistent reservations, by
+	// disk serial number.
+	retained map[string]retainedTarget
 }
 
 var (
@@ -72,8 +74,8 @@ func New(ctx context.Context, config Config) (*Server, error) {
 	return s, nil
 }
 
-// removeAllTargets removes Cairn's targets and disks. With keepReserved, it retains those that have
-// a reservation.
+// removeAllTargets removes Cairn's targets and disks. With keepReserved, it keeps those that have a
+// SCSI persistent reservation.
 func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error {
 	if _, err := s.files.List("core"); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the kernel has no target, or configfs is not mounted; try: modprobe -a target_core_mod iscsi_target_mod: %w", cairn.ErrNotSupported)
@@ -157,7 +159,7 @@ func (s *Server) ensureLink(to, name string) error {
 // Open implements iscsi.Server. It changes an existing target in place, because the kernel drops a
 // host's persistent reservations with the host's ACL.
 func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
-	if err := s.adoptRetainedTarget(ctx, cfg); err != nil {
+	if err := s.reuseOrRemoveRetainedTarget(ctx, cfg); err != nil {
 		return err
 	}
 	cfg.Hosts = lowercaseInitiators(cfg.Hosts)
@@ -169,7 +171,7 @@ func (s *Server) Open(ctx context.Context, cfg iscsi.TargetConfig) error {
 		return err
 	}
 	for _, initiator := range acls {
-		if err := s.revokeIfDetached(ctx, cfg, initiator); err != nil {
+		if err := s.revokeInitiatorIfDetached(ctx, cfg, initiator); err != nil {
 			return err
 		}
 	}
@@ -247,8 +249,8 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 	case strings.ContainsAny(cfg.Root, ",\n"):
 		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
 	case device && (cfg.SectorSize == 0 || cfg.SectorSize >= cfg.DeviceSectorSize):
-		// Use iblock for a device, unless hosts need smaller sectors than it has. That requires the
-		// page cache, and so fileio.
+		// Use the iblock backstore for a device, unless hosts need smaller sectors than the device
+		// has. Smaller sectors require the page cache, which only the fileio backstore uses.
 		kind, control = "iblock", "udev_path="+cfg.Root+",readonly=0"
 	}
 	dir := "core/" + kind + hbaSuffix + "/" + cfg.Disk.Serial

@@ -93,12 +93,12 @@ func TestOpenAndShutTargets(t *testing.T) {
 }
 
 func TestRecoversIfStoppedAtAnyConfigfsCall(t *testing.T) {
-	sweepCrashPoints(t, func() Files { return newFakeConfigfs(t) }, newTargetConfig().Root)
+	checkCrashAtEachCall(t, func() Files { return newFakeConfigfs(t) }, newTargetConfig().Root)
 }
 
-// sweepCrashPoints simulates a crash at each configfs call in turn. It checks that the next process
-// removes all of Cairn's objects and leaves foreign ones alone.
-func sweepCrashPoints(t *testing.T, files func() Files, disk string) {
+// checkCrashAtEachCall simulates a crash at each configfs call in turn. It checks that the next
+// process removes all of Cairn's objects and leaves foreign ones alone.
+func checkCrashAtEachCall(t *testing.T, files func() Files, disk string) {
 	newConfig := func(hosts ...string) iscsi.TargetConfig {
 		newConfig := newTargetConfig(hosts...)
 		newConfig.Root = disk

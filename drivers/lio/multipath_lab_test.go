@@ -14,9 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// TestLabMultipath connects a host to a volume through two portals. Both paths must report the same
-// WWID and ALUA state, and dm-multipath must continue on one path when the other fails.
-func TestLabMultipath(t *testing.T) {
+// TestLabMultipathSurvivesPathFailure connects a host to a volume through two portals. Both paths
+// must report the same WWID and ALUA state, and dm-multipath must continue on one path when the
+// other fails.
+func TestLabMultipathSurvivesPathFailure(t *testing.T) {
 	portals := []netip.AddrPort{netip.MustParseAddrPort("127.0.1.1:3260"), netip.MustParseAddrPort("127.0.1.2:3260")}
 	disk := newBackingFile(t)
 	server, err := New(t.Context(), Config{Listen: portals, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})

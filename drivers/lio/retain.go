@@ -24,8 +24,8 @@ type retainedTarget struct {
 	expiry     *time.Timer
 }
 
-// diskAlias returns the epoch and file ID that are stored as a disk's alias. A later process reuses
-// the disk only if they match.
+// diskAlias encodes the epoch and file ID for a disk's configfs alias attribute. After a restart,
+// the disk is reused only if its alias still matches.
 func diskAlias(cfg iscsi.TargetConfig) string {
 	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
@@ -75,9 +75,9 @@ func (s *Server) hasRetainedTarget(serial string) bool {
 	return ok
 }
 
-// adoptRetainedTarget handles a target that was kept from an earlier process for the disk in cfg.
-// It reuses the target if its name, epoch and file match cfg, and otherwise removes it.
-func (s *Server) adoptRetainedTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
+// reuseOrRemoveRetainedTarget looks for a target of cfg's disk that was kept from an earlier
+// process. It reuses the target if its name, epoch and file match cfg, and otherwise removes it.
+func (s *Server) reuseOrRemoveRetainedTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, ok := s.retained[cfg.Disk.Serial]

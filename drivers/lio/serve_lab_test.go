@@ -58,11 +58,11 @@ func recordConfigfsObjects(t *testing.T, disk string) string {
 		if err := root.Mkdir(dir); err != nil && dir != "iscsi" {
 			t.Fatal(err)
 		}
-		if objectKind(dir) == "disk" {
+		if configfsDirKind(dir) == "disk" {
 			mustRunShell(t, "cd %s/%s; echo -n fd_dev_name=%s,fd_dev_size=1048576 >control; echo 1 >enable", root, dir, disk)
 		}
 		for line := range strings.Lines(mustRunShell(t, `cd %s/%s; find . -mindepth 1 -type d -printf '%%P/\n' -o -type f -printf '%%P\n' | grep -v -e statistics -e '^iqn' -e '/iqn' | LC_ALL=C sort`, root, dir)) {
-			fmt.Fprintf(&text, "%s %s\n", objectKind(dir), strings.TrimSpace(line))
+			fmt.Fprintf(&text, "%s %s\n", configfsDirKind(dir), strings.TrimSpace(line))
 		}
 	}
 	mustRunShell(t, "cd %s; rmdir iscsi/iqn.x/tpgt_1/acls/iqn.y/lun_1 iscsi/iqn.x/tpgt_1/acls/iqn.y iscsi/iqn.x/tpgt_1/lun/lun_1 iscsi/iqn.x/tpgt_1 iscsi/iqn.x core/fileio_9/x core/fileio_9", root)
@@ -77,8 +77,8 @@ func newBackingFile(t *testing.T) string {
 	return disk
 }
 
-// TestLabRecordObjects regenerates testdata/objects.txt.
-func TestLabRecordObjects(t *testing.T) {
+// TestLabRecordConfigfsObjects regenerates testdata/objects.txt.
+func TestLabRecordConfigfsObjects(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(os.Getenv("CAIRN_LAB_OUT"), "objects.txt"), []byte(recordConfigfsObjects(t, newBackingFile(t))), 0o600); err != nil {
 		t.Fatal(err)
 	}

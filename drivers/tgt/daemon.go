@@ -108,7 +108,7 @@ func (d *daemon) findTarget(name string) *target {
 }
 
 // allocateTarget registers a new target with a fresh ID. IDs are never reused, because a host that
-// is logging in to the old target would end up in the new one.
+// is logging in to a removed target would end up in a new one with the same ID.
 func (d *daemon) allocateTarget(cfg iscsi.TargetConfig) *target {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -247,9 +247,9 @@ func (d *daemon) admitHost(ctx context.Context, t *target, host iscsi.Host) erro
 	return d.updateInitiatorBinding(ctx, t, host, opBind)
 }
 
-// updateInitiatorBinding adds or removes a host's initiator name. tgtd compares names exactly, and
-// a host may send its name as it was attached or in lower case, which is the normal form (RFC
-// 3722).
+// updateInitiatorBinding adds or removes a host's initiator name in the target's access list. It
+// does so for both the name as given and its lower-case normal form (RFC 3722). A host may send
+// either form, and tgtd compares names exactly.
 func (d *daemon) updateInitiatorBinding(ctx context.Context, t *target, host iscsi.Host, change op) error {
 	for _, name := range slices.Compact([]string{host.Initiator, strings.ToLower(host.Initiator)}) {
 		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: change, Target: t.id}, "initiator-name="+name)
@@ -343,8 +343,9 @@ type session struct {
 	connection uint32
 }
 
-// closeConnections closes the target's connections that are not yet in closed. It reports whether
-// the target had none: tgtd lists a closed connection until its last request has completed.
+// closeConnections closes the target's connections, skipping those in the closed map, and adds them
+// to that map. It reports whether tgtd listed no connections. tgtd lists a closed connection until
+// its last request has completed.
 func (d *daemon) closeConnections(ctx context.Context, t *target, closed map[session]bool) (isIdle bool, err error) {
 	output, err := d.control.call(ctx, request{Mode: modeConnection, Op: opShow, Target: t.id}, "")
 	if err != nil {

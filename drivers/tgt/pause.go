@@ -26,8 +26,8 @@ const (
 // the disk.
 //
 // tgtd checks the initiator's name only when a login starts, so a login in progress can still
-// become a session. noPendingLogins reports that there is no such login. Otherwise the disk is made
-// read-only, so that a late session cannot write.
+// become a session. If such a login may exist, pauseTarget makes the disk read-only, so that the
+// late session cannot write, and returns false.
 func (d *daemon) pauseTarget(ctx context.Context, t *target) (noPendingLogins bool, err error) {
 	if err := d.rejectLogins(ctx, t); err != nil {
 		return false, err

@@ -153,12 +153,12 @@ func isSafePath(path string) bool { return !strings.ContainsAny(path, ",\n\x00")
 
 // Shut implements iscsi.Server. It succeeds if tgtd is not running, because nothing is served then.
 func (s *Server) Shut(ctx context.Context, name string) error {
-	return s.withdrawTarget(ctx, name, func(d *daemon) error { return d.removeTarget(ctx, name) })
+	return s.forgetAndStopTarget(ctx, name, func(d *daemon) error { return d.removeTarget(ctx, name) })
 }
 
 // Pause implements iscsi.Pauser.
 func (s *Server) Pause(ctx context.Context, name string) error {
-	return s.withdrawTarget(ctx, name, func(d *daemon) error {
+	return s.forgetAndStopTarget(ctx, name, func(d *daemon) error {
 		t := d.findTarget(name)
 		if t == nil || !t.hasDisk {
 			return d.removeTarget(ctx, name)
@@ -168,9 +168,9 @@ func (s *Server) Pause(ctx context.Context, name string) error {
 	})
 }
 
-// withdrawTarget removes the target from the set that is restored when tgtd restarts, and calls the
-// stop function if tgtd is running.
-func (s *Server) withdrawTarget(ctx context.Context, name string, stop func(*daemon) error) error {
+// forgetAndStopTarget keeps the target from being restored when tgtd restarts, and calls the stop
+// function if tgtd is running.
+func (s *Server) forgetAndStopTarget(ctx context.Context, name string, stop func(*daemon) error) error {
 	s.updateState(func() { delete(s.wanted, name) })
 	daemon, err := s.waitForDaemon(ctx)
 	switch {
@@ -182,7 +182,7 @@ func (s *Server) withdrawTarget(ctx context.Context, name string, stop func(*dae
 	return stop(daemon)
 }
 
-// updateState runs do under the lock and wakes the goroutines that wait for a change.
+// updateState calls the do function under the lock and wakes the goroutines that wait for a change.
 func (s *Server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -216,13 +216,13 @@ func (s *Server) waitForDaemon(ctx context.Context) (*daemon, error) {
 
 // superviseDaemon keeps tgtd running until the server is closed.
 func (s *Server) superviseDaemon() {
-	tool.Supervise(s.running, initialBackoff, s.runAndRecordFailure, func(err error, pause time.Duration) {
+	tool.Supervise(s.running, initialBackoff, s.runDaemonAndRecordExit, func(err error, pause time.Duration) {
 		s.config.Logger.Error("tgtd has ended; iSCSI volumes are unavailable until it restarts", "error", err, "restart_in", pause)
 	})
 }
 
-// runAndRecordFailure runs tgtd until it exits, and stores the cause for waitForDaemon.
-func (s *Server) runAndRecordFailure(ctx context.Context) error {
+// runDaemonAndRecordExit runs tgtd until it exits, and stores the cause for waitForDaemon.
+func (s *Server) runDaemonAndRecordExit(ctx context.Context) error {
 	s.updateState(func() { s.failure = nil })
 	err := fmt.Errorf("tgtd is not running: %w", s.runProcess(ctx))
 	s.updateState(func() {

@@ -35,9 +35,9 @@ func TestNativeSectorSize(t *testing.T) {
 	}
 }
 
-// TestNativeBlockDeviceSectorsAndDiscard checks that hosts can use 512-byte sectors on a device
-// with 4 KiB sectors, and that they are offered no discards.
-func TestNativeBlockDeviceSectorsAndDiscard(t *testing.T) {
+// TestNativeDeviceHasSmallSectorsButNoDiscard checks that hosts can use 512-byte sectors on a
+// device with 4 KiB sectors, and that they are offered no discards.
+func TestNativeDeviceHasSmallSectorsButNoDiscard(t *testing.T) {
 	requirePrograms(t, "tgtd", "losetup")
 	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and loop devices")

@@ -137,8 +137,8 @@ func (s *Session) roundTrip(header [48]byte, out []byte) (_ [48]byte, in []byte,
 	}
 }
 
-// executeSCSI runs a SCSI command that writes out or reads inSize bytes. It repeats the command
-// after a check condition, which is how a target reports a unit attention.
+// executeSCSI runs a SCSI command that either sends the data in out or receives inSize bytes. It
+// repeats the command after a check condition, which is how a target reports a unit attention.
 func (s *Session) executeSCSI(cdb, out []byte, inSize int) (status byte, in []byte, err error) {
 	const read, write, attempts = 0xc1, 0xa1, 4
 	request := [48]byte{0: 0x01, 1: read, 9: 1}

@@ -21,9 +21,9 @@ var suites = []string{
 	"ReadOnly", "ReportSupportedOpcodes", "TestUnitReady", "Unmap", "WriteSame16", "iSCSIResiduals",
 }
 
-// CompareWithBareDisk fails the test if iscsi-test-cu reports different numbers of failures for a
-// Cairn volume and for a bare disk, which is a plain LUN of the same server without authentication.
-// The suite logs in as the hosts one and two, so both disks must admit them.
+// CompareWithBareDisk runs iscsi-test-cu on a Cairn volume and on a bare disk, and fails the test
+// if the numbers of failures differ. A bare disk is a plain LUN of the same server without
+// authentication. Both disks must admit the two given hosts.
 func CompareWithBareDisk(t *testing.T, volume cairn.ExportLocation, bare string, one, two cairn.AccessRule) {
 	t.Helper()
 	chap := cairn.AttachmentCHAP(one.ID, drivertest.VolumeSecret(one.ID))
