@@ -39,8 +39,9 @@ type assignment struct {
 	announcementsLeft int // number of announcements still to send
 }
 
-// announcements is how many times a new address is announced, once per renewal. An announcement may
-// be lost, and the previous owner may reply in between.
+// announcements is how many times a new address is announced to the neighbors, once per renewal.
+// One is not enough: it may be lost, and the address's previous node may still answer ARP requests
+// afterwards.
 const announcements = 10
 
 // AddOrRenew adds the address or extends its lifetime. It does nothing if the wanted callback,

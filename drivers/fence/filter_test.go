@@ -43,7 +43,7 @@ func (f *fakeNetfilter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 		return tool.Result{}, nil
 	}
 	before := cloneTables(f.tables)
-	if err := f.applyScript(c); err != nil {
+	if err := f.applyNftScript(c); err != nil {
 		f.tables = before
 		return tool.Result{}, err
 	}
@@ -64,7 +64,7 @@ func cloneTables(tables map[string]map[string]map[string]time.Time) map[string]m
 	return copied
 }
 
-func (f *fakeNetfilter) applyScript(c tool.Cmd) error {
+func (f *fakeNetfilter) applyNftScript(c tool.Cmd) error {
 	for number, line := range strings.Split(string(c.Stdin), "\n") {
 		words := strings.Fields(strings.NewReplacer("{", " ", "}", " ").Replace(line))
 		if len(words) < 2 {

@@ -133,19 +133,19 @@ func (g *Gate) Shut(ctx context.Context) error {
 // Renew keeps traffic passing until shortly before the lease expires, and returns the new timeout.
 // It returns errGateLost if traffic is already blocked.
 func (g *Gate) Renew(ctx context.Context, lease Lease) (time.Duration, error) {
-	return g.openWithTicket(ctx, lease, "delete element inet %[1]s open { %[2]d }\n", func(context.Context) error { return nil })
+	return g.openUnlessDelayed(ctx, lease, "delete element inet %[1]s open { %[2]d }\n", func(context.Context) error { return nil })
 }
 
-// Open lets the port's traffic pass and returns how long it will. It first checks that the lease is
-// valid, and then calls verify, which must succeed. It returns errGateLost if these checks took so
-// long that their result may be stale.
+// Open lets the port's traffic pass and returns the time until the packet filter blocks it again.
+// It first checks that the lease is valid, and then calls the verify function, which must succeed.
+// It returns errGateLost if these checks took so long that their result may be stale.
 func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Context) error) (time.Duration, error) {
-	return g.openWithTicket(ctx, lease, "flush set inet %[1]s open\n", verify)
+	return g.openUnlessDelayed(ctx, lease, "flush set inet %[1]s open\n", verify)
 }
 
-// openWithTicket opens the gate with a timeout that is guaranteed to expire before the lease. The
-// kernel starts the timeout when it receives the command, which can be arbitrarily late, because
-// this process may be paused just before. So the command also deletes a ticket, which is an
+// openUnlessDelayed opens the gate with a timeout that is guaranteed to expire before the lease.
+// The kernel starts the timeout when it receives the command, which can be arbitrarily late,
+// because this process may be paused just before. So the command also deletes a ticket, which is an
 // expiring set element that was added before the lease was read. If the ticket has expired, the
 // whole command fails.
 //
@@ -154,7 +154,7 @@ func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Contex
 //	t3 < t1 + quarter   the kernel applies the command
 //
 // The gate closes at t3 + (L - quarter) < t1 + L <= t2 + L, which is when the lease expires.
-func (g *Gate) openWithTicket(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
+func (g *Gate) openUnlessDelayed(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	quarter := (lease() / 4).Truncate(time.Millisecond)

@@ -52,16 +52,16 @@ func TestOtherServerOnPortBlocksTraffic(t *testing.T) {
 	foreign = cairn.ErrInUse
 	// Force the next reconcile to renew the packet filter and check the listener.
 	w.exporter.renewAt, w.exporter.checkAt = time.Time{}, time.Time{}
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if w.filter.passesTraffic() {
 		t.Error("the gate is open although a foreign server listens")
 	}
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if w.filter.passesTraffic() {
 		t.Error("the gate reopened although a foreign server still listens")
 	}
 	foreign = nil
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if !w.filter.passesTraffic() {
 		t.Error("the gate did not reopen")
 	}

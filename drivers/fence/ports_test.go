@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func TestCheckPorts(t *testing.T) {
+func TestCheckPortsRejectsUnfilteredPorts(t *testing.T) {
 	for name, tt := range map[string]struct {
 		ports   string
 		wantErr string // expected error text; "" if the packet filter covers all ports
@@ -93,18 +93,18 @@ func TestUnfilteredPortRemovesFencedExports(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if len(w.exports) != 2 || !w.filter.passesTraffic() {
 		t.Fatalf("before: %v", w.exports)
 	}
 	listen("tcp 2049\ntcp 20490\n")
 	w.failUnexport = true
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if w.filter.passesTraffic() {
 		t.Error("the gate is open although clients can bypass it")
 	}
 	w.failUnexport = false
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if _, served := w.exports[newFencedSpec("r1", 1).ID]; served || len(w.exports) != 1 {
 		t.Errorf("exports after an uncovered port appeared: %v", w.exports)
 	}
@@ -112,7 +112,7 @@ func TestUnfilteredPortRemovesFencedExports(t *testing.T) {
 		t.Errorf("Export with an uncovered port = %v", err)
 	}
 	listen("tcp 2049\n")
-	w.exporter.reconcile(t.Context())
+	w.exporter.reconcileFilterAndAddresses(t.Context())
 	if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil || len(w.exports) != 2 {
 		t.Errorf("Export after the uncovered port closed = %v, exports %v", err, w.exports)
 	}

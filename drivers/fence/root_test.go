@@ -148,7 +148,9 @@ func (n *network) dialFromClient(address string) (net.Conn, error) {
 	}
 	done := make(chan answer)
 	go func() {
-		runtime.LockOSThread() // Never unlocked, so the thread in the other namespace exits with the goroutine.
+		// Leave the thread locked, so that it exits with the goroutine instead of being reused in
+		// the wrong namespace.
+		runtime.LockOSThread()
 		if err := unix.Setns(n.client, unix.CLONE_NEWNET); err != nil {
 			done <- answer{nil, err}
 			return
@@ -270,9 +272,9 @@ func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
 	})
 }
 
-// A delayed nft command must not let traffic through: neither an Open whose ticket (its deadline)
-// has expired, nor a Renew after traffic was blocked.
-func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
+// A delayed nft command must not let traffic through. The test covers an Open whose deadline has
+// expired, and a Renew after traffic was blocked.
+func TestRootLateCommandDoesNotUnblockTraffic(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		g := n.gate
 		if err := g.Create(t.Context(), false); err != nil {
@@ -311,7 +313,7 @@ func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
 
 // A reply that the server sends while the packet filter blocks traffic must not be delivered later.
 // The connection is reset instead.
-func TestRootClosedGateResetsLateReply(t *testing.T) {
+func TestRootLateReplyResetsBlockedConnection(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		listener, err := net.Listen("tcp", "10.0.0.1:2049")
 		if err != nil {

@@ -12,14 +12,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// FencedExporter wraps an exporter. It serves the exports that need fencing behind a gate, and
-// renews the gate and the service addresses. The gate has three states:
+// FencedExporter wraps an exporter. It serves the exports that need fencing behind a gate, which is
+// a packet filter that blocks clients unless it is renewed. It renews the gate and the service
+// addresses. The gate has three states:
 //
 //   - absent: no export needs fencing and there is no table, so other shares do not depend on the
 //     lease.
 //   - closed: another node may have taken over one of the exports, so all clients are blocked.
-//   - open: the gate has been open continuously since all exports were verified, under a lease, to
-//     belong to this node.
+//   - open: all exports were verified, under a lease, to belong to this node, and the gate has not
+//     closed since.
 //
 // Only the change from closed to open needs verification. While the gate is open the lease has not
 // expired, so no export can have been taken over.
@@ -38,7 +39,8 @@ type FencedExporter struct {
 	supportErr error // why this machine cannot create the packet filter gate, as of the last check
 	lastErr    error // result of the last reconcileGate
 	pending    map[drivers.ExportID]drivers.ExportSpec
-	// fenced maps each export that needs fencing and may be reachable to its service address.
+	// fenced holds the exports that need fencing and that clients may be able to reach. The values
+	// are their service addresses.
 	fenced map[drivers.ExportID]netip.Prefix
 	// withholdTables holds the names of the nftables tables that Withhold is using to pause
 	// clients.
@@ -110,7 +112,7 @@ func (k *FencedExporter) Run(ctx context.Context) {
 	ticker := time.NewTicker(k.config.Every)
 	defer ticker.Stop()
 	for {
-		k.reconcile(ctx)
+		k.reconcileFilterAndAddresses(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -119,9 +121,9 @@ func (k *FencedExporter) Run(ctx context.Context) {
 	}
 }
 
-// reconcile updates the packet filter gate, and renews the service addresses whenever it has opened
-// or renewed the gate.
-func (k *FencedExporter) reconcile(ctx context.Context) {
+// reconcileFilterAndAddresses updates the packet filter gate, and renews the service addresses
+// whenever it has opened or renewed the gate.
+func (k *FencedExporter) reconcileFilterAndAddresses(ctx context.Context) {
 	if k.SupportError() != nil {
 		k.recheckFencingSupport(ctx)
 		return
@@ -258,9 +260,9 @@ func (k *FencedExporter) removeFencedExports(ctx context.Context, cause error) e
 	return errors.Join(fmt.Errorf("gate: shares that must be fenced are no longer served: %w", cause), err)
 }
 
-// renewGate extends the timeout of the open packet filter gate when a renewal is due. If a late
-// renewal or a modified nftables table has closed the gate, it records that, and reopenGate runs
-// next.
+// renewGate extends the timeout of the open packet filter gate when a renewal is due. The gate may
+// turn out to be closed, because the renewal was late or the nftables table was modified. renewGate
+// then records the closed state, so that reopenGate runs next.
 func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	now := time.Now()
 	if now.Before(k.renewAt) {
@@ -273,7 +275,7 @@ func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	if errors.Is(err, errGateLost) {
 		k.state = closed
 	}
-	return k.scheduleRenewal(timeout, err)
+	return k.scheduleGateRenewal(timeout, err)
 }
 
 // checkGateIntegrity periodically verifies that the gate's nftables table is unchanged and that the
@@ -305,9 +307,9 @@ func (k *FencedExporter) checkPortOwner() error {
 	return k.config.Foreign()
 }
 
-// scheduleRenewal sets the time of the next renewal unless err is set, and passes the result
-// through.
-func (k *FencedExporter) scheduleRenewal(timeout time.Duration, err error) (time.Duration, error) {
+// scheduleGateRenewal schedules the next renewal of the packet filter after a third of its timeout,
+// unless err is set. It returns the timeout or the error.
+func (k *FencedExporter) scheduleGateRenewal(timeout time.Duration, err error) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
@@ -325,7 +327,7 @@ func (k *FencedExporter) reopenGate(ctx context.Context) (time.Duration, error) 
 			return 0, err
 		}
 	}
-	timeout, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
+	timeout, err := k.scheduleGateRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
 	if err != nil {
 		return 0, err
 	}
@@ -368,7 +370,7 @@ func (k *FencedExporter) ensureGate(ctx context.Context) error {
 	if err := k.config.Gate.Create(ctx, true); err != nil {
 		return err
 	}
-	_, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
+	_, err := k.scheduleGateRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyMayServeExports))
 	if err != nil {
 		return errors.Join(err, k.config.Gate.Remove(ctx))
 	}

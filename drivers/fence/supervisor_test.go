@@ -164,9 +164,9 @@ func newFencedSpec(id cairn.ReplicaID, epoch uint64) drivers.ExportSpec {
 	return drivers.ExportSpec{ID: drivers.ExportID{Replica: id}, Share: "s", Epoch: epoch, Fenced: true, Address: address}
 }
 
-func (w *fakeNode) reconcileTimes(n int) {
+func (w *fakeNode) reconcileNTimes(n int) {
 	for range n {
-		w.exporter.reconcile(w.t.Context())
+		w.exporter.reconcileFilterAndAddresses(w.t.Context())
 		time.Sleep(100 * time.Millisecond) // This advances synctest's fake clock.
 	}
 }
@@ -197,7 +197,7 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 			}
 			for range 100 {
 				w.grantLease()
-				w.reconcileTimes(1)
+				w.reconcileNTimes(1)
 				if !w.filter.passesTraffic() {
 					t.Fatal("closed under a lease")
 				}
@@ -208,7 +208,7 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 			if err := w.exporter.Unexport(t.Context(), newFencedSpec("r1", 1).ID); err != nil || w.filter.hasAddress("10.0.0.9/24") {
 				t.Errorf("%v, address %v", err, w.filter.addrs)
 			}
-			w.reconcileTimes(1)
+			w.reconcileNTimes(1)
 			if len(w.filter.tables) != 0 {
 				t.Errorf("table was not removed: %v", w.filter.tables)
 			}
@@ -220,19 +220,19 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 			if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil {
 				t.Fatal(err)
 			}
-			w.reconcileTimes(5)
+			w.reconcileNTimes(5)
 			time.Sleep(ttl) // Simulate a paused process.
 			if w.filter.passesTraffic() {
 				t.Error("open without a lease")
 			}
 			w.setActiveEpoch("r1", 2) // A failover and failback happened meanwhile, so the export is stale.
 			w.grantLease()
-			w.reconcileTimes(3)
+			w.reconcileNTimes(3)
 			if w.filter.passesTraffic() {
 				t.Error("the gate is open although an export has a stale epoch")
 			}
 			w.removeStaleExports()
-			w.reconcileTimes(1)
+			w.reconcileNTimes(1)
 			if w.exporter.state != absent || !w.filter.passesTraffic() {
 				t.Errorf("gate state = %d although no export needs fencing", w.exporter.state)
 			}
@@ -245,12 +245,12 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * ttl)
-			w.reconcileTimes(1)
+			w.reconcileNTimes(1)
 			if w.exporter.state != closed || w.filter.hasAddress("10.0.0.9/24") {
 				t.Errorf("state %d, address %v", w.exporter.state, w.filter.addrs)
 			}
 			w.grantLease()
-			w.reconcileTimes(1)
+			w.reconcileNTimes(1)
 			if !w.filter.passesTraffic() || !w.filter.hasAddress("10.0.0.9/24") {
 				t.Errorf("open %t, address %v", w.filter.passesTraffic(), w.filter.addrs)
 			}
@@ -263,7 +263,7 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 				t.Error("open before the exports were verified")
 			}
 			w.grantLease()
-			w.reconcileTimes(1)
+			w.reconcileNTimes(1)
 			if !w.filter.passesTraffic() {
 				t.Error("the gate is closed although this node owns the export")
 			}
@@ -278,7 +278,7 @@ func TestPacketFilterFollowsLeaseAndExports(t *testing.T) {
 			w.filter.tables = map[string]map[string]map[string]time.Time{}
 			for range 10 {
 				w.grantLease()
-				w.reconcileTimes(1)
+				w.reconcileNTimes(1)
 			}
 			if len(w.filter.tables) != 1 || !w.filter.passesTraffic() {
 				t.Errorf("tables %v, open %t", w.filter.tables, w.filter.passesTraffic())
@@ -303,7 +303,7 @@ func TestDelayedNftCommandDoesNotUnblockTraffic(t *testing.T) {
 			if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil {
 				t.Fatal(err)
 			}
-			w.reconcileTimes(10)
+			w.reconcileNTimes(10)
 			w.grantLease()
 			for stop := time.Duration(0); stop < 2*ttl; stop += 97 * time.Millisecond {
 				w.filter.before = func(script string) {
@@ -311,7 +311,7 @@ func TestDelayedNftCommandDoesNotUnblockTraffic(t *testing.T) {
 						time.Sleep(stop)
 					}
 				}
-				w.exporter.reconcile(t.Context())
+				w.exporter.reconcileFilterAndAddresses(t.Context())
 				w.filter.before = func(string) {}
 				for range 50 {
 					if wrong := w.fencingViolations(); len(wrong) > 0 {
@@ -320,7 +320,7 @@ func TestDelayedNftCommandDoesNotUnblockTraffic(t *testing.T) {
 					time.Sleep(50 * time.Millisecond)
 				}
 				w.grantLease()
-				w.reconcileTimes(10)
+				w.reconcileNTimes(10)
 				if !w.filter.passesTraffic() {
 					t.Fatalf("paused for %s before %q: the gate did not reopen", stop, pauseAt)
 				}
@@ -335,14 +335,14 @@ func TestDelayedNftCommandDoesNotUnblockTraffic(t *testing.T) {
 func TestExportIsNeverReachableWithoutLease(t *testing.T) {
 	seed := testseed.Get(t)
 	for round := range uint64(50) {
-		synctest.Test(t, func(t *testing.T) { runRandomHistory(t, rand.New(rand.NewPCG(seed, round))) })
+		synctest.Test(t, func(t *testing.T) { runRandomFailoverHistory(t, rand.New(rand.NewPCG(seed, round))) })
 		if t.Failed() {
 			t.Fatalf("seed %d, round %d", seed, round)
 		}
 	}
 }
 
-func runRandomHistory(t *testing.T, random *rand.Rand) {
+func runRandomFailoverHistory(t *testing.T, random *rand.Rand) {
 	w := newFakeNode(t)
 	w.startProcess()
 	ids := []cairn.ReplicaID{"r1", "r2", "r3"}
@@ -380,7 +380,7 @@ func runRandomHistory(t *testing.T, random *rand.Rand) {
 		case 8:
 			w.failUnexport = random.IntN(2) == 0
 		default:
-			w.exporter.reconcile(t.Context())
+			w.exporter.reconcileFilterAndAddresses(t.Context())
 		}
 		w.filter.before = func(string) {}
 		if wrong := w.fencingViolations(); len(wrong) > 0 {

@@ -14,15 +14,15 @@ import (
 var _ drivers.Withholder = (*FencedExporter)(nil)
 
 // Withhold pauses the server's clients by dropping all its packets, including local ones, which TCP
-// later retransmits. The kernel ends the pause after limit, even if this process hangs or dies.
-// Each call uses its own table. A table that was never removed contains only an empty set, and a
-// later call replaces it.
+// later retransmits. The kernel ends the pause after the given limit, even if this process hangs or
+// dies. Each call uses its own nftables table. A table left behind by a crash drops nothing once it
+// expires, and a later call replaces it.
 func (k *FencedExporter) Withhold(ctx context.Context, limit time.Duration) (release func(context.Context) error, err error) {
 	g := k.config.Gate
 	if err := g.CheckPorts(); err != nil {
 		return nil, fmt.Errorf("pause clients of %s: %w", k.config.Protocol, err)
 	}
-	table, unreserve := k.reserveWithholdTable()
+	table, unreserve := k.reservePauseTableName()
 	remove := sync.OnceValue(func() error {
 		defer unreserve()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
@@ -62,8 +62,9 @@ table inet %[1]s {
 	}, nil
 }
 
-// reserveWithholdTable returns a table name that no other call uses until unreserve is called.
-func (k *FencedExporter) reserveWithholdTable() (name string, unreserve func()) {
+// reservePauseTableName returns an nftables table name for one Withhold call. No other call uses
+// the name until unreserve is called.
+func (k *FencedExporter) reservePauseTableName() (name string, unreserve func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i := 0; ; i++ {

@@ -14,9 +14,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestRootWithholdPausesClients checks that clients get no reply while packets are dropped, and get
-// the pending reply afterwards.
-func TestRootWithholdPausesClients(t *testing.T) {
+// TestRootDroppingPacketsPausesClients checks that clients get no reply while packets are dropped,
+// and get the pending reply afterwards.
+func TestRootDroppingPacketsPausesClients(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.startEchoServer()
 		server := &fakeServer{}

@@ -25,7 +25,7 @@ const grace = 250 * time.Millisecond
 
 // Limits are the limits of one port. All of them must be positive.
 type Limits struct {
-	Idle      int // maximum number of connections without an Acquire in effect
+	Idle      int // maximum number of idle connections (those not acquired by the server)
 	Active    int // maximum number of unreleased Acquire calls
 	PerClient int // maximum number of unreleased Acquire calls of one client
 }
@@ -72,7 +72,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		c.host = tcp.AddrPort().Addr().Unmap()
 	}
 	for {
-		victim, added := l.addOrEvict(c)
+		victim, added := l.addOrEvictConn(c)
 		switch {
 		case added:
 			return c, nil
@@ -84,9 +84,10 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-// addOrEvict registers c if there is a free slot. Otherwise it unregisters and returns a connection
-// to close, or nil if that connection is still within its grace period.
-func (l *Listener) addOrEvict(c *Conn) (victim *Conn, added bool) {
+// addOrEvictConn registers c if there is a free slot. Otherwise it evicts an idle connection and
+// returns it for the caller to close. It evicts nothing and returns nil if the chosen connection is
+// still within its grace period.
+func (l *Listener) addOrEvictConn(c *Conn) (victim *Conn, added bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.idle.Len() < l.limits.Idle {
