@@ -19,13 +19,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ErrRelay reports that the relay of an NBD volume exited before the device was ready.
+// ErrRelay reports that the helper process that relays an NBD volume's I/O exited before the device
+// was ready.
 var ErrRelay = errors.New("no device")
 
-// Connect returns the device of an active attachment, and creates it if necessary.
+// Connect returns the local block device of an attached volume, and creates the device if
+// necessary.
 //
-// An NBD device needs a process that outlives the caller. relayArgs are the arguments with which
-// this executable runs [Relay.Serve] for the attachment, and prints the device as its first line.
+// An NBD device needs a relay process that outlives the caller. Connect starts it by running this
+// executable with relayArgs. That process must run [Relay.Serve] for the attachment, and print the
+// device path as its first line.
 func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string) (device string, err error) {
 	connection := attachment.GetConnection()
 	if at := connection.GetData(); connection.GetDriverVolumeType() == string(cairn.ProtocolISCSI) {

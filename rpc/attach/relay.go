@@ -52,7 +52,7 @@ func (r *Relay) Serve(ctx context.Context) error {
 	defer cancel()
 	return disk.Serve(ctx, disk.Host{
 		Volume: r.Volume, Open: r.dialVolume, Ready: r.Ready,
-		Attached: func(relay *disk.Relay) { go r.watchSize(ctx, relay) },
+		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay) },
 	})
 }
 
@@ -70,7 +70,8 @@ func (r *Relay) reloadConfig() error {
 	// This cannot fail, because client.Dial has already validated the CA.
 	r.ca.AppendCertsFromPEM(config.CA)
 	if old := r.cluster.Swap(next); old != nil {
-		// Closing the old client may interrupt a size query by watchSize, which then retries.
+		// Closing the old client may interrupt a size query by reconnectWhenVolumeGrows, which then
+		// retries.
 		_ = old.Close()
 	}
 	return nil
@@ -88,7 +89,8 @@ func (r *Relay) dialVolume(ctx context.Context) (*nbd.Client, error) {
 				return server, nil
 			}
 		}
-		_ = r.reloadConfig() // the previous configuration stays in use while the new one is invalid
+		// Ignore the error: the previous configuration stays in use while the new one is invalid.
+		_ = r.reloadConfig()
 		if err := r.refreshURL(ctx); errors.Is(err, cairn.ErrNotFound) {
 			return nil, err
 		}
@@ -138,8 +140,9 @@ func (r *Relay) refreshURL(ctx context.Context) error {
 	return nil
 }
 
-// watchSize reconnects when the volume has grown: a server reports the size only in the handshake.
-func (r *Relay) watchSize(ctx context.Context, relay *disk.Relay) {
+// reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. An NBD server
+// reports the size only in the handshake.
+func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay) {
 	for {
 		select {
 		case <-time.After(growthInterval):

@@ -60,7 +60,8 @@ func Dial(cfg Config) (*Client, error) {
 	interceptors := interceptor{project: cfg.Project}
 	conn, err := grpc.NewClient("cairn:///cluster",
 		grpc.WithResolvers(nodes),
-		grpc.WithNoProxy(), // HTTPS_PROXY is for the internet, and NO_PROXY cannot exempt a node.
+		// Ignore HTTPS_PROXY. It is meant for internet traffic, and NO_PROXY cannot exempt a node.
+		grpc.WithNoProxy(),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`),
 		grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
 		grpc.WithConnectParams(grpc.ConnectParams{

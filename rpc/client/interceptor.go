@@ -30,8 +30,9 @@ const (
 	maxRetryDelay = 2 * time.Second
 )
 
-// unavailableTimeout is how long a request that certainly had no effect is retried after its first
-// failure. It is longer than an election, and short enough to report a lost quorum promptly.
+// unavailableTimeout limits the retries of a request that certainly had no effect. It counts from
+// the first failure. It is longer than an election, and short enough to report a lost quorum
+// promptly.
 const unavailableTimeout = 3 * time.Second
 
 // retryDelay is the current delay of an exponential backoff. The zero value starts at
@@ -62,7 +63,7 @@ func isRetryable(err error) bool {
 func (c interceptor) interceptUnary(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	message, isMutation := c.withDefaults(req)
+	message, isMutation := c.withDefaultTokenAndProject(req)
 	var wait retryDelay
 	var firstFailure time.Time // time of the first failure
 	var last error
@@ -87,9 +88,9 @@ func (c interceptor) interceptUnary(ctx context.Context, method string, req, rep
 	}
 }
 
-// errorAfterRetries returns the error to report for a call. If an earlier attempt may have been
-// applied, the error must not claim that nothing changed. A rejection by the cluster covers all
-// attempts, because they share one idempotency token.
+// errorAfterRetries returns the final error of a retried call. If an earlier attempt may have been
+// applied, ErrUnavailable becomes ErrUnknownOutcome. A rejection by the cluster is returned
+// unchanged: it holds for all attempts, because they share one idempotency token.
 func errorAfterRetries(err error, mayHaveApplied bool) error {
 	if mayHaveApplied && errors.Is(err, cairn.ErrUnavailable) {
 		return fmt.Errorf("%v; an earlier attempt may have been carried out: %w", err, cairn.ErrUnknownOutcome)
@@ -97,9 +98,10 @@ func errorAfterRetries(err error, mayHaveApplied bool) error {
 	return err
 }
 
-// withDefaults returns the request with an idempotency token, if it is a mutation, and with the
-// configured project, if it names none. It does not modify the caller's message.
-func (c interceptor) withDefaults(req any) (filled any, isMutation bool) {
+// withDefaultTokenAndProject fills in a request's defaults. A mutation without an idempotency token
+// gets one. A request without a project gets the configured project. The caller's message is not
+// modified.
+func (c interceptor) withDefaultTokenAndProject(req any) (filled any, isMutation bool) {
 	original, ok := req.(proto.Message)
 	if !ok {
 		return req, false
@@ -111,8 +113,8 @@ func (c interceptor) withDefaults(req any) (filled any, isMutation bool) {
 	}
 	message := proto.Clone(original).ProtoReflect()
 	if mutation != nil {
-		// Tokens are time-ordered, so the cluster's token table appends new ones and expires the
-		// oldest.
+		// Use a time-ordered UUID as the idempotency token. The cluster's token table then adds at
+		// one end and expires at the other.
 		setIfEmpty(message.Mutable(mutation).Message(), "token", uuid.Must(uuid.NewV7()).String())
 	}
 	c.setDefaultProject(message)
@@ -161,7 +163,7 @@ type stream struct {
 
 // SendMsg implements grpc.ClientStream.
 func (s *stream) SendMsg(m any) error {
-	filled, _ := s.interceptor.withDefaults(m)
+	filled, _ := s.interceptor.withDefaultTokenAndProject(m)
 	return errs.FromStatus(s.ClientStream.SendMsg(filled))
 }
 

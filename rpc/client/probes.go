@@ -12,17 +12,17 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Until every node supports command version 8, responses carry no task. The probes in this file
-// derive a task's state by polling the resource, using only RPCs that every release has. RPCs added
-// with or after version 8 need no probe.
+// Responses carry no task until every node supports version 8 of the Raft command set. For older
+// clusters, the pollers below derive a task's state from the resource itself. They use only RPCs
+// that every release has. RPCs added with or after version 8 need no poller.
 
-// probe returns the current state of a task.
-type probe func(context.Context) (*pb.Task, error)
+// taskPoller is a function that fetches the current state of a task.
+type taskPoller func(context.Context) (*pb.Task, error)
 
 var errSuperseded = fmt.Errorf("another task started before the result of this one was known: %w", cairn.ErrUnknownOutcome)
 
-// withBackoff returns a probe that sleeps with exponential backoff before each call but the first.
-func (p probe) withBackoff() probe {
+// withBackoff returns a poller that sleeps with exponential backoff before each call but the first.
+func (p taskPoller) withBackoff() taskPoller {
 	var backoff retryDelay
 	first := true
 	return func(ctx context.Context) (*pb.Task, error) {
@@ -34,71 +34,71 @@ func (p probe) withBackoff() probe {
 	}
 }
 
-// fallbackProbes returns the functions that poll an operation's progress, in order, for a response
-// that carries no task.
-func (c *Client) fallbackProbes(request, response proto.Message) (all []probe) {
+// pollersForResponseWithoutTask returns the functions that poll an operation's progress when an
+// older cluster returns no task. The caller runs them in order.
+func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) (all []taskPoller) {
 	switch r := response.(type) {
 	case *pb.CreateShareResponse:
-		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskCreate)}
+		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskCreate)}
 	case *pb.ManageShareResponse:
-		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskManage)}
+		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskManage)}
 	case *pb.RestoreShareResponse:
-		return []probe{c.newShareProbe(r.GetShare().GetId(), cairn.TaskUndelete)}
+		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskUndelete)}
 	case *pb.DeleteShareResponse, *pb.UnmanageShareResponse, *pb.DeletePoolObjectResponse:
-		return []probe{c.newShareProbe(stringField(r, "id"), cairn.TaskDelete)}
+		return []taskPoller{c.newSharePoller(stringField(r, "id"), cairn.TaskDelete)}
 	case *pb.ResizeShareResponse, *pb.RevertShareResponse, *pb.PromoteShareResponse:
 		share := r.(interface{ GetShare() *pb.Share }).GetShare()
 		if promote, ok := request.(*pb.PromoteShareRequest); ok && promote.GetForce() {
-			return []probe{c.newShareProbe(share.GetId(), cairn.TaskFailover)}
+			return []taskPoller{c.newSharePoller(share.GetId(), cairn.TaskFailover)}
 		}
-		return []probe{c.newTaskProbe(share.GetId(), share.GetTask().GetId(), "")}
+		return []taskPoller{c.newTaskPoller(share.GetId(), share.GetTask().GetId(), "")}
 	case *pb.MoveShareResponse, *pb.CutOverShareResponse, *pb.RetypeShareResponse:
 		if share := r.(interface{ GetShare() *pb.Share }).GetShare(); share.GetMove().GetState() == string(cairn.TaskRunning) {
-			return []probe{c.newTaskProbe(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
+			return []taskPoller{c.newTaskPoller(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
 		}
 	case *pb.CreateSnapshotResponse, *pb.ManageSnapshotResponse:
-		return []probe{c.newSnapshotProbe(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
+		return []taskPoller{c.newSnapshotPoller(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
 	case *pb.DeleteSnapshotResponse, *pb.UnmanageSnapshotResponse:
-		return []probe{c.newSnapshotProbe(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
+		return []taskPoller{c.newSnapshotPoller(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
 	case *pb.AllowAccessResponse:
-		return []probe{c.newRulesProbe(request, r.GetRule().GetId(), cairn.TaskAllow)}
+		return []taskPoller{c.newAccessRulesPoller(request, r.GetRule().GetId(), cairn.TaskAllow)}
 	case *pb.AttachVolumeResponse:
-		return []probe{c.newRulesProbe(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
+		return []taskPoller{c.newAccessRulesPoller(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
 	case *pb.DenyAccessResponse, *pb.DetachVolumeResponse:
-		return []probe{c.newRulesProbe(request, stringField(r, "id"), cairn.TaskDeny)}
+		return []taskPoller{c.newAccessRulesPoller(request, stringField(r, "id"), cairn.TaskDeny)}
 	case *pb.SetAccessResponse:
-		return []probe{c.newRulesProbe(request, "", cairn.TaskSetAccess)}
+		return []taskPoller{c.newAccessRulesPoller(request, "", cairn.TaskSetAccess)}
 	case *pb.AddReplicaResponse:
-		return []probe{c.newReplicaProbe(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
+		return []taskPoller{c.newReplicaPoller(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
 	case *pb.RemoveReplicaResponse:
-		return []probe{c.newReplicaProbe(request, r.GetId(), cairn.TaskRemoveReplica)}
+		return []taskPoller{c.newReplicaPoller(request, r.GetId(), cairn.TaskRemoveReplica)}
 	case *pb.CreateGroupSnapshotResponse:
-		return []probe{c.newGroupSnapshotProbe(r.GetSnapshot().GetId())}
+		return []taskPoller{c.newGroupSnapshotPoller(r.GetSnapshot().GetId())}
 	case *pb.CreateSharesResponse:
 		for _, one := range r.GetShares() {
-			all = append(all, c.newShareProbe(one.GetShare().GetId(), cairn.TaskCreate))
+			all = append(all, c.newSharePoller(one.GetShare().GetId(), cairn.TaskCreate))
 		}
 	case *pb.CreateGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
 			if stringField(request, "source_snapshot") != "" {
-				all = append(all, c.newShareProbe(member.GetShare(), cairn.TaskClone))
+				all = append(all, c.newSharePoller(member.GetShare(), cairn.TaskClone))
 			}
 		}
 	case *pb.DeleteGroupResponse:
 		for _, id := range r.GetMembers() {
-			all = append(all, c.newShareProbe(id, cairn.TaskDelete))
+			all = append(all, c.newSharePoller(id, cairn.TaskDelete))
 		}
 	case *pb.PromoteGroupResponse:
 		for _, id := range r.GetMembers() {
-			all = append(all, c.newTaskProbe(id, "", cairn.TaskPromote))
+			all = append(all, c.newTaskPoller(id, "", cairn.TaskPromote))
 		}
 	case *pb.RevertGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
-			all = append(all, c.newTaskProbe(member.GetShare(), "", cairn.TaskRevert))
+			all = append(all, c.newTaskPoller(member.GetShare(), "", cairn.TaskRevert))
 		}
 	case *pb.DeleteGroupSnapshotResponse:
 		for _, id := range r.GetSnapshots() {
-			all = append(all, c.newSnapshotProbe(id, cairn.TaskDeleteSnapshot))
+			all = append(all, c.newSnapshotPoller(id, cairn.TaskDeleteSnapshot))
 		}
 	}
 	return all
@@ -116,7 +116,8 @@ func stringField(m proto.Message, name string) string {
 	return m.ProtoReflect().Get(f).String()
 }
 
-// syntheticTask returns a running or succeeded task for a server that reports no tasks.
+// syntheticTask builds a running or succeeded task on the client, for an older server that reports
+// no tasks.
 func syntheticTask(kind cairn.TaskKind, done bool, step string, fault *pb.Fault) *pb.Task {
 	if done {
 		return &pb.Task{Kind: string(kind), State: string(cairn.TaskSucceeded)}
@@ -128,7 +129,7 @@ func failedTask(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.T
 	return &pb.Task{Kind: string(kind), State: string(cairn.TaskFailed), Fault: &pb.Fault{Code: string(code), Message: message}}
 }
 
-func (c *Client) newShareProbe(id string, kind cairn.TaskKind) probe {
+func (c *Client) newSharePoller(id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if kind == cairn.TaskDelete && errors.Is(err, cairn.ErrNotFound) {
@@ -148,9 +149,9 @@ func (c *Client) newShareProbe(id string, kind cairn.TaskKind) probe {
 	}
 }
 
-// newTaskProbe returns a function that polls the task or move recorded on a share. With an empty
+// newTaskPoller returns a function that polls the task or move recorded on a share. With an empty
 // id, it follows the newest task of the given kind.
-func (c *Client) newTaskProbe(share, id string, kind cairn.TaskKind) probe {
+func (c *Client) newTaskPoller(share, id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share})
 		s := response.GetShare()
@@ -178,7 +179,7 @@ func (c *Client) newTaskProbe(share, id string, kind cairn.TaskKind) probe {
 	}
 }
 
-func (c *Client) newSnapshotProbe(id string, kind cairn.TaskKind) probe {
+func (c *Client) newSnapshotPoller(id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
 		s, isDeleted := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
@@ -192,7 +193,7 @@ func (c *Client) newSnapshotProbe(id string, kind cairn.TaskKind) probe {
 	}
 }
 
-func (c *Client) newGroupSnapshotProbe(id string) probe {
+func (c *Client) newGroupSnapshotPoller(id string) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Groups().GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: id})
 		s := response.GetSnapshot()
@@ -203,7 +204,7 @@ func (c *Client) newGroupSnapshotProbe(id string) probe {
 	}
 }
 
-func (c *Client) newReplicaProbe(request proto.Message, id string, kind cairn.TaskKind) probe {
+func (c *Client) newReplicaPoller(request proto.Message, id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: stringField(request, "share"), Project: stringField(request, "project")})
 		for _, s := range response.GetReplicas() {
@@ -220,11 +221,11 @@ func (c *Client) newReplicaProbe(request proto.Message, id string, kind cairn.Ta
 	}
 }
 
-// newRulesProbe returns a function that polls the access rule or attachment with the given ID. With
-// an empty id, it follows all rules of the request's target.
-func (c *Client) newRulesProbe(request proto.Message, id string, kind cairn.TaskKind) probe {
+// newAccessRulesPoller returns a function that polls the access rule or attachment with the given
+// ID. With an empty id, it follows all rules of the request's target.
+func (c *Client) newAccessRulesPoller(request proto.Message, id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
-		rules, err := c.listRules(ctx, request)
+		rules, err := c.listAccessRules(ctx, request)
 		if err != nil {
 			return nil, err
 		}
@@ -243,9 +244,9 @@ func (c *Client) newRulesProbe(request proto.Message, id string, kind cairn.Task
 	}
 }
 
-// listRules lists the access rules of the request's target. For a volume, it returns the
+// listAccessRules lists the access rules of the request's target. For a volume, it returns the
 // attachments converted to rules.
-func (c *Client) listRules(ctx context.Context, request proto.Message) (rules []*pb.AccessRule, _ error) {
+func (c *Client) listAccessRules(ctx context.Context, request proto.Message) (rules []*pb.AccessRule, _ error) {
 	if r, ok := request.(interface{ GetTarget() *pb.AccessTarget }); ok {
 		response, err := c.Access().ListAccess(ctx, &pb.ListAccessRequest{Target: r.GetTarget()})
 		return response.GetRules(), err

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// withDefaults finds fields by name, so it must handle every request type of the API, whichever
-// field is set.
+// withDefaultTokenAndProject finds fields by name, so it must handle every request type of the API,
+// whichever field is set.
 func TestDefaultProjectOnEveryRequestType(t *testing.T) {
 	checked := 0
 	protoregistry.GlobalTypes.RangeMessages(func(typ protoreflect.MessageType) bool {
@@ -25,7 +25,7 @@ func TestDefaultProjectOnEveryRequestType(t *testing.T) {
 			} else {
 				request.Set(field, request.NewField(field))
 			}
-			filled, _ := interceptor{project: "web"}.withDefaults(request.Interface())
+			filled, _ := interceptor{project: "web"}.withDefaultTokenAndProject(request.Interface())
 			if project := fields.ByName("project"); project != nil && field.Name() != "id" {
 				if checked++; filled.(proto.Message).ProtoReflect().Get(project).String() != "web" {
 					t.Errorf("with %s set, the request has no project", field.FullName())

@@ -73,7 +73,7 @@ func (c *Client) WaitFor(ctx context.Context, request, response proto.Message, p
 		return c.WaitTask(ctx, r.GetTask(), progress)
 	}
 	var task *pb.Task
-	for _, p := range c.fallbackProbes(request, response) {
+	for _, p := range c.pollersForResponseWithoutTask(request, response) {
 		var err error
 		if task, err = pollTask(ctx, nil, p.withBackoff(), progress); err != nil {
 			return task, err
@@ -95,11 +95,12 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	if progress != nil {
 		request.TimeoutMs = progressPoll.Milliseconds()
 	}
-	fallback := c.newTaskProbe(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
+	fallback := c.newTaskPoller(task.GetShare(), task.GetId(), cairn.TaskKind(task.GetKind())).withBackoff()
 	return pollTask(ctx, task, func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Tasks().WaitTask(ctx, request)
-		// Fall back to polling the share on servers before command version 8. They lack the
-		// WaitTask RPC, and delete a task's record together with its share.
+		// Fall back to polling the share if the server is too old (Raft command set before version
+		// 8). Such servers lack the WaitTask RPC, and delete a task's record together with its
+		// share.
 		if task.GetShare() != "" && (errors.Is(err, cairn.ErrNotSupported) || errors.Is(err, cairn.ErrNotFound) && task.GetKind() == string(cairn.TaskUnmanage)) {
 			return fallback(ctx)
 		}
@@ -110,8 +111,9 @@ func (c *Client) WaitTask(ctx context.Context, task *pb.Task, progress func(*pb.
 	}, progress)
 }
 
-// pollTask calls next until the task has ended or is blocked. task is the last known state, or nil.
-func pollTask(ctx context.Context, task *pb.Task, next probe, progress func(*pb.Task)) (*pb.Task, error) {
+// pollTask calls the given poller until the task has ended or is blocked. The task parameter is the
+// last known state, or nil.
+func pollTask(ctx context.Context, task *pb.Task, next taskPoller, progress func(*pb.Task)) (*pb.Task, error) {
 	var backoff retryDelay
 	for {
 		if state := cairn.TaskState(task.GetState()); state != "" {

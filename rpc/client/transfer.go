@@ -18,8 +18,8 @@ const (
 	renewInterval = cairn.TransferLease / 4
 	// attachTimeout bounds the wait for the attachment of an import or export.
 	attachTimeout = 5 * time.Minute
-	// finishTimeout bounds the wait for the task to end after the copy. It is longer than the time
-	// that the server allows for the last step.
+	// finishTimeout limits the wait for an import or export task to end after its data is copied.
+	// It exceeds the server's own timeout for the task's last step.
 	finishTimeout = 35 * time.Minute
 	// abortTimeout bounds the cancellation of a failed transfer.
 	abortTimeout = 30 * time.Second
@@ -68,7 +68,7 @@ func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(cont
 	if err == nil {
 		return nil
 	}
-	return c.abortTransfer(ctx, task, err)
+	return c.abortImportOrExport(ctx, task, err)
 }
 
 func (c *Client) renewLeaseLoop(ctx context.Context, id string) {
@@ -112,9 +112,9 @@ func (c *Client) findAttachment(ctx context.Context, task *pb.Task) (*pb.Attachm
 	return nil, err
 }
 
-// abortTransfer cancels or fails the task. It returns cause, or the task's own result if the task
-// had already ended.
-func (c *Client) abortTransfer(ctx context.Context, task *pb.Task, cause error) error {
+// abortImportOrExport cancels the task or marks it as failed. It returns the cause parameter, or
+// the task's own result if the task had already ended.
+func (c *Client) abortImportOrExport(ctx context.Context, task *pb.Task, cause error) error {
 	isInterrupted := ctx.Err() != nil
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()

@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Domain is the ErrorInfo domain of Cairn's reasons.
+// Domain is the domain field of every gRPC ErrorInfo that Cairn creates.
 const Domain = "cairn"
 
 // ErrorInfo reasons for errors that wrap no sentinel.
@@ -26,8 +26,8 @@ const (
 	reasonInternal = "INTERNAL"
 )
 
-// causeKey is the key of a cairn.Cause in the metadata of an ErrorInfo. The other keys are its
-// arguments.
+// causeKey is the ErrorInfo metadata key that holds an error's detailed cause (cairn.Cause). The
+// other keys hold the cause's arguments.
 const causeKey = "cause"
 
 // statusTable maps each sentinel to its gRPC code and reason. Several sentinels share a code, and
@@ -110,8 +110,9 @@ func codeAndReason(err error) (codes.Code, string) {
 	return codes.Internal, reasonInternal
 }
 
-// withErrorInfo attaches an ErrorInfo to st. The cause goes into the metadata, because released
-// clients accept only the reasons in statusTable.
+// withErrorInfo attaches an ErrorInfo to st. The error's detailed cause (cairn.Cause) goes into the
+// ErrorInfo's metadata rather than its reason. Released clients accept only the reasons in
+// statusTable.
 func withErrorInfo(st *status.Status, reason string, err error) error {
 	info := &errdetails.ErrorInfo{Domain: Domain, Reason: reason}
 	if cause, args := cairn.CauseOf(err); cause != "" {
@@ -148,10 +149,10 @@ func FromStatus(err error) error {
 	return r
 }
 
-// FromCall is like FromStatus, but takes into account whether the call reached a server and whether
-// it is a mutation. If the connection broke after a mutation was sent, it returns
-// cairn.ErrUnknownOutcome, where FromStatus would claim that nothing changed. If the call reached
-// no server, even before its deadline, nothing changed and it returns ErrNoServer.
+// FromCall is like FromStatus, but also considers whether the call reached a server and whether it
+// is a mutation. If the connection broke after a mutation was sent, the result is
+// cairn.ErrUnknownOutcome. If the call reached no server, nothing changed and the result is
+// ErrNoServer, even after a timeout.
 func FromCall(err error, reached, isMutation bool) error {
 	st, ok := status.FromError(err)
 	if err == nil || !ok || findErrorInfo(st) != nil {

@@ -43,13 +43,14 @@ type call struct {
 	principal server.Principal
 }
 
-// execute authenticates and runs the call. It returns an error only if it has not started the
-// response.
-func (c *call) execute() (err error) {
+// authenticateAndInvoke authenticates and runs the call. It returns an error only if it has not
+// started the response.
+func (c *call) authenticateAndInvoke() (err error) {
 	if c.principal, err = c.authenticate(c.r, c.route.fullMethod); err != nil {
 		return err
 	}
-	if c.r.URL.RawQuery != "" { // Silently ignoring ?dryRun=true would be dangerous.
+	// Reject query parameters, because silently ignoring ?dryRun=true would be dangerous.
+	if c.r.URL.RawQuery != "" {
 		return fmt.Errorf("URL: has a query; send all fields in the JSON body: %w", cairn.ErrInvalid)
 	}
 	c.w.reserve = func(bytes int64) (func(), error) { return c.config.Reserve(c.principal.User, bytes) }
@@ -131,16 +132,16 @@ func (c *call) readBody() (proto.Message, error) {
 	}
 	// Clear the read deadline, because its expiry would cancel the request's context.
 	_ = control.SetReadDeadline(time.Time{})
-	return c.decode(body)
+	return c.decodeJSONRequest(body)
 }
 
 func requestTooLargeError() error {
 	return withHTTPStatus(http.StatusRequestEntityTooLarge, fmt.Errorf("request: is larger than %s: %w", cairn.FormatSize(maxMessageBytes), cairn.ErrInvalid))
 }
 
-// decode parses the JSON request. It rejects unknown fields, so that a misspelt dryRun cannot
-// execute the request.
-func (c *call) decode(text []byte) (proto.Message, error) {
+// decodeJSONRequest parses the JSON request. It rejects unknown fields, so that a misspelt dryRun
+// cannot execute the request.
+func (c *call) decodeJSONRequest(text []byte) (proto.Message, error) {
 	request := c.route.request.New()
 	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\uFEFF"))); len(text) > 0 {
 		if hasTooManyJSONTokens(text) {

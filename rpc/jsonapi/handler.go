@@ -159,7 +159,7 @@ func (h *Handler) handleRoutingError(_ context.Context, _ *runtime.ServeMux, _ r
 func (h *Handler) serveCall(w http.ResponseWriter, r *http.Request, route route) {
 	// The type assertion holds, because ServeHTTP wraps every ResponseWriter.
 	c := &call{Handler: h, route: route, w: w.(*responseWriter), r: r}
-	if err := c.execute(); err != nil {
+	if err := c.authenticateAndInvoke(); err != nil {
 		h.writeError(w, r, err)
 	}
 }
@@ -171,8 +171,8 @@ func (h *Handler) authenticate(r *http.Request, method string) (server.Principal
 		return server.Principal{}, fmt.Errorf("connection: is not encrypted; use HTTPS, and replace any token that was sent: %w", cairn.ErrDenied)
 	}
 	header := r.Header.Get("Authorization")
-	// Ignore the certificate on browser requests (CSRF): a browser sends it for any page, but
-	// always marks a POST with Origin.
+	// To prevent CSRF, ignore the client certificate on requests from browsers. A browser sends the
+	// certificate whichever site starts the request, but always adds an Origin header to a POST.
 	if header == "" && r.Header.Get("Origin") == "" && r.Header.Get("Sec-Fetch-Site") == "" {
 		if user, serial, ok := h.config.Certificate(r); ok {
 			return server.Principal{User: user, Serial: serial, FrontEnd: cairn.ViaJSON, Address: address}, nil

@@ -42,8 +42,8 @@ func (s *Actors) GetActorStatus(_ context.Context, request *peerv1.GetActorStatu
 	return response, nil
 }
 
-// StatusFunc returns a function that fetches the status of a replica's actor from the node that
-// hosts the replica.
+// StatusFunc returns a function that asks a replica's node for the status of the replica's
+// reconcile loop.
 func (s *Actors) StatusFunc(peers Dialer, self cairn.NodeID) func(context.Context, cairn.NodeID, cairn.ReplicaID) (server.ActorStatus, error) {
 	return func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (server.ActorStatus, error) {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)

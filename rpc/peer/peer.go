@@ -1,5 +1,5 @@
-// Package peer gives the API server access to the disks, actors and standbys of any node. It also
-// implements the gRPC services that other nodes call for that purpose.
+// Package peer gives the API server access to the disks, reconcile loops and standby replicas of
+// any node. It also implements the gRPC services that other nodes call for that purpose.
 package peer
 
 import (
@@ -17,8 +17,9 @@ type Dialer interface {
 	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
 }
 
-// localOrRemote returns a function that runs a request here or sends it to the given node.
-func localOrRemote[Q, A any](peers Dialer, self cairn.NodeID, local func(context.Context, Q) (A, error),
+// newLocalOrRemoteCall returns a function that runs a request on a given node: directly if that is
+// this node, and otherwise over gRPC.
+func newLocalOrRemoteCall[Q, A any](peers Dialer, self cairn.NodeID, local func(context.Context, Q) (A, error),
 	remote func(peerv1.StorageServiceClient, context.Context, Q, ...grpc.CallOption) (A, error),
 ) func(context.Context, cairn.NodeID, Q) (A, error) {
 	return func(ctx context.Context, node cairn.NodeID, request Q) (response A, err error) {

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// Standbys implements server.Replication: it reports replication progress, and runs forced
-// failovers and drills.
+// Standbys implements server.Replication. It reports replication progress, and runs forced
+// failovers and failover tests (drills).
 type Standbys struct {
 	Client   *replication.Client
 	Failover *leader.Leader

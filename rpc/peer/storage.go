@@ -27,8 +27,8 @@ type Storage struct {
 // ClusterWideStorage returns the functions through which the API server reaches the disks of any
 // node.
 func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Storage {
-	replace := localOrRemote(peers, self, s.replacePool, peerv1.StorageServiceClient.ReplaceStorage)
-	survey := localOrRemote(peers, self, s.listUnmanaged, peerv1.StorageServiceClient.SurveyStorage)
+	replace := newLocalOrRemoteCall(peers, self, s.replacePool, peerv1.StorageServiceClient.ReplaceStorage)
+	survey := newLocalOrRemoteCall(peers, self, s.listUnmanagedPoolObjects, peerv1.StorageServiceClient.SurveyStorage)
 	return server.Storage{
 		ReplacePool: func(ctx context.Context, id cairn.PoolID, dry bool) error {
 			node, _ := id.Split()
@@ -39,8 +39,8 @@ func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Sto
 			node, _ := cairn.PoolID(request.GetPool()).Split()
 			return survey(ctx, node, request)
 		},
-		ReadUsage:   localOrRemote(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
-		ReadHistory: localOrRemote(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
+		ReadUsage:   newLocalOrRemoteCall(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
+		ReadHistory: newLocalOrRemoteCall(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
 	}
 }
 

@@ -16,14 +16,14 @@ import (
 
 // SurveyStorage implements peerv1.StorageServiceServer.
 func (s *Storage) SurveyStorage(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-	response, err := s.listUnmanaged(ctx, request)
+	response, err := s.listUnmanagedPoolObjects(ctx, request)
 	if err != nil {
 		return nil, errs.ToStatus(err)
 	}
 	return response, nil
 }
 
-func (s *Storage) listUnmanaged(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
+func (s *Storage) listUnmanagedPoolObjects(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
 	local := s.Pools.Find(cairn.PoolID(request.GetPool()))
 	if local == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node: %w", cairn.ErrPrecondition)
@@ -57,13 +57,14 @@ func (s *Storage) listUnmanaged(ctx context.Context, request *peerv1.SurveyStora
 	if err != nil { // An unreadable replica must not hide the other objects.
 		response.OrphansFault = err.Error()
 	}
-	mergeOrphans(response, orphans, request)
+	mergeOrphansIntoPage(response, orphans, request)
 	return response, nil
 }
 
-// mergeOrphans merges the orphans that fall in the page's key range into the page. If more pages
-// follow, the range ends at the page's last object.
-func mergeOrphans(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, request *peerv1.SurveyStorageRequest) {
+// mergeOrphansIntoPage adds orphans (Cairn storage objects with no cluster record) to one page of a
+// pool listing. It adds only those in the page's key range. If more pages follow, the range ends at
+// the page's last object.
+func mergeOrphansIntoPage(page *peerv1.SurveyStorageResponse, orphans []drivers.Object, request *peerv1.SurveyStorageRequest) {
 	end := ""
 	if n := len(page.GetObjects()); page.GetMore() && n > 0 {
 		end = page.GetObjects()[n-1].GetKey()

@@ -40,9 +40,9 @@ func (c *caller) findAccessTarget(v *fsm.View, t *pb.AccessTarget) (accessTarget
 	return accessTarget{share.ID, snap.ID}, nil
 }
 
-// derivePassword returns the 160-bit password of a user rule and the salted hash that is stored for
-// it. The result depends only on the cluster's key and the request. A retry therefore gets the same
-// password on any node, although the password is never stored.
+// derivePassword returns the 160-bit password for a user's access rule, and the salted hash to
+// store. The result depends only on the cluster's key and the request. A retry therefore gets the
+// same password on any node, although the password is never stored.
 func (s *Server) derivePassword(token string, target accessTarget, who string) (string, cairn.Secret) {
 	derive := func(purpose string) []byte {
 		mac := hmac.New(sha256.New, s.cfg.PasswordKey())
@@ -72,13 +72,13 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	var target accessTarget
 	var password string
 	rule.ID = cairn.RuleID(newID())
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
 				return nil, err
 			}
-			password = s.attachRuleToTarget(&rule, mutation, target, v.Share(target.share).Protocol)
+			password = s.setRuleTargetAndSecret(&rule, mutation, target, v.Share(target.share).Protocol)
 			return &fsm.AllowAccess{Rule: rule}, nil
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
@@ -105,9 +105,9 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	return response, nil
 }
 
-// attachRuleToTarget sets the rule's share and snapshot. For a user rule, it also sets the secret
-// and returns the password.
-func (s *Server) attachRuleToTarget(rule *cairn.AccessRule, m *pb.Mutation, target accessTarget, protocol cairn.Protocol) (password string) {
+// setRuleTargetAndSecret sets the share and snapshot to which an access rule applies. If the rule
+// grants access to a user, it also sets the rule's secret and returns the password.
+func (s *Server) setRuleTargetAndSecret(rule *cairn.AccessRule, m *pb.Mutation, target accessTarget, protocol cairn.Protocol) (password string) {
 	rule.Share, rule.Snapshot = target.share, target.snapshot
 	if rule.Kind != cairn.AccessUser {
 		return ""
@@ -131,18 +131,18 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 	who := req.GetWho()
 	if req.GetRule() == "" {
 		var err error
-		if who, err = parseRuleClient(cairn.AccessKind(req.GetKind()), who); err != nil {
+		if who, err = parseAccessRuleClient(cairn.AccessKind(req.GetKind()), who); err != nil {
 			return nil, err
 		}
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			target, err := caller.findAccessTarget(v, req.GetTarget())
 			if err != nil {
 				return nil, err
 			}
-			rule := findRule(v, target, req.GetRule(), req.GetKind(), who)
+			rule := findAccessRule(v, target, req.GetRule(), req.GetKind(), who)
 			if rule == nil {
 				return nil, fmt.Errorf("access rule %s: does not exist: %w", quoteTruncated(strings.TrimSpace(req.GetRule()+" "+req.GetKind()+" "+who)), cairn.ErrNotFound)
 			}
@@ -156,7 +156,7 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 	return &pb.DenyAccessResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-func findRule(v *fsm.View, target accessTarget, id, kind, who string) *cairn.AccessRule {
+func findAccessRule(v *fsm.View, target accessTarget, id, kind, who string) *cairn.AccessRule {
 	for rule := range v.RulesOf(target.share, target.snapshot) {
 		if id != "" && string(rule.ID) == id || id == "" && string(rule.Kind) == kind && rule.Who == who {
 			return rule
@@ -167,21 +167,21 @@ func findRule(v *fsm.View, target accessTarget, id, kind, who string) *cairn.Acc
 
 // SetAccess replaces all access rules of a share or snapshot.
 func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest) (*pb.SetAccessResponse, error) {
-	rules, err := parseRules(req)
+	rules, err := parseAccessRules(req)
 	if err != nil {
 		return nil, err
 	}
 	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
 	passwords := map[string]string{}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
 				return nil, err
 			}
 			for i := range rules {
-				if password := s.attachRuleToTarget(&rules[i], mutation, target, v.Share(target.share).Protocol); password != "" {
+				if password := s.setRuleTargetAndSecret(&rules[i], mutation, target, v.Share(target.share).Protocol); password != "" {
 					passwords[rules[i].Who] = password
 				}
 			}
@@ -194,7 +194,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	}
 	response := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	if out.isDryRun {
-		response.Rules = previewRules(out.view, target, rules)
+		response.Rules = previewAccessRules(out.view, target, rules)
 		return response, nil
 	}
 	response.Rules = rulesPB(out.view, target.share, target.snapshot)
@@ -206,7 +206,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	return response, nil
 }
 
-func parseRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
+func parseAccessRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
 	if len(req.GetRules()) > maxRules {
 		return nil, fmt.Errorf("access: %d rules, at most %d are allowed: %w", len(req.GetRules()), maxRules, cairn.ErrInvalid)
 	}
@@ -222,13 +222,13 @@ func parseRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
 	return rules, nil
 }
 
-// previewRules returns the rules that a dry run of SetAccess reports. Rules that already exist keep
-// their IDs.
-func previewRules(v *fsm.View, target accessTarget, rules []cairn.AccessRule) []*pb.AccessRule {
+// previewAccessRules returns the rules that a dry run of SetAccess reports. Rules that already
+// exist keep their IDs.
+func previewAccessRules(v *fsm.View, target accessTarget, rules []cairn.AccessRule) []*pb.AccessRule {
 	var out []*pb.AccessRule
 	for i := range rules {
 		response := rulePB(&rules[i])
-		if old := findRule(v, target, "", string(rules[i].Kind), rules[i].Who); old != nil {
+		if old := findAccessRule(v, target, "", string(rules[i].Kind), rules[i].Who); old != nil {
 			response.Id, response.State, response.CreatedAt = string(old.ID), string(old.State), formatTimestamp(old.CreatedAt)
 		}
 		out = append(out, response)

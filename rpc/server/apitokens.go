@@ -50,7 +50,9 @@ func (s *Server) verifyToken(ctx context.Context, secret string) (*cairn.APIToke
 	}
 	id, password, _ := strings.Cut(strings.TrimPrefix(secret, bearerPrefix), "_")
 	token := s.cfg.State.View().APIToken(cairn.TokenID(id))
-	if token == nil { // The token may be newer than this node's state.
+	// Retry with a linearizable read, because this node may not have applied the token's creation
+	// yet.
+	if token == nil {
 		ctx, cancel := context.WithTimeout(ctx, s.timeouts.authCheck)
 		defer cancel()
 		v, err := s.cfg.State.ReadView(ctx)
@@ -97,14 +99,14 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	if err != nil {
 		return nil, err
 	}
-	// Derive the token's password from the caller's credential too. Otherwise a caller with fewer
-	// rights could obtain the password by repeating the idempotency key.
+	// Include the caller's credential when deriving the new API token's password. Otherwise a
+	// caller with fewer rights could obtain the password by reusing the idempotency key.
 	var password string
 	password, requested.Secret = s.derivePassword(mutation.GetToken(), accessTarget{}, fmt.Sprintf("apitoken %q", []string{
 		requested.User, requested.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project),
 	}))
 	row := requested
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if err := who.recheckRights(v, s.nowNanos()); err != nil {
@@ -190,8 +192,9 @@ func (c *caller) resolveUser(name string) (string, error) {
 	return cmp.Or(name, c.user.Name), nil
 }
 
-// resolveListUser is like resolveUser for list requests. It returns "" to select all users.
-func (c *caller) resolveListUser(v *fsm.View, name string) (string, error) {
+// resolveUserFilter returns the user whose entries a list request selects, or "" for all users. It
+// applies the same rules as resolveUser.
+func (c *caller) resolveUserFilter(v *fsm.View, name string) (string, error) {
 	user, err := c.resolveUser(name)
 	switch {
 	case err != nil || user == "*":
@@ -218,7 +221,7 @@ func (s *tokenService) ListTokens(ctx context.Context, req *pb.ListTokensRequest
 	if err != nil {
 		return nil, err
 	}
-	user, err := callerOf(ctx).resolveListUser(v, req.GetUser())
+	user, err := callerOf(ctx).resolveUserFilter(v, req.GetUser())
 	if err != nil {
 		return nil, err
 	}
@@ -236,10 +239,12 @@ func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenReque
 		return nil, err
 	case name == "":
 		return nil, fmt.Errorf("token: name or ID is missing: %w", cairn.ErrInvalid)
-	case isBearerSecret(name): // The "not found" error below would echo the secret.
+	case isBearerSecret(name):
+		// Reject a secret that was passed as the token's name. The "not found" error below would
+		// echo it.
 		return nil, fmt.Errorf("token: want its name or ID, not its secret: %w", cairn.ErrInvalid)
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			token := v.APIToken(cairn.TokenID(strings.ToLower(name)))

@@ -83,7 +83,9 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 		e.Resource = audit.ResourceOf(message.ProtoReflect())
 	}
 	for field, value := range e.Resource {
-		if isBearerSecret(value) { // A user may have pasted a secret in place of a name.
+		// Keep API token secrets out of the audit log. A user may have pasted one in place of a
+		// name.
+		if isBearerSecret(value) {
 			e.Resource[field] = "(secret)"
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Metadata keys with which a node identifies the console user on whose behalf it calls itself. The
-// console has already authenticated that user.
+// gRPC metadata keys that identify a web console user. A node sets them when it calls its own API
+// on that user's behalf. The console has already authenticated the user.
 const (
 	onBehalfUserKey    = "cairn-on-behalf-of"
 	onBehalfSerialKey  = "cairn-on-behalf-serial"
@@ -62,9 +62,9 @@ func (c claim) String() string {
 // caller is an authenticated user, or a node that calls in its own name. For a node, user is nil.
 type caller struct {
 	claim claim
-	// user is a copy of the stored user, restricted to the rights of this call. Unless the user's
-	// role is cluster-wide, Project is one of the visible projects, and Role is the user's lowest
-	// role in them.
+	// user is a copy of the stored user, restricted to the rights of this call. If the user's role
+	// is not cluster-wide, user.Project is one of the projects in the visible field. user.Role is
+	// then the user's lowest role in those projects.
 	user       *cairn.User
 	visible    []cairn.ProjectID // projects in which the caller's role permits this call; nil means all
 	rights     rights
@@ -117,7 +117,7 @@ func (s *Server) authenticateAPICall(ctx context.Context) (context.Context, erro
 	}
 	known, err := c.authoriseMethod(v, method)
 	if err != nil {
-		if known = s.reauthorise(ctx, c, c.claim.effectiveRights(v), method); known == nil {
+		if known = s.reauthoriseAfterLinearizableRead(ctx, c, c.claim.effectiveRights(v), method); known == nil {
 			return nil, err
 		}
 	}
@@ -158,9 +158,9 @@ func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) 
 	return context.WithValue(ctx, callerKey{}, &caller{claim: who}), nil
 }
 
-// verifyCaller checks the caller's identity against the node's local state and returns the view
-// that it used. The local state may lack the newest users and nodes, so it does a linearizable read
-// before it rejects a caller.
+// verifyCaller checks the caller's identity against the node's local state, and returns the view
+// that it used. The local state may lack the newest users and nodes, so verifyCaller does a
+// linearizable read before rejecting a caller.
 func (s *Server) verifyCaller(ctx context.Context, who claim) (*fsm.View, error) {
 	at := s.nowNanos()
 	if v := s.cfg.State.View(); who.verifyCredential(v, at) == nil {

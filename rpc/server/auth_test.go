@@ -61,9 +61,9 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// TestMethodTableIsComplete checks that the methods table has a consistent entry for every
+// TestEveryMethodHasAccessPolicy checks that the methods table has a consistent entry for every
 // registered method, and no others.
-func TestMethodTableIsComplete(t *testing.T) {
+func TestEveryMethodHasAccessPolicy(t *testing.T) {
 	all := registeredMethods(t)
 	for _, method := range all {
 		rule, known := methods[method]
@@ -350,7 +350,7 @@ func TestMembersSeeTheirProjectOnly(t *testing.T) {
 	}
 }
 
-func TestClaimFromCertificate(t *testing.T) {
+func TestCertificateMustNameOneIdentity(t *testing.T) {
 	ca := newTestCA(t)
 	serial := "00ab"
 	cert := ca.issueCertificate(t, "user", "ann", serial)

@@ -46,7 +46,7 @@ func (s *clusterService) GetAuthority(ctx context.Context, req *pb.GetAuthorityR
 // ReplaceAuthority starts a CA rotation.
 func (s *clusterService) ReplaceAuthority(ctx context.Context, req *pb.ReplaceAuthorityRequest) (*pb.ReplaceAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.memberIDs()}))
+		_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.memberIDs()}))
 		return &pb.ReplaceAuthorityResponse{}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -59,7 +59,7 @@ func (s *clusterService) ReplaceAuthority(ctx context.Context, req *pb.ReplaceAu
 // FinishAuthority finishes a CA rotation and stops trusting the old CA.
 func (s *clusterService) FinishAuthority(ctx context.Context, req *pb.FinishAuthorityRequest) (*pb.FinishAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.memberIDs(), Force: req.GetForce()}))
+		_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.memberIDs(), Force: req.GetForce()}))
 		return &pb.FinishAuthorityResponse{}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())

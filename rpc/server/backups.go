@@ -40,9 +40,9 @@ type backupService struct {
 
 func checkRepositoryName(name string) error { return cairn.CheckName("repository", name) }
 
-// servingNode returns the node of the share's active replica. It fails if the share is not
+// activeReplicaNode returns the node of the share's active replica. It fails if the share is not
 // available or the node is down.
-func servingNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
+func activeReplicaNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	if share.Status != cairn.StatusAvailable {
 		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), cairn.DisplayStatus(share, v.Task(share.ID)), cairn.ErrPrecondition)
 	}
@@ -58,7 +58,7 @@ func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequ
 	if err := checkRepositoryName(req.GetRepository()); err != nil {
 		return nil, err
 	}
-	project, err := callerOf(ctx).resolveListProject(req.GetProject())
+	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -95,9 +95,9 @@ func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRe
 	return &pb.DeleteBackupResponse{}, nil
 }
 
-// restoreIntoShare restores into an existing share, for clients of earlier releases, which create
-// the share themselves. The share's name must end with cairn.RestoreSuffix, so that a restore never
-// overwrites a share that is in use.
+// restoreIntoShare restores a backup into an existing share. Clients of earlier releases need it,
+// because they create the target share themselves. The share's name must end with
+// cairn.RestoreSuffix, so that a restore never overwrites a share that is in use.
 func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
 	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
@@ -110,7 +110,7 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	if !strings.HasSuffix(share.Name, cairn.RestoreSuffix) {
 		return nil, fmt.Errorf("%s: was not created by a restore, because its name does not end with %s: %w", share.Ref(), cairn.RestoreSuffix, cairn.ErrPrecondition)
 	}
-	node, err := servingNode(v, share)
+	node, err := activeReplicaNode(v, share)
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {
 
 // ListBackupPlans returns the backup schedules of shares.
 func (s *backupService) ListBackupPlans(ctx context.Context, req *pb.ListBackupPlansRequest) (*pb.ListBackupPlansResponse, error) {
-	project, err := callerOf(ctx).resolveListProject(req.GetProject())
+	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
 	if err != nil {
 		return nil, err
 	}

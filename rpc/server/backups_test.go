@@ -89,9 +89,9 @@ func TestBackupTaskIsIdempotent(t *testing.T) {
 	}
 }
 
-// TestRestoreAddsSpaceWithinQuota checks that a full share is restored with extra space, unless the
-// quota does not allow that.
-func TestRestoreAddsSpaceWithinQuota(t *testing.T) {
+// TestRestoreEnlargesFullShareWithinQuota checks that a full share is restored with extra space,
+// unless the quota does not allow that.
+func TestRestoreEnlargesFullShareWithinQuota(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient("n1")
 	restore := func(name, token string, dry bool) (*pb.RestoreBackupResponse, error) {

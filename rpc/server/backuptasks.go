@@ -22,7 +22,7 @@ type BackupProgress interface {
 	CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Task, error)
 }
 
-// errNoBackupTasks means that the cluster's command version is too old for backup tasks.
+// errNoBackupTasks means that some node is too old to support backup tasks.
 var errNoBackupTasks = errors.New("the cluster does not support backup tasks yet")
 
 // CreateBackup starts a backup of a share and, unless NoWait is set, waits for the result.
@@ -33,13 +33,13 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	start := &fsm.StartBackup{Task: cairn.TaskID(newID()), Repository: req.GetRepository()}
 	var share *cairn.Share
 	var node cairn.NodeID
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
 			if share, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
 				return nil, err
 			}
-			if node, err = servingNode(v, share); err != nil {
+			if node, err = activeReplicaNode(v, share); err != nil {
 				return nil, err
 			}
 			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() {
@@ -76,8 +76,8 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	return response, nil
 }
 
-// maxNodeDown is how long a call waits for a failover or a restart when the node that runs its task
-// is down.
+// maxNodeDown is how long a call keeps waiting for a task while the task's node is down. It leaves
+// time for a failover or a restart.
 const maxNodeDown = time.Minute
 
 // waitForBackupOrRestore waits until a backup or restore task succeeds and returns the task. With
@@ -136,13 +136,13 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	response.Warnings = response.GetTask().GetWarnings()
 	// Omit the share from the response if it has been deleted. The task records the reason.
 	if v.Share(task.Share) != nil {
-		response.Share, err = storedSharePB(v, string(task.Share))
+		response.Share, err = lookUpSharePB(v, string(task.Share))
 	}
 	return response, err
 }
 
-// startRestore commits the restore task and its new share, with the first size that quota and
-// capacity allow.
+// startRestore commits a restore task and the new share to restore into. It tries the candidate
+// share sizes in order, until one fits the quota and pool capacity.
 func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
 	from := req.GetBackup()
 	if from == nil {
@@ -168,7 +168,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		return out, cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: needs about %s, which does not fit into %s; choose a larger size: %w",
 			from.GetId(), cairn.FormatSize(from.GetBytes()), cairn.FormatSize(size), cairn.ErrNoSpace), from.GetId())
 	}
-	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), create)
+	c, err := parseCreateShareRequest(callerOf(ctx), req.GetProject(), create)
 	if err != nil {
 		return out, err
 	}
@@ -182,7 +182,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		if c.Share.Size, start.Fallback = sizes[i], 0; sizes[len(sizes)-1] > sizes[i] {
 			start.Fallback = sizes[len(sizes)-1]
 		}
-		out, err = s.commitChange(ctx, change{
+		out, err = s.commitMutation(ctx, change{
 			mutation: req.GetMutation(),
 			build: func(v *fsm.View) (fsm.Command, error) {
 				if old := v.OutdatedNodeNames(fsm.Version(start)); len(old) > 0 {
@@ -203,10 +203,10 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	return out, err
 }
 
-// restoreSizeCandidates returns the share sizes to try for a restore of files, in order. Writing
-// files takes more space than storing them: file systems reserve space for writes in progress, and
-// restic 0.14 fills holes. The second size is the fallback if the first is too small, or exceeds
-// quota or capacity.
+// restoreSizeCandidates returns two share sizes to try, in order, when restoring files: the
+// original size and a padded size. The padded size comes first if the files almost fill the share.
+// Padding is needed because file systems reserve space for writes in progress, and restic 0.14
+// fills holes.
 func restoreSizeCandidates(size, needed int64) []int64 {
 	const mib = 1 << 20
 	data := min(max(size, needed), cairn.MaxSize)

@@ -23,11 +23,11 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 		return nil, err
 	}
 	var draft *fsm.Draft
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(*fsm.View) (fsm.Command, error) {
 			draft = s.cfg.State.Machine().Draft()
-			return s.planBatch(draft, batch)
+			return s.planShareBatch(draft, batch)
 		},
 		replay: func(string) fsm.Command {
 			cmd := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
@@ -73,7 +73,7 @@ func parseCreateSharesRequest(who *caller, req *pb.CreateSharesRequest) (batch [
 		if item.GetMutation() != nil || item.GetProject() != "" {
 			return nil, batchItemError(i, fmt.Errorf("has a mutation or project of its own; set them for the whole batch: %w", cairn.ErrInvalid))
 		}
-		c, err := parseCreateRequest(who, req.GetProject(), item)
+		c, err := parseCreateShareRequest(who, req.GetProject(), item)
 		if err != nil {
 			return nil, batchItemError(i, err)
 		}
@@ -82,9 +82,9 @@ func parseCreateSharesRequest(who *caller, req *pb.CreateSharesRequest) (batch [
 	return batch, nil
 }
 
-// planBatch places each share in a draft state that contains the preceding shares. Otherwise all
-// shares would go to the same best pool.
-func (s *Server) planBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
+// planShareBatch chooses pools for a batch of new shares. It adds each share to a draft state
+// before it places the next. Otherwise all shares would go to the same pool.
+func (s *Server) planShareBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
 	all := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 	for i, c := range batch {
 		cmd, err := s.planCreateShare(draft.View, c)

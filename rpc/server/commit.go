@@ -17,9 +17,9 @@ import (
 // maxTokenLength limits idempotency tokens, because the state machine stores them.
 const maxTokenLength = 128
 
-// viewForRead returns the state from which to serve a read. Unless the request allows a stale read,
-// the view is linearizable, and viewForRead checks that the caller has not been revoked in the
-// meantime.
+// viewForRead returns the cluster state from which to serve a read. The view is linearizable unless
+// the request allows a stale read. After a linearizable read, it also checks that the caller's
+// credential has not been revoked.
 func (s *Server) viewForRead(ctx context.Context, read *pb.Read) (*fsm.View, error) {
 	if read.GetStale() {
 		return s.cfg.State.View(), nil
@@ -45,19 +45,20 @@ func wrapDeadlineAsTimeout(err error) error {
 	return err
 }
 
-// change describes how to turn a mutating request into a command.
+// change describes how to turn a mutating API request into a Raft command.
 type change struct {
 	mutation *pb.Mutation
 	// build creates the command from a linearizable view. It resolves the names in the request and
 	// places new replicas.
 	build func(v *fsm.View) (fsm.Command, error)
-	// replay rebuilds the request's command for the object with the given ID. It is used when the
-	// build function fails for a retried request. That can happen merely because the first attempt
-	// succeeded: the share is already deleted, has its new name, or took the last free space.
+	// replay rebuilds the command of a retried request from the ID of the affected resource. It is
+	// the fallback if the build function fails. A retry can fail to build merely because the first
+	// attempt succeeded: the share is already deleted, has its new name, or took the last free
+	// space.
 	replay func(id string) fsm.Command
-	// buildLocal, if set, is tried before the build function, on the node's possibly stale local
-	// state. It may rely only on facts that the state machine validates again, and must return an
-	// error if it needs others.
+	// buildLocal optionally creates the command from the node's possibly stale local state. It is
+	// tried before the build function. It may rely only on facts that the state machine validates
+	// again, and must return an error if it needs other facts.
 	buildLocal func(v *fsm.View) (fsm.Command, error)
 }
 
@@ -70,12 +71,12 @@ type outcome struct {
 	// replayed is true if the idempotency token was already known, so that this is the first
 	// attempt's result.
 	replayed bool
-	task     cairn.TaskID // task that the command started, or an equivalent one that was running; empty if none
+	task     cairn.TaskID // ID of the task that the command started or joined; empty if none
 }
 
-// commitChange builds the command for a mutating request and applies it through Raft, or dry-runs
+// commitMutation builds the command for a mutating request and applies it through Raft, or dry-runs
 // it. This node must be the leader.
-func (s *Server) commitChange(ctx context.Context, c change) (outcome, error) {
+func (s *Server) commitMutation(ctx context.Context, c change) (outcome, error) {
 	meta, err := s.commandMeta(ctx, c.mutation)
 	if err != nil {
 		return outcome{}, err
@@ -91,7 +92,7 @@ func (s *Server) commitChange(ctx context.Context, c change) (outcome, error) {
 	}
 	if c.mutation.GetDryRun() {
 		result := s.cfg.State.Machine().DryRun(meta, cmd)
-		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkReplayVisible(v, result))
+		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkRetryResultVisible(v, result))
 	}
 	result, err := s.cfg.State.Apply(ctx, meta, cmd)
 	if err == nil {
@@ -101,15 +102,16 @@ func (s *Server) commitChange(ctx context.Context, c change) (outcome, error) {
 		return outcome{}, wrapDeadlineAsTimeout(err)
 	}
 	if v, err = s.viewAtIndex(ctx, result.Index); err == nil {
-		err = callerOf(ctx).checkReplayVisible(v, result)
+		err = callerOf(ctx).checkRetryResultVisible(v, result)
 	}
 	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
 }
 
-// checkReplayVisible rejects a retried request if the caller can no longer see the project of its
-// object. That happens if the share was transferred, or the first request had other rights. The
-// response would otherwise reveal the object's current state.
-func (c *caller) checkReplayVisible(v *fsm.View, result fsm.Result) error {
+// checkRetryResultVisible rejects a retried request if the caller may no longer see the resource
+// that the first attempt returned. For example, the share may have been transferred to another
+// project, or the first attempt had other rights. The response would otherwise reveal the
+// resource's current state.
+func (c *caller) checkRetryResultVisible(v *fsm.View, result fsm.Result) error {
 	if !result.Replayed {
 		return nil
 	}
@@ -133,9 +135,9 @@ func (c *caller) checkReplayVisible(v *fsm.View, result fsm.Result) error {
 	return nil
 }
 
-// commandForRetry returns the command for a request that was already applied under the same
-// idempotency token, or nil for any other request. The object may have been deleted or renamed
-// since, so its ID comes from the token's record.
+// commandForRetry rebuilds the command of a request that was already applied under the same
+// idempotency token. It returns nil for any other request. The resource may have been deleted or
+// renamed since, so its ID comes from the result stored for the token.
 func (s *Server) commandForRetry(v *fsm.View, meta fsm.Meta, c change) fsm.Command {
 	id, known := v.Request(meta.Token)
 	if !known {
@@ -148,9 +150,9 @@ func (s *Server) commandForRetry(v *fsm.View, meta fsm.Meta, c change) fsm.Comma
 	return cmd
 }
 
-// buildCommand creates the command for a mutating request. It first tries the node's local state,
-// if c allows that. On failure it does a linearizable read and tries again, because stale state
-// cannot prove whether an object exists.
+// buildCommand creates the Raft command for a mutating request. It first tries c.buildLocal, if
+// set, on the node's local state. Otherwise, or if that fails, it builds from a linearizable read,
+// because stale state cannot prove whether a resource exists.
 func (s *Server) buildCommand(ctx context.Context, c change) (*fsm.View, fsm.Command, error) {
 	if c.buildLocal != nil {
 		v := s.cfg.State.View()

@@ -16,8 +16,8 @@ import (
 // of 25,000 shares.
 const maxConditions = 200
 
-// healthReadTimeout is long enough for an election, but shorter than the timeouts of monitoring
-// systems.
+// healthReadTimeout limits the linearizable read of a health request. It is long enough for an
+// election, but shorter than the timeouts of monitoring systems.
 const healthReadTimeout = 5 * time.Second
 
 // GetHealth returns the health of the cluster or a project, with the conditions that cause it.
@@ -46,7 +46,8 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 			all = append(all, c)
 		}
 	}
-	// Sort nodes and pools first, because their conditions cause those of shares.
+	// List the health conditions of nodes and pools first, because they cause the conditions of
+	// shares.
 	rank := func(c cairn.Condition) int { return min(len(c.Project), 1) }
 	slices.SortStableFunc(all, func(a, b cairn.Condition) int {
 		return cmp.Or(rank(a)-rank(b), b.Health.Severity()-a.Health.Severity(), cmp.Compare(a.Project, b.Project), cmp.Compare(a.Resource.Name, b.Resource.Name))
@@ -83,9 +84,9 @@ func clusterRef(v *fsm.View) cairn.Ref {
 	return ref
 }
 
-// quorumConditions returns a health condition if Raft quorum is lost or at risk, which the
-// replicated state cannot show. Every caller sees a lost quorum. Details are only for callers who
-// may see nodes.
+// quorumConditions returns a health condition if Raft quorum is lost or at risk. The replicated
+// state cannot show this. Every caller is told about a lost quorum, but only callers who may see
+// nodes get the details.
 func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, detailed bool) []cairn.Condition {
 	c := cairn.Condition{Resource: clusterRef(v)}
 	voters, up := 0, 0
@@ -118,7 +119,7 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 	return []cairn.Condition{c}
 }
 
-// healthPB converts the conditions of one resource and returns them with the resulting health.
+// healthPB returns a resource's overall health, and its health conditions as API messages.
 func healthPB(conditions []cairn.Condition) (string, []*pb.Condition) {
 	return string(cairn.HealthOf(conditions)), conditionsPB(conditions)
 }
@@ -179,8 +180,8 @@ func remediationAdvice(c cairn.Condition) string {
 	return "see the details: cairn why " + target
 }
 
-// addHealthFacts adds a resource's health conditions to an explanation.
-func (q *explainer) addHealthFacts(f *facts, conditions []cairn.Condition) {
+// addHealthConditionLines adds a resource's health conditions to an explanation.
+func (q *explainer) addHealthConditionLines(f *facts, conditions []cairn.Condition) {
 	for _, c := range conditions {
 		text := string(c.Health)
 		if c.Since != 0 {
@@ -194,9 +195,9 @@ func (q *explainer) addHealthFacts(f *facts, conditions []cairn.Condition) {
 	}
 }
 
-// worstConditionClause returns a clause such as ", but is degraded: ..." for a resource's summary,
-// or "" if there are no conditions.
-func worstConditionClause(conditions []cairn.Condition) string {
+// describeWorstCondition returns a clause such as ", but is degraded: ..." for a resource's
+// summary, or "" if there are no conditions.
+func describeWorstCondition(conditions []cairn.Condition) string {
 	if len(conditions) == 0 {
 		return ""
 	}

@@ -11,7 +11,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestGetHealth(t *testing.T) {
+func TestHealthReportsVisibleConditions(t *testing.T) {
 	backupFails := func(s *whyFixture) {
 		node := s.nodeByName("n1").id
 		s.mustApply(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{

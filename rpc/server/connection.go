@@ -28,7 +28,7 @@ func newConnection(rule *cairn.AccessRule, secret string, active *cairn.Replica)
 		locations = slices.DeleteFunc(slices.Clone(active.Have.Locations), func(l cairn.ExportLocation) bool { return !l.ReadOnly })
 	}
 	if len(locations) == 0 {
-		locations = activeLocations(active)
+		locations = activeExportLocations(active)
 	}
 	c := &connection{rule: rule, secret: secret}
 	for _, location := range locations {

@@ -26,7 +26,7 @@ func faultPB(f cairn.Fault) *pb.Fault {
 	return &pb.Fault{Code: string(f.Code), Message: f.Message, At: formatTimestamp(f.At)}
 }
 
-func locationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
+func exportLocationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
 	var out []*pb.ExportLocation
 	for _, l := range locations {
 		out = append(out, &pb.ExportLocation{Url: l.URL, Preferred: l.Preferred, ReadOnly: l.ReadOnly})
@@ -34,12 +34,12 @@ func locationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
 	return out
 }
 
-// sharePB converts a share and its newest task, which may be nil.
+// sharePB converts a share and its newest task to an API message. The task may be nil.
 func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
-	return findRelayNodes(v).sharePB(v, s, task)
+	return findProxyNodes(v).sharePB(v, s, task)
 }
 
-func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
+func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 	out := &pb.Share{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
 		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.DisplayStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
@@ -64,49 +64,49 @@ func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	for _, r := range replicas {
 		out.Replicas = append(out.Replicas, replicaPB(v, r))
 		if r.ID == s.Active {
-			at := activeLocations(r)
-			out.Locations = append(locationsPB(at), d.relayedLocations(r.Node, s.Protocol, at)...)
+			at := activeExportLocations(r)
+			out.Locations = append(exportLocationsPB(at), d.proxiedExportLocations(r.Node, s.Protocol, at)...)
 		}
 	}
 	return out
 }
 
-// maxRelayNodes limits how many proxy nodes a share's export locations list, besides the active
-// replica's node. Seven are enough to survive the loss of several nodes.
-const maxRelayNodes = 7
+// maxProxyNodes limits the number of proxy nodes in a share's export locations. The active
+// replica's node does not count. Seven are enough to survive the loss of several nodes.
+const maxProxyNodes = 7
 
-// relayNodes are the nodes that responses advertise as alternative endpoints, because they proxy
-// requests to a share's node. A list request computes them only once.
-type relayNodes []*cairn.Node
+// proxyNodes are nodes that can proxy client requests to a share's node. API responses list them as
+// alternative endpoints. A list request computes them only once.
+type proxyNodes []*cairn.Node
 
-func findRelayNodes(v *fsm.View) (d relayNodes) {
+func findProxyNodes(v *fsm.View) (d proxyNodes) {
 	for node := range v.NodesByName() {
 		if node.State == cairn.NodeUp && node.HTTPAddress != "" {
 			d = append(d, node)
 		}
-		// Collect maxRelayNodes+1 proxy nodes, because relayedLocations omits the node that hosts
-		// the share.
-		if len(d) > maxRelayNodes {
+		// Stop at maxProxyNodes+1 nodes. The extra one is a spare, because proxiedExportLocations
+		// omits the node that hosts the share.
+		if len(d) > maxProxyNodes {
 			break
 		}
 	}
 	return d
 }
 
-// relayedLocations returns the URLs at which other nodes proxy an export of the given node, if the
-// protocol supports proxying. These URLs stay valid when the share moves, but the direct URL saves
-// a hop.
-func (d relayNodes) relayedLocations(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
+// proxiedExportLocations returns the URLs at which other nodes proxy an export of the given node.
+// It returns nil if the protocol does not support proxying. These URLs stay valid when the share
+// moves, but the direct URL saves a hop.
+func (d proxyNodes) proxiedExportLocations(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
 	if !protocol.Traits().Relayed || len(served) == 0 {
 		return nil
 	}
 	scheme, rest, _ := strings.Cut(served[0].URL, "://")
 	_, path, ok := strings.Cut(rest, "/")
 	if !ok {
-		return nil // The URL has no path from which to derive relayed URLs.
+		return nil // The URL has no path, so no proxy URLs can be derived from it.
 	}
 	for _, other := range d {
-		if other.ID == node || len(out) == maxRelayNodes {
+		if other.ID == node || len(out) == maxProxyNodes {
 			continue
 		}
 		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // Escape the zone of an IPv6 address.
@@ -115,8 +115,9 @@ func (d relayNodes) relayedLocations(node cairn.NodeID, protocol cairn.Protocol,
 	return out
 }
 
-// storedSharePB returns the share as stored in the view, or an error if it no longer exists.
-func storedSharePB(v *fsm.View, id string) (*pb.Share, error) {
+// lookUpSharePB finds a share by ID and returns its API message. It fails if the share no longer
+// exists.
+func lookUpSharePB(v *fsm.View, id string) (*pb.Share, error) {
 	s := v.Share(cairn.ShareID(id))
 	if s == nil || s.Bin.Closed {
 		return nil, objectDeletedError(cairn.KindShare, id)
@@ -128,13 +129,13 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	_, pool := r.Pool.Split()
 	return &pb.Replica{
 		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.State), Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
-		Locations: locationsPB(standbyLocations(r)),
+		Locations: exportLocationsPB(standbyExportLocations(r)),
 	}
 }
 
-// standbyLocations returns the read-only export locations of a standby. It ignores locations that
-// the node reported while the replica was active.
-func standbyLocations(r *cairn.Replica) (locations []cairn.ExportLocation) {
+// standbyExportLocations returns the read-only export locations of a standby. It ignores locations
+// that the node reported while the replica was active.
+func standbyExportLocations(r *cairn.Replica) (locations []cairn.ExportLocation) {
 	for _, l := range r.Have.Locations {
 		if r.Role == cairn.RoleStandby && l.ReadOnly {
 			locations = append(locations, l)
@@ -143,13 +144,14 @@ func standbyLocations(r *cairn.Replica) (locations []cairn.ExportLocation) {
 	return locations
 }
 
-// activeLocations returns the writable export locations of an active replica. It ignores locations
-// that the node reported while the replica was a standby.
-func activeLocations(r *cairn.Replica) []cairn.ExportLocation {
+// activeExportLocations returns the writable export locations of an active replica. It ignores
+// locations that the node reported while the replica was a standby.
+func activeExportLocations(r *cairn.Replica) []cairn.ExportLocation {
 	return slices.DeleteFunc(slices.Clone(r.Have.Locations), func(l cairn.ExportLocation) bool { return l.ReadOnly })
 }
 
-// snapshotPB converts a snapshot and adds its share's name and its export locations.
+// snapshotPB converts a snapshot to an API message, including its share's name and its export
+// locations.
 func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 	out := &pb.Snapshot{
 		Id: string(s.ID), Share: string(s.Share), Project: string(s.Project), Name: s.Name, Description: s.Description, Size: s.Size,
@@ -162,12 +164,12 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 		out.ShareName = qualifiedShareName(share)
 		for instance := range v.InstancesOf(s.ID) {
 			if instance.Replica == share.Active || s.Diverged {
-				out.Locations = locationsPB(instance.Locations)
+				out.Locations = exportLocationsPB(instance.Locations)
 				if holder := v.Replica(instance.Replica); holder != nil && len(out.Locations) > 0 {
 					// Mark the direct URL as preferred, because the node does not do that for
 					// read-only exports.
 					out.Locations[0].Preferred = true
-					out.Locations = append(out.Locations, findRelayNodes(v).relayedLocations(holder.Node, share.Protocol, instance.Locations)...)
+					out.Locations = append(out.Locations, findProxyNodes(v).proxiedExportLocations(holder.Node, share.Protocol, instance.Locations)...)
 				}
 			}
 		}
@@ -214,7 +216,7 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.nodeState(n)),
 		Draining: n.Draining, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
 	}
-	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.withCurrentState(n)))
+	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.nodeWithCurrentLiveness(n)))
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, m := range raft.Members {
 		if m.Node == n.ID {
@@ -224,8 +226,8 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 	return out
 }
 
-// nodeState returns whether a node is up or down. Normally the leader decides that. Without a
-// leader, the stored state may be stale, so an unresponsive node counts as down.
+// nodeState returns whether a node is up or down. Normally it returns the state that the leader
+// stored. Without a leader, the stored state may be stale, so an unresponsive node counts as down.
 func (s Status) nodeState(n *cairn.Node) cairn.NodeState {
 	isUnresponsive := func(m Member) bool { return m.Node == n.ID && !m.Answers }
 	if s.Leader == "" && slices.ContainsFunc(s.Members, isUnresponsive) {
@@ -234,9 +236,9 @@ func (s Status) nodeState(n *cairn.Node) cairn.NodeState {
 	return n.State
 }
 
-// withCurrentState returns a copy of the node whose State says whether it is up or down now; see
-// nodeState.
-func (s Status) withCurrentState(n *cairn.Node) *cairn.Node {
+// nodeWithCurrentLiveness returns a copy of n with State set to up or down, as nodeState determines
+// it.
+func (s Status) nodeWithCurrentLiveness(n *cairn.Node) *cairn.Node {
 	row := *n
 	row.State = s.nodeState(n)
 	return &row
@@ -258,14 +260,14 @@ func (s Status) raftRole(id cairn.NodeID) string {
 	return ""
 }
 
-func amountsPB(l cairn.Limits) *pb.Amounts {
+func quotaAmountsPB(l cairn.Limits) *pb.Amounts {
 	return &pb.Amounts{Shares: l.Shares, Bytes: l.Bytes, Snapshots: l.Snapshots, SnapshotBytes: l.SnapshotBytes}
 }
 
 func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 	usage, own := v.Usage(q.Project), q.Volumes
 	return &pb.Quota{
-		Project: string(q.Project), Limits: amountsPB(q.Limits), Usage: amountsPB(fsm.ShareQuotaUsage(usage, q)), VolumeUsage: amountsPB(usage.Volumes),
+		Project: string(q.Project), Limits: quotaAmountsPB(q.Limits), Usage: quotaAmountsPB(fsm.ShareQuotaUsage(usage, q)), VolumeUsage: quotaAmountsPB(usage.Volumes),
 		VolumeLimits: &pb.VolumeLimits{
 			Volumes: optionalLimitPB(own.Volumes), Bytes: optionalLimitPB(own.Bytes), Snapshots: optionalLimitPB(own.Snapshots), SnapshotBytes: optionalLimitPB(own.SnapshotBytes),
 		},
@@ -288,7 +290,7 @@ func userPB(u *cairn.User) *pb.User {
 	return &pb.User{Name: u.Name, Role: string(u.Role), Project: string(u.Project), ExpiresAt: formatTimestamp(u.ExpiresAt)}
 }
 
-// EventPB converts an event without redacting it.
+// EventPB converts an event to an API message, without redacting it.
 func EventPB(e *cairn.Event) *pb.Event {
 	return &pb.Event{
 		Seq: e.Seq, Index: e.Index, At: formatTimestamp(e.At), Kind: e.Kind, Project: string(e.Project), Resource: e.Ref.String(), Id: e.Ref.ID, Message: e.Message(),
@@ -296,8 +298,8 @@ func EventPB(e *cairn.Event) *pb.Event {
 	}
 }
 
-// redactedEventPB converts an event. For callers who are bound to projects, it omits the IP
-// addresses of other users, who may be administrators.
+// redactedEventPB converts an event to an API message. If the caller is restricted to certain
+// projects, it omits the IP addresses of other users, who may be administrators.
 func (c *caller) redactedEventPB(e *cairn.Event) *pb.Event {
 	out := EventPB(e)
 	if c.boundProject() != "" && c.user.Name != e.User {

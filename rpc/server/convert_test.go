@@ -7,9 +7,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestLocationsMatchCurrentRole checks that locations from a replica's previous role are ignored.
-// The row keeps them until its node reports again, which a node that is down never does.
-func TestLocationsMatchCurrentRole(t *testing.T) {
+// TestExportLocationsMatchReplicaRole checks that export locations from a replica's previous role
+// are ignored. The replica's record keeps them until its node reports again, and a node that is
+// down never reports.
+func TestExportLocationsMatchReplicaRole(t *testing.T) {
 	shared, read := cairn.ExportLocation{URL: "https://n1/shares/s/", Preferred: true}, cairn.ExportLocation{URL: "https://n1/replicas/r/", ReadOnly: true}
 	for _, tc := range []struct {
 		name    string
@@ -24,11 +25,11 @@ func TestLocationsMatchCurrentRole(t *testing.T) {
 		{"standby, was active", cairn.RoleStandby, shared, false, false},
 	} {
 		row := &cairn.Replica{Role: tc.role, Have: cairn.ReplicaHave{Locations: []cairn.ExportLocation{tc.have}}}
-		if got := slices.Contains(standbyLocations(row), tc.have); got != tc.reads {
-			t.Errorf("%s: standbyLocations() = %v", tc.name, standbyLocations(row))
+		if got := slices.Contains(standbyExportLocations(row), tc.have); got != tc.reads {
+			t.Errorf("%s: standbyLocations() = %v", tc.name, standbyExportLocations(row))
 		}
-		if got := tc.role == cairn.RoleActive && slices.Contains(activeLocations(row), tc.have); got != tc.reaches {
-			t.Errorf("%s: activeLocations() = %v", tc.name, activeLocations(row))
+		if got := tc.role == cairn.RoleActive && slices.Contains(activeExportLocations(row), tc.have); got != tc.reaches {
+			t.Errorf("%s: activeLocations() = %v", tc.name, activeExportLocations(row))
 		}
 		if row.Have.Locations[0] != tc.have {
 			t.Errorf("%s: the row was changed", tc.name)

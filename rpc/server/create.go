@@ -11,8 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// creation is a request for a new share, together with its caller. It implements placement.Resolver
-// with the caller's rights.
+// creation is a request to create a share, together with its caller. It implements
+// placement.Resolver, and resolves names with the caller's rights.
 type creation struct {
 	placement.Creation
 	caller *caller
@@ -20,7 +20,7 @@ type creation struct {
 
 // CreateShare places and creates a share or volume.
 func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
-	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), req)
+	c, err := parseCreateShareRequest(callerOf(ctx), req.GetProject(), req)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareReque
 	return s.newCreateResponse(c, out, share), nil
 }
 
-func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
+func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
 	c := &creation{caller: who, Creation: placement.Creation{
 		Source: req.GetSourceSnapshot(), CopyOf: req.GetSourceShare(), Cut: cairn.SnapshotID(newID()),
 		Zone: req.GetZone(), Near: req.GetNear(), Far: req.GetApartFrom(), Replicas: max(1, int(req.GetReplicas())),
@@ -43,7 +43,8 @@ func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest)
 	if req.GetReplicas() < 0 || req.GetReplicas() > fsm.MaxReplicas {
 		return nil, fmt.Errorf("replicas %d: want 1 to %d: %w", req.GetReplicas(), fsm.MaxReplicas, cairn.ErrInvalid)
 	}
-	// Service addresses are a cluster-wide resource and need a higher role.
+	// A share's service address (floating IP) is a cluster-wide resource, so setting one needs a
+	// higher role.
 	if c.Address = req.GetServiceAddress(); c.Address != "" {
 		if err := checkUserMayCall(c.caller.user, pb.ShareService_SetServiceAddress_FullMethodName); err != nil {
 			return nil, err
@@ -53,7 +54,7 @@ func parseCreateRequest(who *caller, project string, req *pb.CreateShareRequest)
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 	}
 	c.Protocol = req.GetProtocol()
-	return c, c.validate(project)
+	return c, c.validateAndAssignID(project)
 }
 
 func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
@@ -71,7 +72,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	}}
 	c.Share = cairn.Share{Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Format: cairn.Format(req.GetFormat())}
 	c.Protocol = req.GetProtocol()
-	if err := checkObjectName(c.Adopt); err != nil {
+	if err := checkPoolObjectName(c.Adopt); err != nil {
 		return nil, err
 	}
 	if isID(c.Adopt) {
@@ -79,7 +80,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 			return nil, err
 		}
 	}
-	if err := c.validate(req.GetProject()); err != nil {
+	if err := c.validateAndAssignID(req.GetProject()); err != nil {
 		return nil, err
 	}
 	out, err := s.commitCreateShare(ctx, req.GetMutation(), c)
@@ -93,8 +94,9 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	return &pb.ManageShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// validate runs the checks that do not depend on the state, and sets the share's project and ID.
-func (c *creation) validate(project string) (err error) {
+// validateAndAssignID runs the checks that do not depend on the state, and sets the share's project
+// and ID.
+func (c *creation) validateAndAssignID(project string) (err error) {
 	if c.Share.Project, err = c.caller.resolveProject(project); err != nil {
 		return err
 	}
@@ -123,7 +125,7 @@ func (c *creation) validate(project string) (err error) {
 }
 
 func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: m,
 		buildLocal: func(v *fsm.View) (fsm.Command, error) {
 			cmd, err := s.planCreateShare(v, c)
@@ -173,7 +175,7 @@ func (c *creation) FindProtocol(v *fsm.View, text string, format cairn.Format) (
 // created.
 func (s *Server) createdSharePB(out outcome) (*pb.Share, error) {
 	if !out.isDryRun || out.view.Share(cairn.ShareID(out.id)) != nil {
-		return storedSharePB(out.view, out.id)
+		return lookUpSharePB(out.view, out.id)
 	}
 	cmd, address := unwrapCreateCommand(out.cmd)
 	share := cmd.Share

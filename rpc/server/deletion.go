@@ -11,8 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// shouldUseRecycleBin reports whether a deleted share goes to the recycle bin. That requires a
-// command version at which every node knows not to export recycled shares.
+// shouldUseRecycleBin reports whether a deleted share goes to the recycle bin. The bin is used only
+// after every node has been upgraded, because older nodes would keep exporting a share in the bin.
 func shouldUseRecycleBin(v *fsm.View, now bool) bool {
 	return !now && v.CommandVersion() >= fsm.Version(&fsm.DeleteShare{Recycle: true})
 }
@@ -20,7 +20,7 @@ func shouldUseRecycleBin(v *fsm.View, now bool) bool {
 // DeleteShare moves a share to the recycle bin, or deletes it permanently.
 func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareRequest) (*pb.DeleteShareResponse, error) {
 	caller := callerOf(ctx)
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			share, err := caller.findShare(v, req.GetShare(), req.GetProject())
@@ -52,7 +52,7 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 	caller := callerOf(ctx)
 	var found *cairn.Share
 	command := func(id string) fsm.Command { return &fsm.RestoreShare{ID: cairn.ShareID(id), Name: req.GetName()} }
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
 			if found, err = caller.findDeletedShare(v, req.GetShare(), req.GetProject()); err != nil {
@@ -73,7 +73,7 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 		}
 		return &pb.RestoreShareResponse{Share: sharePB(out.view, &restored, out.view.Task(restored.ID))}, nil
 	}
-	share, err := storedSharePB(out.view, out.id)
+	share, err := lookUpSharePB(out.view, out.id)
 	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
@@ -95,15 +95,15 @@ func (c *caller) findDeletedShare(v *fsm.View, text, project string) (*cairn.Sha
 	if err != nil {
 		return nil, err
 	}
-	if s := findDeletedByName(v, in, kind, name); s != nil {
+	if s := findDeletedShareByName(v, in, kind, name); s != nil {
 		return s, nil
 	}
 	return nil, cairn.CauseNotInBin.Wrap(fmt.Errorf("%s %s: not in the recycle bin of project %s: %w", kind, quoteTruncated(name), in, cairn.ErrNotFound), kind, in)
 }
 
-func findDeletedByName(v *fsm.View, project cairn.ProjectID, kind cairn.Kind, name string) *cairn.Share {
-	// The first release created block-format shares that are not volumes, so look up the name in
-	// both formats.
+func findDeletedShareByName(v *fsm.View, project cairn.ProjectID, kind cairn.Kind, name string) *cairn.Share {
+	// Look up the name among both file and block shares. In Cairn's first release, a block share
+	// was not necessarily a volume.
 	for _, format := range []cairn.Format{cairn.FormatFiles, cairn.FormatBlock} {
 		if s := v.DeletedByName(project, format, name); s != nil && s.Ref().Kind == kind {
 			return s

@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// drainBlockers returns one reason for each share that the node serves and that cannot leave it
-// without an operator's help.
+// drainBlockers returns the reasons why a node cannot be drained. There is one reason for each
+// share that cannot leave the node without an operator's help.
 func (s *Server) drainBlockers(ctx context.Context, v *fsm.View, node cairn.NodeID) (reasons []string) {
 	served := slices.DeleteFunc(sharesOnNode(v, node), func(share *cairn.Share) bool {
 		return share.Status != cairn.StatusAvailable || v.Replica(share.Active).Node != node
@@ -29,8 +29,9 @@ func (s *Server) drainBlockers(ctx context.Context, v *fsm.View, node cairn.Node
 	return reasons
 }
 
-// checkDrainable returns an error if a drain can neither promote a standby of the share nor move
-// it. A standby that is still catching up is not an error, because the drain waits for it.
+// checkDrainable returns an error if a node drain can neither promote one of the share's standbys
+// nor move the share. A standby that is still catching up is not an error, because the drain waits
+// for it.
 func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cairn.ReplicaID]*SyncState) error {
 	active := v.Replica(share.Active)
 	if code := share.Fault.Code; code == cairn.FaultNodeDown || code == cairn.FaultPool || code == cairn.FaultMissing {

@@ -35,7 +35,7 @@ func (c *caller) newEventFilter(project, id string) (eventFilter, error) {
 	if id != "" && project == "" {
 		return eventFilter{project: c.soleVisibleProject(), visible: c.visible, id: id}, nil
 	}
-	in, err := c.resolveFilteredListProject(project)
+	in, err := c.resolveMultiProjectList(project)
 	return eventFilter{project: in, visible: c.visible, id: id}, err
 }
 
@@ -44,8 +44,8 @@ func (s eventFilter) matches(e *cairn.Event) bool {
 		(s.id == "" || e.Ref.ID == s.id || s.includeChildren && string(e.Share) == s.id)
 }
 
-// candidateEvents yields the events with a sequence number above after that may match the filter,
-// oldest first.
+// candidateEvents yields the events that may match the filter, oldest first. It starts after the
+// given sequence number.
 func (s eventFilter) candidateEvents(v *fsm.View, after uint64) iter.Seq[*cairn.Event] {
 	if s.project == "" {
 		return v.Events(after)
@@ -65,15 +65,15 @@ func (c *caller) newResourceFilter(v *fsm.View, resource, project string) (event
 		history.id = strings.ToLower(name)
 		return history, nil
 	}
-	// Skip the lookup for a group snapshot, because findResource would return a member's snapshot
-	// instead.
+	// Do not call findResource for a group snapshot, because it would return the snapshot of one
+	// member share instead.
 	if cairn.Kind(kind) != cairn.KindGroupSnapshot {
 		if about, err := c.findResource(v, resource, project); err == nil {
 			history.id = about.id()
 			return history, nil
 		}
 	}
-	in, err := c.resolveFilteredListProject(project)
+	in, err := c.resolveMultiProjectList(project)
 	if err != nil {
 		return eventFilter{}, err
 	}
@@ -131,8 +131,8 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	}
 	want.since = since
 	response.CompleteAfter = v.LastEvictedEvent(want.project)
-	// Skip the check for discarded events when a list across all projects continues from a retained
-	// event. Events expire per project, so gaps in such a list are normal.
+	// Skip the check for discarded events if the request spans all projects and continues from a
+	// retained event. Each project's events expire separately, so gaps are normal in such a list.
 	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
 		if err := want.checkEventsRetained(v, req.GetAfter()); err != nil {
 			return nil, err
@@ -161,9 +161,9 @@ func (s eventFilter) checkEventsRetained(v *fsm.View, after uint64) error {
 	return nil
 }
 
-// eventStream is the state of one FollowEvents call. A separate goroutine sends the events while
-// the handler watches for a timeout, because only returning from the handler can interrupt a Send
-// that is blocked by a slow client.
+// eventStream is the state of one FollowEvents call. A separate goroutine sends the events, while
+// the handler watches for a timeout. A slow client can block Send, and only returning from the
+// handler interrupts it.
 type eventStream struct {
 	*eventService
 	caller    *caller
@@ -171,7 +171,7 @@ type eventStream struct {
 	stream    pb.EventService_FollowEventsServer
 	wake      chan struct{} // signals a state change; has a buffer of one
 	lastSent  atomic.Uint64 // sequence number after which the client can resume
-	sendTimer *time.Timer   // runs while a Send is in progress
+	sendTimer *time.Timer   // detects a slow client; runs only while a Send is in progress
 	isClosed  atomic.Bool   // stops further sends, so that the reported resume position stays correct
 }
 
@@ -224,7 +224,7 @@ func (f *eventStream) sendLoop() error {
 			return f.stream.Context().Err()
 		case <-f.wake:
 		case <-alive.C:
-			if err := f.send(&pb.FollowEventsResponse{Seq: seq}); err != nil {
+			if err := f.sendWithTimeout(&pb.FollowEventsResponse{Seq: seq}); err != nil {
 				return err
 			}
 		}
@@ -234,7 +234,9 @@ func (f *eventStream) sendLoop() error {
 // sendNewEvents sends all matching events that the client has not yet received. It returns the
 // sequence number of the last event that it examined.
 func (f *eventStream) sendNewEvents() (uint64, error) {
-	if err := f.raftLogError(); err != nil { // A node that cannot write its Raft log receives no new events.
+	// Fail the stream if this node cannot write its Raft log, because the node then receives no new
+	// events.
+	if err := f.checkRaftLogWritable(); err != nil {
 		return 0, err
 	}
 	v := f.cfg.State.View()
@@ -247,7 +249,7 @@ func (f *eventStream) sendNewEvents() (uint64, error) {
 	}
 	for e := range f.filter.candidateEvents(v, seq) {
 		if f.filter.matches(e) {
-			if err := f.send(&pb.FollowEventsResponse{Event: f.caller.redactedEventPB(e), Seq: e.Seq}); err != nil {
+			if err := f.sendWithTimeout(&pb.FollowEventsResponse{Event: f.caller.redactedEventPB(e), Seq: e.Seq}); err != nil {
 				return 0, err
 			}
 		}
@@ -257,9 +259,9 @@ func (f *eventStream) sendNewEvents() (uint64, error) {
 	return f.lastSent.Load(), nil
 }
 
-// send sends one message under the slow-reader timeout. After the timeout, the message in flight
-// may still arrive, but no later one is sent.
-func (f *eventStream) send(m *pb.FollowEventsResponse) error {
+// sendWithTimeout sends one message, and limits how long a slow client may take to accept it. After
+// the timeout, the message in flight may still arrive, but no later message is sent.
+func (f *eventStream) sendWithTimeout(m *pb.FollowEventsResponse) error {
 	if f.isClosed.Load() {
 		return context.Canceled
 	}

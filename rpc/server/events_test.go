@@ -37,10 +37,10 @@ func followEvents(t *testing.T, api *client.Client, req *pb.FollowEventsRequest)
 	return stream
 }
 
-// TestFollowEventsMissesNoEvent checks that every stream receives concurrently created events
+// TestEventStreamMissesNoEvent checks that every stream receives concurrently created events
 // completely and in order. That includes streams that resume repeatedly, and log entries with
 // several events.
-func TestFollowEventsMissesNoEvent(t *testing.T) {
+func TestEventStreamMissesNoEvent(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	const events, writers, followers = 300, 4, 3

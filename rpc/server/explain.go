@@ -12,15 +12,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// explainer builds the response of the Why RPC. Explanations are a pure function of its fields: a
-// state, the time, and the nodes' reports.
+// explainer builds the response of the Why RPC, which explains a resource's state to an operator.
+// The result depends only on the struct's fields: the cluster state, the time, and the nodes'
+// reports.
 type explainer struct {
 	view   *fsm.View
 	now    time.Time
 	raft   Status
 	actors map[cairn.ReplicaID]actorReport
-	// sync holds the replication progress of standbys. failoverWait is the leader's reason why a
-	// failover has not happened yet; it is empty on other nodes.
+	// The sync field holds the replication progress of standbys. The failoverWait field says why a
+	// failover has not happened yet, and is set only on the leader.
 	sync         map[cairn.ReplicaID]*SyncState
 	failoverWait string
 }
@@ -56,13 +57,13 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
 	f.addLine("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
-	q.addHealthFacts(&f, q.view.ShareConditions(s))
+	q.addHealthConditionLines(&f, q.view.ShareConditions(s))
 	f.addFaultLine("fault", q, s.Fault)
 	if task != nil {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
 	move := q.explainMove(&f, s)
-	q.addAllReplicaFacts(&f, s)
+	q.explainEachReplica(&f, s)
 	q.explainNetworkFence(&f, s)
 	q.explainAttachments(&f, s)
 	pending := q.pendingSnapshotsAndRules(s)
@@ -115,10 +116,10 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 			return " is available, and " + lag
 		}
 	}
-	if unhealthy := worstConditionClause(q.view.ShareConditions(s)); unhealthy != "" {
+	if unhealthy := describeWorstCondition(q.view.ShareConditions(s)); unhealthy != "" {
 		return " is available" + unhealthy
 	}
-	return " is available" + q.attachedHostsClause(s) + "; nothing is pending"
+	return " is available" + q.describeAttachedHosts(s) + "; nothing is pending"
 }
 
 // describeLag describes why a standby lags behind the active replica, or returns "" if no lag is
@@ -194,15 +195,15 @@ func (q *explainer) pendingSnapshotsAndRules(s *cairn.Share) (out []string) {
 	return out
 }
 
-// addAllReplicaFacts adds lines about the state and reconciliation of each of the share's replicas
+// explainEachReplica adds lines about the state and reconciliation of each of the share's replicas
 // to an explanation.
-func (q *explainer) addAllReplicaFacts(f *facts, s *cairn.Share) {
+func (q *explainer) explainEachReplica(f *facts, s *cairn.Share) {
 	for r := range q.view.ReplicasOf(s.ID) {
-		q.addReplicaFacts(f, r)
+		q.addReplicaDetailLines(f, r)
 	}
 }
 
-func (q *explainer) addReplicaFacts(f *facts, r *cairn.Replica) {
+func (q *explainer) addReplicaDetailLines(f *facts, r *cairn.Replica) {
 	f.addLine("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
 	f.addFaultLine("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
@@ -275,7 +276,7 @@ func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 	if s := q.view.Share(r.Share); s != nil {
 		f.addLine("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
 	}
-	q.addReplicaFacts(&f, r)
+	q.addReplicaDetailLines(&f, r)
 	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeReconcileProgress(r), Lines: f}
 }
 
@@ -298,7 +299,7 @@ func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	if task := q.view.Task(share.ID); task.Running() {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
-	q.addAllReplicaFacts(&f, share)
+	q.explainEachReplica(&f, share)
 	progress := q.describeReconcileProgress(q.view.Replica(share.Active))
 	switch {
 	case s.Status == cairn.StatusCreating:
@@ -317,8 +318,8 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	var f facts
 	state := q.raft.nodeState(n)
 	f.addLine("state", "%s", state)
-	conditions := q.view.NodeConditions(q.raft.withCurrentState(n))
-	q.addHealthFacts(&f, conditions)
+	conditions := q.view.NodeConditions(q.raft.nodeWithCurrentLiveness(n))
+	q.addHealthConditionLines(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
 	if n.Draining {
 		f.addLine("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
@@ -344,7 +345,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	case n.Draining:
 		summary += "; it is draining"
 	case state == cairn.NodeUp:
-		summary += worstConditionClause(conditions)
+		summary += describeWorstCondition(conditions)
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
@@ -354,7 +355,7 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	remaining := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
 	f.addLine("capacity", "%s of %s can still be provisioned", cairn.FormatSize(remaining), cairn.FormatSize(p.Provisionable()))
 	conditions := q.view.PoolConditions(p)
-	q.addHealthFacts(&f, conditions)
+	q.addHealthConditionLines(&f, conditions)
 	f.addFaultLine("fault", q, p.Fault)
 	var blockers []string
 	n := q.view.Node(p.Node)
@@ -375,7 +376,7 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	if remaining == 0 {
 		blockers = append(blockers, "all its capacity is provisioned")
 	}
-	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + worstConditionClause(conditions)
+	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + describeWorstCondition(conditions)
 	if len(blockers) > 0 {
 		summary = fmt.Sprintf("pool %s accepts no new shares: %s", poolName(q.view, p.ID), strings.Join(blockers, ", "))
 	}

@@ -27,9 +27,9 @@ func unreachableActiveReplica(v *fsm.View, s *cairn.Share) *cairn.Replica {
 	return nil
 }
 
-// explainFailover adds the details of a share that is waiting for a failover: the policy, the
-// candidates and their lag, and how an operator can force it and at what loss. It returns the
-// reason for the summary, or "" if the share is not waiting.
+// explainFailover explains why a share is waiting for a failover. It adds lines about the policy,
+// the candidate standbys and their lag, and the command and data loss of a forced failover. It
+// returns a short reason for the summary line, or "" if the share is not waiting.
 func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 	active, shareType := unreachableActiveReplica(q.view, s), q.view.Type(s.Type)
 	if active == nil || shareType == nil {
@@ -104,14 +104,14 @@ func (q *explainer) describeFailoverCandidate(r, active *cairn.Replica) (text st
 		return fmt.Sprintf("the replica on node %s is %s, and the node does not report its lag", name, r.State), true
 	}
 	lacks := "no known writes"
-	if left := state.Lag - q.downtime(active.Node); left > 0 {
+	if left := state.Lag - q.nodeDowntime(active.Node); left > 0 {
 		lacks = fmt.Sprintf("up to %s of writes", left.Round(time.Second))
 	}
 	return fmt.Sprintf("the replica on node %s is %s and lacks %s", name, r.State, lacks), true
 }
 
-// downtime returns the minimum time for which a node has been down, or 0 if that is unknown.
-func (q *explainer) downtime(id cairn.NodeID) time.Duration {
+// nodeDowntime returns the minimum time for which a node has been down, or 0 if that is unknown.
+func (q *explainer) nodeDowntime(id cairn.NodeID) time.Duration {
 	if at := q.lastDownAt(id); at != 0 {
 		return max(0, q.now.Sub(time.Unix(0, at)))
 	}

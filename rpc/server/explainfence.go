@@ -7,9 +7,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// explainNetworkFence adds the packet filter fence and the service address of a share to an
-// explanation. It applies only to shares with automatic failover whose file server runs outside
-// Cairn's process.
+// explainNetworkFence adds two details about a share to an explanation: its fencing by packet
+// filter, and its floating IP address. It applies only if the share has automatic failover and its
+// file server runs outside Cairn's process.
 func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	shareType, address := q.view.Type(s.Type), q.view.ServiceAddress(s.ID)
 	active := q.view.Replica(s.Active)
@@ -25,7 +25,7 @@ func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	switch {
 	case !address.IsValid():
 		f.addLine("address", "none, so clients must find the new node after a failover; see: cairn share set-address --help")
-	case len(activeLocations(active)) == 0:
+	case len(activeExportLocations(active)) == 0:
 		f.addLine("address", "%s is not assigned while the share is not served; node %s adds it when it serves the share", address, nodeName(q.view, active.Node))
 	default:
 		f.addLine("address", "%s is on node %s while it serves the share; on the node: ip address show", address, nodeName(q.view, active.Node))

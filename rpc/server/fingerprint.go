@@ -14,16 +14,17 @@ import (
 
 type fingerprintKey struct{}
 
-// addRequestHash is the interceptor that hashes a request with an idempotency key, so that the
-// state machine can reject reuse of the key with other values. gRPC calls are not hashed, because
-// released clients expect a reused key to return the original response.
+// addRequestHash is an interceptor that hashes each request that has an idempotency key. The hash
+// lets the state machine reject reuse of the key for a different request. Calls on the gRPC port
+// are not hashed, because released clients expect a reused key to return the original response.
 func addRequestHash(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	message, ok := req.(proto.Message)
 	if !ok || mutationOf(req).GetToken() == "" || callerOf(ctx).via == cairn.ViaGRPC {
 		return handler(ctx, req)
 	}
 	values := proto.Clone(message).ProtoReflect()
-	for _, name := range []protoreflect.Name{"mutation", "no_wait"} { // These fields do not describe the change itself.
+	// Exclude these fields from the hash, because they do not describe the change itself.
+	for _, name := range []protoreflect.Name{"mutation", "no_wait"} {
 		if field := values.Descriptor().Fields().ByName(name); field != nil {
 			values.Clear(field)
 		}

@@ -24,7 +24,7 @@ import (
 // A request is forwarded at most once: a deposed leader rejects it, so requests cannot loop.
 func (s *Server) forwardToLeader(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	if !methods[info.FullMethod].runsOnLeader() || s.cfg.Leadership.IsLeader() || allowsStaleRead(req) {
-		return s.handleLocally(ctx, req, info, handler)
+		return s.handleLocallyOrForwardRead(ctx, req, info, handler)
 	}
 	return s.sendToLeader(ctx, req, info)
 }

@@ -15,9 +15,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFollowerForwardsChanges checks that the leader executes a change sent to a follower, with the
-// user's identity and rights.
-func TestFollowerForwardsChanges(t *testing.T) {
+// TestFollowerForwardsWritesToLeader checks that the leader executes a change sent to a follower,
+// with the user's identity and rights.
+func TestFollowerForwardsWritesToLeader(t *testing.T) {
 	c := newTestCluster(t, 2)
 	ctx := t.Context()
 	admin, ann := c.adminClient("n2"), c.newUserClient("ann", cairn.UserMember, "p", "n2")
@@ -44,9 +44,9 @@ func TestFollowerForwardsChanges(t *testing.T) {
 	}
 }
 
-// TestForwardingHappensOnce checks that a request does not loop between nodes that each consider
-// the other the leader.
-func TestForwardingHappensOnce(t *testing.T) {
+// TestRequestIsForwardedAtMostOnce checks that a request does not loop between nodes that each
+// consider the other the leader.
+func TestRequestIsForwardedAtMostOnce(t *testing.T) {
 	c := newTestCluster(t, 2)
 	no := func() bool { return false }
 	c.nodeByName("n1").isLeaderOverride, c.nodeByName("n2").isLeaderOverride = no, no
@@ -57,9 +57,9 @@ func TestForwardingHappensOnce(t *testing.T) {
 	}
 }
 
-// TestRequestsWithoutQuorum checks that writes and linearizable reads fail with helpful errors,
-// while stale reads, the cluster status and Why still work.
-func TestRequestsWithoutQuorum(t *testing.T) {
+// TestWithoutQuorumOnlyLocalReadsWork checks that writes and linearizable reads fail with helpful
+// errors, while stale reads, the cluster status and Why still work.
+func TestWithoutQuorumOnlyLocalReadsWork(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api := c.adminClient("n2")
 	c.createShare(api, "a", gib)
@@ -103,9 +103,9 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 	}
 }
 
-// TestTransferLeadership checks that the response names the new leader, even if the request named
-// no node and the election is still running.
-func TestTransferLeadership(t *testing.T) {
+// TestLeadershipTransferReportsNewLeader checks that the response names the new leader, even if the
+// request named no node and the election is still running.
+func TestLeadershipTransferReportsNewLeader(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api := c.adminClient("n1")
 	for _, to := range []string{"", "n1"} {
@@ -130,9 +130,9 @@ func TestForwardingSurvivesClosedConnection(t *testing.T) {
 	}
 }
 
-// TestUnknownOutcomeIsPreserved checks that a request which may have been committed is never
+// TestRetriesKeepUnknownOutcomeError checks that a request which may have been committed is never
 // reported as not applied, even if later attempts find no leader.
-func TestUnknownOutcomeIsPreserved(t *testing.T) {
+func TestRetriesKeepUnknownOutcomeError(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	c.injectErrors(fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), fmt.Errorf("no leader: %w", cairn.ErrUnavailable))

@@ -11,32 +11,33 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// forwardedRead is the gRPC metadata key that marks a read which a node forwards to the leader
-// because it cannot write its own Raft log. A leader of an earlier release rejects such a read.
+// forwardedRead is the gRPC metadata key that marks a read forwarded to the leader. A node forwards
+// reads only while it cannot write its own Raft log. A leader of an earlier release rejects such a
+// read.
 const forwardedRead = "cairn-forwarded-read"
 
 func isForwardedRead(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, forwardedRead)) > 0
 }
 
-// raftLogError returns the error that prevents this node from writing its Raft log, or nil. The
-// error wraps cairn.ErrUnavailable.
-func (s *Server) raftLogError() error {
+// checkRaftLogWritable returns an error if this node cannot write its Raft log. The error wraps
+// cairn.ErrUnavailable.
+func (s *Server) checkRaftLogWritable() error {
 	if state, ok := s.cfg.State.(interface{ LogError() error }); ok {
 		return state.LogError()
 	}
 	return nil
 }
 
-// handleLocally runs a request on this node. While the node cannot write its Raft log, it forwards
-// linearizable reads to the leader, because the client may know no other node.
-func (s *Server) handleLocally(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// handleLocallyOrForwardRead runs a request on this node. While the node cannot write its Raft log,
+// it forwards linearizable reads to the leader, because the client may know no other node.
+func (s *Server) handleLocallyOrForwardRead(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	if !isLinearizableRead(req) {
 		return handler(ctx, req)
 	}
-	if s.raftLogError() == nil {
+	if s.checkRaftLogWritable() == nil {
 		response, err := handler(ctx, req)
-		if !errors.Is(err, cairn.ErrUnavailable) || s.raftLogError() == nil {
+		if !errors.Is(err, cairn.ErrUnavailable) || s.checkRaftLogWritable() == nil {
 			return response, err
 		}
 	}

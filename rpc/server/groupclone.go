@@ -18,7 +18,7 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 		return nil, fmt.Errorf("group %s: a group from a snapshot gets new members; add others afterwards: %w", row.Name, cairn.ErrInvalid)
 	}
 	var created []*cairn.Share
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			group, name, hasGroup := strings.Cut(strings.TrimPrefix(req.GetSourceSnapshot(), string(cairn.KindGroupSnapshot)+"/"), "/")
@@ -30,14 +30,14 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 				return nil, err
 			}
 			c := &fsm.CreateGroupFrom{Group: row, Snapshot: groupSnap.ID}
-			// If the group name is taken, place no members. The state machine decides whether the
-			// request is a duplicate.
+			// If the group name is taken, skip placing the member shares. The state machine decides
+			// whether the request is a duplicate.
 			if v.GroupByName(row.Project, row.Name) != nil {
 				return c, nil
 			}
 			created = nil
 			for _, id := range groupSnap.Snapshots {
-				member, err := s.cloneMember(ctx, v, id, row)
+				member, err := s.planMemberShareClone(ctx, v, id, row)
 				if err != nil {
 					return nil, err
 				}
@@ -55,20 +55,20 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 		row.CreatedAt = s.nowNanos()
 		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, created)}, nil
 	}
-	group, err := storedGroupPB(out.view, out.id)
+	group, err := lookUpGroupPB(out.view, out.id)
 	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
-// cloneMember places a new share with the data of a member's snapshot. The share is named
-// GROUP-SOURCE, after the new group and the source share.
-func (s *groupService) cloneMember(ctx context.Context, v *fsm.View, id cairn.SnapshotID, group cairn.Group) (*fsm.CreateFromSnapshot, error) {
+// planMemberShareClone returns the command that clones one share of a group from its snapshot. The
+// clone is named GROUP-SOURCE, after the new group and the source share.
+func (s *groupService) planMemberShareClone(ctx context.Context, v *fsm.View, id cairn.SnapshotID, group cairn.Group) (*fsm.CreateFromSnapshot, error) {
 	snap := v.Snapshot(id)
 	if snap == nil {
 		return nil, fmt.Errorf("snapshot %s: the snapshot of a member was lost: %w", id, cairn.ErrPrecondition)
 	}
 	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1}}
 	c.Share.Name = group.Name + "-" + v.Share(snap.Share).Name
-	if err := c.validate(string(group.Project)); err != nil {
+	if err := c.validateAndAssignID(string(group.Project)); err != nil {
 		return nil, err
 	}
 	command, err := s.planCreateShare(v, c)

@@ -11,7 +11,7 @@ import (
 
 // PromoteGroup promotes a standby of each member of a group.
 func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupRequest) (*pb.PromoteGroupResponse, error) {
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
@@ -25,12 +25,12 @@ func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupReq
 	if err != nil {
 		return nil, err
 	}
-	group, err := storedGroupPB(out.view, out.id)
+	group, err := lookUpGroupPB(out.view, out.id)
 	return &pb.PromoteGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB(), Members: lastPromotedMembers(out.view, cairn.GroupID(out.id))}, err
 }
 
-// lastPromotedMembers returns the IDs of the members in the group's most recent promotion. It
-// recognises their tasks by their common start time.
+// lastPromotedMembers returns the IDs of the shares in the group's most recent promotion. The tasks
+// of one group promotion are recognised by their common start time.
 func lastPromotedMembers(v *fsm.View, id cairn.GroupID) (members []string) {
 	startedAt := int64(0)
 	for share := range v.Members(id) {
@@ -46,11 +46,12 @@ func lastPromotedMembers(v *fsm.View, id cairn.GroupID) (members []string) {
 	return members
 }
 
-// planGroupPromotion chooses the replicas that become active. They are on the requested node if
-// there is one, else on a node that can serve all members, else on any node where they are in sync.
+// planGroupPromotion chooses the replica to promote for each share in the group. It uses the
+// requested node, if any. Otherwise it prefers one node that can serve all the shares. Failing
+// that, each share gets any in-sync standby.
 func (s *Server) planGroupPromotion(ctx context.Context, v *fsm.View, g *cairn.Group, node string) (*fsm.PromoteGroup, error) {
 	if node == "" {
-		node = findNodeForAllMembers(v, g)
+		node = findGroupPromotionNode(v, g)
 	}
 	c := &fsm.PromoteGroup{Group: g.ID}
 	for share := range v.Members(g.ID) {
@@ -63,9 +64,9 @@ func (s *Server) planGroupPromotion(ctx context.Context, v *fsm.View, g *cairn.G
 	return c, nil
 }
 
-// findNodeForAllMembers returns the first node that could serve all members of the group but does
-// not yet, or "" if there is none.
-func findNodeForAllMembers(v *fsm.View, g *cairn.Group) string {
+// findGroupPromotionNode returns the first node with an active or in-sync replica of every share in
+// the group. It skips a node that already serves them all. It returns "" if no node qualifies.
+func findGroupPromotionNode(v *fsm.View, g *cairn.Group) string {
 	for node := range v.Nodes() {
 		if node.State != cairn.NodeUp || node.Draining {
 			continue

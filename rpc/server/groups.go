@@ -43,8 +43,8 @@ func (c *caller) findGroup(v *fsm.View, text, project string) (*cairn.Group, err
 	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", quoteTruncated(text), in, cairn.ErrNotFound)
 }
 
-// findMembers finds the shares with the given names or IDs.
-func (c *caller) findMembers(v *fsm.View, names []string, project string) (rows []*cairn.Share, err error) {
+// findMemberShares finds the shares with the given names or IDs.
+func (c *caller) findMemberShares(v *fsm.View, names []string, project string) (rows []*cairn.Share, err error) {
 	if len(names) > maxGroupMembers {
 		return nil, fmt.Errorf("members: %d are named, at most %d are allowed: %w", len(names), maxGroupMembers, cairn.ErrInvalid)
 	}
@@ -82,8 +82,9 @@ func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 	return out
 }
 
-// storedGroupPB returns the group as stored in the view, or an error if it no longer exists.
-func storedGroupPB(v *fsm.View, id string) (*pb.Group, error) {
+// lookUpGroupPB finds a group by ID and returns its API message. It fails if the group no longer
+// exists.
+func lookUpGroupPB(v *fsm.View, id string) (*pb.Group, error) {
 	g := v.Group(cairn.GroupID(id))
 	if g == nil {
 		return nil, objectDeletedError(cairn.KindGroup, id)
@@ -112,10 +113,10 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 		return s.createGroupFromSnapshot(ctx, req, row)
 	}
 	var members []*cairn.Share
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
-			members, err = caller.findMembers(v, req.GetMembers(), string(project))
+			members, err = caller.findMemberShares(v, req.GetMembers(), string(project))
 			return &fsm.CreateGroup{Group: row, Members: shareIDs(members)}, err
 		},
 		replay: func(string) fsm.Command { return &fsm.CreateGroup{Group: row} },
@@ -127,7 +128,7 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 		row.CreatedAt = s.nowNanos()
 		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, members)}, nil
 	}
-	group, err := storedGroupPB(out.view, out.id)
+	group, err := lookUpGroupPB(out.view, out.id)
 	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent()}, err
 }
 
@@ -141,13 +142,13 @@ func (s *groupService) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	group, err := storedGroupPB(v, string(g.ID))
+	group, err := lookUpGroupPB(v, string(g.ID))
 	return &pb.GetGroupResponse{Group: group}, err
 }
 
 // ListGroups returns a page of groups.
 func (s *groupService) ListGroups(ctx context.Context, req *pb.ListGroupsRequest) (*pb.ListGroupsResponse, error) {
-	project, err := callerOf(ctx).resolveFilteredListProject(req.GetProject())
+	project, err := callerOf(ctx).resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -185,16 +186,16 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 			Add: shareIDs(joining), Remove: shareIDs(leaving), Failover: failover,
 		}
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = caller.findGroup(v, req.GetGroup(), req.GetProject()); err != nil {
 				return nil, err
 			}
-			if joining, err = caller.findMembers(v, req.GetAdd(), string(found.Project)); err != nil {
+			if joining, err = caller.findMemberShares(v, req.GetAdd(), string(found.Project)); err != nil {
 				return nil, err
 			}
-			if leaving, err = caller.findMembers(v, req.GetRemove(), string(found.Project)); err != nil {
+			if leaving, err = caller.findMemberShares(v, req.GetRemove(), string(found.Project)); err != nil {
 				return nil, err
 			}
 			return command(found.ID), nil
@@ -218,7 +219,7 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 		})
 		return &pb.UpdateGroupResponse{Group: groupPB(out.view, &row, append(members, joining...))}, nil
 	}
-	group, err := storedGroupPB(out.view, out.id)
+	group, err := lookUpGroupPB(out.view, out.id)
 	return &pb.UpdateGroupResponse{Group: group}, err
 }
 
@@ -228,7 +229,7 @@ func (s *groupService) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReque
 	command := func(id cairn.GroupID) *fsm.DeleteGroup {
 		return &fsm.DeleteGroup{ID: id, Members: req.GetMembers(), Snapshots: req.GetSnapshots()}
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())

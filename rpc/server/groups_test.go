@@ -136,7 +136,7 @@ func TestPendingGroupSnapshotAPI(t *testing.T) {
 	}
 }
 
-func TestPromoteGroup(t *testing.T) {
+func TestGroupPromotionTargetsOneNode(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api, member := c.adminClient("n1"), c.newUserClient("ann", cairn.UserMember, "default", "n1")
 	for _, name := range []string{"docs", "media"} {

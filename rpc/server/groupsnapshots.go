@@ -36,8 +36,8 @@ func (c *caller) findGroupSnapshot(v *fsm.View, text, group, project string) (*c
 	return nil, fmt.Errorf("snapshot %s: group %s has none with that name: %w", quoteTruncated(text), in.Name, cairn.ErrNotFound)
 }
 
-// findPendingMemberSnapshot returns the member snapshot that a group snapshot is waiting for. If
-// none is pending or faulted, it returns the first member snapshot.
+// findPendingMemberSnapshot returns the first per-share snapshot of a group snapshot that is
+// unfinished or has a fault. If all are healthy, it returns the first one.
 func (c *caller) findPendingMemberSnapshot(v *fsm.View, text, group, project string) (first *cairn.Snapshot, err error) {
 	groupSnap, err := c.findGroupSnapshot(v, text, group, project)
 	if err != nil {
@@ -92,7 +92,7 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 		return nil, err
 	}
 	row := cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
@@ -148,7 +148,7 @@ func (s *groupService) GetGroupSnapshot(ctx context.Context, req *pb.GetGroupSna
 // ListGroupSnapshots returns a page of group snapshots.
 func (s *groupService) ListGroupSnapshots(ctx context.Context, req *pb.ListGroupSnapshotsRequest) (*pb.ListGroupSnapshotsResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.resolveFilteredListProject(req.GetProject())
+	project, err := caller.resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +187,7 @@ func groupSnapshotsOf(v *fsm.View, groups iter.Seq[*cairn.Group]) iter.Seq[*cair
 // DeleteGroupSnapshot deletes a group snapshot and its member snapshots.
 func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGroupSnapshotRequest) (*pb.DeleteGroupSnapshotResponse, error) {
 	response := &pb.DeleteGroupSnapshotResponse{}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
@@ -210,7 +210,7 @@ func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGr
 
 // RevertGroup reverts all members of a group to a group snapshot.
 func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupRequest) (*pb.RevertGroupResponse, error) {
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
@@ -228,6 +228,6 @@ func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupReque
 	if err != nil {
 		return nil, err
 	}
-	group, err := storedGroupPB(out.view, out.id)
+	group, err := lookUpGroupPB(out.view, out.id)
 	return &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }

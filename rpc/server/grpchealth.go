@@ -19,7 +19,7 @@ type healthService struct {
 
 func (s *healthService) servingStatus() healthpb.HealthCheckResponse_ServingStatus {
 	leader, _ := s.cfg.Leadership.Leader()
-	if _, diverged := s.cfg.State.Machine().Divergence(); diverged || leader == "" || s.raftLogError() != nil {
+	if _, diverged := s.cfg.State.Machine().Divergence(); diverged || leader == "" || s.checkRaftLogWritable() != nil {
 		return healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	return healthpb.HealthCheckResponse_SERVING

@@ -16,8 +16,9 @@ import (
 // log.
 const maxFailureLength = 500
 
-// newTransferLease generates the task ID, attachment ID and secret for a volume import or export.
-func (s *Server) newTransferLease(initiator string) fsm.Lease {
+// newImportExportLease generates the task ID, attachment ID and secret for a volume import or
+// export.
+func (s *Server) newImportExportLease(initiator string) fsm.Lease {
 	lease := fsm.Lease{Task: cairn.TaskID(newID()), Rule: cairn.RuleID(newID()), Duration: int64(cairn.TransferLease)}
 	lease.Initiator = cmp.Or(initiator, "iqn.2026-12.io.github.cairn-storage:"+string(lease.Task))
 	_, lease.Secret = s.attachmentSecret(lease.Rule)
@@ -33,19 +34,19 @@ func checkLeasesSupported(v *fsm.View) error {
 
 // ImportVolume creates a volume and a leased attachment through which the client writes an image.
 func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRequest) (*pb.ImportVolumeResponse, error) {
-	c, err := parseCreateRequest(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
+	c, err := parseCreateShareRequest(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
 		Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Protocol: req.GetProtocol(), Zone: req.GetZone(),
 		Description: req.GetDescription(), Metadata: req.GetMetadata(), Format: string(cairn.FormatBlock),
 	})
 	if err != nil {
 		return nil, err
 	}
-	lease := s.newTransferLease(req.GetInitiator())
+	lease := s.newImportExportLease(req.GetInitiator())
 	command := func(creation fsm.Command) fsm.Command {
 		create, _ := unwrapCreateCommand(creation)
 		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if err := checkLeasesSupported(v); err != nil {
@@ -72,8 +73,8 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 
 // ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
-	lease := s.newTransferLease(req.GetInitiator())
-	out, err := s.commitChange(ctx, change{
+	lease := s.newImportExportLease(req.GetInitiator())
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -90,13 +91,14 @@ func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRe
 	return &pb.ExportVolumeResponse{Task: out.taskPB()}, nil
 }
 
-// RenewLease extends the lease of an import or export, or ends its task.
+// RenewLease extends the lease that keeps a volume import or export alive. The client also calls it
+// to end the import or export task.
 func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseRequest) (*pb.RenewLeaseResponse, error) {
 	failure := fmt.Sprintf("%.*s", maxFailureLength, strings.Join(strings.FieldsFunc(req.GetFailure(), unicode.IsControl), " "))
 	command := func(id string) fsm.Command {
 		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete(), Failure: failure}
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			task, err := callerOf(ctx).findTask(v, req.GetId())

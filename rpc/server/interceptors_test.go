@@ -73,7 +73,7 @@ func TestEveryCallHasADeadline(t *testing.T) {
 	})
 }
 
-func TestGRPCHealthService(t *testing.T) {
+func TestGRPCHealthIsNotServingWithoutLeader(t *testing.T) {
 	c := newTestCluster(t, 1)
 	health := healthpb.NewHealthClient(c.dialRaw(c.nodeByName("n1").cert, "n1"))
 	stream, err := health.Watch(t.Context(), &healthpb.HealthCheckRequest{})
@@ -99,9 +99,9 @@ func TestGRPCHealthService(t *testing.T) {
 	}
 }
 
-// TestListSharesPagination checks that every share is listed once and in order, even if shares are
-// deleted between pages.
-func TestListSharesPagination(t *testing.T) {
+// TestPaginationListsEachShareOnce checks that every share is listed once and in order, even if
+// shares are deleted between pages.
+func TestPaginationListsEachShareOnce(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	const shares = 25

@@ -85,10 +85,10 @@ func TestInvokeEnforcesPrincipalLimits(t *testing.T) {
 	}
 }
 
-// TestOldLeaderCannotIgnoreRestrictions checks that a caller with restricted rights is never
+// TestOldLeaderCannotWidenCallerRights checks that a caller with restricted rights is never
 // forwarded as a plain certificate user. Leaders of earlier releases understand only that form, and
 // would grant full rights.
-func TestOldLeaderCannotIgnoreRestrictions(t *testing.T) {
+func TestOldLeaderCannotWidenCallerRights(t *testing.T) {
 	narrowed := newTestPrincipal("admin", "", "p")
 	narrowed.Serial = serialOf("admin")
 	for _, p := range []Principal{narrowed, newTestPrincipal("admin", "", ""), {User: "admin", Token: "t", FrontEnd: "test"}} {
@@ -130,9 +130,9 @@ func (l countingLimiter) AcquireCallSlot(string) (func(), error) {
 
 func (countingLimiter) AdmitRequest(context.Context, string, proto.Message) error { return nil }
 
-// TestInvokeStream checks that an in-process stream delivers events, occupies a limiter slot, and
-// ends when its user is deleted.
-func TestInvokeStream(t *testing.T) {
+// TestInProcessStreamEndsWhenUserIsDeleted checks that an in-process stream delivers events,
+// occupies a limiter slot, and ends when its user is deleted.
+func TestInProcessStreamEndsWhenUserIsDeleted(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.newUserClient("ann", cairn.UserReader, "p")
 	s := c.nodeByName("n1").server

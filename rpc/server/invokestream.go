@@ -123,7 +123,7 @@ func (c *callerStream) SendMsg(m any) error {
 func (c *callerStream) RecvMsg(m any) error {
 	select {
 	case response := <-c.inner.responses:
-		if !c.desc.ServerStreams { // A single response is valid only if the handler succeeds.
+		if !c.desc.ServerStreams { // If the method has a single response, deliver it only if the handler succeeds.
 			if <-c.done; c.err != nil {
 				return c.err
 			}

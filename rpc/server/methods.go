@@ -189,9 +189,9 @@ var methods = map[string]methodPolicy{
 	reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 }
 
-// needsCertificate reports whether the method requires a client certificate, because it issues a
-// credential. A caller with an API token or restricted rights could otherwise obtain a credential
-// that is stronger, or that remains valid after a revocation.
+// needsCertificate reports whether the method requires a client certificate. Methods that issue
+// credentials do. Otherwise a caller with an API token or restricted rights could obtain a stronger
+// credential, or one that survives a revocation.
 func needsCertificate(method string) bool {
 	switch method {
 	case pb.UserService_CreateUser_FullMethodName, pb.UserService_RefreshUser_FullMethodName,

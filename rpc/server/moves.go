@@ -41,7 +41,7 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 	if move := out.view.Move(c.Share); move != nil {
 		response.Pool = poolName(out.view, move.Target)
 	}
-	response.Share, err = storedSharePB(out.view, string(c.Share))
+	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
 }
 
@@ -53,9 +53,10 @@ func findMoveSource(v *fsm.View, share *cairn.Share, text string) (*cairn.Replic
 	return findShareReplica(v, share, text)
 }
 
-// chooseMoveTarget returns the target pool of a move. Without a requested pool, it chooses one on
-// another node and explains the choice. It does not reject a requested pool that is the source or
-// has an incompatible driver, because the state machine's errors for those cases are more helpful.
+// chooseMoveTarget returns the target pool of a replica move. If the request names no pool, it
+// chooses one on another node and explains the choice. It accepts a requested pool even if that is
+// the source pool or has an incompatible driver. The state machine rejects those cases with more
+// helpful errors.
 func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
 	want := placement.MoveRequest(v, share, from)
 	candidates := s.placementCandidates(v)
@@ -129,7 +130,7 @@ func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareReq
 			response.PauseMs = state.Pause.Milliseconds()
 		}
 	}
-	response.Share, err = storedSharePB(out.view, string(out.cmd.(*fsm.CutOver).Share))
+	response.Share, err = lookUpSharePB(out.view, string(out.cmd.(*fsm.CutOver).Share))
 	return response, err
 }
 

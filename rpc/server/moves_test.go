@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 )
 
-func TestDescribePoolChoice(t *testing.T) {
+func TestPoolChoiceTextGivesCountAndScores(t *testing.T) {
 	terms := []placement.Term{{Name: "free capacity", Value: 0.934, Weight: 1}, {Name: "few leaders", Value: 1, Weight: 0.5}}
 	verdicts := []placement.Verdict{{Pool: "n1/a", Reason: "full"}, {Pool: "n2/a", Accepted: true, Terms: terms}}
 	if got := describePoolChoice("n2/a", verdicts); got != "the only pool that fits" {

@@ -19,9 +19,9 @@ import (
 
 func newMutation(token string) *pb.Mutation { return &pb.Mutation{Token: token} }
 
-// TestAllowAccessChangesLevel checks that allowing an existing rule at another level changes only
-// that rule's level, and keeps the user's password.
-func TestAllowAccessChangesLevel(t *testing.T) {
+// TestAllowAccessUpdatesExistingRuleLevel checks that allowing an existing rule at another level
+// changes only that rule's level, and keeps the user's password.
+func TestAllowAccessUpdatesExistingRuleLevel(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, target := c.adminClient(), &pb.AccessTarget{Share: "a"}
 	c.createShare(api, "a", gib)
@@ -72,7 +72,8 @@ func TestRetriesGetTheFirstResponse(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.reconcileReplicas()
-	again, err := api.Shares().CreateShare(ctx, req) // No pool has space for a second share of this size.
+	// The retry must succeed, although no pool has space for a second share of this size.
+	again, err := api.Shares().CreateShare(ctx, req)
 	if err != nil || again.GetShare().GetId() != first.GetShare().GetId() || again.GetExisted() {
 		t.Fatalf("create again: %v, %v", again, err)
 	}
@@ -336,9 +337,9 @@ func TestCloneGetsSizeAndNodeOfSnapshot(t *testing.T) {
 	}
 }
 
-// TestCopyShare checks copying a share in one request: the temporary snapshot is hidden from users,
-// and a retry returns the same share.
-func TestCopyShare(t *testing.T) {
+// TestShareCopyHidesTemporarySnapshot checks copying a share in one request: the temporary snapshot
+// is hidden from users, and a retry returns the same share.
+func TestShareCopyHidesTemporarySnapshot(t *testing.T) {
 	c := newTestCluster(t, 3)
 	api, ctx := c.adminClient(), t.Context()
 	origin := c.createShare(api, "a", 2*gib)

@@ -50,7 +50,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			}
 			row.Node = node.ID
 		}
-		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
+		_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
 		return &pb.CreateNodeTokenResponse{ExpiresAt: formatTimestamp(row.ExpiresAt)}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -98,7 +98,7 @@ func (s *nodeService) DeleteNodeToken(ctx context.Context, req *pb.DeleteNodeTok
 	if req.GetId() == "" {
 		return nil, fmt.Errorf("token: ID is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
+	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
 	return &pb.DeleteNodeTokenResponse{}, err
 }
 
@@ -137,7 +137,7 @@ func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.
 // commitNodeCommand finds a node by name or ID and commits the command for it.
 func (s *Server) commitNodeCommand(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
 	var found *cairn.Node
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = findNode(v, text); err != nil {
@@ -232,7 +232,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		replay:   func(id string) fsm.Command { return &fsm.RemoveNode{Node: cairn.NodeID(id), Force: req.GetForce()} },
 	}
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commitChange(ctx, c)
+		_, err := s.commitMutation(ctx, c)
 		return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, err
 	}
 	v, cmd, err := s.buildCommand(ctx, c)
@@ -267,12 +267,12 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 	if err != nil {
 		return nil, err
 	}
-	reasons := stopConsequences(v, n, s.cfg.Membership.Status())
+	reasons := describeNodeStopImpact(v, n, s.cfg.Membership.Status())
 	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 
-// stopConsequences returns one line for each consequence of stopping the node now.
-func stopConsequences(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
+// describeNodeStopImpact returns one line for each consequence of stopping the node now.
+func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
 	voters, left := 0, 0
 	for _, m := range raft.Members {
 		if !m.Voter {

@@ -45,8 +45,9 @@ func findReachablePool(v *fsm.View, text string) (*cairn.Pool, error) {
 	return p, nil
 }
 
-// prepareOrphanAdoption copies an orphan's size, format, epoch and snapshots into the creation
-// request. If the object is not an orphan, the request remains an ordinary adoption.
+// prepareOrphanAdoption fills a share creation request from an orphan, which is a Cairn storage
+// object with no cluster record. It copies the size, format, epoch and snapshots. If the object is
+// not an orphan, the request remains an ordinary adoption.
 func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
@@ -121,7 +122,8 @@ func orphanPB(v *fsm.View, o *peerv1.Orphan) *pb.Orphan {
 	return out
 }
 
-// DeletePoolObject deletes an orphan from a pool.
+// DeletePoolObject deletes an orphan from a pool. An orphan is a storage object that Cairn created
+// but has no record of.
 func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolObjectRequest) (*pb.DeletePoolObjectResponse, error) {
 	id := req.GetObject()
 	if !isID(id) {
@@ -136,13 +138,13 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 		return nil, err
 	}
 	command := &fsm.DeleteOrphan{Replica: fsm.Placement{ID: cairn.ReplicaID(id), Pool: p.ID}, Epoch: found.GetOrphan().GetEpoch()}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if found == nil {
 				return nil, fmt.Errorf("pool %s: has no orphan %s: %w", req.GetPool(), id, cairn.ErrNotFound)
 			}
-			command.Share, err = newPlaceholderShare(v, found)
+			command.Share, err = newShareForOrphanDeletion(v, found)
 			return command, err
 		},
 		replay: func(string) fsm.Command { return command },
@@ -157,9 +159,9 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 	return response, nil
 }
 
-// newPlaceholderShare returns the temporary share that owns an orphan while the orphan is being
-// deleted.
-func newPlaceholderShare(v *fsm.View, found *peerv1.ForeignObject) (cairn.Share, error) {
+// newShareForOrphanDeletion returns a temporary share to own an orphan (a storage object with no
+// cluster record) while the orphan is deleted.
+func newShareForOrphanDeletion(v *fsm.View, found *peerv1.ForeignObject) (cairn.Share, error) {
 	share := cairn.Share{
 		ID: cairn.ShareID(newID()), Project: cairn.DefaultProject, Name: "orphan-" + found.GetName(), Format: cairn.Format(found.GetFormat()),
 		Protocol: cairn.ProtocolWebDAV, Size: found.GetSize(),

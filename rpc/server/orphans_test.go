@@ -26,8 +26,9 @@ func (n *testNode) surveyPool(_ context.Context, in *peerv1.SurveyStorageRequest
 	return response, nil
 }
 
-// TestAdoptAndDeleteOrphans checks that an orphan can be adopted once, with its size and snapshots,
-// and that another orphan can be deleted.
+// TestAdoptAndDeleteOrphans covers orphans, which are storage objects with no cluster record. An
+// orphan can be adopted as a share only once, with its size and snapshots. A second orphan can be
+// deleted.
 func TestAdoptAndDeleteOrphans(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api, ctx := c.adminClient(), t.Context()

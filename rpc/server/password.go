@@ -9,26 +9,26 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ResetPassword replaces the password of a user rule and returns the new password.
+// ResetPassword replaces the password in a user's access rule, and returns the new password.
 func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPasswordRequest) (*pb.ResetPasswordResponse, error) {
-	user, err := parseRuleClient(cairn.AccessUser, req.GetUser())
+	user, err := parseAccessRuleClient(cairn.AccessUser, req.GetUser())
 	if err != nil {
 		return nil, err
 	}
 	mutation, password := ensureIdempotencyToken(req.GetMutation()), ""
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			target, err := callerOf(ctx).findAccessTarget(v, req.GetTarget())
 			if err != nil {
 				return nil, err
 			}
-			share, old := v.Share(target.share), findRule(v, target, "", string(cairn.AccessUser), user)
+			share, old := v.Share(target.share), findAccessRule(v, target, "", string(cairn.AccessUser), user)
 			if old == nil || old.State.Denied() {
 				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), quoteTruncated(user), cairn.ErrNotFound))
 			}
 			rule := *old
-			password = s.attachRuleToTarget(&rule, mutation, target, share.Protocol)
+			password = s.setRuleTargetAndSecret(&rule, mutation, target, share.Protocol)
 			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },

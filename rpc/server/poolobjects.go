@@ -15,7 +15,8 @@ import (
 // object.
 const defaultPoolObjectsPageSize = 100
 
-// ListPoolObjects returns a page of the unmanaged objects and orphans in a pool.
+// ListPoolObjects returns a page of the storage objects in a pool that belong to no share. These
+// are foreign objects, and objects that Cairn created but has no record of (orphans).
 func (s *poolService) ListPoolObjects(ctx context.Context, req *pb.ListPoolObjectsRequest) (*pb.ListPoolObjectsResponse, error) {
 	after, err := base64.RawURLEncoding.DecodeString(req.GetPageToken())
 	switch {
@@ -56,7 +57,7 @@ func poolObjectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolO
 		out.Orphan = orphanPB(v, f.GetOrphan())
 		return out
 	}
-	if err := checkObjectName(f.GetName()); err != nil && out.GetUnfit() == "" {
+	if err := checkPoolObjectName(f.GetName()); err != nil && out.GetUnfit() == "" {
 		out.Unfit = "its name cannot be used in requests; rename it first"
 	}
 	if f.GetReplica() == "" {

@@ -45,7 +45,7 @@ func (s *poolService) GetPool(ctx context.Context, req *pb.GetPoolRequest) (*pb.
 // FreezePool excludes a pool from placement, or includes it again.
 func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest) (*pb.FreezePoolResponse, error) {
 	command := func(id cairn.PoolID) fsm.Command { return &fsm.FreezePool{Pool: id, Frozen: !req.GetThaw()} }
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			p, err := findPool(v, req.GetPool())

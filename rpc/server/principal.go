@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Principal is the identity on whose behalf a front end calls the API. A principal never has more
-// rights than its user has at the time of the call.
+// Principal is the user on whose behalf a front end, such as the web console, calls the API. A
+// principal never has more rights than that user has at the time of the call.
 type Principal struct {
 	User string `json:"user"`
 	// Project, if set, confines the call to one project, with at most the member role.
@@ -57,11 +57,11 @@ func (p Principal) toCaller() *caller {
 const (
 	forwardedFor     = "cairn-forwarded-for"
 	forwardedSerial  = "cairn-forwarded-serial"
-	forwardedAddress = "cairn-forwarded-address" // absent in requests that nodes of the first release forward
-	forwardedVia     = "cairn-forwarded-via"     // absent in requests that nodes of the first release forward
-	// forwardedPrincipal carries a caller who has no certificate or has restricted rights. It is
-	// sent without the other metadata keys, so that an older leader finds no user and rejects the
-	// call instead of ignoring the restrictions.
+	forwardedAddress = "cairn-forwarded-address" // caller's IP address; nodes of Cairn's first release omit it
+	forwardedVia     = "cairn-forwarded-via"     // front end that took the call; nodes of Cairn's first release omit it
+	// forwardedPrincipal is the metadata key for a caller who has no certificate or has restricted
+	// rights. It is sent without the other keys. An older leader then finds no user and rejects the
+	// call, instead of ignoring the restrictions.
 	forwardedPrincipal = "cairn-forwarded-principal-bin"
 )
 
@@ -80,8 +80,8 @@ func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	return metadata.Pairs(forwardedPrincipal, string(text)), nil
 }
 
-// forwardedCaller parses the metadata from forwardedMetadata. It returns nil if the metadata names
-// no valid caller.
+// forwardedCaller reads the original caller from the gRPC metadata of a forwarded request. It
+// returns nil if the metadata names no valid caller.
 func forwardedCaller(ctx context.Context) *caller {
 	value := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {

@@ -64,7 +64,7 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 		build:    func(*fsm.View) (fsm.Command, error) { return command, nil },
 		replay:   func(string) fsm.Command { return &fsm.ChangeQuota{Project: project} },
 	}
-	out, err := s.commitChange(ctx, change)
+	out, err := s.commitMutation(ctx, change)
 	if err != nil {
 		return nil, err
 	}

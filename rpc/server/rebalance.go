@@ -36,7 +36,7 @@ func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebala
 	if old := v.OutdatedNodeNames(fsm.Version(c)); len(old) > 0 {
 		return nil, fmt.Errorf("rebalance: is not supported by all nodes; upgrade %s first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
-	out, err := s.commitChange(ctx, change{mutation: req.GetMutation(), build: func(*fsm.View) (fsm.Command, error) { return c, nil }, replay: func(string) fsm.Command { return c }})
+	out, err := s.commitMutation(ctx, change{mutation: req.GetMutation(), build: func(*fsm.View) (fsm.Command, error) { return c, nil }, replay: func(string) fsm.Command { return c }})
 	if err != nil {
 		return nil, err
 	}

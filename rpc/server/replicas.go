@@ -95,7 +95,7 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 
 // commitReplicaCommand finds a replica of a share and commits the command for it.
 func (s *Server) commitReplicaCommand(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
-	return s.commitChange(ctx, change{
+	return s.commitMutation(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			found, err := callerOf(ctx).findShare(v, share, project)
@@ -133,8 +133,8 @@ func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplic
 	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy(), Task: out.taskPB()}, nil
 }
 
-// ListReplicas returns a share's replicas with their replication lag, and the snapshots that
-// preserve writes lost in a failover.
+// ListReplicas returns a share's replicas with their replication lag. It also returns the snapshots
+// that preserve any writes discarded by a failover.
 func (s *replicaService) ListReplicas(ctx context.Context, req *pb.ListReplicasRequest) (*pb.ListReplicasResponse, error) {
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
@@ -262,8 +262,8 @@ func chooseStandby(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica
 }
 
 // choosePromotionTarget returns the standby for a planned promotion: the requested one, or by
-// default an in-sync one. It skips or rejects a standby whose node reports that it could not take
-// over, so that clients are not paused needlessly.
+// default an in-sync one. A standby is not chosen if its node reports that it could not take over.
+// This avoids pausing clients for a promotion that would fail.
 func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
 	row, err := chooseStandby(v, share, text)
 	if err != nil || row.State != cairn.ReplicaInSync {
@@ -299,8 +299,8 @@ func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
 	return ""
 }
 
-// forcePromotion fails a share over without the cooperation of its active replica. It needs no
-// lookup by idempotency token, because a retry finds the failover already done.
+// forcePromotion fails a share over without the cooperation of its active replica. A retry is safe
+// without checking the idempotency token, because the retry finds the failover already done.
 func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
 	if req.GetMutation().GetDryRun() {
 		return nil, cairn.CauseForcedDryRun.Wrap(fmt.Errorf("promote: a forced promotion has no dry run, because the result depends on the replica's state at that moment: %w", cairn.ErrNotSupported))
@@ -330,7 +330,7 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 	if err != nil {
 		return nil, err
 	}
-	response, err := storedSharePB(after, string(share.ID))
+	response, err := lookUpSharePB(after, string(share.ID))
 	task := after.TaskByID(meta.Task)
 	for _, running := range after.RunningTasksOf(share.ID) {
 		if running.Kind == cairn.TaskFailover { // The request may have joined an earlier failover task.

@@ -8,9 +8,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestDefaultTypeOffersReplicas checks that shares of the default type can have replicas, so that
-// users need not create a type first.
-func TestDefaultTypeOffersReplicas(t *testing.T) {
+// TestDefaultShareTypeAllowsReplicas checks that shares of the default type can have replicas, so
+// that users need not create a type first.
+func TestDefaultShareTypeAllowsReplicas(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api, ctx := c.adminClient(), t.Context()
 	c.createShare(api, "one", gib)

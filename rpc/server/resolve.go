@@ -42,9 +42,9 @@ func (c *caller) resolveProject(requested string) (cairn.ProjectID, error) {
 	return "", fmt.Errorf("project %s: user %s is bound to project %s: %w", quoteTruncated(string(project)), c.user.Name, c.boundProject(), cairn.ErrDenied)
 }
 
-// resolveListProject is like resolveProject, but also accepts "*" from callers who see all
+// resolveProjectOrWildcard is like resolveProject, but also accepts "*" from callers who see all
 // projects. For "*" it returns "".
-func (c *caller) resolveListProject(requested string) (cairn.ProjectID, error) {
+func (c *caller) resolveProjectOrWildcard(requested string) (cairn.ProjectID, error) {
 	if requested != allProjects {
 		return c.resolveProject(requested)
 	}
@@ -54,14 +54,14 @@ func (c *caller) resolveListProject(requested string) (cairn.ProjectID, error) {
 	return "", nil
 }
 
-// resolveFilteredListProject returns the project to list, for handlers that check each result with
-// canSee. Unlike resolveListProject, it also accepts "*" from a user with roles in several
-// projects.
-func (c *caller) resolveFilteredListProject(requested string) (cairn.ProjectID, error) {
+// resolveMultiProjectList returns the project that a list request selects, or "" for several
+// projects. Unlike resolveProjectOrWildcard, it also accepts "*" from a user with roles in several
+// projects. The handler must then check each result with canSee.
+func (c *caller) resolveMultiProjectList(requested string) (cairn.ProjectID, error) {
 	if requested == allProjects && len(c.visible) > 1 {
 		return "", nil
 	}
-	return c.resolveListProject(requested)
+	return c.resolveProjectOrWildcard(requested)
 }
 
 // soleVisibleProject returns the caller's project if the caller sees exactly one. Otherwise it
@@ -108,13 +108,13 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) == 2:
-		// The name is ambiguous. Only a block-format share from the first release can have the same
-		// name as a file share.
+		// The name is ambiguous. This happens only if a block share from Cairn's first release has
+		// the same name as a file share.
 		return nil, fmt.Errorf("share %s: project %s has two with that name; use the ID: %w", text, in, cairn.ErrInvalid)
 	case !volume && block != nil:
 		return nil, fmt.Errorf("share %s: project %s has only a volume with that name; call it volume/%s: %w", text, in, text, cairn.ErrNotFound)
 	}
-	if findDeletedByName(v, in, kind, text) != nil {
+	if findDeletedShareByName(v, in, kind, text) != nil {
 		return nil, cairn.CauseDeleted.Wrap(fmt.Errorf("%s %s: was deleted; restore it from the recycle bin: %w", kind, quoteTruncated(text), cairn.ErrNotFound), kind, text, in)
 	}
 	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %s: project %s has none with that name: %w", kind, quoteTruncated(text), in, cairn.ErrNotFound), kind, text)

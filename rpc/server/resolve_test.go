@@ -36,9 +36,9 @@ func TestFindShareSeparatesSharesAndVolumes(t *testing.T) {
 	}
 }
 
-// TestFindDeletedShare checks that shares in the recycle bin are found by the same forms of name as
-// live shares.
-func TestFindDeletedShare(t *testing.T) {
+// TestDeletedShareIsFoundByUsualNames checks that shares in the recycle bin are found by the same
+// forms of name as live shares.
+func TestDeletedShareIsFoundByUsualNames(t *testing.T) {
 	s := newWhyFixture(t)
 	s.createVolume(true)
 	admin := &caller{user: &cairn.User{Name: "admin", Role: cairn.UserAdmin}}

@@ -48,7 +48,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		return response, nil
 	}
 	response.Event, response.Task = out.view.LastEvent(), out.taskPB()
-	response.Share, err = storedSharePB(out.view, string(c.Share))
+	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
 }
 

@@ -108,9 +108,9 @@ func (c claim) restrictRights(v *fsm.View, r rights) rights {
 	return r.restrictTo(c.role, c.project)
 }
 
-// authoriseMethod checks that the caller may call the method, and returns a copy with the rights
-// for that call. The copy sees only the projects in which its role suffices, so handlers need not
-// compare roles.
+// authoriseMethod checks that the caller may call the method. It returns a copy of the caller that
+// sees only the projects in which its role permits the method. Handlers therefore need not compare
+// roles.
 func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 	user, minRole := *v.User(c.claim.user), methods[method].minRole
 	c.user, c.rights, c.visible = &user, c.claim.effectiveRights(v), nil
@@ -156,15 +156,18 @@ func (c *caller) recheckRights(v *fsm.View, at int64) error {
 	return nil
 }
 
-// reauthoriseTimeout is short, because it delays the response to every denied call.
+// reauthoriseTimeout limits the linearizable read that rechecks a denied caller's rights. It is
+// short, because the read delays the response to every denied call.
 const reauthoriseTimeout = time.Second
 
-// reauthorise repeats the authorisation of a denied caller after a linearizable read, because this
-// node may not have applied a recent role grant yet. It returns nil if the caller's rights are
+// reauthoriseAfterLinearizableRead authorises a denied caller again on up-to-date state, because
+// this node may not have applied a recent role grant yet. It returns nil if the caller's rights are
 // unchanged, or the call is still denied.
-func (s *Server) reauthorise(ctx context.Context, c *caller, old rights, method string) *caller {
+func (s *Server) reauthoriseAfterLinearizableRead(ctx context.Context, c *caller, old rights, method string) *caller {
 	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
-		return nil // Skip the read: per-project grants cannot help operators or administrators.
+		// Skip the linearizable read. A new per-project role would add nothing to the rights of an
+		// operator or administrator.
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, reauthoriseTimeout)
 	defer cancel()
@@ -176,12 +179,12 @@ func (s *Server) reauthorise(ctx context.Context, c *caller, old rights, method 
 	return current
 }
 
-// retryWithCurrentRoles is the interceptor that retries a call which failed because this node had
-// outdated roles for the caller. The retry is safe, because the failed call changed nothing.
+// retryWithCurrentRoles is an interceptor. It retries a call that failed because this node's copy
+// of the caller's roles was outdated. The retry is safe, because the failed call changed nothing.
 func (s *Server) retryWithCurrentRoles(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	response, err := handler(ctx, req)
 	if c := callerOf(ctx); c.user != nil && (errors.Is(err, cairn.ErrDenied) || errors.Is(err, errRolesChanged)) {
-		if current := s.reauthorise(ctx, c, c.rights, info.FullMethod); current != nil {
+		if current := s.reauthoriseAfterLinearizableRead(ctx, c, c.rights, info.FullMethod); current != nil {
 			return handler(context.WithValue(ctx, callerKey{}, current), req)
 		}
 	}

@@ -32,7 +32,7 @@ func parseGrant(g *pb.Grant) (cairn.Grant, error) {
 func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (*pb.GrantRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
+		_, err = s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
 	}
 	return &pb.GrantRoleResponse{}, err
 }
@@ -41,7 +41,7 @@ func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (
 func (s *roleService) RevokeRole(ctx context.Context, req *pb.RevokeRoleRequest) (*pb.RevokeRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
+		_, err = s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
 	}
 	return &pb.RevokeRoleResponse{}, err
 }
@@ -53,7 +53,7 @@ func (s *roleService) ListRoles(ctx context.Context, req *pb.ListRolesRequest) (
 		return nil, err
 	}
 	who := callerOf(ctx)
-	name, err := who.resolveListUser(v, req.GetUser())
+	name, err := who.resolveUserFilter(v, req.GetUser())
 	if err != nil {
 		return nil, err
 	}

@@ -49,7 +49,7 @@ func (s *snapshotService) setTypeSchedule(ctx context.Context, m *pb.Mutation, n
 	if caller.boundProject() != "" || roleRank[caller.user.Role] < roleRank[cairn.UserAdmin] {
 		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoteTruncated(name), cairn.ErrDenied)
 	}
-	_, err := s.commitChange(ctx, newFixedCommandChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
+	_, err := s.commitMutation(ctx, changeFromCommand(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func isGroupRef(target string) bool { return strings.HasPrefix(target, string(ca
 
 func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetScheduleRequest, plan cairn.Schedule) (*pb.SetScheduleResponse, error) {
 	command := func(id cairn.GroupID) fsm.Command { return &fsm.SetSchedule{Group: id, Schedule: plan} }
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetTarget(), req.GetProject())
@@ -96,7 +96,8 @@ func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err erro
 	if err := schedule.Check(plan); err != nil {
 		return plan, err
 	}
-	// A node that does not know the month unit would silently skip the schedule.
+	// Reject schedules that use months until all nodes are upgraded. An older node would silently
+	// skip such a schedule.
 	if old := s.cfg.State.View().OutdatedNodeNames(fsm.MonthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
 		return plan, fmt.Errorf("schedule: the unit mo needs a newer version on %s; upgrade first, or use 30d: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
@@ -116,13 +117,13 @@ func (s *snapshotService) schedulePB(v *fsm.View, share *cairn.Share) *pb.Schedu
 	if share.Schedule.When == "" {
 		out.Type = share.Type
 	}
-	out.NextAt = s.nextDueAt(plan, share.Scheduled)
+	out.NextAt = s.formatNextSnapshotTime(plan, share.Scheduled)
 	return out
 }
 
-// nextDueAt returns the formatted time at which the next snapshot after last is due, or "" if none
-// is.
-func (s *snapshotService) nextDueAt(plan cairn.Schedule, last int64) string {
+// formatNextSnapshotTime returns the formatted time of the next scheduled snapshot, or "" if there
+// is none. The last parameter is the time of the previous snapshot.
+func (s *snapshotService) formatNextSnapshotTime(plan cairn.Schedule, last int64) string {
 	when, err := schedule.ParseWhen(plan.When)
 	if err != nil {
 		return ""
@@ -140,7 +141,7 @@ func (s *snapshotService) groupSchedulePB(g *cairn.Group) *pb.Schedule {
 	}
 	return &pb.Schedule{
 		Target: g.Ref().String(), Project: string(g.Project), When: g.Schedule.When, Keep: g.Schedule.Keep,
-		LastAt: formatTimestamp(g.Scheduled), NextAt: s.nextDueAt(g.Schedule, g.Scheduled),
+		LastAt: formatTimestamp(g.Scheduled), NextAt: s.formatNextSnapshotTime(g.Schedule, g.Scheduled),
 	}
 }
 
@@ -155,7 +156,7 @@ func typeSchedulePB(t *cairn.ShareType) *pb.Schedule {
 // group.
 func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedulesRequest) (*pb.ListSchedulesResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.resolveFilteredListProject(req.GetProject())
+	project, err := caller.resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +165,7 @@ func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedul
 		return nil, err
 	}
 	if req.GetShare() != "" {
-		found, err := s.findSchedule(v, caller, req.GetShare(), string(project))
+		found, err := s.findSnapshotSchedule(v, caller, req.GetShare(), string(project))
 		if err != nil || found == nil {
 			return &pb.ListSchedulesResponse{}, err
 		}
@@ -175,8 +176,8 @@ func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedul
 	return &pb.ListSchedulesResponse{Schedules: found, NextPageToken: next}, err
 }
 
-// findSchedule returns the effective schedule of a share or group, or nil if it has none.
-func (s *snapshotService) findSchedule(v *fsm.View, caller *caller, target, project string) (*pb.Schedule, error) {
+// findSnapshotSchedule returns the effective schedule of a share or group, or nil if it has none.
+func (s *snapshotService) findSnapshotSchedule(v *fsm.View, caller *caller, target, project string) (*pb.Schedule, error) {
 	if isGroupRef(target) {
 		group, err := caller.findGroup(v, target, project)
 		if err != nil {
@@ -197,8 +198,8 @@ type keyedSchedule struct {
 	schedule *pb.Schedule
 }
 
-// allSchedules yields the schedules of types, then those set directly on shares, then those of
-// groups.
+// allSchedules yields all snapshot schedules: first those of share types, then those set directly
+// on shares, then those of groups.
 func (s *snapshotService) allSchedules(v *fsm.View, caller *caller, project cairn.ProjectID) iter.Seq[keyedSchedule] {
 	return func(yield func(keyedSchedule) bool) {
 		for t := range v.Types() {

@@ -108,19 +108,19 @@ type ActorStatus struct {
 	Queued    bool
 	Since     time.Time // start of the current reconcile run; zero if none is running
 	Step      string    // step of the current reconcile run, or of the last failed one
-	Attempts  int       // number of consecutive failed runs
+	Attempts  int       // number of consecutive failed reconcile runs
 	LastError string
-	Next      time.Time // time of the next scheduled run; zero if the actor runs only on request
+	Next      time.Time // time of the next scheduled reconcile run; zero if none is scheduled
 }
 
-// Replication reports the progress of standbys, and runs failovers and drills that an operator
-// requests.
+// Replication reports the progress of standbys. At an operator's request, it also runs failovers
+// and failover tests (drills).
 type Replication interface {
 	// SyncStates queries a node for the replication progress of its standbys. It omits replicas
 	// that the node does not know.
 	SyncStates(ctx context.Context, node cairn.NodeID, ids []cairn.ReplicaID) ([]SyncState, error)
-	// Waits returns the reason why a share has not failed over although its active replica's node
-	// is down, or "" if no reason is known.
+	// Waits explains why a share has not failed over yet, although its active replica's node is
+	// down. It returns "" if no reason is known.
 	Waits(share cairn.ShareID) string
 	// Force fails the share over to the replica. It returns the time span of writes that the new
 	// active replica lacks.
@@ -163,8 +163,8 @@ type Config struct {
 	// Audit receives an entry for every change and every denied call. It must not block. May be
 	// nil.
 	Audit func(audit.Entry)
-	// Trace starts tracing a change, identified by its idempotency token. The server calls end with
-	// the call's result. May be nil.
+	// Trace starts tracing a change, identified by its idempotency token. The server passes the
+	// call's result to the returned end function. Trace may be nil.
 	Trace    func(ctx context.Context, token, call string, forwarded bool) (within context.Context, end func(error))
 	Now      func() time.Time      // defaults to time.Now
 	Logger   *slog.Logger          // defaults to a logger that discards everything
@@ -187,8 +187,8 @@ type Proof struct {
 type Storage struct {
 	// PoolFree returns a pool's free bytes from the leader's telemetry, or -1 if unknown.
 	PoolFree func(cairn.PoolID) int64
-	// ReplacePool asks a pool's node to create an empty pool on a new disk. With dry, it only
-	// checks that the node can do so.
+	// ReplacePool asks a pool's node to create an empty pool on a new disk. If the dry parameter is
+	// true, it only checks that the node can do so.
 	ReplacePool func(ctx context.Context, pool cairn.PoolID, dry bool) error
 	// SurveyPool asks a pool's node to list the pool's unmanaged objects.
 	SurveyPool func(context.Context, *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error)

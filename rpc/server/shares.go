@@ -33,7 +33,7 @@ func (s *shareService) GetShare(ctx context.Context, req *pb.GetShareRequest) (*
 
 // ListShares returns a page of shares and volumes.
 func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest) (*pb.ListSharesResponse, error) {
-	project, err := callerOf(ctx).resolveFilteredListProject(req.GetProject())
+	project, err := callerOf(ctx).resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 			}
 		}
 	}
-	relays := findRelayNodes(v)
+	relays := findProxyNodes(v)
 	shares, next, err := paginate(rows, req.GetPageSize(), req.GetPageToken(), key,
 		func(share *cairn.Share) *pb.Share { return relays.sharePB(v, share, v.Task(share.ID)) })
 	s.addShareUsage(ctx, v, req.GetRead(), shares...)
@@ -72,7 +72,7 @@ func (s *Server) commitShareCommand(ctx context.Context, m *pb.Mutation, text, p
 	command func(v *fsm.View, share *cairn.Share) (fsm.Command, error), replay func(cairn.ShareID) fsm.Command,
 ) (outcome, *cairn.Share, error) {
 	var found *cairn.Share
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
 			if found, err = callerOf(ctx).findShare(v, text, project); err != nil {
@@ -113,7 +113,7 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 // run, it shows the share as if the task had started.
 func (s *Server) shareWithTaskPB(out outcome, id cairn.ShareID, found *cairn.Share, task *cairn.Task) (*pb.Share, error) {
 	if !out.isDryRun || found == nil {
-		return storedSharePB(out.view, string(id))
+		return lookUpSharePB(out.view, string(id))
 	}
 	task.Share, task.Project, task.State, task.StartedAt = found.ID, found.Project, cairn.TaskRunning, s.nowNanos()
 	return sharePB(out.view, found, task), nil
@@ -170,14 +170,14 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 	if isID(req.GetShare()) && callerOf(ctx).boundProject() == "" && !req.GetMutation().GetDryRun() {
 		c.buildLocal = c.build
 	}
-	out, err := s.commitChange(ctx, c)
+	out, err := s.commitMutation(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	if out.isDryRun && found != nil {
 		return &pb.UpdateShareResponse{Share: previewUpdatedShare(out.view, found, req)}, nil
 	}
-	share, err := storedSharePB(out.view, out.id)
+	share, err := lookUpSharePB(out.view, out.id)
 	return &pb.UpdateShareResponse{Share: share}, err
 }
 
@@ -248,14 +248,14 @@ func (s *shareService) SetServiceAddress(ctx context.Context, req *pb.SetService
 		response.ServiceAddress = req.GetServiceAddress()
 		return &pb.SetServiceAddressResponse{Share: response}, nil
 	}
-	share, err := storedSharePB(out.view, out.id)
+	share, err := lookUpSharePB(out.view, out.id)
 	return &pb.SetServiceAddressResponse{Share: share}, err
 }
 
 // UnmanageShare removes a share from the cluster but leaves its data in the pool.
 func (s *shareService) UnmanageShare(ctx context.Context, req *pb.UnmanageShareRequest) (*pb.UnmanageShareResponse, error) {
 	if req.GetObject() != "" {
-		if err := checkObjectName(req.GetObject()); err != nil {
+		if err := checkPoolObjectName(req.GetObject()); err != nil {
 			return nil, err
 		}
 	}

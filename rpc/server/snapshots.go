@@ -74,7 +74,7 @@ func (s *snapshotService) GetSnapshot(ctx context.Context, req *pb.GetSnapshotRe
 // ListSnapshots returns a page of snapshots.
 func (s *snapshotService) ListSnapshots(ctx context.Context, req *pb.ListSnapshotsRequest) (*pb.ListSnapshotsResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.resolveFilteredListProject(req.GetProject())
+	project, err := caller.resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func snapshotsOf(v *fsm.View, shares iter.Seq[*cairn.Share]) iter.Seq[*cairn.Sna
 // DeleteSnapshot starts deleting a snapshot.
 func (s *snapshotService) DeleteSnapshot(ctx context.Context, req *pb.DeleteSnapshotRequest) (*pb.DeleteSnapshotResponse, error) {
 	caller := callerOf(ctx)
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			snap, err := caller.findSnapshot(v, req.GetSnapshot(), req.GetShare(), req.GetProject())
@@ -162,7 +162,7 @@ func (s *snapshotService) ManageSnapshot(ctx context.Context, req *pb.ManageSnap
 // UnmanageSnapshot removes a snapshot from the cluster but leaves its data in the pool.
 func (s *snapshotService) UnmanageSnapshot(ctx context.Context, req *pb.UnmanageSnapshotRequest) (*pb.UnmanageSnapshotResponse, error) {
 	caller, object := callerOf(ctx), ""
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			snap, err := caller.findSnapshot(v, req.GetSnapshot(), req.GetShare(), req.GetProject())

@@ -29,7 +29,7 @@ type taskService struct {
 
 // ListTasks returns a page of tasks, running ones first.
 func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (*pb.ListTasksResponse, error) {
-	project, err := callerOf(ctx).resolveFilteredListProject(req.GetProject())
+	project, err := callerOf(ctx).resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -60,8 +60,9 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 	return &pb.ListTasksResponse{Tasks: tasks, NextPageToken: next}, err
 }
 
-// endedTasks returns each share's newest task (see newestTask), if it has ended. If all is true, it
-// adds every retained ended task. The result may contain duplicates.
+// endedTasks lists finished tasks. By default it returns only each share's newest task, and omits
+// it if it is still running. If the all parameter is true, it adds every retained finished task.
+// The result may contain duplicates.
 func endedTasks(v *fsm.View, project cairn.ProjectID, all bool) (rows []*cairn.Task) {
 	add := func(task *cairn.Task) {
 		if !task.Running() && newestTask(v, task.Share).ID == task.ID {
@@ -80,8 +81,9 @@ func endedTasks(v *fsm.View, project cairn.ProjectID, all bool) (rows []*cairn.T
 	return rows
 }
 
-// newestTask returns a share's most recent move or one-at-a-time task, or nil if it never had one.
-// While a move promotes its new replica, it returns the move rather than the promotion.
+// newestTask returns a share's most recent move or exclusive task, or nil if it has had none. A
+// share runs only one exclusive task at a time. While a move promotes its new replica, the result
+// is the move rather than the promotion.
 func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	task, move := v.Task(share), v.Move(share)
 	switch {
@@ -93,9 +95,9 @@ func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	return task
 }
 
-// currentTask returns the task for a request that names a share but no task ID. It is the share's
-// newest task or, if that has ended, a running backup or export.
-func currentTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
+// defaultTaskOfShare returns the task to use when a request names a share but no task ID. It
+// prefers the share's newest task. If that has ended, a running backup or export takes precedence.
+func defaultTaskOfShare(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	newest := newestTask(v, share)
 	for _, task := range v.RunningTasksOf(share) {
 		if !newest.Running() && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
@@ -177,7 +179,7 @@ func (c *caller) findRequestedTask(v *fsm.View, req taskRequest) (*cairn.Task, *
 	if err != nil {
 		return nil, nil, err
 	}
-	return currentTask(v, share.ID), share, nil
+	return defaultTaskOfShare(v, share.ID), share, nil
 }
 
 // GetTask returns one task with its progress.
@@ -218,8 +220,8 @@ func (s *taskService) WaitTask(ctx context.Context, req *pb.WaitTaskRequest) (*p
 	return response, nil
 }
 
-// waitTask waits until the task ends, stop returns true for it, or limit passes. It returns the
-// task with its current step.
+// waitTask blocks until the task ends, the stop callback returns true, or the time limit expires.
+// It returns the task with its current step.
 func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, stop func(*cairn.Task) bool) (*fsm.View, *cairn.Task, error) {
 	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
@@ -251,7 +253,7 @@ func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, s
 // CancelTask cancels a running task.
 func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest) (*pb.CancelTaskResponse, error) {
 	caller := callerOf(ctx)
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			task, share, err := caller.findRequestedTask(v, req)
@@ -295,8 +297,8 @@ func (o outcome) taskPB() *pb.Task {
 	return taskPB(o.view.DescribeTask(o.view.TaskByID(o.task)))
 }
 
-// taskPB converts a task, which may be nil. To include a running task's step, pass it through
-// View.Describe first.
+// taskPB converts a task, which may be nil, to an API message. To include a running task's step,
+// pass the task through View.Describe first.
 func taskPB(t *cairn.Task) *pb.Task {
 	if t == nil {
 		return nil

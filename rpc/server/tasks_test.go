@@ -15,9 +15,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestWaitForReturnsOnlyAfterOperationCompletes runs a share's lifecycle, both with task records
-// and during an upgrade that lacks them. Each wait must see its operation running, and return only
-// after the nodes have completed it.
+// TestWaitForReturnsOnlyAfterOperationCompletes calls Client.WaitFor at each step of a share's
+// lifecycle. Each wait must see its operation running, and return only after the nodes have
+// completed it. The test also covers a partly upgraded cluster, which keeps no task records.
 func TestWaitForReturnsOnlyAfterOperationCompletes(t *testing.T) {
 	for name, version := range map[string]uint32{"tasks": fsm.CurrentVersion, "during an upgrade": fsm.TasksVersion - 1} {
 		t.Run(name, func(t *testing.T) {
@@ -77,7 +77,7 @@ func TestWaitForReturnsOnlyAfterOperationCompletes(t *testing.T) {
 	}
 }
 
-func TestWaitTask(t *testing.T) {
+func TestWaitTaskReportsFaultThenSuccess(t *testing.T) {
 	c, ctx := newTestCluster(t, 2), t.Context()
 	mia, eve := c.newUserClient("mia", cairn.UserMember, "a", "n2"), c.newUserClient("eve", cairn.UserMember, "b")
 	create := &pb.CreateShareRequest{Mutation: newMutation("create"), Name: "docs", Size: gib}

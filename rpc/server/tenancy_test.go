@@ -13,7 +13,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestResetPassword(t *testing.T) {
+func TestResetPasswordInvalidatesOldPassword(t *testing.T) {
 	c, ctx := newTestCluster(t, 1), t.Context()
 	mia, target := c.newUserClient("mia", cairn.UserMember, "a"), &pb.AccessTarget{Share: "docs"}
 	share := c.createShare(mia, "docs", gib)
@@ -70,7 +70,7 @@ func TestRetryDoesNotRevealTransferredShare(t *testing.T) {
 	}
 }
 
-func TestQuotaLimitsRecordCount(t *testing.T) {
+func TestQuotaLimitsMetadataRecordCount(t *testing.T) {
 	c, ctx := newTestCluster(t, 1), t.Context()
 	mia := c.newUserClient("mia", cairn.UserMember, "a")
 	c.createShare(mia, "docs", gib)

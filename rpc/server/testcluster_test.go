@@ -33,7 +33,7 @@ const gib = int64(1) << 30
 // testCluster is a cluster without Raft. Commands are applied directly to one shared, real state
 // machine. Each node runs a real gRPC server with TLS.
 type testCluster struct {
-	version uint32 // command version that the nodes report
+	version uint32 // version of the Raft command set that the nodes support
 	t       *testing.T
 	ca      *testCA
 	machine *fsm.Machine
@@ -74,7 +74,8 @@ func newTestCluster(t *testing.T, nodes int) *testCluster {
 	return newTestClusterAtVersion(t, nodes, fsm.CurrentVersion)
 }
 
-// newTestClusterAtVersion is like newTestCluster, with nodes that report the given command version.
+// newTestClusterAtVersion is like newTestCluster, but the nodes support only the given version of
+// the Raft command set.
 func newTestClusterAtVersion(t *testing.T, nodes int, version uint32) *testCluster {
 	t.Helper()
 	c := &testCluster{t: t, version: version, ca: newTestCA(t), machine: fsm.New(), nodes: map[cairn.NodeID]*testNode{}, injectedErrors: []error{nil}, logged: make(chan string, 1024)}
@@ -397,8 +398,8 @@ func (n *testNode) SignAgain(context.Context, fsm.Meta, string, *x509.Certificat
 	return nil, cairn.ErrNotSupported
 }
 
-// reconcileReplicas simulates the nodes' actors: it reports every replica as being in its desired
-// state.
+// reconcileReplicas simulates reconciliation on all nodes: it reports every replica as being in its
+// desired state.
 func (c *testCluster) reconcileReplicas() {
 	c.t.Helper()
 	for range 8 {

@@ -11,7 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Default and maximum lifetime of the key with which another project accepts an offered share.
+// Default and maximum lifetime of a transfer key. Another project presents this key to take
+// ownership of a share.
 const (
 	defaultOfferTTL = day
 	maxOfferTTL     = 30 * day
@@ -68,12 +69,12 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		if share := v.Share(c.ID); share != nil && len(share.Offer.Secret.Salt) > 0 {
 			c.Hash = cairn.HashSecret(share.Offer.Secret.Salt, password).Hash
 		}
-		c.Secrets = s.deriveTransferSecrets(v, mutation, c.ID, passwords)
-		// Submit the command even if the share is not offered. The state machine rejects that with
-		// the same error as a wrong key.
+		c.Secrets = s.deriveNewOwnerPasswords(v, mutation, c.ID, passwords)
+		// Submit the command even if the share has no pending transfer offer. The state machine
+		// then returns the same error as for a wrong key.
 		return c
 	}
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build:    func(v *fsm.View) (fsm.Command, error) { return command(v), nil },
 		replay:   func(string) fsm.Command { return command(s.cfg.State.View()) },
@@ -81,7 +82,7 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 	if err != nil {
 		return nil, err
 	}
-	share, err := storedSharePB(out.view, out.id)
+	share, err := lookUpSharePB(out.view, out.id)
 	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}
 	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
 		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
@@ -92,10 +93,10 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 	return response, err
 }
 
-// deriveTransferSecrets derives a password for each user who logs in to the share, stores it in
-// passwords, and returns the secrets. The state machine uses only the secrets of users who are new
-// to the receiving project.
-func (s *Server) deriveTransferSecrets(v *fsm.View, m *pb.Mutation, id cairn.ShareID, passwords map[string]string) (secrets []fsm.UserSecret) {
+// deriveNewOwnerPasswords derives a new password for each user of a share that is transferred to
+// another project. It stores them in the passwords map, and returns their hashes. The state machine
+// uses only the hashes of users who are new to the receiving project.
+func (s *Server) deriveNewOwnerPasswords(v *fsm.View, m *pb.Mutation, id cairn.ShareID, passwords map[string]string) (secrets []fsm.UserSecret) {
 	clear(passwords)
 	share := v.Share(id)
 	if share == nil || !share.Protocol.Traits().Logins || v.CommandVersion() < fsm.TransferSecretsVersion {
@@ -103,7 +104,7 @@ func (s *Server) deriveTransferSecrets(v *fsm.View, m *pb.Mutation, id cairn.Sha
 	}
 	for old := range v.AllRulesOf(id) {
 		if rule := *old; rule.Kind == cairn.AccessUser && passwords[rule.Who] == "" {
-			passwords[rule.Who] = s.attachRuleToTarget(&rule, m, accessTarget{share: id}, share.Protocol)
+			passwords[rule.Who] = s.setRuleTargetAndSecret(&rule, m, accessTarget{share: id}, share.Protocol)
 			secrets = append(secrets, fsm.UserSecret{User: rule.Who, Secret: rule.Secret})
 		}
 	}

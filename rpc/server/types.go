@@ -32,12 +32,12 @@ var stringSpecs = map[string]stringSpec{
 	"failover":         func(t *cairn.ShareType) *string { return (*string)(&t.Failover) },
 }
 
-// specRebuildAfter is the extra spec for how long a standby's node may be down before the standby
-// is rebuilt on another node.
+// specRebuildAfter names a share type option: how long a standby's node may be down before the
+// standby is rebuilt on another node.
 const specRebuildAfter = "rebuild_after"
 
-// specMaxRPO is the extra spec for the longest time span of writes that an automatic failover may
-// lose.
+// specMaxRPO names a share type option: the longest time span of writes that an automatic failover
+// may lose.
 const specMaxRPO = "max_rpo"
 
 var boolSpecs = map[string]boolSpec{
@@ -74,8 +74,8 @@ func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 	return row, nil
 }
 
-// durationSpecs maps the extra specs that are durations to their fields in t.
-func durationSpecs(t *cairn.ShareType) map[string]*int64 {
+// durationSpecFields maps each duration-valued extra spec (share type option) to its field in t.
+func durationSpecFields(t *cairn.ShareType) map[string]*int64 {
 	return map[string]*int64{specMaxRPO: &t.MaxRPO, specRebuildAfter: &t.RebuildAfter}
 }
 
@@ -93,7 +93,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		*flag(row) = on
 		return nil
 	}
-	if into, ok := durationSpecs(row)[key]; ok {
+	if into, ok := durationSpecFields(row)[key]; ok {
 		length, err := time.ParseDuration(value)
 		if err != nil || length <= 0 {
 			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s: %w", key, quoteTruncated(value), cairn.ErrInvalid)
@@ -187,7 +187,7 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	if t.Replication == cairn.ReplicationNone && v.OffersReplicas(t) {
 		specs["replication_type"] = string(cairn.ReplicationDR)
 	}
-	for key, length := range durationSpecs(t) {
+	for key, length := range durationSpecFields(t) {
 		if *length > 0 {
 			specs[key] = time.Duration(*length).String()
 		}
@@ -204,7 +204,7 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	if err != nil {
 		return nil, err
 	}
-	create := newFixedCommandChange(req.GetMutation(), &fsm.CreateType{Type: row})
+	create := changeFromCommand(req.GetMutation(), &fsm.CreateType{Type: row})
 	create.build = func(v *fsm.View) (fsm.Command, error) {
 		if row.SectorSize() != 0 && v.CommandVersion() < fsm.SectorSizeVersion {
 			return nil, fmt.Errorf("extra spec %s: can be used when every node is upgraded: %w", cairn.SpecSectorSize, cairn.ErrNotSupported)
@@ -212,7 +212,7 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 		return &fsm.CreateType{Type: row}, nil
 	}
 	create.buildLocal = create.build
-	out, err := s.commitChange(ctx, create)
+	out, err := s.commitMutation(ctx, create)
 	if err != nil {
 		return nil, err
 	}
@@ -227,8 +227,9 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	return &pb.CreateTypeResponse{Type: typePB(out.view, created)}, nil
 }
 
-// newFixedCommandChange returns a change that always commits cmd, whatever the cluster state.
-func newFixedCommandChange(m *pb.Mutation, cmd fsm.Command) change {
+// changeFromCommand wraps a ready-made Raft command in a change. The command does not depend on the
+// cluster state.
+func changeFromCommand(m *pb.Mutation, cmd fsm.Command) change {
 	build := func(*fsm.View) (fsm.Command, error) { return cmd, nil }
 	return change{mutation: m, buildLocal: build, build: build, replay: func(string) fsm.Command { return cmd }}
 }
@@ -264,6 +265,6 @@ func (s *typeService) DeleteType(ctx context.Context, req *pb.DeleteTypeRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("type: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
+	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
 	return &pb.DeleteTypeResponse{}, err
 }

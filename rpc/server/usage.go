@@ -12,9 +12,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Usage changes constantly, so it is not in the replicated state. A request for usage queries each
-// node once per page. Nodes of earlier releases do not support the query, so their figures are
-// absent, like those of a node that is down.
+// Disk usage changes constantly, so it is not in the replicated state. Instead, the server queries
+// each node once per page of results. Usage is omitted for nodes that are down, and for nodes of
+// earlier releases, which do not support the query.
 
 // usageTimeout is short: nodes respond from memory, and a hung node must not delay a list for long.
 const usageTimeout = time.Second
@@ -101,9 +101,9 @@ func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, 
 	_ = group.Wait() // The goroutine never returns an error.
 }
 
-// addSnapshotUsage adds the snapshots' used bytes, if the request asks for usage. It measures on
-// the active replica, except for a snapshot of writes lost in a failover, which exists only on the
-// former active replica.
+// addSnapshotUsage adds the snapshots' used bytes, if the request asks for usage. It normally
+// queries the active replica. A snapshot that preserves writes discarded by a failover exists only
+// on the former active replica, and is queried there.
 func (s *Server) addSnapshotUsage(ctx context.Context, v *fsm.View, read *pb.Read, snapshots ...*pb.Snapshot) {
 	if !read.GetUsage() {
 		return

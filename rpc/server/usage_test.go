@@ -10,9 +10,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestUsageIsQueriedOncePerNode checks that a request for usage queries each node once per page,
-// and that other requests query none. Usage is absent if the node fails, as one of an earlier
-// release does, or has not measured it yet.
+// TestUsageIsQueriedOncePerNode checks that a request for disk usage queries each node once per
+// page, and that other requests query no node. Usage is omitted if the query fails or the node has
+// not measured it yet.
 func TestUsageIsQueriedOncePerNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	api, ctx := c.adminClient(), t.Context()

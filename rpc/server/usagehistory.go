@@ -13,8 +13,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// historySeries is one time series of a GetHistory response, with the node that records it and its
-// name there.
+// historySeries is one time series of a GetHistory response. It also holds the node to query, and
+// that node's name for the series.
 type historySeries struct {
 	node cairn.NodeID
 	name string

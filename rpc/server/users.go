@@ -58,7 +58,7 @@ func (s *userService) CreateUser(ctx context.Context, req *pb.CreateUserRequest)
 	}
 	if req.GetMutation().GetDryRun() {
 		user.Serial, user.ExpiresAt = "0", s.cfg.Now().Add(ttl).UnixNano()
-		_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.CreateUser{User: user}))
+		_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.CreateUser{User: user}))
 		return &pb.CreateUserResponse{User: userPB(&user), Ca: s.authorityPEM()}, err
 	}
 	meta, err := s.commandMeta(ctx, req.GetMutation())
@@ -121,6 +121,6 @@ func (s *userService) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("user: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commitChange(ctx, newFixedCommandChange(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
+	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
 	return &pb.DeleteUserResponse{}, err
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Size limits of user input. Checking them here keeps commands that package fsm would reject anyway
-// out of the Raft log.
+// Size limits of user input. Package fsm enforces them too, but checking here keeps oversized
+// commands out of the Raft log.
 const (
 	maxDescription   = 1024
 	maxMetadata      = 128
@@ -57,9 +57,9 @@ func checkMetadata(metadata map[string]string) error {
 	return nil
 }
 
-// checkObjectName rejects a pool object's name unless it is a single path element that is not
-// hidden.
-func checkObjectName(name string) error {
+// checkPoolObjectName validates the name of a storage object in a pool. The name must be a single
+// path element and must not start with a dot.
+func checkPoolObjectName(name string) error {
 	switch {
 	case name == "":
 		return fmt.Errorf("object: name is missing: %w", cairn.ErrInvalid)
@@ -129,13 +129,13 @@ func parseAccessRule(kind, who, level string, isSnapshot bool) (cairn.AccessRule
 		return rule, fmt.Errorf("access level rw: a snapshot can only be read; use ro: %w", cairn.ErrInvalid)
 	}
 	var err error
-	rule.Who, err = parseRuleClient(rule.Kind, who)
+	rule.Who, err = parseAccessRuleClient(rule.Kind, who)
 	return rule, err
 }
 
-// parseRuleClient validates the address, user or common name that a rule applies to, and returns it
-// in canonical form.
-func parseRuleClient(kind cairn.AccessKind, who string) (string, error) {
+// parseAccessRuleClient validates the address, user or common name that a rule applies to, and
+// returns it in canonical form.
+func parseAccessRuleClient(kind cairn.AccessKind, who string) (string, error) {
 	switch kind {
 	case cairn.AccessIP:
 		prefix, err := cairn.ParseClient(who)
@@ -157,8 +157,8 @@ func parseRuleClient(kind cairn.AccessKind, who string) (string, error) {
 	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
 }
 
-// shortenAddressParseError replaces a parse error that would quote an overly long client address
-// with a shorter error.
+// shortenAddressParseError returns a shorter error if the client address that failed to parse is
+// too long to quote.
 func shortenAddressParseError(who string, err error) error {
 	if len(who) <= 60 {
 		return err

@@ -44,7 +44,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 		return nil, fmt.Errorf("access level %s: want rw or ro: %w", quoteTruncated(req.GetLevel()), cairn.ErrInvalid)
 	}
 	_, rule.Secret = s.attachmentSecret(rule.ID)
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -77,7 +77,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 // DetachVolume revokes a host's access to a volume.
 func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRequest) (*pb.DetachVolumeResponse, error) {
 	var found *cairn.AccessRule
-	out, err := s.commitChange(ctx, change{
+	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
@@ -178,13 +178,14 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	case kind != nil && !kind.MultiAttach() && !rules[0].State.Denied():
 		f.addLine("other hosts", "are rejected, because type %s allows one host at a time; to detach this one: cairn volume detach %s --host %s --project %s", kind.Name, s.Name, rules[0].Who, s.Project)
 	}
-	if active := q.view.Replica(s.Active); active != nil && s.Status == cairn.StatusAvailable && len(activeLocations(active)) == 0 {
+	if active := q.view.Replica(s.Active); active != nil && s.Status == cairn.StatusAvailable && len(activeExportLocations(active)) == 0 {
 		f.addLine("not served", "node %s has not reported an address for hosts", nodeName(q.view, active.Node))
 	}
 }
 
-// hostsDetachedByFailover lists the hosts that a failover detached from the volume, unless the
-// volume has been attached since. It relies on events, so the result is empty once they expire.
+// hostsDetachedByFailover lists the hosts that a failover detached from the volume. The list is
+// empty if the volume has been attached again. It is built from the event log, so it is also empty
+// once those events expire.
 func (q *explainer) hostsDetachedByFailover(s *cairn.Share) (hosts []string) {
 	for e := range q.view.EventsOf(s.Project, 0) {
 		switch {
@@ -198,8 +199,8 @@ func (q *explainer) hostsDetachedByFailover(s *cairn.Share) (hosts []string) {
 	return hosts
 }
 
-// attachedHostsClause returns a clause such as ", attached to web1" for a volume's summary.
-func (q *explainer) attachedHostsClause(s *cairn.Share) string {
+// describeAttachedHosts returns a clause such as ", attached to web1" for a volume's summary.
+func (q *explainer) describeAttachedHosts(s *cairn.Share) string {
 	if !s.IsVolume() {
 		return ""
 	}

@@ -15,8 +15,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// whyFixture is a two-node cluster in which share "backups" was requested on n1, 40 seconds before
-// the fixture's current time.
+// whyFixture is a two-node test cluster for the Why RPC. Share "backups" was requested on n1, 40
+// seconds before the fixture's current time.
 type whyFixture struct {
 	*testCluster
 	now          time.Time
@@ -48,7 +48,7 @@ func (s *whyFixture) poolID(node string) cairn.PoolID {
 	return cairn.MakePoolID(s.nodeByName(node).id, "data")
 }
 
-// reportReplicaFault applies n1's report on the fixture's replica, with the given fault.
+// reportReplicaFault simulates node n1 reporting the given fault for the fixture's replica.
 func (s *whyFixture) reportReplicaFault(fault cairn.Fault) {
 	r := s.machine.View().Replica(fixtureReplica)
 	have := cairn.ReplicaHave{Presence: cairn.Present, Size: s.machine.View().Share(fixtureShare).Size, Fault: fault}
@@ -65,9 +65,9 @@ func (s *whyFixture) setActorStatus(status ActorStatus) {
 	s.actors[fixtureReplica] = actorReport{status: status}
 }
 
-// requestSnapshotAndRule makes the share available, then requests a snapshot and an access rule
-// that stay pending.
-func (s *whyFixture) requestSnapshotAndRule() {
+// addPendingSnapshotAndAccessRule makes the share available, then requests a snapshot and an access
+// rule that stay pending.
+func (s *whyFixture) addPendingSnapshotAndAccessRule() {
 	s.reportReplicaFault(cairn.Fault{})
 	s.backdateCommands(7 * time.Second)
 	s.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: fixtureSnapshot, Share: fixtureShare, Name: "s1"}})
@@ -103,9 +103,9 @@ func (s *whyFixture) createReplicatedShare(state SyncState) string {
 	return resource
 }
 
-// createUnreadableStandby creates share "docs" with its active replica on n1 and an in-sync standby
-// that n2 fails to export.
-func (s *whyFixture) createUnreadableStandby() cairn.ReplicaID {
+// createStandbyWithFailedExport creates share "docs" with its active replica on n1 and an in-sync
+// standby that n2 fails to export.
+func (s *whyFixture) createStandbyWithFailedExport() cairn.ReplicaID {
 	const docs, active, standby = cairn.ShareID("01990000-0000-7000-8000-0000000000a4"), cairn.ReplicaID("01990000-0000-7000-8000-0000000000b4"), cairn.ReplicaID("01990000-0000-7000-8000-0000000000b5")
 	s.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "readable", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Failover: cairn.FailoverManual}})
 	s.mustApply(&fsm.CreateShare{
@@ -193,8 +193,8 @@ func (s *whyFixture) createFailedOverVolume() string {
 	return "volume/db"
 }
 
-// createVolume creates volume "backups", named like the fixture's share, and attaches it to the
-// hosts. If served is false, its node reports no export.
+// createVolume creates volume "backups" and attaches it to the hosts. The fixture's file share has
+// the same name. If the served parameter is false, the volume's node reports no export.
 func (s *whyFixture) createVolume(served bool, hosts ...string) string {
 	const volume, replica = cairn.ShareID("01990000-0000-7000-8000-0000000000a5"), cairn.ReplicaID("01990000-0000-7000-8000-0000000000b6")
 	row := *s.machine.View().Pool(s.poolID("n1"))
@@ -283,8 +283,8 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 		s.mustApply(&fsm.DeleteShare{ID: fixtureShare})
 		return "share/backups"
 	},
-	"snapshot creating":      func(s *whyFixture) string { s.requestSnapshotAndRule(); return "snapshot/backups/s1" },
-	"share waits for others": func(s *whyFixture) string { s.requestSnapshotAndRule(); return "share/backups" },
+	"snapshot creating":      func(s *whyFixture) string { s.addPendingSnapshotAndAccessRule(); return "snapshot/backups/s1" },
+	"share waits for others": func(s *whyFixture) string { s.addPendingSnapshotAndAccessRule(); return "share/backups" },
 	"replica":                func(s *whyFixture) string { return "replica/" + string(fixtureReplica) },
 	"failover, left to an operator": func(s *whyFixture) string {
 		s.failoverWait = "type copied leaves failover to an operator"
@@ -310,8 +310,8 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 		s.setFenceCapability("n2", false)
 		return resource
 	},
-	"standby that cannot be read":              func(s *whyFixture) string { s.createUnreadableStandby(); return "share/docs" },
-	"standby that cannot be read, the replica": func(s *whyFixture) string { return "replica/" + string(s.createUnreadableStandby()) },
+	"standby that cannot be read":              func(s *whyFixture) string { s.createStandbyWithFailedExport(); return "share/docs" },
+	"standby that cannot be read, the replica": func(s *whyFixture) string { return "replica/" + string(s.createStandbyWithFailedExport()) },
 	"standby that receives nothing": func(s *whyFixture) string {
 		return s.createReplicatedShare(SyncState{Lag: -1, Error: "nothing received from node 01990000: file type 110000 is unknown"})
 	},
@@ -352,8 +352,8 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 	},
 }
 
-// TestWhyExplainsEachScenario compares the explanation of each scenario with its golden text.
-func TestWhyExplainsEachScenario(t *testing.T) {
+// TestWhyRPCExplainsEachScenario compares the explanation of each scenario with its golden text.
+func TestWhyRPCExplainsEachScenario(t *testing.T) {
 	covered := map[string]bool{}
 	datadriven.RunTest(t, "testdata/why", func(t *testing.T, d *datadriven.TestData) string {
 		name := strings.TrimSpace(d.Input)
@@ -387,9 +387,9 @@ func formatExplanation(response *pb.WhyResponse) string {
 	return out
 }
 
-// TestWhyQueriesHostingNode checks that the response of the Why RPC includes the reconciliation
-// status from the replica's node.
-func TestWhyQueriesHostingNode(t *testing.T) {
+// TestWhyRPCIncludesReplicaNodeStatus checks that the response of the Why RPC includes the
+// reconciliation status from the replica's node.
+func TestWhyRPCIncludesReplicaNodeStatus(t *testing.T) {
 	c := newTestCluster(t, 1)
 	api := c.adminClient()
 	created, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Size: gib})
