@@ -225,7 +225,7 @@ func (r *testCluster) failOver() {
 func (r *testCluster) newClient(from string, certificates ...tls.Certificate) *http.Client {
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	transport := &http.Transport{
-		// With keep-alives, the transport would retry requests itself.
+		// Disable keep-alives, because the transport would otherwise retry requests itself.
 		DialContext: dialer.DialContext, DisableKeepAlives: true,
 		TLSClientConfig: &tls.Config{RootCAs: r.founder.Roots(), Certificates: certificates}, ExpectContinueTimeout: time.Second,
 	}

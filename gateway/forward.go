@@ -60,19 +60,19 @@ type attempt struct {
 	cancel context.CancelFunc
 
 	sent atomic.Bool // a connection was obtained, so the node may have received the request
-	err  error       // why no response was received
+	err  error       // why the forwarded request got no response
 }
 
 // errUnchanged reports that the other node rejected the request without any effect.
 var errUnchanged = errors.New("node does not serve the share")
 
-// forward proxies the request to the node of route p.
-func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, p route) outcome {
+// proxyToNode proxies the request to the node of route p.
+func (g *Gateway) proxyToNode(w http.ResponseWriter, r *http.Request, p route) outcome {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	a := &attempt{path: r.URL.Path, to: p.node.ID, cancel: cancel}
-	g.registerAttempt(a)
-	defer g.unregisterAttempt(a)
+	g.trackForwardedRequest(a)
+	defer g.untrackForwardedRequest(a)
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { a.sent.Store(true) }})
 	proxy := &httputil.ReverseProxy{
 		Rewrite:        func(p *httputil.ProxyRequest) { a.rewriteRequest(p) },
@@ -110,8 +110,9 @@ func (a *attempt) rewriteRequest(p *httputil.ProxyRequest) {
 	}
 }
 
-// detectNoEffectResponse returns errUnchanged for a 503 response whose Config.Unchanged header says
-// that the request had no effect, and nil for any other response.
+// detectNoEffectResponse returns errUnchanged if another node rejected the request without any
+// effect. Such a response has status 503 and the header that Config.Unchanged names. For other
+// responses it returns nil.
 func (g *Gateway) detectNoEffectResponse(answer *http.Response) error {
 	if answer.StatusCode == http.StatusServiceUnavailable && answer.Header.Get(g.config.Unchanged) != "" {
 		return errUnchanged
@@ -119,13 +120,13 @@ func (g *Gateway) detectNoEffectResponse(answer *http.Response) error {
 	return nil
 }
 
-func (g *Gateway) registerAttempt(a *attempt) {
+func (g *Gateway) trackForwardedRequest(a *attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.inFlight[a] = true
 }
 
-func (g *Gateway) unregisterAttempt(a *attempt) {
+func (g *Gateway) untrackForwardedRequest(a *attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.inFlight, a)

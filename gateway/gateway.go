@@ -54,8 +54,8 @@ type Config struct {
 	State State
 	// Local handles requests for the shares that this node exports.
 	Local http.Handler
-	// Unchanged is the name of the header with which a node's file server marks a 503 response to a
-	// request that had no effect.
+	// Unchanged is the name of an HTTP header. A node's file server sets it on a 503 response if
+	// the request had no effect.
 	Unchanged string
 	// Dial opens a mutually authenticated connection to the HTTP port of a node.
 	Dial func(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error)
@@ -68,8 +68,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Gateway is an http.Handler that routes each request to the node that serves the share. Run must
-// be running while it serves.
+// Gateway is an http.Handler that routes each request to the node that serves the share. Its Run
+// method must be running while it handles requests.
 type Gateway struct {
 	config    Config
 	transport *http.Transport
@@ -120,12 +120,12 @@ func (g *Gateway) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-signal:
-			g.handleStateChange()
+			g.wakeWaitersAndCancelMisrouted()
 		}
 	}
 }
 
-func (g *Gateway) handleStateChange() {
+func (g *Gateway) wakeWaitersAndCancelMisrouted() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	close(g.changed)
@@ -149,11 +149,11 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	sent := &upload{ReadCloser: r.Body}
 	r = r.WithContext(r.Context())
 	r.Body = sent
-	g.dispatchRequest(w, r)
+	g.serveForwardedOrRoute(w, r)
 	sent.discardRemainingBody(http.NewResponseController(w))
 }
 
-func (g *Gateway) dispatchRequest(w http.ResponseWriter, r *http.Request) {
+func (g *Gateway) serveForwardedOrRoute(w http.ResponseWriter, r *http.Request) {
 	forwarded, err := g.unwrapForwarded(r)
 	switch {
 	case err != nil:
@@ -183,7 +183,7 @@ func (g *Gateway) routeWithRetries(w http.ResponseWriter, r *http.Request) {
 		case p.node.ID == g.config.Self:
 			end = g.serveLocally(w, r)
 		case p.isExported:
-			end = g.forward(w, r, p)
+			end = g.proxyToNode(w, r, p)
 		}
 		untouched := body.rejectFurtherReads()
 		switch {
@@ -310,8 +310,9 @@ func hasWritableExport(r *cairn.Replica) bool {
 	return slices.ContainsFunc(r.Have.Locations, func(l cairn.ExportLocation) bool { return !l.ReadOnly })
 }
 
-// routeToSnapshot routes to the snapshot's copy on the active replica. A snapshot of writes lost in
-// a failover has only one copy, which may be on any replica.
+// routeToSnapshot returns the route to a snapshot, normally on the share's active replica. The
+// exception is a snapshot that preserves writes discarded by a failover. It has only one copy,
+// which may be on any replica.
 func routeToSnapshot(v *fsm.View, id cairn.SnapshotID) route {
 	snapshot := v.Snapshot(id)
 	if snapshot == nil || snapshot.Status != cairn.StatusAvailable {

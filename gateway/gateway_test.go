@@ -41,9 +41,9 @@ func TestEveryNodeServesEveryShare(t *testing.T) {
 	}
 }
 
-// A body that has returned io.EOF must keep returning it after the response has started, when the
-// server fails further reads. http.Transport reads twice at the end, and drops the connection on an
-// error.
+// A request body that has returned io.EOF must keep returning it. Once the response has started,
+// the HTTP server would fail further reads. http.Transport reads again after EOF, and drops the
+// connection on an error.
 func TestRequestBodyKeepsReturningEOF(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		control := http.NewResponseController(w)

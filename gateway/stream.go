@@ -53,9 +53,9 @@ func (u *upload) discardRemainingBody(control *http.ResponseController) {
 // errDetached is returned by reads of an attemptBody after its attempt has ended.
 var errDetached = errors.New("request body: the attempt has ended")
 
-// attemptBody is one attempt's view of the request body. It records whether the body was read, and
-// rejects reads after the attempt has ended. So the next attempt can start at the first byte of an
-// unread body.
+// attemptBody wraps the request body for one attempt to serve the request. It records whether the
+// body was read, and rejects reads after the attempt has ended. If the body is still unread, the
+// next attempt can safely reuse it.
 type attemptBody struct {
 	inner   io.ReadCloser
 	control *http.ResponseController
@@ -123,8 +123,8 @@ func (p *deadlineWriter) Write(data []byte) (int, error) {
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (p *deadlineWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
-// unchangedFilter suppresses the local file server's 503 response if it says that the request had
-// no effect. The gateway can then retry the request.
+// unchangedFilter is a ResponseWriter that suppresses a 503 response from the local file server if
+// the request had no effect. The gateway can then retry the request.
 type unchangedFilter struct {
 	http.ResponseWriter
 	unchanged   string
