@@ -22,7 +22,7 @@ import (
 const writeSize = 64 << 10
 
 func newZeroSource(size int64) fakeSource {
-	return newFuncSource(func(_ context.Context, w io.Writer) error { return writeZeros(w, size) })
+	return newSourceFromSendFunc(func(_ context.Context, w io.Writer) error { return writeZeros(w, size) })
 }
 
 func writeZeros(w io.Writer, size int64) error {

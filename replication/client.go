@@ -61,7 +61,7 @@ func (c *Client) Pull(ctx context.Context, node cairn.NodeID, request replica.Pu
 	message := pullRequestToPB(request)
 	message.Zstd, message.Xxh64 = true, true
 	in := &streamReader{ctx: callCtx, cancel: cancel, stall: c.stall, decompressor: c.decompressor}
-	offer, err := in.readOffer(func() (receiver, error) {
+	offer, err := in.startPullAndReadHeader(func() (receiver, error) {
 		return peerv1.NewReplicationServiceClient(conn).Pull(callCtx, message, grpc.ForceCodecV2(newCodec()))
 	})
 	if err != nil {

@@ -97,7 +97,7 @@ func TestCorruptCompressedChunkIsRejected(t *testing.T) {
 		var cancel context.CancelFunc
 		in.ctx, cancel = context.WithCancel(t.Context())
 		defer cancel()
-		offer, err := in.readOffer(func() (receiver, error) { return &fakeStream{ctx: in.ctx, messages: messages}, nil })
+		offer, err := in.startPullAndReadHeader(func() (receiver, error) { return &fakeStream{ctx: in.ctx, messages: messages}, nil })
 		must(t, err)
 		err = in.deliverToConsumer(offer, func(_ replica.Offer, r io.Reader) error {
 			_, err := io.Copy(io.Discard, r)
@@ -119,7 +119,7 @@ func TestCompressedStreamMemoryIsBounded(t *testing.T) {
 	block := randomBytes(chunkBytes)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	h := l.startServerOn(listener, "n1", newFuncSource(func(_ context.Context, w io.Writer) error {
+	h := l.startServerOn(listener, "n1", newSourceFromSendFunc(func(_ context.Context, w io.Writer) error {
 		for range all / len(block) {
 			if _, err := w.Write(block); err != nil {
 				return err

@@ -15,13 +15,13 @@ type Driller interface {
 	Drill(ctx context.Context, standby cairn.ReplicaID) (replica.Drill, error)
 }
 
-// Drill implements peerv1.ReplicationServiceServer. The drill is cancelled when the call ends or
-// the server closes.
+// Drill tests a failover on a clone of a local standby. The test is cancelled when the call ends or
+// the server closes. It implements peerv1.ReplicationServiceServer.
 func (s *Server) Drill(ctx context.Context, request *peerv1.DrillRequest) (*peerv1.DrillResponse, error) {
 	if _, err := s.authenticateNode(ctx); err != nil {
 		return nil, errs.ToStatus(err)
 	}
-	ctx, cancel := s.callContext(ctx)
+	ctx, cancel := s.contextEndingOnServerClose(ctx)
 	defer cancel(nil)
 	drill, err := s.config.Driller.Drill(ctx, cairn.ReplicaID(request.GetStandby()))
 	if err != nil {
@@ -35,7 +35,7 @@ func (s *Server) ReadContent(ctx context.Context, request *peerv1.ReadContentReq
 	if _, err := s.authenticateNode(ctx); err != nil {
 		return nil, errs.ToStatus(err)
 	}
-	ctx, cancel := s.callContext(ctx)
+	ctx, cancel := s.contextEndingOnServerClose(ctx)
 	defer cancel(nil)
 	content, err := s.config.Source.Content(ctx, cairn.ReplicaID(request.GetReplica()), cairn.SnapshotID(request.GetSnapshot()))
 	if err != nil {

@@ -18,7 +18,7 @@ func (f drillerFunc) Drill(ctx context.Context, id cairn.ReplicaID) (replica.Dri
 }
 
 // The results and errors of Client.Drill and Client.Content must arrive over gRPC unchanged.
-func TestDrillAndContentRoundTrip(t *testing.T) {
+func TestFailoverDrillResultsSurviveGRPC(t *testing.T) {
 	l := newTestCluster(t)
 	want := replica.Drill{
 		Standby: "s1-n2", Snapshot: "snap", Cloned: time.Millisecond, Exported: 2 * time.Millisecond, Answered: 3 * time.Millisecond,

@@ -127,7 +127,7 @@ func TestStalledReceiverTimesOut(t *testing.T) {
 	var sent atomic.Int64
 	ended := make(chan error, 1)
 	var before, during int64
-	h := l.startServerOn(listener, "n1", newFuncSource(func(_ context.Context, w io.Writer) (err error) {
+	h := l.startServerOn(listener, "n1", newSourceFromSendFunc(func(_ context.Context, w io.Writer) (err error) {
 		for chunk := make([]byte, writeSize); err == nil; {
 			var n int
 			n, err = w.Write(chunk)

@@ -86,9 +86,9 @@ func (l *testCluster) createShare(id cairn.ShareID, nodes ...cairn.NodeID) {
 func (l *testCluster) createSharesFromSnapshot(ids ...cairn.ShareID) {
 	l.t.Helper()
 	l.createShare("s3", "n1")
-	l.reportPresent("s3-n1")
+	l.reportReplicaPresent("s3-n1")
 	l.applyCommand(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: "s3", Name: "p1"}})
-	l.reportPresent("s3-n1", fsm.SnapshotHave{Snapshot: "p1", Have: cairn.Present})
+	l.reportReplicaPresent("s3-n1", fsm.SnapshotHave{Snapshot: "p1", Have: cairn.Present})
 	for _, id := range ids {
 		l.applyCommand(&fsm.CreateFromSnapshot{From: "s3-n1", Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 			Share: cairn.Share{
@@ -99,8 +99,8 @@ func (l *testCluster) createSharesFromSnapshot(ids ...cairn.ShareID) {
 	}
 }
 
-// reportPresent reports that a replica has reached its desired state.
-func (l *testCluster) reportPresent(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
+// reportReplicaPresent reports that a replica has reached its desired state.
+func (l *testCluster) reportReplicaPresent(id cairn.ReplicaID, snapshots ...fsm.SnapshotHave) {
 	l.t.Helper()
 	r := l.machine.View().Replica(id)
 	l.applyCommand(&fsm.ReportReplica{
@@ -203,8 +203,9 @@ func (s fakeSource) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.
 	return s.read(ctx, id, snap)
 }
 
-// newFuncSource returns a source that offers snapshot "snap" and sends it with send.
-func newFuncSource(send replica.SendFunc) fakeSource {
+// newSourceFromSendFunc returns a fake Source that has one snapshot, "snap". The given function
+// writes the snapshot's data.
+func newSourceFromSendFunc(send replica.SendFunc) fakeSource {
 	return fakeSource{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 		return replica.Offer{Snapshot: "snap"}, send, nil
 	}}
@@ -212,7 +213,7 @@ func newFuncSource(send replica.SendFunc) fakeSource {
 
 // newBytesSource returns a source that sends data in writes that do not align with chunks.
 func newBytesSource(data []byte) fakeSource {
-	return newFuncSource(func(_ context.Context, w io.Writer) error {
+	return newSourceFromSendFunc(func(_ context.Context, w io.Writer) error {
 		for rest := data; len(rest) > 0; {
 			n := min(len(rest), 100_003)
 			if _, err := w.Write(rest[:n]); err != nil {

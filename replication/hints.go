@@ -9,7 +9,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// hintsPerMessage keeps a message far below gRPC's size limit.
+// hintsPerMessage limits the new-snapshot notifications in one message, to stay far below gRPC's
+// size limit.
 const hintsPerMessage = 1000
 
 // Hints notifies nodes that their standbys may have new snapshots to pull. A hint for a node that
@@ -20,12 +21,12 @@ type Hints struct {
 	subscriptions map[cairn.NodeID]*subscription
 }
 
-// subscription is one node's subscription to hints. Undelivered hints are merged, so it holds at
-// most one per standby.
+// subscription is one node's subscription to hints (new-snapshot notifications). Undelivered hints
+// are merged, so it holds at most one per standby.
 type subscription struct {
 	hints    *Hints
-	pending  map[cairn.ReplicaID]struct{} // guarded by hints.mu
-	signal   chan struct{}                // holds a token while hints are pending
+	pending  map[cairn.ReplicaID]struct{} // standbys with undelivered notifications; guarded by hints.mu
+	signal   chan struct{}                // wakes the subscriber when notifications are pending
 	replaced chan struct{}                // closed when the node subscribes again
 }
 
@@ -68,8 +69,9 @@ func (h *Hints) unsubscribe(node cairn.NodeID, w *subscription) {
 	}
 }
 
-// drainPending removes all pending hints, and returns them in message-sized batches.
-func (w *subscription) drainPending() iter.Seq[[]string] {
+// takePendingHintBatches removes all undelivered new-snapshot notifications, and returns their
+// standby IDs in message-sized batches.
+func (w *subscription) takePendingHintBatches() iter.Seq[[]string] {
 	w.hints.mu.Lock()
 	pending := w.pending
 	w.pending = make(map[cairn.ReplicaID]struct{})

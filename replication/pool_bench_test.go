@@ -60,7 +60,7 @@ func (d *poolPair) benchmarkTransfer(b *testing.B, size int) {
 		return d.to.Receive(ctx, drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "s1-n2", Epoch: 1, Size: 1 << 30}, Snapshot: "snap"}, r)
 	}
 	l := newTestCluster(b)
-	client := l.newClient("n2", "n1", l.startServer("n1", newFuncSource(send)))
+	client := l.newClient("n2", "n1", l.startServer("n1", newSourceFromSendFunc(send)))
 	var stream, pipe, idle, own, tools time.Duration
 	var ratios, alone []float64
 	for b.Loop() {

@@ -31,7 +31,8 @@ func TestPullDeliversDataOfAnySize(t *testing.T) {
 	}
 }
 
-// Every field of the request and of the offer must arrive.
+// Every field of the pull request and of the stream's header (the offer) must survive the trip over
+// gRPC.
 func TestRequestAndOfferFieldsRoundTrip(t *testing.T) {
 	l := newTestCluster(t)
 	requested := replica.PullRequest{
@@ -60,7 +61,7 @@ func TestRequestAndOfferFieldsRoundTrip(t *testing.T) {
 	}
 }
 
-func TestEmptyOfferSkipsCallback(t *testing.T) {
+func TestPullWithNoNewSnapshotSkipsCallback(t *testing.T) {
 	l := newTestCluster(t)
 	h := l.startServer("n1", fakeSource{offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 		return replica.Offer{Newest: "d", Keep: []cairn.SnapshotID{"d"}}, nil, nil
@@ -81,7 +82,7 @@ func TestUnauthorizedOrStalePullIsRejected(t *testing.T) {
 	}}
 	hosts := map[cairn.NodeID]*testServer{"n1": l.startServer("n1", served), "n3": l.startServer("n3", served)}
 	l.createSharesFromSnapshot("copy", "done")
-	l.reportPresent("done-n2")
+	l.reportReplicaPresent("done-n2")
 	for _, test := range []struct {
 		name     string
 		from, to cairn.NodeID
@@ -112,7 +113,8 @@ func TestUnauthorizedOrStalePullIsRejected(t *testing.T) {
 	}
 }
 
-// An error of the source before the first byte must reach the client unchanged, without an offer.
+// If the source fails before its first byte, the client must receive that error unchanged, and no
+// stream header.
 func TestSourceErrorBeforeDataIsPreserved(t *testing.T) {
 	l := newTestCluster(t)
 	for _, sentinel := range cairn.Sentinels() {
@@ -121,7 +123,7 @@ func TestSourceErrorBeforeDataIsPreserved(t *testing.T) {
 			"offer": {offer: func(context.Context, replica.PullRequest) (replica.Offer, replica.SendFunc, error) {
 				return replica.Offer{}, nil, sourceErr
 			}},
-			"send": newFuncSource(func(context.Context, io.Writer) error { return sourceErr }),
+			"send": newSourceFromSendFunc(func(context.Context, io.Writer) error { return sourceErr }),
 		} {
 			var got streamRecorder
 			_, err := l.newClient("n2", "n1", l.startServer("n1", source)).Pull(t.Context(), "n1", defaultPullRequest(), got.readAll)
@@ -138,7 +140,7 @@ func TestSenderErrorMidStreamIsUnavailable(t *testing.T) {
 	l := newTestCluster(t)
 	for _, sendErr := range append(cairn.Sentinels(), errors.New("a surprise"), context.Canceled) {
 		for _, size := range []int{1, chunkBytes, 2*chunkBytes + 1} {
-			h := l.startServer("n1", newFuncSource(func(_ context.Context, w io.Writer) error {
+			h := l.startServer("n1", newSourceFromSendFunc(func(_ context.Context, w io.Writer) error {
 				if _, err := w.Write(randomBytes(size)); err != nil {
 					return err
 				}
@@ -182,7 +184,7 @@ func TestReceiverExitCancelsSender(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			left := make(chan error, 1)
-			h := l.startServer("n1", newFuncSource(func(ctx context.Context, w io.Writer) (err error) {
+			h := l.startServer("n1", newSourceFromSendFunc(func(ctx context.Context, w io.Writer) (err error) {
 				defer func() { left <- ctx.Err() }()
 				for chunk := randomBytes(1000); err == nil; {
 					_, err = w.Write(chunk)
@@ -209,7 +211,7 @@ func TestPendingReadEndsWhenPullCallbackReturns(t *testing.T) {
 	data := randomBytes(1000)
 	for _, complete := range []bool{true, false} {
 		reading, release := make(chan struct{}), make(chan struct{})
-		h := l.startServer("n1", newFuncSource(func(ctx context.Context, w io.Writer) error {
+		h := l.startServer("n1", newSourceFromSendFunc(func(ctx context.Context, w io.Writer) error {
 			if _, err := w.Write(data); err != nil {
 				return err
 			}
@@ -273,7 +275,7 @@ func TestConcurrentPulls(t *testing.T) {
 // Closing the server must end running streams and reject new ones.
 func TestServerCloseEndsStreams(t *testing.T) {
 	l := newTestCluster(t)
-	h := l.startServer("n1", newFuncSource(func(ctx context.Context, w io.Writer) error {
+	h := l.startServer("n1", newSourceFromSendFunc(func(ctx context.Context, w io.Writer) error {
 		if _, err := w.Write(randomBytes(chunkBytes)); err != nil {
 			return err
 		}

@@ -44,7 +44,7 @@ func (l *limiter) wait(ctx context.Context, n int) error {
 	if l == nil {
 		return nil
 	}
-	timer := time.NewTimer(l.reserve(time.Now(), n))
+	timer := time.NewTimer(l.reserveTokens(time.Now(), n))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -54,8 +54,8 @@ func (l *limiter) wait(ctx context.Context, n int) error {
 	}
 }
 
-// reserve takes n tokens at time now, and returns how long the caller must wait.
-func (l *limiter) reserve(now time.Time, n int) time.Duration {
+// reserveTokens takes n tokens at time now, and returns how long the caller must wait.
+func (l *limiter) reserveTokens(now time.Time, n int) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if earliest := now.Add(-burst); l.next.Before(earliest) {

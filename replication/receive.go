@@ -35,7 +35,9 @@ type streamReader struct {
 	// decompressor is nil if compression was not requested.
 	decompressor *zstd.Decoder
 
-	mu     sync.Mutex  // held by Read, which may still run after the driver's receive command has exited
+	// mu is held during Read. A Read may still be running after the storage driver's receive
+	// command has exited.
+	mu     sync.Mutex
 	unread *mem.Reader // unread part of the current chunk
 	sum    hash.Hash   // checksum of the bytes read so far
 	size   int64
@@ -50,8 +52,9 @@ type streamReader struct {
 // errAbandoned ends a stream that the consumer has stopped reading.
 var errAbandoned = errors.New("stream: abandoned by the receiver")
 
-// readOffer starts the Pull RPC and waits for the stream's header (the offer).
-func (in *streamReader) readOffer(call func() (receiver, error)) (replica.Offer, error) {
+// startPullAndReadHeader starts the Pull RPC and waits for the stream's header, which is called the
+// offer.
+func (in *streamReader) startPullAndReadHeader(call func() (receiver, error)) (replica.Offer, error) {
 	timer := in.startStallTimer()
 	defer timer.Stop()
 	stream, err := call()
@@ -135,10 +138,10 @@ func (in *streamReader) receiveNextChunk() {
 		in.err = corruptStreamError("ended too early")
 		return
 	case err != nil:
-		in.err = in.interruptedError(err)
+		in.err = in.wrapStreamInterruption(err)
 		return
 	case message.chunk != nil:
-		in.err = in.setChunk(message.chunk)
+		in.err = in.setCurrentChunk(message.chunk)
 		return
 	}
 	if end, ok := message.message.GetPart().(*peerv1.PullResponse_End); ok {
@@ -148,8 +151,8 @@ func (in *streamReader) receiveNextChunk() {
 	}
 }
 
-// setChunk makes chunk the current chunk, decompressing it if necessary.
-func (in *streamReader) setChunk(chunk *mem.Reader) error {
+// setCurrentChunk makes chunk the current chunk, decompressing it if necessary.
+func (in *streamReader) setCurrentChunk(chunk *mem.Reader) error {
 	if in.zstd {
 		in.compressed = slices.Grow(in.compressed[:0], chunk.Remaining())[:chunk.Remaining()]
 		_, _ = chunk.Read(in.compressed)
@@ -192,7 +195,7 @@ func (in *streamReader) expectEOF() error {
 	case err == io.EOF:
 		return nil
 	case err != nil:
-		return in.interruptedError(err)
+		return in.wrapStreamInterruption(err)
 	}
 	return corruptStreamError("continues after its trailer")
 }
@@ -212,9 +215,9 @@ func (in *streamReader) startStallTimer() *time.Timer {
 	})
 }
 
-// interruptedError returns the error for a stream that the sender, the network or this node
+// wrapStreamInterruption returns the error for a stream that the sender, the network or this node
 // interrupted.
-func (in *streamReader) interruptedError(err error) error {
+func (in *streamReader) wrapStreamInterruption(err error) error {
 	err = convertRPCError(in.ctx, err)
 	if in.ctx.Err() != nil {
 		return err

@@ -26,8 +26,9 @@ type sender interface {
 	SendMsg(any) error
 }
 
-// streamWriter splits a source's output into messages. The offer is delayed until the first
-// message, so a source that fails before it writes anything fails the call without an offer.
+// streamWriter splits a snapshot stream into gRPC messages. It delays the stream's header (the
+// offer) until the first message. If the source fails before writing anything, the call therefore
+// fails without a header.
 //
 // A separate goroutine sends the messages. A blocked gRPC Send returns only when its call ends, so
 // the handler must stay free to end the call when the receiver stalls.
@@ -107,7 +108,7 @@ func (o *streamWriter) flush() error {
 		return err
 	}
 	o.flushed = time.Now()
-	return o.enqueue(chunk{out})
+	return o.enqueueMessage(chunk{out})
 }
 
 // sendTrailerAndWait sends the trailer, and waits until gRPC has accepted all messages.
@@ -115,7 +116,7 @@ func (o *streamWriter) sendTrailerAndWait() error {
 	if err := o.flush(); err != nil {
 		return err
 	}
-	if err := o.enqueue(newTrailerMessage(o.xxh64, o.sum.Sum(nil), o.size)); err != nil {
+	if err := o.enqueueMessage(newTrailerMessage(o.xxh64, o.sum.Sum(nil), o.size)); err != nil {
 		return err
 	}
 	close(o.messages)
@@ -129,12 +130,12 @@ func (o *streamWriter) sendTrailerAndWait() error {
 	})
 }
 
-// enqueue passes a message to sendLoop. It first passes the stream's header (the offer), if that is
-// still unsent.
-func (o *streamWriter) enqueue(message any) error {
+// enqueueMessage passes a message to sendLoop. It first passes the stream's header (the offer), if
+// that is still unsent.
+func (o *streamWriter) enqueueMessage(message any) error {
 	if offer := o.offer; offer != nil {
 		o.offer = nil
-		if err := o.enqueue(offer); err != nil {
+		if err := o.enqueueMessage(offer); err != nil {
 			return err
 		}
 	}

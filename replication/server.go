@@ -41,7 +41,7 @@ type ServerConfig struct {
 	Viewer Viewer
 	Source Source
 	Hints  *Hints
-	// Driller runs failover drills on this node's standbys.
+	// Driller runs failover tests (drills) on clones of this node's standbys.
 	Driller Driller
 	// Caller returns the node that the call's client certificate identifies.
 	Caller func(context.Context) (cairn.NodeID, error)
@@ -50,7 +50,7 @@ type ServerConfig struct {
 	Rate int64
 	// Compression applies to the streams that this node sends.
 	Compression Compression
-	// Stall aborts a stream whose receiver has read nothing for this long. The default is 2
+	// Stall is how long a receiver may read nothing before its stream is aborted. The default is 2
 	// minutes. A stream pins its snapshot, so without this limit a standby with a hung disk could
 	// fill this node's disk.
 	Stall time.Duration
@@ -105,8 +105,8 @@ func (s *Server) startSendLoop(loop func()) error {
 	return nil
 }
 
-// callContext returns a context that ends when the call ends or the server closes.
-func (s *Server) callContext(ctx context.Context) (context.Context, context.CancelCauseFunc) {
+// contextEndingOnServerClose returns a context that ends when the call ends or the server closes.
+func (s *Server) contextEndingOnServerClose(ctx context.Context) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.ctx, func() { cancel(context.Cause(s.ctx)) })
 	return ctx, func(cause error) { stop(); cancel(cause) }
@@ -114,7 +114,7 @@ func (s *Server) callContext(ctx context.Context) (context.Context, context.Canc
 
 // Pull implements peerv1.ReplicationServiceServer.
 func (s *Server) Pull(request *peerv1.PullRequest, stream grpc.ServerStreamingServer[peerv1.PullResponse]) error {
-	ctx, cancel := s.callContext(stream.Context())
+	ctx, cancel := s.contextEndingOnServerClose(stream.Context())
 	defer cancel(nil)
 	err := s.servePull(ctx, cancel, request, stream)
 	if err != nil && ctx.Err() != nil {
@@ -208,10 +208,11 @@ func (s *Server) authenticateNode(ctx context.Context) (cairn.NodeID, error) {
 	return caller, nil
 }
 
-// Watch implements peerv1.ReplicationServiceServer. The first message is empty, and confirms that
-// no later hint will be missed.
+// Watch streams hints, which tell the calling node that its standbys have new snapshots to pull.
+// The first message is empty, and confirms that no later hint will be missed. It implements
+// peerv1.ReplicationServiceServer.
 func (s *Server) Watch(_ *peerv1.WatchRequest, stream grpc.ServerStreamingServer[peerv1.WatchResponse]) error {
-	ctx, cancel := s.callContext(stream.Context())
+	ctx, cancel := s.contextEndingOnServerClose(stream.Context())
 	defer cancel(nil)
 	node, err := s.authenticateNode(ctx)
 	if err != nil {
@@ -230,7 +231,7 @@ func (s *Server) Watch(_ *peerv1.WatchRequest, stream grpc.ServerStreamingServer
 			return errs.ToStatus(fmt.Errorf("node %s: watches with a newer call: %w", node, cairn.ErrStale))
 		case <-watch.signal:
 		}
-		for ids := range watch.drainPending() {
+		for ids := range watch.takePendingHintBatches() {
 			if err := stream.Send(&peerv1.WatchResponse{Standbys: ids}); err != nil {
 				return err
 			}

@@ -62,7 +62,7 @@ func consumeFakeStream(ctx context.Context, s *fakeStream, take func(replica.Off
 	defer cancel(nil)
 	s.ctx = ctx
 	in := &streamReader{ctx: ctx, cancel: cancel, stall: NewClient(nil, 0).stall}
-	offer, err := in.readOffer(func() (receiver, error) { return s, nil })
+	offer, err := in.startPullAndReadHeader(func() (receiver, error) { return s, nil })
 	if err != nil || offer.Snapshot == "" {
 		return err
 	}
@@ -150,11 +150,11 @@ func TestDamagedStreamIsRejected(t *testing.T) {
 // A stream with one flipped bit in any chunk or in the trailer must never count as complete.
 func TestEveryFlippedBitIsDetected(t *testing.T) {
 	for _, xxh64 := range []bool{true, false} {
-		flipEveryBit(t, func() []*peerv1.PullResponse { return buildStream(xxh64, "first", "second") })
+		checkEveryBitFlipIsDetected(t, func() []*peerv1.PullResponse { return buildStream(xxh64, "first", "second") })
 	}
 }
 
-func flipEveryBit(t *testing.T, stream func() []*peerv1.PullResponse) {
+func checkEveryBitFlipIsDetected(t *testing.T, stream func() []*peerv1.PullResponse) {
 	for i, sent := range stream()[1:] {
 		data, err := proto.Marshal(sent)
 		must(t, err)
@@ -217,7 +217,7 @@ func FuzzStream(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte, step byte) {
 		messages, end := decodeFuzzMessages(data)
-		want, complete := referenceDecode(messages)
+		want, complete := decodeWithReferenceModel(messages)
 		complete = complete && end == nil
 		var got streamRecorder
 		err := consumeFakeStream(t.Context(), &fakeStream{messages: messages, end: end}, func(offer replica.Offer, r io.Reader) error {
@@ -243,9 +243,10 @@ func decodeFuzzMessages(data []byte) (messages []*peerv1.PullResponse, end error
 	return messages, nil
 }
 
-// referenceDecode returns the data of a stream and whether it is complete: a non-empty offer,
-// chunks, and one matching trailer.
-func referenceDecode(messages []*peerv1.PullResponse) (data []byte, complete bool) {
+// decodeWithReferenceModel is a simple decoder against which the real one is tested. It returns a
+// stream's data, and whether the stream is complete: a header that names a snapshot, chunks, and
+// one matching trailer.
+func decodeWithReferenceModel(messages []*peerv1.PullResponse) (data []byte, complete bool) {
 	last := len(messages) - 1
 	if last < 1 || messages[0].GetOffer().GetSnapshot() == "" || messages[0].GetOffer().GetZstd() {
 		return nil, false

@@ -23,13 +23,13 @@ func TestPendingHintsAreMerged(t *testing.T) {
 	<-watch.signal
 	var sizes []int
 	var got []string
-	for message := range watch.drainPending() {
+	for message := range watch.takePendingHintBatches() {
 		sizes, got = append(sizes, len(message)), append(got, message...)
 	}
 	if !slices.Equal(sizes, []int{hintsPerMessage, hintsPerMessage, 1}) || !slices.IsSorted(got) || slices.Contains(got, "lost") {
 		t.Errorf("batch sizes = %d", sizes)
 	}
-	for range watch.drainPending() {
+	for range watch.takePendingHintBatches() {
 		t.Error("drained hints were returned again")
 	}
 	newer := hints.subscribe("n2")
@@ -103,7 +103,7 @@ func TestWatchResumesAfterRestart(t *testing.T) {
 	}
 }
 
-// A node must start watching when it gets its first standby.
+// When a node gets its first standby, it must subscribe to new-snapshot notifications.
 func TestWatchStartsWithFirstStandby(t *testing.T) {
 	l := newTestCluster(t)
 	second := l.startServer("n2", fakeSource{})

@@ -15,7 +15,8 @@ const (
 	// debounceDelay is how long state changes are batched before this node's replicas are scanned
 	// again.
 	debounceDelay = time.Second
-	// subscribeTimeout is how long a node may take to confirm a watch.
+	// subscribeTimeout is how long a node may take to confirm a subscription to new-snapshot
+	// notifications.
 	subscribeTimeout = 10 * time.Second
 	// A watch that fails quickly is retried with exponential backoff between these bounds.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 10 * time.Second
@@ -29,14 +30,15 @@ type State interface {
 	Subscribe(notify func([]fsm.Change)) (cancel func())
 }
 
-// Watcher subscribes to hints from each node that has the active replica of a local standby, and
-// wakes the standbys that the hints name. Hints are not queued, so each new subscription wakes all
-// standbys of that node. The watcher retries unreachable nodes.
+// Watcher wakes this node's standbys when they have new snapshots to pull. It subscribes to
+// notifications (hints) from the nodes of their active replicas, and retries unreachable nodes.
+// Missed hints are not queued, so each new subscription wakes all standbys that pull from that
+// node.
 type Watcher struct {
 	Self  cairn.NodeID
 	State State
 	Conn  Dial
-	// Wake wakes a standby's actor. It must not block.
+	// Wake triggers a standby's reconcile loop. It must not block.
 	Wake func(cairn.ReplicaID)
 }
 
@@ -57,7 +59,7 @@ func (w *Watcher) Run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for running := map[cairn.NodeID]context.CancelFunc{}; ; {
-		wanted := w.standbysBySource(w.State.View())
+		wanted := w.standbysByActiveNode(w.State.View())
 		for node, stop := range running {
 			if wanted[node] == nil {
 				stop()
@@ -68,7 +70,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			if running[node] == nil {
 				watching, stop := context.WithCancel(ctx)
 				running[node] = stop
-				watches.Go(func() { w.watchWithRetries(watching, node) })
+				watches.Go(func() { w.receiveHintsWithRetries(watching, node) })
 			}
 		}
 		select {
@@ -82,8 +84,8 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// affectsReplicas reports whether the state changes may touch the replica table. Every change of a
-// share's active replica does.
+// affectsReplicas reports whether the state changes may touch the replica table. Switching a
+// share's active replica always touches that table.
 func affectsReplicas(changes []fsm.Change) bool {
 	for _, change := range changes {
 		if change.Table == fsm.TableReplicas {
@@ -93,8 +95,8 @@ func affectsReplicas(changes []fsm.Change) bool {
 	return changes == nil
 }
 
-// standbysBySource groups this node's standbys by the node of their active replica.
-func (w *Watcher) standbysBySource(view *fsm.View) map[cairn.NodeID][]cairn.ReplicaID {
+// standbysByActiveNode groups this node's standbys by the node of their active replica.
+func (w *Watcher) standbysByActiveNode(view *fsm.View) map[cairn.NodeID][]cairn.ReplicaID {
 	found := make(map[cairn.NodeID][]cairn.ReplicaID)
 	for row := range view.ReplicasOn(w.Self) {
 		share := view.Share(row.Share)
@@ -108,11 +110,11 @@ func (w *Watcher) standbysBySource(view *fsm.View) map[cairn.NodeID][]cairn.Repl
 	return found
 }
 
-// watchWithRetries watches one node until ctx ends, and reconnects with backoff.
-func (w *Watcher) watchWithRetries(ctx context.Context, node cairn.NodeID) {
+// receiveHintsWithRetries watches one node until ctx ends, and reconnects with backoff.
+func (w *Watcher) receiveHintsWithRetries(ctx context.Context, node cairn.NodeID) {
 	for delay := minBackoff; ; delay = min(2*delay, maxBackoff) {
 		start := time.Now()
-		_ = w.watchOnce(ctx, node) // Every error is retried. Standbys report their own pull errors.
+		_ = w.receiveHintsFromNode(ctx, node) // Every error is retried. Standbys report their own pull errors.
 		if time.Since(start) > maxBackoff {
 			delay = minBackoff
 		}
@@ -122,7 +124,7 @@ func (w *Watcher) watchWithRetries(ctx context.Context, node cairn.NodeID) {
 	}
 }
 
-func (w *Watcher) watchOnce(ctx context.Context, node cairn.NodeID) error {
+func (w *Watcher) receiveHintsFromNode(ctx context.Context, node cairn.NodeID) error {
 	conn, err := w.Conn(ctx, node)
 	if err != nil {
 		return err
@@ -139,7 +141,7 @@ func (w *Watcher) watchOnce(ctx context.Context, node cairn.NodeID) error {
 		return err
 	}
 	timer.Stop()
-	for _, id := range w.standbysBySource(w.State.View())[node] {
+	for _, id := range w.standbysByActiveNode(w.State.View())[node] {
 		w.Wake(id)
 	}
 	for {
