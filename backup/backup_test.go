@@ -299,7 +299,7 @@ func TestResticOutputMapsToErrors(t *testing.T) {
 		{1, "ignoring error for /x: UtimesNano: permission denied\nFatal: There were 1 errors\n", cairn.ErrPrecondition, "for /x: UtimesNano: permission denied"},
 	} {
 		r := &Repository{Name: "offsite", Node: "n1", Location: "/r", PasswordFile: "/p"}
-		err := r.explainError(tool.NewExitError(tool.Cmd{Name: "restic"}, c.code, nil, []byte(c.stderr)))
+		err := r.translateResticError(tool.NewExitError(tool.Cmd{Name: "restic"}, c.code, nil, []byte(c.stderr)))
 		if !errors.Is(err, c.is) || !strings.Contains(err.Error(), c.contains) {
 			t.Errorf("exit %d, %s: %v", c.code, c.stderr, err)
 		}

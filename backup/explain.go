@@ -35,8 +35,8 @@ var legacyErrorPatterns = []struct {
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
 }
 
-// explainError converts a failure of restic to an error that tells the user what to do.
-func (r *Repository) explainError(err error) error {
+// translateResticError converts a failure of restic to an error that tells the user what to do.
+func (r *Repository) translateResticError(err error) error {
 	var exit *tool.ExitError
 	switch {
 	case err == nil:
@@ -52,7 +52,7 @@ func (r *Repository) explainError(err error) error {
 			code = known.code
 		}
 	}
-	summary := errorSummary(exit.Stderr)
+	summary := summarizeResticStderr(exit.Stderr)
 	switch {
 	case code == exitMissing && r.hasLocalKeyFiles():
 		return fmt.Errorf("repository %s: %s on node %s has keys but no file config; restore that file from a copy, and do not run restic init there: %w",
@@ -117,9 +117,9 @@ func isSkippedFileError(line string) bool {
 	return json.Unmarshal([]byte(line), &message) == nil && message.Kind == "error" && message.During == "archival"
 }
 
-// errorSummary returns the most informative line of restic's stderr: the fatal error, or else the
-// first error.
-func errorSummary(stderr []byte) string {
+// summarizeResticStderr returns the most informative line of restic's stderr: the fatal error, or
+// else the first error.
+func summarizeResticStderr(stderr []byte) string {
 	var first string
 	for line := range bytes.Lines(stderr) {
 		text := strings.TrimSpace(string(line))

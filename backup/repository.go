@@ -43,14 +43,14 @@ type Backup struct {
 	// Planned is true if a schedule created the backup. The schedule's retention policy also
 	// deletes it.
 	Planned bool
-	// Task is the task that created the backup, or "". After a crash, the task uses it to find its
-	// backup.
+	// Task is the ID of the cluster task that created the backup, or "". After a crash, the task
+	// searches for this ID to find its backup.
 	Task cairn.TaskID
 	// Files and Bytes are the size of the backup, and Stored is the bytes that were new to the
 	// repository. They are set only on a backup that was just created.
 	Files, Bytes, Stored int64
-	// Space estimates the bytes that the files need when the same version of restic restores them.
-	// It is 0 for volumes, and for backups that lack the "space" tag.
+	// Space estimates the bytes needed to restore the files with the restic version that saved
+	// them. It is 0 for volumes, and for backups that lack the "space" tag.
 	Space        int64
 	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
 	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
@@ -161,7 +161,7 @@ func (r *Repository) forgetAndPrune(ctx context.Context, ids ...string) error {
 	}
 	if i := slices.IndexFunc(left, func(b Backup) bool { return slices.Contains(ids, b.ID) }); i >= 0 {
 		return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
-			r.Name, left[i].ID, errorSummary(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
+			r.Name, left[i].ID, summarizeResticStderr(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
 	}
 	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune"}}); err != nil {
 		return fmt.Errorf("the backup is deleted, but its space is freed only by the next deletion: %w", err)
@@ -199,7 +199,7 @@ func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, erro
 	}
 	args := []string{"--repo", r.Location, "--password-file", r.PasswordFile, "--cache-dir", r.Cache, "--json", "--quiet"}
 	result, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Stderr: cmd.stderr}, cmd.stdin, cmd.stdout)
-	return result.Stdout, r.explainError(err)
+	return result.Stdout, r.translateResticError(err)
 }
 
 // runBackup runs "restic backup" and returns the new backup. Restic skips unreadable files and
@@ -224,7 +224,7 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	defer kill(nil)
 	cmd.stderr = &tool.Lines{Each: func(line string) {
 		if isSkippedFileError(line) {
-			kill(r.unreadableFilesError(errorSummary([]byte(line))))
+			kill(r.unreadableFilesError(summarizeResticStderr([]byte(line))))
 		}
 	}}
 	if err := r.removeStaleLocks(ctx); err != nil {

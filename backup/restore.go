@@ -57,7 +57,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err := r.runRestore(ctx, id, dir, version.AtLeast(found, sparseRestoreVersion)); err != nil {
 		return nil, err
 	}
-	if err = walkTree(ctx, dir, fix.fixRestoredEntry); err != nil {
+	if err = walkTree(ctx, dir, fix.fixSymlinkTargetOrACL); err != nil {
 		err = fmt.Errorf("backup %s: %w", id, err)
 	} else {
 		err = b.restoreRootMetadata(dir, mapACL)
@@ -104,12 +104,13 @@ type fileFixer struct {
 	targets map[string]string // recorded link targets, by path
 	mapACL  ACLMapper
 	buffer  []byte
-	// suspects counts the links that look corrupted and have no recorded target.
+	// suspects counts the restored symbolic links whose target looks corrupted and cannot be
+	// repaired, because the backup has no record of it.
 	suspects     int
 	firstSuspect string
 }
 
-func (p *fileFixer) fixRestoredEntry(n *tree.Node) (err error) {
+func (p *fileFixer) fixSymlinkTargetOrACL(n *tree.Node) (err error) {
 	switch {
 	case isSymlink(n):
 		err = p.restoreLinkTarget(n)

@@ -58,7 +58,7 @@ func TestNonUTF8LinkTargetsAreRestored(t *testing.T) {
 	}
 }
 
-func TestTooManyNonUTF8LinkTargets(t *testing.T) {
+func TestOldResticRejectsManyNonUTF8Symlinks(t *testing.T) {
 	r, dir := newRepository(t), t.TempDir()
 	for i := range 40 {
 		target := "\xff"
@@ -77,7 +77,7 @@ func TestTooManyNonUTF8LinkTargets(t *testing.T) {
 
 // The space estimate must count a sparse file's holes only if the installed restic fills them on
 // restore, and must count a file with two hard links once.
-func TestRestoreSpaceEstimate(t *testing.T) {
+func TestSpaceEstimateHandlesHolesAndHardLinks(t *testing.T) {
 	r, dir := newRepository(t), t.TempDir()
 	file := filepath.Join(dir, "sparse")
 	must(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, 8<<20), os.Link(file, file+"2")))
@@ -116,7 +116,7 @@ func TestRestoreMapsACLs(t *testing.T) {
 }
 
 // An error may suggest "restic init" only if the repository certainly does not exist.
-func TestUnreadableConfigDoesNotSuggestInit(t *testing.T) {
+func TestUnreadableRepoDoesNotSuggestResticInit(t *testing.T) {
 	for name, c := range map[string]struct {
 		replace func(config string) error
 		want    string
@@ -169,7 +169,7 @@ func TestFailedListingIsAnError(t *testing.T) {
 
 // If restic cannot remove a backup, version 0.18 exits with 0 and 0.19 with 3. A wrapper script
 // simulates both. The deletion must fail without pruning.
-func TestFailedForgetSkipsPrune(t *testing.T) {
+func TestFailedBackupRemovalSkipsPrune(t *testing.T) {
 	r := newRepository(t)
 	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), t.TempDir())
 	must(t, err)

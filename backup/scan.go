@@ -76,7 +76,7 @@ func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir 
 
 func (r *Repository) resticVersion(ctx context.Context) (string, error) {
 	found, err := version.Restic().Read(ctx, tool.NewMachine())
-	return found, r.explainError(err)
+	return found, r.translateResticError(err)
 }
 
 func walkTree(ctx context.Context, dir string, visit tree.Each) error {

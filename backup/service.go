@@ -36,9 +36,9 @@ type Service struct {
 	TimeoutScale int // multiplier for timeouts; 0 means 1
 }
 
-// newJob returns the job for a backup or restore. It checks the repository name before the share,
-// and CheckRepository depends on that order.
-func (s *Service) newJob(ctx context.Context, id cairn.ShareID, repository, backup string) (saver.Job, error) {
+// newBackupOrRestoreJob returns the job for a backup or restore. It checks the repository name
+// before the share, and CheckRepository depends on that order.
+func (s *Service) newBackupOrRestoreJob(ctx context.Context, id cairn.ShareID, repository, backup string) (saver.Job, error) {
 	if _, err := s.Store.openRepository(repository, nil); err != nil {
 		return saver.Job{}, err
 	}
@@ -75,7 +75,7 @@ func (s *Service) Save(ctx context.Context, node cairn.NodeID, share cairn.Share
 		response, err := peerv1.NewBackupServiceClient(conn).SaveShare(ctx, &peerv1.SaveShareRequest{Share: string(share), Repository: repository})
 		return response.GetBackup(), errs.FromCall(err, true, false)
 	}
-	job, err := s.newJob(ctx, share, repository, "")
+	job, err := s.newBackupOrRestoreJob(ctx, share, repository, "")
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (s *Service) LoadChecked(ctx context.Context, node cairn.NodeID, share cair
 		response, err := peerv1.NewBackupServiceClient(conn).LoadShare(ctx, &peerv1.LoadShareRequest{Share: string(share), Repository: repository, Backup: backup})
 		return response.GetWarnings(), errs.FromCall(err, true, false)
 	}
-	job, err := s.newJob(ctx, share, repository, backup)
+	job, err := s.newBackupOrRestoreJob(ctx, share, repository, backup)
 	if err != nil {
 		return nil, err
 	}
@@ -150,8 +150,8 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 	case errors.Is(err, cairn.ErrPrecondition):
 		return err
 	case errors.Is(err, cairn.ErrNotFound), local == nil:
-		// The remote node has the repository, or it did not respond and the local node has a
-		// repository of that name.
+		// Accept the repository in two cases: the remote node has it, or the remote node did not
+		// respond and the local node has one of that name.
 		return nil
 	default:
 		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",

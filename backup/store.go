@@ -50,7 +50,7 @@ func (s *Store) openRepository(name string, report func(done, total int64)) (*Re
 // Save implements saver.Copier.
 func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
 	b, err := s.backUpShare(ctx, job)
-	return b.toResult(), err
+	return b.toBackupResult(), err
 }
 
 func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err error) {
@@ -86,7 +86,7 @@ func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult,
 	if err != nil || len(found) == 0 {
 		return cairn.BackupResult{}, err
 	}
-	return found[0].toResult(), nil
+	return found[0].toBackupResult(), nil
 }
 
 // Restore implements saver.Copier.
@@ -135,6 +135,6 @@ func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) er
 	return r.Delete(ctx, ids...)
 }
 
-func (b Backup) toResult() cairn.BackupResult {
+func (b Backup) toBackupResult() cairn.BackupResult {
 	return cairn.BackupResult{ID: b.ID, At: b.At.UnixNano(), Host: b.Host, Size: b.Of.Size, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored}
 }
