@@ -45,7 +45,7 @@ func (c *Console) handleLiveUpdates(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	release, err := c.pages.acquire(s.User)
+	release, err := c.pages.reservePageSlot(s.User)
 	if err != nil {
 		writeError(w, httpStatusForError(err), err)
 		return
@@ -84,8 +84,8 @@ type stream struct {
 	control *http.ResponseController
 }
 
-// subscribeToEvents parses the page's watches and event filter, and subscribes to the API's event
-// stream.
+// subscribeToEvents subscribes a browser page to the API's event stream. It first parses the page's
+// event filter, and the API calls that the page wants to keep refreshed.
 func (l *stream) subscribeToEvents(ctx context.Context, r *http.Request) (pb.EventService_FollowEventsClient, error) {
 	query := r.URL.Query()
 	if len(query["watch"]) > maxWatches {
@@ -116,9 +116,8 @@ func (l *stream) subscribeToEvents(ctx context.Context, r *http.Request) (pb.Eve
 	return client.FollowEvents(ctx, &pb.FollowEventsRequest{After: l.seq.Load(), Project: project, Resource: resource})
 }
 
-// seqBeforeRecentEvents returns the sequence number from which to resume in order to receive the
-// most recent events. The history parameter is their number. It returns 0 if the cluster retains no
-// more events than that.
+// seqBeforeRecentEvents returns the sequence number just before the last N events, where N is the
+// history parameter. It returns 0 if the cluster retains at most N events.
 func seqBeforeRecentEvents(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -195,7 +194,8 @@ func (l *stream) forwardEvent(message *pb.FollowEventsResponse) error {
 	return l.sendEvent("event", json.RawMessage(text))
 }
 
-// refreshWatches polls all watches concurrently, so that a slow call does not delay the others.
+// refreshWatches repeats all API calls that the page watches. They run concurrently, so that a slow
+// call does not delay the others.
 func (l *stream) refreshWatches(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, one := range l.watches {

@@ -78,8 +78,8 @@ func (c *Console) CreateLogin(who Person) (url string, expiresAt time.Time, err 
 	return strings.TrimSuffix(c.config.URL, "/") + Path + "#login=" + string(c.config.Self) + "." + secret, one.expiresAt, nil
 }
 
-// redeemToken redeems a login token at the node that created it.
-func (c *Console) redeemToken(ctx context.Context, token string) (Person, error) {
+// redeemLoginToken redeems a login token at the node that created it.
+func (c *Console) redeemLoginToken(ctx context.Context, token string) (Person, error) {
 	node, secret, _ := strings.Cut(token, ".")
 	if node == "" || secret == "" {
 		return Person{}, fmt.Errorf("login: the link is incomplete; run: cairn user login: %w", cairn.ErrInvalid)

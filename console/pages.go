@@ -7,8 +7,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Limits on the pages that receive live updates from one node. The node retains digests of each
-// page's rows.
+// Limits on the browser pages that receive live updates from one node. Each page costs memory,
+// because the node keeps a hash of every table row sent to it.
 const (
 	maxPages        = 256
 	maxPagesPerUser = 64
@@ -21,7 +21,7 @@ type openPages struct {
 	byUser map[string]int
 }
 
-func (p *openPages) acquire(user string) (release func(), err error) {
+func (p *openPages) reservePageSlot(user string) (release func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.total >= maxPages || p.byUser[user] >= maxPagesPerUser {

@@ -16,7 +16,7 @@ func TestOpenPagesAreLimited(t *testing.T) {
 	open := func(user string, n int) (release func()) {
 		for range n {
 			var err error
-			if release, err = c.pages.acquire(user); err != nil {
+			if release, err = c.pages.reservePageSlot(user); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -35,7 +35,7 @@ func TestOpenPagesAreLimited(t *testing.T) {
 	for i := range maxPages - maxPagesPerUser {
 		open(fmt.Sprint(i), 1)
 	}
-	if _, err := c.pages.acquire("bob"); !errors.Is(err, cairn.ErrBusy) {
+	if _, err := c.pages.reservePageSlot("bob"); !errors.Is(err, cairn.ErrBusy) {
 		t.Errorf("a page beyond the node's limit: %v", err)
 	}
 	release()

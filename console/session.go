@@ -195,7 +195,7 @@ func (c *Console) handleLogin(w http.ResponseWriter, r *http.Request) {
 
 func (c *Console) identifyLoginUser(r *http.Request, token string) (Person, error) {
 	if token != "" {
-		return c.redeemToken(r.Context(), token)
+		return c.redeemLoginToken(r.Context(), token)
 	}
 	who, ok := c.config.Certificate(r)
 	if !ok {

@@ -113,10 +113,10 @@ func TestLoginLinkIsSingleUseAndExpires(t *testing.T) {
 	if !found {
 		t.Fatalf("the link is %s", url)
 	}
-	if who, err := c.redeemToken(t.Context(), token); err != nil || who != ann {
+	if who, err := c.redeemLoginToken(t.Context(), token); err != nil || who != ann {
 		t.Errorf("first redemption: %v, %v", who, err)
 	}
-	if who, err := c.redeemToken(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if who, err := c.redeemLoginToken(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("second redemption: %v, %v", who, err)
 	}
 	secret, _, err := c.logins.createLink(ann, time.Now().Add(-loginTTL))

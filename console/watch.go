@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// callTimeout is how long a watch waits for a consistent response before it falls back to a
-	// stale read.
+	// callTimeout is how long a watched API call waits for a linearizable read before it falls back
+	// to a stale read.
 	callTimeout = 3 * time.Second
 	// maxRows limits the rows of a list that are sent to a browser.
 	maxRows = 20_000
@@ -58,14 +58,15 @@ type watch struct {
 	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
 	fields       []protoreflect.Name          // row fields that the page displays; empty means all
 
-	// digest of the last update sent, to suppress duplicates; for lists, only error updates are
-	// compared
+	// lastDigest is the hash of the last update sent, and suppresses duplicates. For lists, it
+	// applies only to error updates.
 	lastDigest uint64
 	sent       map[string]uint64 // digests of the rows sent, by row ID
 	isComplete bool              // whether the browser was told that it has the complete list
 }
 
-// update describes the changes in a watch's response.
+// update is a message to the browser. It describes what changed in the response of a watched API
+// call.
 type update struct {
 	Watch  int               `json:"watch"`
 	Answer json.RawMessage   `json:"answer,omitempty"`
