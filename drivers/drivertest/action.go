@@ -20,9 +20,9 @@ type Action struct {
 	// Offered reports whether a pool meets requirements that no Capability expresses. It is nil if
 	// Needs is sufficient.
 	Offered func(drivers.Pool) bool
-	// RevertsIfNeeded is set if the action reverts only when the data differs. If a crash
-	// interrupts such a revert after its last data change, the retry skips the revert, so
-	// Object.Reverted may remain unset.
+	// RevertsIfNeeded is set if the action reverts a replica only when its data differs from the
+	// snapshot. Object.Reverted may then remain unset after a crash: if the data was already
+	// restored, the retry skips the revert.
 	RevertsIfNeeded bool
 	Do              func(ctx context.Context, p drivers.Pool, s Storage, d Data) error
 }
@@ -47,7 +47,7 @@ func newCreateSpec(d Data, id cairn.ReplicaID, epoch uint64, size int64) drivers
 	return drivers.CreateSpec{ID: id, Epoch: epoch, Size: size, Format: replicaFormat(d)}
 }
 
-func createAction(id cairn.ReplicaID, epoch uint64, size int64) Action {
+func createReplicaAction(id cairn.ReplicaID, epoch uint64, size int64) Action {
 	return Action{Name: "create " + string(id), Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
 		object, _, err := statIfExists(ctx, p, id)
 		if err != nil || object.Ready {
@@ -74,7 +74,7 @@ func cloneWithSizeAction(id cairn.ReplicaID, epoch uint64, size int64, source ca
 	}}
 }
 
-func deleteAction(id cairn.ReplicaID, epoch uint64) Action {
+func deleteReplicaAction(id cairn.ReplicaID, epoch uint64) Action {
 	return Action{Name: "delete " + string(id), Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		_, exists, err := statIfExists(ctx, p, id)
 		if err != nil || !exists {
@@ -84,7 +84,7 @@ func deleteAction(id cairn.ReplicaID, epoch uint64) Action {
 	}}
 }
 
-func fillAction(id cairn.ReplicaID, seed string) Action {
+func writeTestDataAction(id cairn.ReplicaID, seed string) Action {
 	return Action{Name: fmt.Sprintf("fill %s with %s", id, seed), Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
 		object, err := p.Stat(ctx, id)
 		if err != nil {
@@ -177,7 +177,7 @@ func revertAction(id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) Actio
 	}}
 }
 
-func adoptAction(id cairn.ReplicaID, epoch uint64, name string) Action {
+func adoptReplicaAction(id cairn.ReplicaID, epoch uint64, name string) Action {
 	return Action{Name: fmt.Sprintf("adopt %s as %s", name, id), Needs: cairn.CapAdopt, Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
 		object, _, err := statIfExists(ctx, p, id)
 		if err != nil || object.Ready {
@@ -188,7 +188,7 @@ func adoptAction(id cairn.ReplicaID, epoch uint64, name string) Action {
 	}}
 }
 
-func releaseAction(id cairn.ReplicaID, epoch uint64, name string) Action {
+func releaseReplicaAction(id cairn.ReplicaID, epoch uint64, name string) Action {
 	return Action{Name: fmt.Sprintf("release %s as %s", id, name), Needs: cairn.CapAdopt, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		_, exists, err := statIfExists(ctx, p, id)
 		if err != nil || !exists {
@@ -228,25 +228,25 @@ func (l *actionGenerator) appendRandomAction(n int) {
 	id, snap := cairn.ReplicaID(fmt.Sprintf("r%d", n)), cairn.SnapshotID(fmt.Sprintf("s%d", n))
 	if len(l.replicas) == 0 {
 		l.replicas = append(l.replicas, modelReplica{id: id})
-		l.actions = append(l.actions, createAction(id, epoch, gib), fillAction(id, fmt.Sprint("seed ", n)))
+		l.actions = append(l.actions, createReplicaAction(id, epoch, gib), writeTestDataAction(id, fmt.Sprint("seed ", n)))
 		return
 	}
 	at := l.r.IntN(len(l.replicas))
 	replica := &l.replicas[at]
 	switch choice := l.r.IntN(10); {
 	case choice == 0 && len(l.replicas) < 4:
-		l.actions = append(l.actions, createAction(id, epoch, gib))
+		l.actions = append(l.actions, createReplicaAction(id, epoch, gib))
 		l.replicas = append(l.replicas, modelReplica{id: id})
 	case choice == 1 && len(l.released) > 0:
-		l.actions = append(l.actions, adoptAction(id, epoch, l.released[0]))
+		l.actions = append(l.actions, adoptReplicaAction(id, epoch, l.released[0]))
 		l.released = l.released[1:]
 		l.replicas = append(l.replicas, modelReplica{id: id})
 	case choice == 2 && len(replica.snapshots) == 0:
-		l.actions = append(l.actions, releaseAction(replica.id, epoch, "released-"+string(replica.id)))
+		l.actions = append(l.actions, releaseReplicaAction(replica.id, epoch, "released-"+string(replica.id)))
 		l.released = append(l.released, "released-"+string(replica.id))
 		l.replicas = append(l.replicas[:at], l.replicas[at+1:]...)
 	case choice == 3 && len(replica.snapshots) == 0:
-		l.actions = append(l.actions, deleteAction(replica.id, epoch))
+		l.actions = append(l.actions, deleteReplicaAction(replica.id, epoch))
 		l.replicas = append(l.replicas[:at], l.replicas[at+1:]...)
 	case choice == 4 && len(replica.snapshots) > 0 && len(l.replicas) < 4:
 		l.actions = append(l.actions, cloneAction(id, epoch, replica.id, replica.snapshots[0]))
@@ -262,6 +262,6 @@ func (l *actionGenerator) appendRandomAction(n int) {
 		l.actions = append(l.actions, snapshotAction(replica.id, epoch, snap))
 		replica.snapshots = append(replica.snapshots, snap)
 	default:
-		l.actions = append(l.actions, fillAction(replica.id, fmt.Sprint("seed ", n)))
+		l.actions = append(l.actions, writeTestDataAction(replica.id, fmt.Sprint("seed ", n)))
 	}
 }

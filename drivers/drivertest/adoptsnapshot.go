@@ -46,7 +46,7 @@ func releaseSnapshotAction(id cairn.ReplicaID, epoch uint64, snap cairn.Snapshot
 func (c *poolCase) testAdoptAndReleaseSnapshot() {
 	a := c.p.(drivers.SnapshotAdopter)
 	c.expectErrorIs("AdoptSnapshot of an absent object", a.AdoptSnapshot(c.ctx, "r1", 1, "s1", "theirs"), cairn.ErrNotFound)
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedSnapshotAction("r1", "theirs"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createUnmanagedSnapshotAction("r1", "theirs"), writeTestDataAction("r1", "two"), snapshotAction("r1", 1, "s2"))
 	if s, ok := c.p.(drivers.Surveyor); ok {
 		found, more, err := s.Survey(c.ctx, "", 10)
 		if c.must(err); len(found) != 1 || found[0].Name != "theirs" || found[0].Replica != "r1" || more {

@@ -12,7 +12,7 @@ func (c *poolCase) testResize() {
 	resizer := c.p.(drivers.Resizer)
 	c.expectErrorIs("Resize of an absent object", resizer.Resize(c.ctx, "r1", 1, gib), cairn.ErrNotFound)
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	info, err := c.p.Info(c.ctx)
 	c.must(err)
 	sizes := []int64{2 * gib, 2 * gib, gib / 2}
@@ -42,11 +42,11 @@ func (c *poolCase) testResize() {
 
 func (c *poolCase) testSnapshotIsPointInTime() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	sum := c.observePool().Prints["r1"]
 	c.runActions(snapshotAction("r1", 1, "s1"))
 	for _, seed := range []string{"two", "three"} {
-		c.runActions(fillAction("r1", seed), snapshotAction("r1", 1, cairn.SnapshotID("s-"+seed)))
+		c.runActions(writeTestDataAction("r1", seed), snapshotAction("r1", 1, cairn.SnapshotID("s-"+seed)))
 		if got := c.observePool().Prints["r1@s1"]; got != sum {
 			c.Errorf("the snapshot changed with its replica:\n%s\nwant\n%s", got, sum)
 		}
@@ -65,10 +65,10 @@ func (c *poolCase) testSnapshotIsIdempotent() {
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
 	c.mustCreate("r1", 1, gib)
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	first, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 	c.must(err)
-	c.runActions(fillAction("r1", "two"))
+	c.runActions(writeTestDataAction("r1", "two"))
 	before := c.observePool()
 	again, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 	c.must(err)
@@ -93,10 +93,10 @@ func (c *poolCase) testRevert() {
 	c.expectErrorIs("Revert of an absent object", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
 	c.mustCreate("r1", 1, gib)
 	c.expectErrorIs("Revert to an absent snapshot", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
-	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"))
+	c.runActions(writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"))
 	want := c.observePool().Prints["r1@s1"]
 	for _, seed := range []string{"two", "three"} { // Reverting to the same snapshot a second time must also work.
-		c.runActions(fillAction("r1", seed), revertAction("r1", 1, "s1"))
+		c.runActions(writeTestDataAction("r1", seed), revertAction("r1", 1, "s1"))
 		seen := c.observePool()
 		if seen.Prints["r1"] != want || seen.Prints["r1@s1"] != want || len(seen.Debris) > 0 {
 			c.Errorf("after a revert from %s:\n%s\nwant %s in both", seed, seen, shortHash(want))
@@ -110,8 +110,8 @@ func (c *poolCase) testRevert() {
 // testRevertKeepsNewerSnapshots reverts to older and newer snapshots in turn. All snapshots must
 // stay unchanged and be deletable in any order.
 func (c *poolCase) testRevertKeepsNewerSnapshots() {
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"))
-	c.runActions(fillAction("r1", "three"), snapshotAction("r1", 1, "s3"), fillAction("r1", "four"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"), writeTestDataAction("r1", "two"), snapshotAction("r1", 1, "s2"))
+	c.runActions(writeTestDataAction("r1", "three"), snapshotAction("r1", 1, "s3"), writeTestDataAction("r1", "four"))
 	before := c.observePool()
 	check := func(at cairn.SnapshotID) {
 		c.Helper()
@@ -131,7 +131,7 @@ func (c *poolCase) testRevertKeepsNewerSnapshots() {
 	}
 	c.restartPool(runStepWithoutFaults)
 	check("s1")
-	c.runActions(fillAction("r1", "five"), snapshotAction("r1", 1, "s4"))
+	c.runActions(writeTestDataAction("r1", "five"), snapshotAction("r1", 1, "s4"))
 	five := c.observePool().Prints["r1@s4"]
 	for _, snap := range []cairn.SnapshotID{"s1", "s4", "s2", "s3"} {
 		c.expectErrorIs("Delete with snapshots retained by a revert", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
@@ -140,7 +140,7 @@ func (c *poolCase) testRevertKeepsNewerSnapshots() {
 			c.Errorf("after a deletion of %s:\n%s", snap, seen)
 		}
 	}
-	c.runActions(deleteAction("r1", 1))
+	c.runActions(deleteReplicaAction("r1", 1))
 	if seen := c.observePool(); len(seen.Objects) != 0 || len(seen.Debris) > 0 {
 		c.Errorf("after all:\n%s", seen)
 	}
@@ -154,7 +154,7 @@ func (c *poolCase) testClone() {
 	_, err = cloner.Clone(c.ctx, c.createSpec("r2", 1, gib), "r1", "s1")
 	c.expectErrorIs("Clone of a snapshot that is absent", err, cairn.ErrNotFound)
 	c.expectReplicaAbsent("r2")
-	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"))
+	c.runActions(writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"), writeTestDataAction("r1", "two"))
 	want := c.observePool().Prints["r1@s1"]
 	c.runActions(cloneAction("r2", 1, "r1", "s1"))
 	before := c.observePool()
@@ -168,7 +168,7 @@ func (c *poolCase) testClone() {
 	_, err = c.p.Create(c.ctx, c.createSpec("r2", 1, gib))
 	c.expectErrorIs("Create of a clone's ID", err, cairn.ErrExists)
 	c.expectPoolUnchanged(before)
-	c.runActions(fillAction("r2", "three"))
+	c.runActions(writeTestDataAction("r2", "three"))
 	if got := c.observePool(); got.Prints["r1@s1"] != want || got.Prints["r1"] != before.Prints["r1"] {
 		c.Errorf("writing to the clone changed its source:\n%s", got)
 	}
@@ -198,7 +198,7 @@ func (c *poolCase) testAdoptKeepsData() {
 
 func (c *poolCase) testAdoptRejectsInvalidObjects() {
 	adopter := c.p.(drivers.Adopter)
-	c.runActions(createUnmanagedAction("theirs", "one"), createAction("r1", 1, gib), fillAction("r1", "two"))
+	c.runActions(createUnmanagedAction("theirs", "one"), createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "two"))
 	before := c.observePool()
 	_, err := adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), "nothing")
 	c.expectErrorIs("Adopt of an absent object", err, cairn.ErrNotFound)
@@ -219,7 +219,7 @@ func (c *poolCase) testReleaseKeepsData() {
 	adopter := c.p.(drivers.Adopter)
 	c.expectErrorIs("Release of a replica that never existed", adopter.Release(c.ctx, "r1", 1, "nothing"), cairn.ErrNotFound)
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"), createUnmanagedAction("taken", "theirs"))
+	c.runActions(writeTestDataAction("r1", "one"), createUnmanagedAction("taken", "theirs"))
 	want := c.observePool().Prints["r1"]
 	before := c.observePool()
 	c.expectErrorIs("Release under a name that is taken", adopter.Release(c.ctx, "r1", 1, "taken"), cairn.ErrExists)
@@ -240,16 +240,17 @@ func (c *poolCase) testReleaseKeepsData() {
 			c.Errorf("after Release:\n%s\nwant %s under ours", seen, shortHash(want))
 		}
 	}
-	c.runActions(adoptAction("r2", 1, "ours"))
+	c.runActions(adoptReplicaAction("r2", 1, "ours"))
 	if seen := c.observePool(); seen.Prints["r2"] != want {
 		c.Errorf("after adopting the released data:\n%s\nwant %s in r2", seen, shortHash(want))
 	}
 }
 
-// testSurveyListsAdoptableObjects checks that each listed unmanaged object can be adopted, a volume
-// with the reported size, and that it is no longer listed afterwards.
+// testSurveyListsAdoptableObjects checks that each unmanaged object in the result of Survey can be
+// adopted and is no longer listed afterwards. A volume is adopted with the size that Survey
+// reported.
 func (c *poolCase) testSurveyListsAdoptableObjects() {
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedAction("a", "one"), createUnmanagedAction("b", "two"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createUnmanagedAction("a", "one"), createUnmanagedAction("b", "two"))
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 		c.must(err)
@@ -283,7 +284,7 @@ func (c *poolCase) testUsageExcludesSnapshots() {
 	c.mustCreate("r1", 1, gib)
 	empty, err := reporter.Usage(c.ctx, "r1")
 	c.must(err)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	used, err := reporter.Usage(c.ctx, "r1")
 	c.must(err)
 	info, err := c.p.Info(c.ctx)

@@ -56,12 +56,12 @@ var poolClauses = []clause{
 	{name: "adopt: rejects invalid objects", needs: cairn.CapAdopt, run: (*poolCase).testAdoptRejectsInvalidObjects},
 	{name: "release: leaves the data", needs: cairn.CapAdopt, run: (*poolCase).testReleaseKeepsData},
 	{name: "adopt snapshot: keeps the data through adoption and release", needs: cairn.CapAdoptSnapshot, run: (*poolCase).testAdoptAndReleaseSnapshot},
-	{name: "survey: lists adoptable objects", needs: cairn.CapAdopt, offered: isSurveyor, run: (*poolCase).testSurveyListsAdoptableObjects},
+	{name: "survey: lists adoptable objects", needs: cairn.CapAdopt, offered: canListUnmanaged, run: (*poolCase).testSurveyListsAdoptableObjects},
 	{name: "usage: counts the data without snapshots", needs: cairn.CapUsage, run: (*poolCase).testUsageExcludesSnapshots},
-	{name: "measure: reports the usage of replicas and snapshots", needs: cairn.CapUsage, offered: isMeasurer, run: (*poolCase).testMeasure},
+	{name: "measure: reports the usage of replicas and snapshots", needs: cairn.CapUsage, offered: canMeasureUsage, run: (*poolCase).testMeasureAgreesWithUsage},
 	{name: "edge case files are preserved, copied and removed", run: (*poolCase).testEdgeCaseData, filesOnly: "a volume has no names and attributes"},
 	{name: "group snapshot: all or none", offered: isGroupSnapshotter, run: (*poolCase).testGroupSnapshotIsAtomic},
-	{name: "seal: rejects writes until unsealed", offered: isSealer, run: (*poolCase).testSealAndUnseal},
+	{name: "seal: rejects writes until unsealed", offered: canSetReadOnly, run: (*poolCase).testSealBlocksWritesUntilUnseal},
 	{name: "send: what is sent is what is received", offered: canSendAndReceive, run: (*poolCase).testSendAndReceive},
 	{name: "send: a missing base fails before the first byte", offered: canSendAndReceive, run: (*poolCase).testSendFromMissingBase},
 	{name: "send: the snapshot is pinned during a send", offered: canSendAndReceive, run: (*poolCase).testSendPinsSnapshot},
@@ -191,7 +191,7 @@ func (c *poolCase) expectUnmanagedObjectError(what string, err error) {
 
 func (c *poolCase) testCreateIsIdempotent() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	before := c.observePool()
 	c.mustCreate("r1", 1, gib)
 	c.expectPoolUnchanged(before)
@@ -202,7 +202,7 @@ func (c *poolCase) testCreateIsIdempotent() {
 
 func (c *poolCase) testCreateRejectsDifferentSpec() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	before := c.observePool()
 	_, err := c.p.Create(c.ctx, c.createSpec("r1", 1, 2*gib))
 	c.expectErrorIs("Create with another size", err, cairn.ErrExists)
@@ -212,10 +212,10 @@ func (c *poolCase) testCreateRejectsDifferentSpec() {
 func (c *poolCase) testDeleteIsIdempotent() {
 	c.must(c.p.Delete(c.ctx, "r1", 1))
 	c.mustCreate("r10", 1, gib) // "r10" has "r1" as a prefix and must survive the deletion of r1.
-	c.runActions(fillAction("r10", "ten"))
+	c.runActions(writeTestDataAction("r10", "ten"))
 	before := c.observePool()
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	for range 2 {
 		c.must(c.p.Delete(c.ctx, "r1", 1))
 		c.expectReplicaAbsent("r1")
@@ -225,11 +225,11 @@ func (c *poolCase) testDeleteIsIdempotent() {
 
 func (c *poolCase) testDeleteRejectsReplicaInUse() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"))
+	c.runActions(writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"))
 	before := c.observePool()
 	c.expectErrorIs("Delete with a snapshot", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
 	c.expectPoolUnchanged(before)
-	c.runActions(deleteSnapshotAction("r1", 1, "s1"), deleteAction("r1", 1))
+	c.runActions(deleteSnapshotAction("r1", 1, "s1"), deleteReplicaAction("r1", 1))
 	c.expectReplicaAbsent("r1")
 }
 
@@ -277,13 +277,13 @@ func (c *poolCase) testCrashedCreateIsNeverHalfReady() {
 		if object.Ready != (object.Root != "") {
 			c.Errorf("crash before step %d of Create: ready is %t and root %q", at, object.Ready, object.Root)
 		}
-		c.runActions(createAction(id, 1, gib), fillAction(id, "one"))
+		c.runActions(createReplicaAction(id, 1, gib), writeTestDataAction(id, "one"))
 	}
 }
 
 func (c *poolCase) testStateSurvivesRestart() {
 	c.mustCreate("r1", 3, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	for _, action := range []Action{snapshotAction("r1", 4, "s1"), revertAction("r1", 5, "s1"), cloneAction("r2", 2, "r1", "s1"), resizeAction("r1", 6, 2*gib)} {
 		if action.canRunOn(c.p) {
 			c.runActions(action)
@@ -296,7 +296,7 @@ func (c *poolCase) testStateSurvivesRestart() {
 
 func (c *poolCase) testCancelledCallChangesNothing() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	before := c.observePool()
 	cancelled, cancel := context.WithCancel(c.ctx)
 	cancel()
@@ -348,7 +348,7 @@ func (c *poolCase) testHungCallReturnsOnCancel() {
 	c.mustStat("r1") // Calls on other replicas must work while Create hangs.
 	close(resume)
 	<-returned // Wait for Create, which would conflict with the next call.
-	c.runActions(createAction("r2", 1, gib), fillAction("r2", "one"))
+	c.runActions(createReplicaAction("r2", 1, gib), writeTestDataAction("r2", "one"))
 	if seen := c.observePool(); len(seen.Debris) > 0 {
 		c.Errorf("the interrupted call left %v", seen.Debris)
 	}
@@ -357,7 +357,7 @@ func (c *poolCase) testHungCallReturnsOnCancel() {
 func (c *poolCase) testLowerEpochIsRejected() {
 	c.mustCreate("r1", 3, gib)
 	c.mustCreate("r1", 5, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	if slices.Contains(drivers.CapabilitiesOf(c.p), cairn.CapSnapshot) {
 		c.runActions(snapshotAction("r1", 5, "s1"))
 	}
@@ -373,7 +373,7 @@ func (c *poolCase) testLowerEpochIsRejected() {
 
 func (c *poolCase) testEveryCallRaisesEpoch() {
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	// Skip the last call, Delete, which leaves no epoch to check.
 	for i := range len(c.actionsThatTakeEpoch("r1", 0)) - 1 {
 		epoch := uint64(i + 2)
@@ -398,10 +398,10 @@ func (c *poolCase) actionsThatTakeEpoch(id cairn.ReplicaID, epoch uint64) []Acti
 		{Name: "Resize", Needs: cairn.CapResize, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 			return p.(drivers.Resizer).Resize(ctx, id, epoch, gib)
 		}},
-		{Name: "Seal", Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+		{Name: "Seal", Offered: canSetReadOnly, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 			return p.(drivers.Sealer).Seal(ctx, id, epoch)
 		}},
-		{Name: "Unseal", Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+		{Name: "Unseal", Offered: canSetReadOnly, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 			return p.(drivers.Sealer).Unseal(ctx, id, epoch)
 		}},
 		{Name: "CreateSnapshot", Needs: cairn.CapSnapshot, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
@@ -435,9 +435,9 @@ func (c *poolCase) testConcurrentCalls() {
 	}
 	for n := range count {
 		id := cairn.ReplicaID(fmt.Sprintf("r%d", n))
-		actions := []Action{createAction(id, 1, gib), fillAction(id, "one"), snapshotAction(id, 2, "s1-"+cairn.SnapshotID(id)), resizeAction(id, 3, 2*gib)}
+		actions := []Action{createReplicaAction(id, 1, gib), writeTestDataAction(id, "one"), snapshotAction(id, 2, "s1-"+cairn.SnapshotID(id)), resizeAction(id, 3, 2*gib)}
 		if n%2 == 0 {
-			actions = append(actions, deleteSnapshotAction(id, 4, "s1-"+cairn.SnapshotID(id)), deleteAction(id, 5))
+			actions = append(actions, deleteSnapshotAction(id, 4, "s1-"+cairn.SnapshotID(id)), deleteReplicaAction(id, 5))
 		}
 		workers.Go(func() {
 			for _, action := range actions {

@@ -195,14 +195,14 @@ func (c *poolCase) testEdgeCaseData() {
 	c.must(err)
 	c.must(filler.FillStrange(root))
 	want := c.observePool().Prints["foreign/theirs"]
-	c.runSupportedActions(adoptAction("r1", 1, "theirs"))
+	c.runSupportedActions(adoptReplicaAction("r1", 1, "theirs"))
 	if _, exists, err := statIfExists(c.ctx, c.p, "r1"); err != nil || !exists {
 		c.must(err)
-		c.runActions(createAction("r1", 1, gib))
+		c.runActions(createReplicaAction("r1", 1, gib))
 		c.must(filler.FillStrange(c.mustStat("r1").Root))
 	}
-	c.runSupportedActions(snapshotAction("r1", 1, "s1"), fillAction("r1", "other"), revertAction("r1", 1, "s1"), cloneAction("r2", 1, "r1", "s1"))
-	c.runSupportedActions(transferAction("r1", "r3", 1, "s1", ""), snapshotAction("r1", 1, "s2"), transferAction("r1", "r3", 1, "s2", "s1"))
+	c.runSupportedActions(snapshotAction("r1", 1, "s1"), writeTestDataAction("r1", "other"), revertAction("r1", 1, "s1"), cloneAction("r2", 1, "r1", "s1"))
+	c.runSupportedActions(transferSnapshotAction("r1", "r3", 1, "s1", ""), snapshotAction("r1", 1, "s2"), transferSnapshotAction("r1", "r3", 1, "s2", "s1"))
 	if reporter, ok := c.p.(drivers.UsageReporter); ok {
 		if used, err := reporter.Usage(c.ctx, "r1"); err != nil || used == 0 {
 			c.Errorf("usage: %d, %v", used, err)
@@ -223,9 +223,9 @@ func (c *poolCase) testEdgeCaseData() {
 			c.runSupportedActions(deleteSnapshotAction(object.ID, 1, snap.ID))
 		}
 	}
-	c.runSupportedActions(releaseAction("r1", 1, "ours"))
+	c.runSupportedActions(releaseReplicaAction("r1", 1, "ours"))
 	for _, id := range []cairn.ReplicaID{"r1", "r2", "r3"} {
-		c.runSupportedActions(deleteAction(id, 1))
+		c.runSupportedActions(deleteReplicaAction(id, 1))
 	}
 	if seen := c.observePool(); len(seen.Objects) > 0 || len(seen.Debris) > 0 {
 		c.Errorf("objects remain after deleting everything:\n%s", seen)

@@ -92,7 +92,7 @@ var exporterClauses = []struct {
 	{"exports lists what is served, in order", (*exporterCase).testExportsAreListedInOrder},
 	{"unexport of an absent export succeeds", (*exporterCase).testUnexportIsIdempotent},
 	{"unexport aborts requests in progress", (*exporterCase).testUnexportAbortsRequests},
-	{"the guard is checked", (*exporterCase).testGuardErrorRejectsRequests},
+	{"the guard is checked", (*exporterCase).testRequestsFailWithoutPermission},
 	{"fence stops lower epochs and no higher ones", (*exporterCase).testFenceRejectsLowerEpochs},
 	{"fence ends a write in progress", (*exporterCase).testFenceAbortsWrites},
 	{"the size is enforced and a refused write leaves nothing", (*exporterCase).testSizeIsEnforced},
@@ -258,10 +258,10 @@ func (c *exporterCase) testUnexportAbortsRequests() {
 	c.expectLateWriteRejected(upload, "half")
 }
 
-func (c *exporterCase) testGuardErrorRejectsRequests() {
+func (c *exporterCase) testRequestsFailWithoutPermission() {
 	at := c.mustExport(c.spec)[0]
 	if c.h.GuardOnExport {
-		c.testGuardIsCheckedOnExport(at)
+		c.testExportChecksPermission(at)
 		return
 	}
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
@@ -274,9 +274,9 @@ func (c *exporterCase) testGuardErrorRejectsRequests() {
 	c.expectWrite(c.dialFrom(c.inside), at, "yes", "x")
 }
 
-// testGuardIsCheckedOnExport checks that an Export which the guard rejects leaves the existing
-// export unchanged.
-func (c *exporterCase) testGuardIsCheckedOnExport(at cairn.ExportLocation) {
+// testExportChecksPermission makes drivers.Guard deny serving the replica. Export must then fail
+// and leave the existing export unchanged.
+func (c *exporterCase) testExportChecksPermission(at cairn.ExportLocation) {
 	wider := c.spec
 	wider.Rules = append(slices.Clone(c.spec.Rules), ipRule("r2", c.outside, cairn.AccessRW))
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {

@@ -300,7 +300,7 @@ func (p *fakePool) List(ctx context.Context) ([]drivers.Object, error) {
 }
 
 func (p *fakePool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return p.createReplica(ctx, spec, "", initialContents(spec))
+	return p.createReplica(ctx, spec, "", initialReplicaContents(spec))
 }
 
 // createReplica creates a replica whose data is text.

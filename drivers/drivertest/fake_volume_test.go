@@ -39,7 +39,7 @@ func parseVolume(text string) (v fakeVolume, err error) {
 	return v, err
 }
 
-func initialContents(spec drivers.CreateSpec) string {
+func initialReplicaContents(spec drivers.CreateSpec) string {
 	if spec.Format == cairn.FormatBlock {
 		return fakeVolume{size: spec.Size}.String()
 	}

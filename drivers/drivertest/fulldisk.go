@@ -97,7 +97,7 @@ func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 		s.report.Points++
 		disk.FillAt(0)
 		err := s.withFreshScenario(func(tr *trial) error {
-			return tr.withPool(disk.Step, func(p drivers.Pool) error { return s.checkDiskFullAt(tr, p, disk, step+1, want) })
+			return tr.withPool(disk.Step, func(p drivers.Pool) error { return s.checkRecoveryFromFullDisk(tr, p, disk, step+1, want) })
 		})
 		if err != nil {
 			s.failf("disk full from step %d of %d: %v", step+1, steps, err)
@@ -105,7 +105,7 @@ func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 	}
 }
 
-func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, want Observation) error {
+func (s *sweeper) checkRecoveryFromFullDisk(tr *trial, p drivers.Pool, disk *FullDisk, step int, want Observation) error {
 	disk.FillAt(step)
 	err := tr.runAction(p, tr.sc.action)
 	count, failed := disk.Steps()
@@ -120,8 +120,8 @@ func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, ste
 	if err == nil {
 		err = tr.checkObjectsIntact(got, want)
 	}
-	// Check for partial copies unless the failed step was itself a cleanup, which leaves them
-	// behind.
+	// Check that no partial copy remains. Skip this if the failed step was a cleanup step, because
+	// then the copy could not be removed.
 	if err == nil && !needsNoSpace.MatchString(failed) {
 		err = tr.checkNoPartialCopy(got, want)
 	}

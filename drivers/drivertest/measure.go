@@ -8,15 +8,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-func isMeasurer(p drivers.Pool) bool { _, ok := p.(drivers.Measurer); return ok }
+func canMeasureUsage(p drivers.Pool) bool { _, ok := p.(drivers.Measurer); return ok }
 
-func (c *poolCase) testMeasure() {
-	if all := c.mustMeasure(); len(all) != 0 {
+func (c *poolCase) testMeasureAgreesWithUsage() {
+	if all := c.mustMeasureUsage(); len(all) != 0 {
 		c.Errorf("Measure() of an empty pool = %+v, want nothing", all)
 	}
 	c.mustCreate("r1", 1, gib)
 	c.mustCreate("r2", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 		c.must(err)
@@ -32,7 +32,7 @@ func (c *poolCase) testMeasure() {
 		if info.Layout == drivers.LayoutFileSystem {
 			slack = 1 << 20
 		}
-		all := c.mustMeasure()
+		all := c.mustMeasureUsage()
 		if got := c.bytesOfAmount(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
 			c.Errorf("Measure() of %s = %d bytes, want %d as from Usage; %d replicas measured", id, got, want, len(all))
 		}
@@ -40,21 +40,21 @@ func (c *poolCase) testMeasure() {
 	if _, ok := c.p.(drivers.Snapshotter); !ok {
 		return
 	}
-	snapshots := c.mustMeasure()["r1"].Snapshots
+	snapshots := c.mustMeasureUsage()["r1"].Snapshots
 	if got := c.bytesOfAmount(snapshots["s1"]); len(snapshots) != 1 || got == 0 || got < drivers.Unknown {
 		c.Errorf("snapshot s1 holds %d bytes: %+v", got, snapshots)
 	}
 }
 
-func (c *poolCase) mustMeasure() map[cairn.ReplicaID]drivers.ReplicaUsage {
+func (c *poolCase) mustMeasureUsage() map[cairn.ReplicaID]drivers.ReplicaUsage {
 	c.Helper()
 	all, err := c.p.(drivers.Measurer).Measure(c.ctx)
 	c.must(err)
 	return all
 }
 
-// bytesOfAmount returns the bytes of an Amount, and walks Amount.Files if the pool did not count
-// them.
+// bytesOfAmount returns the used bytes that a drivers.Amount describes. If the pool returned a path
+// instead of a count, it adds up the files there.
 func (c *poolCase) bytesOfAmount(amount drivers.Amount) int64 {
 	c.Helper()
 	if amount.Files == "" {

@@ -37,17 +37,17 @@ type scenario struct {
 }
 
 var scenarios = []scenario{
-	{"create", nil, createAction("r1", actionEpoch, gib), "r1"},
-	{"delete", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, deleteAction("r1", actionEpoch), ""},
-	{"grow", []Action{createAction("r1", 1, gib)}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
-	{"shrink", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, resizeAction("r1", actionEpoch, gib/2), "r1"},
-	{"snapshot create", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, snapshotAction("r1", actionEpoch, "s1"), "r1"},
+	{"create", nil, createReplicaAction("r1", actionEpoch, gib), "r1"},
+	{"delete", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, deleteReplicaAction("r1", actionEpoch), ""},
+	{"grow", []Action{createReplicaAction("r1", 1, gib)}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
+	{"shrink", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, resizeAction("r1", actionEpoch, gib/2), "r1"},
+	{"snapshot create", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, snapshotAction("r1", actionEpoch, "s1"), "r1"},
 	{"snapshot create beside another", withSnapshot, snapshotAction("r1", actionEpoch, "s2"), "r1"},
 	{"snapshot delete", withSnapshot, deleteSnapshotAction("r1", actionEpoch, "s1"), "r1"},
 	{"revert", withSnapshot, revertAction("r1", actionEpoch, "s1"), "r1"},
 	{
 		"revert again after writes",
-		append(slices.Clone(withSnapshot), revertAction("r1", 1, "s1"), fillAction("r1", "three")),
+		append(slices.Clone(withSnapshot), revertAction("r1", 1, "s1"), writeTestDataAction("r1", "three")),
 		revertAction("r1", actionEpoch, "s1"),
 		"r1",
 	},
@@ -56,41 +56,41 @@ var scenarios = []scenario{
 	{"snapshot delete of the revert target", append(slices.Clone(withTwoSnapshots), revertAction("r1", 1, "s1")), deleteSnapshotAction("r1", actionEpoch, "s1"), "r1"},
 	{"snapshot delete of a newer one after a revert", append(slices.Clone(withTwoSnapshots), revertAction("r1", 1, "s1")), deleteSnapshotAction("r1", actionEpoch, "s2"), "r1"},
 	{"clone", withSnapshot, cloneAction("r2", actionEpoch, "r1", "s1"), "r2"},
-	{"adopt", []Action{createUnmanagedAction("theirs", "one")}, adoptAction("r1", actionEpoch, "theirs"), "r1"},
-	{"release", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, releaseAction("r1", actionEpoch, "theirs"), ""},
+	{"adopt", []Action{createUnmanagedAction("theirs", "one")}, adoptReplicaAction("r1", actionEpoch, "theirs"), "r1"},
+	{"release", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, releaseReplicaAction("r1", actionEpoch, "theirs"), ""},
 	{"snapshot adopt", withUnmanagedSnapshot, adoptSnapshotAction("r1", actionEpoch, "s1", "theirs"), "r1"},
 	{"snapshot release", append(slices.Clone(withUnmanagedSnapshot), adoptSnapshotAction("r1", 1, "s1", "theirs")), releaseSnapshotAction("r1", actionEpoch, "s1", "ours"), "r1"},
 	{"snapshot release of one that was not adopted", withSnapshot, releaseSnapshotAction("r1", actionEpoch, "s1", "ours"), "r1"},
-	{"seal", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, sealAction("r1", actionEpoch), "r1"},
-	{"unseal", []Action{createAction("r1", 1, gib), sealAction("r1", 1)}, unsealAction("r1", actionEpoch), "r1"},
+	{"seal", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, makeReadOnlyAction("r1", actionEpoch), "r1"},
+	{"unseal", []Action{createReplicaAction("r1", 1, gib), makeReadOnlyAction("r1", 1)}, makeWritableAction("r1", actionEpoch), "r1"},
 	{
 		"group snapshot",
-		[]Action{createAction("r1", 1, gib), fillAction("r1", "one"), createAction("r2", 1, gib), fillAction("r2", "two")},
+		[]Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createReplicaAction("r2", 1, gib), writeTestDataAction("r2", "two")},
 		groupSnapshotAction(drivers.SnapshotRequest{Replica: "r1", Epoch: actionEpoch, Snapshot: "s1"}, drivers.SnapshotRequest{Replica: "r2", Epoch: actionEpoch, Snapshot: "s2"}),
 		"r1",
 	},
-	{"receive", withSnapshot, transferAction("r1", "r2", actionEpoch, "s1", ""), "r2"},
-	{"receive incremental", withTransferred, transferAction("r1", "r2", actionEpoch, "s2", "s1"), "r2"},
-	{"resume full receive", append(slices.Clone(withSnapshot), interruptedTransferAction("r1", "r2", 1, "s1", "")), transferAction("r1", "r2", actionEpoch, "s1", ""), "r2"},
-	{"resume incremental receive", append(slices.Clone(withTransferred), interruptedTransferAction("r1", "r2", 1, "s2", "s1")), transferAction("r1", "r2", actionEpoch, "s2", "s1"), "r2"},
+	{"receive", withSnapshot, transferSnapshotAction("r1", "r2", actionEpoch, "s1", ""), "r2"},
+	{"receive incremental", withTransferred, transferSnapshotAction("r1", "r2", actionEpoch, "s2", "s1"), "r2"},
+	{"resume full receive", append(slices.Clone(withSnapshot), interruptedTransferAction("r1", "r2", 1, "s1", "")), transferSnapshotAction("r1", "r2", actionEpoch, "s1", ""), "r2"},
+	{"resume incremental receive", append(slices.Clone(withTransferred), interruptedTransferAction("r1", "r2", 1, "s2", "s1")), transferSnapshotAction("r1", "r2", actionEpoch, "s2", "s1"), "r2"},
 	{"receive files", withSnapshot, archiveTransferAction("r1", "r2", actionEpoch, "s1", ""), "r2"},
 	{"receive files incremental", withTransferred, archiveTransferAction("r1", "r2", actionEpoch, "s2", "s1"), "r2"},
-	{"abandon", append(slices.Clone(withSnapshot), interruptedTransferAction("r1", "r2", 1, "s1", "")), abandonAction("r2", actionEpoch), ""},
-	{"abandon incremental", append(slices.Clone(withTransferred), interruptedTransferAction("r1", "r2", 1, "s2", "s1")), abandonAction("r2", actionEpoch), "r2"},
+	{"abandon", append(slices.Clone(withSnapshot), interruptedTransferAction("r1", "r2", 1, "s1", "")), abandonReceiveAction("r2", actionEpoch), ""},
+	{"abandon incremental", append(slices.Clone(withTransferred), interruptedTransferAction("r1", "r2", 1, "s2", "s1")), abandonReceiveAction("r2", actionEpoch), "r2"},
 }
 
 // volumeScenarios apply only to volumes, whose size is visible to clients.
 var volumeScenarios = []scenario{
-	{"grow with data", []Action{createAction("r1", 1, gib), fillAction("r1", "one")}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
+	{"grow with data", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one")}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
 	{"grow with a snapshot", withSnapshot, resizeAction("r1", actionEpoch, 2*gib), "r1"},
-	{"grow while it is sealed", []Action{createAction("r1", 1, gib), fillAction("r1", "one"), sealAction("r1", 1)}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
+	{"grow while it is sealed", []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), makeReadOnlyAction("r1", 1)}, resizeAction("r1", actionEpoch, 2*gib), "r1"},
 	{"revert to a smaller snapshot", withGrown, revertAction("r1", actionEpoch, "s1"), "r1"},
 	{"clone into a larger one", withSnapshot, cloneWithSizeAction("r2", actionEpoch, 2*gib, "r1", "s1"), "r2"},
-	{"receive incremental of a grown volume", append(slices.Clone(withTransferred), resizeAction("r1", 1, 2*gib), snapshotAction("r1", 1, "s3")), transferAction("r1", "r2", actionEpoch, "s3", "s1"), "r2"},
+	{"receive incremental of a grown volume", append(slices.Clone(withTransferred), resizeAction("r1", 1, 2*gib), snapshotAction("r1", 1, "s3")), transferSnapshotAction("r1", "r2", actionEpoch, "s3", "s1"), "r2"},
 }
 
-// scenariosFor returns the scenarios that apply to the replica format of d.
-func scenariosFor(d Data) []scenario {
+// crashScenariosFor returns the scenarios that apply to the replica format of d.
+func crashScenariosFor(d Data) []scenario {
 	if replicaFormat(d) == cairn.FormatBlock {
 		return slices.Concat(scenarios, volumeScenarios)
 	}
@@ -98,25 +98,25 @@ func scenariosFor(d Data) []scenario {
 }
 
 // withGrown sets up a replica that has grown since its snapshot was taken.
-var withGrown = append(slices.Clone(withSnapshot), resizeAction("r1", 1, 2*gib), fillAction("r1", "three"))
+var withGrown = append(slices.Clone(withSnapshot), resizeAction("r1", 1, 2*gib), writeTestDataAction("r1", "three"))
 
 // withSnapshot sets up a replica that was modified after its snapshot.
-var withSnapshot = []Action{createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two")}
+var withSnapshot = []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"), writeTestDataAction("r1", "two")}
 
 // withTwoSnapshots sets up a replica that was modified after each of two snapshots.
-var withTwoSnapshots = append(slices.Clone(withSnapshot), snapshotAction("r1", 1, "s2"), fillAction("r1", "three"))
+var withTwoSnapshots = append(slices.Clone(withSnapshot), snapshotAction("r1", 1, "s2"), writeTestDataAction("r1", "three"))
 
 // withUnmanagedSnapshot sets up a replica that was modified after a snapshot taken outside of
 // Cairn.
-var withUnmanagedSnapshot = []Action{createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedSnapshotAction("r1", "theirs"), fillAction("r1", "two")}
+var withUnmanagedSnapshot = []Action{createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createUnmanagedSnapshotAction("r1", "theirs"), writeTestDataAction("r1", "two")}
 
 // withTransferred sets up a replica r1 with two snapshots, and a replica r2 that has received only
 // the first.
-var withTransferred = append(slices.Clone(withSnapshot), transferAction("r1", "r2", 1, "s1", ""), snapshotAction("r1", 1, "s2"))
+var withTransferred = append(slices.Clone(withSnapshot), transferSnapshotAction("r1", "r2", 1, "s1", ""), snapshotAction("r1", 1, "s2"))
 
 // bystanders sets up objects that exist in every scenario and must never change: an unmanaged
 // object, and a replica whose name has the tested replica's name as a prefix.
-var bystanders = []Action{createUnmanagedAction("bystander", "not ours"), createAction("r10", 1, gib), fillAction("r10", "ten")}
+var bystanders = []Action{createUnmanagedAction("bystander", "not ours"), createReplicaAction("r10", 1, gib), writeTestDataAction("r10", "ten")}
 
 // actionEpoch is the epoch of every interrupted action. It is higher than all epochs of the setup.
 const actionEpoch = 2
@@ -179,11 +179,11 @@ func Sweep(t *testing.T, h Harness, seed uint64) Report {
 	return sweepScenarios(t, h, seed, (*sweeper).crashAtEachPoint)
 }
 
-// sweepScenarios calls inject for a sample of the scenarios, with the step count and the result of
-// each one's clean run.
+// sweepScenarios runs a sample of the scenarios. It runs each one without faults first, and then
+// passes the number of steps and the resulting state to the inject function.
 func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper, steps int, want Observation)) Report {
 	scenarioRate, pointRate := splitSampleRate(h.Every)
-	scenarios := scenariosFor(h.Data)
+	scenarios := crashScenariosFor(h.Data)
 	wanted := int64((len(scenarios) + scenarioRate - 1) / scenarioRate)
 	var swept atomic.Int64 // number of scenarios with at least one tested point
 	sweepers := make([]sweeper, len(scenarios))
@@ -196,7 +196,7 @@ func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper
 			}
 			s := &sweepers[at]
 			*s = sweeper{t: t, h: h, sc: scenarios[at], every: pointRate, r: rand.New(rand.NewPCG(seed, uint64(at)))}
-			s.sweepScenario(inject)
+			s.injectFaultsIntoScenario(inject)
 			if s.report.Points > 0 {
 				swept.Add(1)
 				t.Logf("%s: %d of %d", s.sc.name, s.report.Covered, s.report.Points)
@@ -216,9 +216,9 @@ func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper
 	return report
 }
 
-// splitSampleRate splits a sampling interval of crash points into two factors: an interval for
-// scenarios, and an interval for the crash points within each scenario. Skipping a whole scenario
-// also saves its crash-free reference run.
+// splitSampleRate factors the sampling interval "one in every N crash points" into two intervals:
+// one for choosing scenarios, and one for the crash points within each scenario. Skipping a whole
+// scenario also saves its crash-free reference run.
 func splitSampleRate(every int) (scenarioRate, pointRate int) {
 	scenarioRate = max(1, int(math.Sqrt(float64(every))))
 	return scenarioRate, max(1, every/scenarioRate)
@@ -238,12 +238,12 @@ func (s *sweeper) failf(format string, args ...any) {
 	s.report.Failures = append(s.report.Failures, s.sc.name+": "+fmt.Sprintf(format, args...))
 }
 
-func (s *sweeper) sweepScenario(inject func(s *sweeper, steps int, want Observation)) {
+func (s *sweeper) injectFaultsIntoScenario(inject func(s *sweeper, steps int, want Observation)) {
 	var want Observation
 	counter := &crasher{}
 	err := s.withFreshScenario(func(tr *trial) error {
 		var err error
-		if want, err = tr.runAndObserve(counter); err != nil {
+		if want, err = tr.runActionAndObservePool(counter); err != nil {
 			return err
 		}
 		return tr.checkCrashFreeRun(want)
@@ -366,9 +366,10 @@ func (tr *trial) withPool(step Step, use func(drivers.Pool) error) error {
 	return errors.Join(use(p), tr.storage.Close(p))
 }
 
-// runAndObserve opens the pool, runs the action, and returns the resulting state. Opening the pool
-// is the same in all scenarios, so only the first scenario injects crashes into it.
-func (tr *trial) runAndObserve(c *crasher) (Observation, error) {
+// runActionAndObservePool opens the pool, runs the action, and returns the resulting state. Crashes
+// during the opening are injected only in the first scenario, because that part is the same in all
+// scenarios.
+func (tr *trial) runActionAndObservePool(c *crasher) (Observation, error) {
 	var seen Observation
 	opened := tr.sc.name == scenarios[0].name
 	step := func(name string, do func() error) error {
@@ -391,22 +392,22 @@ func (tr *trial) runAndObserve(c *crasher) (Observation, error) {
 
 // checkCrashPoint injects one crash, then checks the state after the crash and after recovery.
 func (s *sweeper) checkCrashPoint(tr *trial, crash *crasher, want Observation) error {
-	if _, err := tr.runAndObserve(crash); err == nil && !crash.crashed {
+	if _, err := tr.runActionAndObservePool(crash); err == nil && !crash.crashed {
 		return fmt.Errorf("the run took only %d steps this time", len(crash.names))
 	}
 	s.report.Covered++
-	if err := tr.checkAfterCrash(want); err != nil {
+	if err := tr.checkPoolIntactAfterCrash(want); err != nil {
 		return fmt.Errorf("right after the crash: %w", err)
 	}
 	secondCrash := &crasher{at: 1 + s.r.IntN(len(crash.names)+1), after: s.r.IntN(2) == 0}
-	if _, err := tr.runAndObserve(secondCrash); err != nil && !secondCrash.crashed {
+	if _, err := tr.runActionAndObservePool(secondCrash); err != nil && !secondCrash.crashed {
 		return fmt.Errorf("repeated: %w", err)
 	}
-	if err := tr.checkAfterCrash(want); err != nil {
+	if err := tr.checkPoolIntactAfterCrash(want); err != nil {
 		return fmt.Errorf("after a second crash %s step %d (%s): %w", formatCrashTiming(secondCrash.after), secondCrash.at, lastStepName(secondCrash), err)
 	}
 	for _, what := range []string{"repeated", "repeated once more"} {
-		got, err := tr.runAndObserve(&crasher{})
+		got, err := tr.runActionAndObservePool(&crasher{})
 		if err == nil {
 			err = tr.checkMatchesCrashFreeRun(got, want)
 		}
@@ -437,10 +438,10 @@ func compareObservations(got, want Observation) error {
 	return nil
 }
 
-// checkAfterCrash checks the storage after a crash and before recovery. Every ready object must
-// match its state either before or after the action. An object that exists in both states must
-// still exist.
-func (tr *trial) checkAfterCrash(after Observation) error {
+// checkPoolIntactAfterCrash checks the storage after a crash and before recovery. Every ready
+// object must match its state either before or after the action. An object that exists in both
+// states must still exist.
+func (tr *trial) checkPoolIntactAfterCrash(after Observation) error {
 	return tr.withPool(runStepWithoutFaults, func(p drivers.Pool) error {
 		got, err := Observe(tr.ctx, p, tr.storage, tr.h.Data)
 		if err != nil {

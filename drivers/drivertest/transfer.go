@@ -12,22 +12,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func isSurveyor(p drivers.Pool) bool         { _, ok := p.(drivers.Surveyor); return ok }
+func canListUnmanaged(p drivers.Pool) bool   { _, ok := p.(drivers.Surveyor); return ok }
 func isGroupSnapshotter(p drivers.Pool) bool { _, ok := p.(drivers.GroupSnapshotter); return ok }
-func isSealer(p drivers.Pool) bool           { _, ok := p.(drivers.Sealer); return ok }
+func canSetReadOnly(p drivers.Pool) bool     { _, ok := p.(drivers.Sealer); return ok }
 func canSendAndReceive(p drivers.Pool) bool  { _, ok := p.(drivers.Sender); return ok && isReceiver(p) }
 func isReceiver(p drivers.Pool) bool         { _, ok := p.(drivers.Receiver); return ok }
 
-func isExchanger(p drivers.Pool) bool { _, ok := p.(drivers.Exchanger); return ok }
+func canSendAcrossDrivers(p drivers.Pool) bool { _, ok := p.(drivers.Exchanger); return ok }
 
-func sealAction(id cairn.ReplicaID, epoch uint64) Action {
-	return Action{Name: "seal " + string(id), Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+func makeReadOnlyAction(id cairn.ReplicaID, epoch uint64) Action {
+	return Action{Name: "seal " + string(id), Offered: canSetReadOnly, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Sealer).Seal(ctx, id, epoch)
 	}}
 }
 
-func unsealAction(id cairn.ReplicaID, epoch uint64) Action {
-	return Action{Name: "unseal " + string(id), Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+func makeWritableAction(id cairn.ReplicaID, epoch uint64) Action {
+	return Action{Name: "unseal " + string(id), Offered: canSetReadOnly, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Sealer).Unseal(ctx, id, epoch)
 	}}
 }
@@ -38,15 +38,16 @@ func groupSnapshotAction(members ...drivers.SnapshotRequest) Action {
 	}}
 }
 
-// transferAction returns an action that replicates a snapshot and makes the destination's live data
-// equal to it. The action resumes an interrupted transfer.
-func transferAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
+// transferSnapshotAction returns an action that replicates a snapshot and makes the destination's
+// live data equal to it. The action resumes an interrupted transfer.
+func transferSnapshotAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
 	return sendAndReceiveAction(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base}, canSendAndReceive)
 }
 
-// archiveTransferAction is like transferAction, but uses the driver-independent archive format.
+// archiveTransferAction is like transferSnapshotAction, but uses the driver-independent archive
+// format.
 func archiveTransferAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
-	return sendAndReceiveAction(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base, Exchange: true}, isExchanger)
+	return sendAndReceiveAction(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base, Exchange: true}, canSendAcrossDrivers)
 }
 
 func sendAndReceiveAction(from, to cairn.ReplicaID, epoch uint64, sendSpec drivers.SendSpec, offered func(drivers.Pool) bool) Action {
@@ -93,7 +94,7 @@ func interruptedTransferAction(from, to cairn.ReplicaID, epoch uint64, snap, bas
 	}}
 }
 
-func abandonAction(id cairn.ReplicaID, epoch uint64) Action {
+func abandonReceiveAction(id cairn.ReplicaID, epoch uint64) Action {
 	return Action{Name: "abandon " + string(id), Offered: isReceiver, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Receiver).Abandon(ctx, id, epoch)
 	}}
@@ -122,11 +123,11 @@ func (failingReader) Read([]byte) (int, error) { return 0, errConnectionLost }
 func (c *poolCase) testGroupSnapshotIsAtomic() {
 	grouper := c.p.(drivers.GroupSnapshotter)
 	members := []drivers.SnapshotRequest{{Replica: "r2", Epoch: 1, Snapshot: "g2"}, {Replica: "r1", Epoch: 1, Snapshot: "g1"}}
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"))
 	before := c.observePool()
 	c.expectErrorIs("CreateGroupSnapshot with a replica that is absent", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrNotFound)
 	c.expectPoolUnchanged(before)
-	c.runActions(createAction("r2", 3, gib), fillAction("r2", "two"))
+	c.runActions(createReplicaAction("r2", 3, gib), writeTestDataAction("r2", "two"))
 	before = c.observePool()
 	c.expectErrorIs("CreateGroupSnapshot with a lower epoch", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrStale)
 	c.expectPoolUnchanged(before)
@@ -136,7 +137,7 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	if after.Prints["r1@g1"] != before.Prints["r1"] || after.Prints["r2@g2"] != before.Prints["r2"] || c.mustStat("r2").Epoch != 4 {
 		c.Errorf("after CreateGroupSnapshot:\n%s", after)
 	}
-	c.runActions(fillAction("r1", "three"))
+	c.runActions(writeTestDataAction("r1", "three"))
 	before = c.observePool()
 	c.must(grouper.CreateGroupSnapshot(c.ctx, members))
 	c.expectPoolUnchanged(before)
@@ -147,17 +148,17 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	c.expectPoolUnchanged(before)
 }
 
-func (c *poolCase) testSealAndUnseal() {
+func (c *poolCase) testSealBlocksWritesUntilUnseal() {
 	c.must(c.p.(drivers.Sealer).Seal(c.ctx, "r1", 1)) // Sealing an absent replica succeeds.
 	c.expectReplicaAbsent("r1")
 	c.mustCreate("r1", 1, gib)
-	c.runActions(fillAction("r1", "one"))
+	c.runActions(writeTestDataAction("r1", "one"))
 	if c.mustStat("r1").Sealed {
 		c.Error("a new replica is sealed")
 	}
 	sum := c.observePool().Prints["r1"]
 	for range 2 {
-		c.runActions(sealAction("r1", 2))
+		c.runActions(makeReadOnlyAction("r1", 2))
 		c.restartPool(runStepWithoutFaults)
 		object := c.mustStat("r1")
 		if !object.Sealed || !object.Ready || object.Epoch != 2 {
@@ -167,13 +168,13 @@ func (c *poolCase) testSealAndUnseal() {
 			c.Error("a sealed replica was written to")
 		}
 		if c.h.Pretends {
-			c.runActions(fillAction("r1", "one"))
+			c.runActions(writeTestDataAction("r1", "one"))
 		}
 		if got := c.observePool().Prints["r1"]; got != sum {
 			c.Errorf("the sealed data has changed:\n%s", got)
 		}
 	}
-	c.runActions(unsealAction("r1", 3), fillAction("r1", "three"))
+	c.runActions(makeWritableAction("r1", 3), writeTestDataAction("r1", "three"))
 	if object := c.mustStat("r1"); object.Sealed || object.Epoch != 3 {
 		c.Errorf("after Unseal: %+v", object)
 	}
@@ -183,9 +184,9 @@ func (c *poolCase) testSealAndUnseal() {
 // set, it also replicates s1 to r2.
 func (c *poolCase) setUpReplicationSource(copied bool) {
 	c.Helper()
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"), fillAction("r1", "three"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), snapshotAction("r1", 1, "s1"), writeTestDataAction("r1", "two"), snapshotAction("r1", 1, "s2"), writeTestDataAction("r1", "three"))
 	if copied {
-		c.runActions(transferAction("r1", "r2", 1, "s1", ""))
+		c.runActions(transferSnapshotAction("r1", "r2", 1, "s1", ""))
 	}
 }
 
@@ -198,13 +199,13 @@ func (c *poolCase) testSendAndReceive() {
 		if err != nil || size <= 0 {
 			c.Errorf("SendSize of %s from %q: %d, %v", snap, base, size, err)
 		}
-		c.runActions(transferAction("r1", "r2", uint64(i+2), snap, base))
+		c.runActions(transferSnapshotAction("r1", "r2", uint64(i+2), snap, base))
 		after, object := c.observePool(), c.mustStat("r2")
 		want := before.Prints["r1@"+string(snap)]
 		if after.Prints["r2@"+string(snap)] != want || after.Prints["r2"] != want {
 			c.Errorf("after a transfer of %s:\n%s\nwant %s in r2 and its snapshot", snap, after, shortHash(want))
 		}
-		if !object.Ready || object.Size != gib || object.Epoch != uint64(i+2) || isSealer(c.p) && !object.Sealed {
+		if !object.Ready || object.Size != gib || object.Epoch != uint64(i+2) || canSetReadOnly(c.p) && !object.Sealed {
 			c.Errorf("received replica = %+v, want it ready and sealed with epoch %d", object, i+2)
 		}
 		for name, sum := range before.Prints {
@@ -335,19 +336,19 @@ func (c *poolCase) testReceiveRejectsWrongBase() {
 		if err := receive("r3", "s2", "", bad); err == nil {
 			c.Errorf("Receive of %s succeeded", name)
 		}
-		c.runActions(abandonAction("r3", 1))
+		c.runActions(abandonReceiveAction("r3", 1))
 		c.expectPoolUnchanged(before)
 	}
 }
 
 func (c *poolCase) testReceiveKeepsDivergedData() {
 	c.setUpReplicationSource(true)
-	if isSealer(c.p) {
-		c.runActions(unsealAction("r2", 1))
+	if canSetReadOnly(c.p) {
+		c.runActions(makeWritableAction("r2", 1))
 	}
-	c.runActions(fillAction("r2", "diverged"))
-	if isSealer(c.p) {
-		c.runActions(sealAction("r2", 1))
+	c.runActions(writeTestDataAction("r2", "diverged"))
+	if canSetReadOnly(c.p) {
+		c.runActions(makeReadOnlyAction("r2", 1))
 	}
 	sum := c.observePool().Prints["r2"]
 	stream, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
@@ -359,35 +360,35 @@ func (c *poolCase) testReceiveKeepsDivergedData() {
 	}
 	if err != nil {
 		c.expectErrorIs("Receive on a diverged replica", err, cairn.ErrPrecondition)
-		c.runActions(abandonAction("r2", 1), revertAction("r2", 1, "s1"), transferAction("r1", "r2", 1, "s2", "s1"))
+		c.runActions(abandonReceiveAction("r2", 1), revertAction("r2", 1, "s1"), transferSnapshotAction("r1", "r2", 1, "s2", "s1"))
 	}
 	if seen := c.observePool(); seen.Prints["r2@s2"] != seen.Prints["r1@s2"] {
 		c.Errorf("a receive after a revert:\n%s", seen)
 	}
 }
 
-// testReceivePreservesDivergedSnapshot simulates an active replica that was replaced while it was
-// unreachable. Its diverged data must survive in a snapshot, while the replica follows the new
-// active replica from their newest common snapshot.
+// testReceivePreservesDivergedSnapshot simulates a former active replica whose data diverged during
+// a failover. The replica saves that data in a snapshot, and then receives a stream from the new
+// active replica. The saved snapshot must survive.
 func (c *poolCase) testReceivePreservesDivergedSnapshot() {
 	c.setUpReplicationSource(true)
-	if isSealer(c.p) {
-		c.runActions(unsealAction("r2", 1))
+	if canSetReadOnly(c.p) {
+		c.runActions(makeWritableAction("r2", 1))
 	}
-	c.runActions(fillAction("r2", "diverged"))
-	if isSealer(c.p) {
-		c.runActions(sealAction("r2", 2))
+	c.runActions(writeTestDataAction("r2", "diverged"))
+	if canSetReadOnly(c.p) {
+		c.runActions(makeReadOnlyAction("r2", 2))
 	}
 	c.runActions(snapshotAction("r2", 2, "diverged"))
 	diverged := c.observePool().Prints["r2@diverged"]
-	c.runActions(revertAction("r2", 2, "s1"), transferAction("r1", "r2", 2, "s2", "s1"))
+	c.runActions(revertAction("r2", 2, "s1"), transferSnapshotAction("r1", "r2", 2, "s2", "s1"))
 	check := func() {
 		c.Helper()
 		seen, object := c.observePool(), c.mustStat("r2")
 		if seen.Prints["r2"] != seen.Prints["r1@s2"] || seen.Prints["r2@diverged"] != diverged || len(seen.Debris) > 0 {
 			c.Errorf("after a receive on a replica with a diverged snapshot:\n%s", seen)
 		}
-		if isSealer(c.p) && !object.Sealed {
+		if canSetReadOnly(c.p) && !object.Sealed {
 			c.Error("the replica is no longer sealed after a revert")
 		}
 	}
@@ -399,9 +400,9 @@ func (c *poolCase) testReceivePreservesDivergedSnapshot() {
 		if seen := c.observePool(); seen.Prints["r3"] != diverged {
 			c.Errorf("clone of the diverged snapshot:\n%s", seen)
 		}
-		c.runActions(deleteAction("r3", 1))
+		c.runActions(deleteReplicaAction("r3", 1))
 	}
-	c.runActions(snapshotAction("r1", 2, "s5"), transferAction("r1", "r2", 2, "s5", "s2"), deleteSnapshotAction("r2", 2, "diverged"))
+	c.runActions(snapshotAction("r1", 2, "s5"), transferSnapshotAction("r1", "r2", 2, "s5", "s2"), deleteSnapshotAction("r2", 2, "diverged"))
 	if seen := c.observePool(); seen.Prints["r2"] != seen.Prints["r1@s5"] || len(seen.Debris) > 0 {
 		c.Errorf("after deleting the diverged snapshot:\n%s", seen)
 	}
@@ -424,7 +425,7 @@ func (c *poolCase) testReceiveResumes() {
 		if err != nil || partial != "" && partial != snap {
 			c.Errorf("Partial: %s, %v; want %s or nothing", partial, err, snap)
 		}
-		c.runActions(transferAction("r1", "r2", 1, snap, base))
+		c.runActions(transferSnapshotAction("r1", "r2", 1, snap, base))
 		after := c.observePool()
 		if want := before.Prints["r1@"+string(snap)]; after.Prints["r2@"+string(snap)] != want || after.Prints["r2"] != want {
 			c.Errorf("after resuming the transfer of %s:\n%s", snap, after)
@@ -443,13 +444,13 @@ func (c *poolCase) testAbandonDiscardsPartialReceive() {
 		base := []cairn.SnapshotID{"", "s1"}[i]
 		before := c.observePool()
 		for range 2 {
-			c.runActions(interruptedTransferAction("r1", "r2", 1, snap, base), abandonAction("r2", 1), abandonAction("r2", 1))
+			c.runActions(interruptedTransferAction("r1", "r2", 1, snap, base), abandonReceiveAction("r2", 1), abandonReceiveAction("r2", 1))
 			if token, partial, err := r.Partial(c.ctx, "r2"); token != "" || partial != "" || err != nil {
 				c.Errorf("Partial after Abandon: %q, %s, %v", token, partial, err)
 			}
 			c.expectPoolUnchanged(before)
 		}
-		c.runActions(transferAction("r1", "r2", 1, snap, base))
+		c.runActions(transferSnapshotAction("r1", "r2", 1, snap, base))
 	}
 	if list := c.mustStat("r2").Snapshots; !slices.ContainsFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == "s2" }) {
 		c.Errorf("final snapshots = %+v", list)

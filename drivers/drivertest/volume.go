@@ -12,7 +12,7 @@ import (
 var volumeClauses = []clause{
 	{name: "volume: a new one is all zeros", run: (*poolCase).testNewVolumeIsZeroed},
 	{name: "volume: grows by zeros and never shrinks", needs: cairn.CapResize, run: (*poolCase).testVolumeGrowsButNeverShrinks},
-	{name: "volume: grows while it is sealed", needs: cairn.CapResize, offered: isSealer, run: (*poolCase).testReadOnlyVolumeCanGrow},
+	{name: "volume: grows while it is sealed", needs: cairn.CapResize, offered: canSetReadOnly, run: (*poolCase).testReadOnlyVolumeCanGrow},
 	{name: "volume: a revert to a smaller snapshot keeps the size", needs: cairn.CapRevert, run: (*poolCase).testRevertKeepsVolumeSize},
 	{name: "volume: a clone may be larger than its snapshot, not smaller", needs: cairn.CapClone, run: (*poolCase).testVolumeCloneMayBeLarger},
 	{name: "volume: receiving a larger snapshot grows it", offered: canSendAndReceive, run: (*poolCase).testReceiveGrowsVolume},
@@ -43,7 +43,7 @@ func (c *poolCase) testFormatsAreNotMixed() {
 	if !both {
 		errIfExists, errIfAbsent = cairn.ErrNotSupported, cairn.ErrNotSupported
 	}
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedAction("theirs", "two"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createUnmanagedAction("theirs", "two"))
 	c.runSupportedActions(snapshotAction("r1", 1, "s1"))
 	before := c.observePool()
 	_, err = c.p.Create(c.ctx, otherFormatSpec("r1"))
@@ -75,9 +75,9 @@ func stripSizePrefix(fingerprint string) string {
 }
 
 func (c *poolCase) testNewVolumeIsZeroed() {
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createAction("r2", 1, gib))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), createReplicaAction("r2", 1, gib))
 	empty := c.observePool().Prints["r2"]
-	c.runActions(fillAction("r2", "two"), deleteAction("r2", 1), createAction("r2", 1, gib), createAction("r3", 1, 2*gib))
+	c.runActions(writeTestDataAction("r2", "two"), deleteReplicaAction("r2", 1), createReplicaAction("r2", 1, gib), createReplicaAction("r3", 1, 2*gib))
 	seen := c.observePool()
 	if seen.Prints["r2"] != empty || stripSizePrefix(seen.Prints["r3"]) != stripSizePrefix(empty) || stripSizePrefix(seen.Prints["r1"]) == stripSizePrefix(empty) {
 		c.Errorf("unwritten volumes:\n%s\nwant %s in r2", seen, shortHash(empty))
@@ -85,7 +85,7 @@ func (c *poolCase) testNewVolumeIsZeroed() {
 }
 
 func (c *poolCase) testVolumeGrowsButNeverShrinks() {
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"))
 	want := c.observePool().Prints["r1"]
 	for range 2 {
 		c.must(c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, 2*gib))
@@ -94,7 +94,7 @@ func (c *poolCase) testVolumeGrowsButNeverShrinks() {
 			c.Errorf("after an extension: %s\nwant the same data as %s", got, want)
 		}
 	}
-	c.runActions(fillAction("r1", "two")) // Fill writes up to the last byte, so the new space must be usable.
+	c.runActions(writeTestDataAction("r1", "two")) // Fill writes up to the last byte, so the new space must be usable.
 	before := c.observePool()
 	for _, size := range []int64{gib, 2*gib - sector} {
 		c.expectErrorIs("Resize of a volume to a smaller size", c.p.(drivers.Resizer).Resize(c.ctx, "r1", 1, size), cairn.ErrNotSupported)
@@ -106,14 +106,14 @@ func (c *poolCase) testVolumeGrowsButNeverShrinks() {
 // testReadOnlyVolumeCanGrow simulates a standby that is resized before it receives the active
 // replica's data.
 func (c *poolCase) testReadOnlyVolumeCanGrow() {
-	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), sealAction("r1", 1))
+	c.runActions(createReplicaAction("r1", 1, gib), writeTestDataAction("r1", "one"), makeReadOnlyAction("r1", 1))
 	want := c.observePool().Prints["r1"]
 	c.runActions(resizeAction("r1", 1, 2*gib))
 	if got := c.observePool().Prints["r1"]; stripSizePrefix(got) != stripSizePrefix(want) || c.mustStat("r1").Size != 2*gib || !c.mustStat("r1").Sealed {
 		c.Errorf("after an extension: %+v with %s\nwant it sealed, with the same data as %s", c.mustStat("r1"), got, want)
 	}
 	// Fill writes up to the last byte, so the new space must be usable.
-	c.runActions(unsealAction("r1", 1), fillAction("r1", "two"))
+	c.runActions(makeWritableAction("r1", 1), writeTestDataAction("r1", "two"))
 }
 
 func (c *poolCase) testRevertKeepsVolumeSize() {
@@ -124,7 +124,8 @@ func (c *poolCase) testRevertKeepsVolumeSize() {
 	if c.mustStat("r1").Size != 2*gib || stripSizePrefix(seen.Prints["r1"]) != stripSizePrefix(before.Prints["r1@s1"]) || seen.Prints["r1@s1"] != before.Prints["r1@s1"] {
 		c.Errorf("after a revert:\n%s\nbefore:\n%s", seen, before)
 	}
-	c.runActions(fillAction("r1", "four")) // Fill writes up to the last byte, so the whole volume must be usable.
+	// Fill writes up to the last byte, so the whole volume must be usable.
+	c.runActions(writeTestDataAction("r1", "four"))
 }
 
 func (c *poolCase) testVolumeCloneMayBeLarger() {
@@ -134,7 +135,7 @@ func (c *poolCase) testVolumeCloneMayBeLarger() {
 	if got := c.observePool().Prints["r2"]; stripSizePrefix(got) != stripSizePrefix(want.Prints["r1@s1"]) || c.mustStat("r2").Size != 2*gib {
 		c.Errorf("a clone that is larger than its snapshot: %s\nwant the same data as %s", got, want.Prints["r1@s1"])
 	}
-	c.runActions(fillAction("r2", "three"))
+	c.runActions(writeTestDataAction("r2", "three"))
 	before := c.observePool()
 	_, err := c.p.(drivers.Cloner).Clone(c.ctx, c.createSpec("r3", 1, gib/2), "r1", "s1")
 	c.expectErrorIs("Clone into a smaller volume", err, cairn.ErrDataLoss)
@@ -145,7 +146,7 @@ func (c *poolCase) testVolumeCloneMayBeLarger() {
 // standby itself is resized.
 func (c *poolCase) testReceiveGrowsVolume() {
 	c.runActions(withTransferred...)
-	c.runActions(resizeAction("r1", 1, 2*gib), fillAction("r1", "three"), snapshotAction("r1", 1, "s3"), transferAction("r1", "r2", 1, "s3", "s1"))
+	c.runActions(resizeAction("r1", 1, 2*gib), writeTestDataAction("r1", "three"), snapshotAction("r1", 1, "s3"), transferSnapshotAction("r1", "r2", 1, "s3", "s1"))
 	for range 2 {
 		if seen := c.observePool(); seen.Prints["r2"] != seen.Prints["r1@s3"] || seen.Prints["r2@s3"] != seen.Prints["r1@s3"] {
 			c.Errorf("after a transfer of a grown volume:\n%s", seen)
@@ -157,7 +158,7 @@ func (c *poolCase) testReceiveGrowsVolume() {
 // testVolumeStaysSparse checks that every operation that copies a volume preserves its holes.
 func (c *poolCase) testVolumeStaysSparse() {
 	c.runActions(withSnapshot...)
-	c.runSupportedActions(cloneAction("r2", 1, "r1", "s1"), transferAction("r1", "r3", 1, "s1", ""), snapshotAction("r1", 1, "s2"), transferAction("r1", "r3", 1, "s2", "s1"), revertAction("r1", 1, "s1"), resizeAction("r1", 1, 2*gib))
+	c.runSupportedActions(cloneAction("r2", 1, "r1", "s1"), transferSnapshotAction("r1", "r3", 1, "s1", ""), snapshotAction("r1", 1, "s2"), transferSnapshotAction("r1", "r3", 1, "s2", "s1"), revertAction("r1", 1, "s1"), resizeAction("r1", 1, 2*gib))
 	const maxAllocated = 8 << 20
 	for _, object := range c.observePool().Objects {
 		roots := []string{object.Root}
@@ -180,5 +181,5 @@ func (c *poolCase) testAdoptVolumeRequiresExactSize() {
 		c.expectErrorIs("Adopt of a volume with another size", err, want)
 		c.expectPoolUnchanged(before)
 	}
-	c.runActions(adoptAction("r1", 1, "theirs"))
+	c.runActions(adoptReplicaAction("r1", 1, "theirs"))
 }

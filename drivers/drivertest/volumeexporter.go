@@ -75,7 +75,7 @@ func VolumeExporterConformance(t *testing.T, h VolumeHarness) {
 		{"a snapshot beside its volume", (*volumeCase).testSnapshotAndVolumeExportsCoexist},
 		{"Exports lists what is served", (*volumeCase).testExportsAreListedInOrder},
 		{"Unexport", (*volumeCase).testUnexportDisconnectsHosts},
-		{"the guard is checked", (*volumeCase).testGuardIsCheckedOnExport},
+		{"the guard is checked", (*volumeCase).testExportChecksPermission},
 		{"a fence stops lower epochs", (*volumeCase).testFenceRejectsLowerEpochs},
 		{"writes are held", (*volumeCase).testQuiesceBlocksWrites},
 	} {
@@ -321,7 +321,7 @@ func (c *volumeCase) testUnexportDisconnectsHosts() {
 	check()
 }
 
-func (c *volumeCase) testGuardIsCheckedOnExport() {
+func (c *volumeCase) testExportChecksPermission() {
 	at := c.mustExport(c.spec)
 	more := c.spec
 	more.Rules = append(slices.Clone(c.spec.Rules), VolumeRule("web2", cairn.AccessRW))
