@@ -16,8 +16,8 @@ import (
 // Adopt tags the named dataset, renames it, and then marks it ready. Until that last step the data
 // belongs to the user, so removing the replica restores the dataset's original name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
-		if err := o.checkExternalName(name); err != nil {
+	return runWithReplicaLock(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+		if err := o.checkUnmanagedDatasetName(name); err != nil {
 			return drivers.Object{}, err
 		}
 		w, err := o.parseCreateSpec(spec)
@@ -63,7 +63,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		err = o.runZFS(slices.Concat([]string{"set"}, optionValues(replicaTagOptions(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.name})...)
+		err = o.runZFS(slices.Concat([]string{"set"}, optionArgsToProperties(replicaTagOptions(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.name})...)
 		if err != nil {
 			return drivers.Object{}, err
 		}
@@ -76,7 +76,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	if err := o.runZFS("inherit", "mountpoint", target); err != nil {
 		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
-	limits := optionValues(w.limits)
+	limits := optionArgsToProperties(w.limits)
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
@@ -85,7 +85,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 			return drivers.Object{}, o.undoAdoption(spec.ID, err)
 		}
 	}
-	if err := o.applyTuning(target, tuning{requested: w.requested}); err != nil {
+	if err := o.applyTuningProperties(target, tuning{requested: w.requested}); err != nil {
 		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
 	// Mark the replica ready. Setting readonly=off in the same command also remounts the dataset.
@@ -95,8 +95,8 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	return o.statCreatedReplica()
 }
 
-// optionValues returns the name=value arguments of a list of "-o name=value" options.
-func optionValues(options []string) []string {
+// optionArgsToProperties returns the name=value arguments of a list of "-o name=value" options.
+func optionArgsToProperties(options []string) []string {
 	var values []string
 	for i := 1; i < len(options); i += 2 {
 		values = append(values, options[i])
@@ -150,8 +150,8 @@ func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
 // Release reverses Adopt. It records the intended name on the dataset, renames the dataset, and
 // removes its Cairn tags.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
-		if err := o.checkExternalName(name); err != nil {
+	return runWithReplicaLockNoResult(ctx, p, id, "release", func(o *op) error {
+		if err := o.checkUnmanagedDatasetName(name); err != nil {
 			return err
 		}
 		f, err := o.observeReplica()
@@ -220,8 +220,9 @@ func (o *op) renameAndUntag(f observation, name string) error {
 	return nil
 }
 
-// checkExternalName rejects a name that is not valid for a direct child of the pool's dataset.
-func (o *op) checkExternalName(name string) error {
+// checkUnmanagedDatasetName rejects a name that is not valid for a direct child of the pool's
+// dataset.
+func (o *op) checkUnmanagedDatasetName(name string) error {
 	if strings.HasPrefix(name, "-") {
 		return fmt.Errorf("name %q: must not start with a hyphen: %w", name, cairn.ErrInvalid)
 	}
@@ -231,7 +232,7 @@ func (o *op) checkExternalName(name string) error {
 // Survey lists unmanaged objects: untagged datasets, and snapshots of replicas that Cairn did not
 // create.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	all, err := runQuery(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
+	all, err := runReadOnlyCall(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
 		rows, err := o.runZFSList("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
 			return nil, wrapMissingAsUnavailable(err)

@@ -15,16 +15,16 @@ import (
 // rename it, and tag it with cairn:snapshot. Releasing reverses the steps. A snapshot that has only
 // cairn:was belongs to the user and is never destroyed.
 
-// adoptedSnapshot is a snapshot that was taken outside of Cairn, or is being released. Its
-// cairn:was property records both of its names.
+// adoptedSnapshot is a snapshot that Cairn imports from the user or releases to the user. Its
+// cairn:was property records the user's name for it and its Cairn ID.
 type adoptedSnapshot struct {
 	row
 	name string           // external name of the snapshot, outside Cairn
 	snap cairn.SnapshotID // current or future ID of the snapshot in Cairn
 }
 
-// findAdoptedSnapshot returns the snapshot whose cairn:was property contains the ID snap, and
-// whether one exists. Its adoption or release may be incomplete.
+// findAdoptedSnapshot looks up an imported snapshot by the Cairn ID in its cairn:was property, and
+// reports whether it exists. The snapshot's adoption or release may be incomplete.
 func (f observation) findAdoptedSnapshot(snap cairn.SnapshotID) (s adoptedSnapshot, ok bool) {
 	for _, r := range f.snapshots {
 		if s := parseAdoptedSnapshot(r); s.name != "" && s.snap == snap {
@@ -42,7 +42,7 @@ func parseAdoptedSnapshot(r row) adoptedSnapshot {
 
 // AdoptSnapshot records the snapshot's external name, renames it to snap, and tags it as Cairn's.
 func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runMutationNoResult(ctx, p, id, "adopt snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "adopt snapshot", func(o *op) error {
 		if err := checkSnapshotName(name); err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (f observation) findAdoptableSnapshot(snap cairn.SnapshotID, name string) (
 
 // ReleaseSnapshot removes the snapshot's tag, gives it its external name, and clears cairn:was.
 func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runMutationNoResult(ctx, p, id, "release snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "release snapshot", func(o *op) error {
 		if err := checkSnapshotName(name); err != nil {
 			return err
 		}

@@ -33,7 +33,7 @@ func (r remountFailingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result,
 	return result, err
 }
 
-func TestSealWhileFilesAreOpen(t *testing.T) {
+func TestSealSucceedsDespiteFailedRemount(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := newFixture(t, m, func(cfg *zfs.Config) { cfg.Runner = remountFailingRunner{cfg.Runner} })
 	f.mustCreate("r1", nil)
@@ -62,7 +62,7 @@ func (f *fixture) mustSnapshotAtEpoch(id cairn.ReplicaID, epoch uint64, snap cai
 func TestClonesAreFoundDespiteTruncatedColumn(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := newFixture(t, m, nil)
-	f.createWithSnapshots("r1", nil)
+	f.createReplicaWithSnapshots("r1", nil)
 	for i := range 21 {
 		f.runZFS("clone", "-o", "canmount=off", f.s.dataset+"/r1@s1", fmt.Sprintf("%s/%02d-%s", f.s.dataset, i, strings.Repeat("x", 197)))
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-func TestEncryptedPool(t *testing.T) {
+func TestReplicationBetweenEncryptedPools(t *testing.T) {
 	m, _ := newSimMachine(t)
 	testReplicationBetweenEncryptedPools(t, m)
 }
@@ -46,7 +46,7 @@ func testReplicationBetweenEncryptedPools(t *testing.T, m machine) {
 	kinds := []map[string]string{nil, own}
 	if !m.simulated {
 		// On real ZFS, skip the case with a per-replica key. It takes half a minute, and
-		// TestLabFaults/encrypted already sends such a replica.
+		// TestLabDriverHandlesZFSFaults/encrypted already sends such a replica.
 		kinds = kinds[:1]
 	}
 	for i, specs := range kinds {

@@ -115,7 +115,7 @@ func (o *op) rollBackAndMakeWritable(f observation, base row) error {
 	if f.datasetOf(base)["name"] != f.name || len(f.snapshotsNewerThan(base)) > 0 {
 		return fmt.Errorf("base %s: is not the newest snapshot: %w", base.snapshotName(), cairn.ErrPrecondition)
 	}
-	if err := o.rollBack(f, base); err != nil {
+	if err := o.rollBackToNewestSnapshot(f, base); err != nil {
 		return err
 	}
 	return o.runZFS("set", "readonly=off", f.name)

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-func TestLabManilaDefects(t *testing.T) { runManilaDefectTests(t, newLabMachine(t)) }
+func TestLabDriverAvoidsKnownManilaBugs(t *testing.T) { runManilaDefectTests(t, newLabMachine(t)) }
 
 func TestLabAdoptAndRelease(t *testing.T) { testAdoptAndRelease(newFixture(t, newLabMachine(t), nil)) }
 
@@ -24,9 +24,11 @@ func TestLabRevertPastNewerSnapshots(t *testing.T) { runRevertTests(t, newLabMac
 
 func TestLabTuning(t *testing.T) { runTuningTests(t, newLabMachine(t)) }
 
-func TestLabEncryptedPool(t *testing.T) { testReplicationBetweenEncryptedPools(t, newLabMachine(t)) }
+func TestLabReplicationBetweenEncryptedPools(t *testing.T) {
+	testReplicationBetweenEncryptedPools(t, newLabMachine(t))
+}
 
-func TestLabFaults(t *testing.T) {
+func TestLabDriverHandlesZFSFaults(t *testing.T) {
 	m := newLabMachine(t)
 	runFaultTests(t, m)
 	t.Run("hanging", func(t *testing.T) {
@@ -42,8 +44,9 @@ func TestLabFaults(t *testing.T) {
 	})
 }
 
-// TestLabSuspendedPool makes every write to a zpool's disk fail, so that ZFS suspends the pool.
-func TestLabSuspendedPool(t *testing.T) {
+// TestLabSuspendedPoolIsUnavailable makes every write to a zpool's disk fail, so that ZFS suspends
+// the pool.
+func TestLabSuspendedPoolIsUnavailable(t *testing.T) {
 	dir := t.TempDir()
 	disk := labdisk.New(t, 256<<20)
 	m := machine{Runner: tool.NewMachine(), zpool: "bad", timeout: 10 * time.Minute, serial: new(atomic.Int64)}

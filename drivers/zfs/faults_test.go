@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-func TestFaults(t *testing.T) {
+func TestDriverHandlesZFSFaults(t *testing.T) {
 	m, z := newSimMachine(t)
 	runFaultTests(t, m)
 	t.Run("suspended", func(t *testing.T) {
@@ -55,7 +55,8 @@ func TestFaults(t *testing.T) {
 	})
 }
 
-// runFaultTests runs the fault cases that zfs and zpool alone can set up on any machine.
+// runFaultTests tests the driver's response to faults, such as a busy dataset. These faults need
+// only the zfs and zpool tools, so the tests run on both real and simulated machines.
 func runFaultTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
 		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "another pool's": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,

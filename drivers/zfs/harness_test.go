@@ -64,7 +64,8 @@ func (m machine) newHarness() drivertest.Harness {
 	}
 }
 
-// automountTree enters a root before reading it, because ZFS mounts a snapshot on first access.
+// automountTree is test data that accesses a directory before fingerprinting it. ZFS mounts a
+// snapshot only on first access.
 type automountTree struct{ drivertest.Tree }
 
 func (d automountTree) Fingerprint(root string) (string, error) {

@@ -12,13 +12,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func TestManilaDefects(t *testing.T) {
+func TestDriverAvoidsKnownManilaBugs(t *testing.T) {
 	m, _ := newSimMachine(t)
 	runManilaDefectTests(t, m)
 }
 
-// runManilaDefectTests checks that the driver lacks those defects of Manila's ZFSonLinux driver
-// that apply to a pool driver. Each subtest is named after the defect that would make it fail.
+// runManilaDefectTests checks that this driver avoids known bugs of OpenStack Manila's ZFSonLinux
+// driver. Each subtest is named after one such bug.
 func runManilaDefectTests(t *testing.T, m machine) {
 	for _, tt := range []struct {
 		name string
@@ -31,7 +31,7 @@ func runManilaDefectTests(t *testing.T, m machine) {
 		{"5 the quota of a replica is not raised with the share", testResizeRaisesStandbyQuota},
 		{"6 deletes are not idempotent, and match substrings", testDeleteIsExactAndIdempotent},
 		{"7 options that do nothing or too much", testCommandsUseNoDangerousFlags},
-		{"8 no revert, no snapshots to mount, no thick shares", testThickSnapshotMountAndRevert},
+		{"8 no revert, no snapshots to mount, no thick shares", testThickReplicaCanSnapshotAndRevert},
 		{"9 a missing dataset is available after a start", testMissingDatasetIsReported},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(newFixture(t, m, nil)) })
@@ -160,7 +160,7 @@ func testCommandsUseNoDangerousFlags(f *fixture) {
 	}
 }
 
-func testThickSnapshotMountAndRevert(f *fixture) {
+func testThickReplicaCanSnapshotAndRevert(f *fixture) {
 	f.mustCreate("r1", map[string]string{"zfs:thick": "true"})
 	if got := f.getProperty("refreservation", "r1"); got != "134217728" {
 		f.Errorf("refreservation of a thick replica: %s", got)

@@ -134,10 +134,10 @@ func (o *op) taggedDatasets(rows []row) []string {
 	return names
 }
 
-// datasetPrecedence orders the datasets of one replica, with the authoritative one lowest. The
-// order is: the dataset with the canonical name, the clone created by a revert, the staging dataset
-// of a receive, any other name (8), and the datasets that retain newer snapshots after a revert
-// (9).
+// datasetPrecedence ranks the datasets that belong to one replica. The lowest rank holds the
+// current data. The ranks are 0 for the canonical name, 1 for the clone created by a revert, 2 for
+// the staging dataset of a receive, and 8 for any other name. Datasets that only retain snapshots
+// after a revert have rank 9.
 func datasetPrecedence(canonical, name string) int {
 	if i := slices.Index([]string{canonical, canonical + revertCloneSuffix, canonical + incomingSuffix}, name); i >= 0 {
 		return i
@@ -148,9 +148,9 @@ func datasetPrecedence(canonical, name string) int {
 	return 8
 }
 
-// observeTaggedDataset reads a dataset that was found by the replica's tag. It fails if the dataset
-// was renamed by hand, or if it only retains snapshots after a revert and the replica itself is
-// missing.
+// observeTaggedDataset reads a dataset that carries the replica's ownership tag. It fails if the
+// dataset was renamed by hand. It also fails if the replica's main dataset is missing and this one
+// only retains snapshots from before a revert.
 func (o *op) observeTaggedDataset(name string) (observation, error) {
 	canonical := o.replicaDataset(o.id)
 	if name == canonical+incomingSuffix {
@@ -203,7 +203,8 @@ func (o *op) parseObservation(rows []row) (observation, error) {
 	if f.state == "" {
 		f.state, f.released = stateReleasing, path.Base(dataset)
 	}
-	// The dataset still has the replica's name, so the revert that tagged it never committed.
+	// Treat the dataset as ready despite its state tag. It still has the replica's name, so the
+	// revert that was about to replace it never committed.
 	if f.state == stateAside && dataset == o.replicaDataset(o.id) {
 		f.state = stateReady
 	}
@@ -213,9 +214,9 @@ func (o *op) parseObservation(rows []row) (observation, error) {
 
 func (f observation) isReady() bool { return f.state == stateReady }
 
-// size returns the replica's size: its refquota, or the size that the last complete resize recorded
-// in cairn:size. The recorded size applies to volumes, thick replicas and replicas with a snapshot
-// reserve.
+// size returns the replica's size in bytes, which is normally its refquota. For volumes, thick
+// replicas and replicas with a snapshot reserve, it is the cairn:size property, as written by the
+// last complete resize.
 func (f observation) size() int64 {
 	if f.row["cairn:thick"] == "" && f.row["cairn:reserve"] == "" && !f.isVolume() {
 		return f.row.intValue("refquota")
@@ -330,7 +331,7 @@ func (o *op) mountAndStat(f observation) (drivers.Object, error) {
 func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.Object {
 	object := drivers.Object{ID: o.id, Epoch: f.epoch, Size: f.size(), Sealed: f.isSealed(), Reverted: f.reverted, Source: f.source, Tuning: f.row["cairn:tuning"], Format: drivers.FormatOf(f.isVolume())}
 	if isAccessible(f.row) {
-		object.Ready, object.Root = true, f.dataPath(f.row["mountpoint"])
+		object.Ready, object.Root = true, f.exportPathIn(f.row["mountpoint"])
 	}
 	if f.isVolume() && object.Ready {
 		switch size, err := f.diskSize(); {
@@ -354,7 +355,7 @@ func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.
 		}
 		snap := drivers.SnapshotObject{ID: id, Order: uint64(r.intValue("createtxg"))}
 		if dataset := f.datasetOf(r); object.Ready && isAccessible(dataset) && r["cairn:snapshot"] != "" {
-			snap.Ready, snap.Root = true, f.dataPath(snapshotDir(dataset, r))
+			snap.Ready, snap.Root = true, f.exportPathIn(snapshotDir(dataset, r))
 		}
 		object.Snapshots = append(object.Snapshots, snap)
 	}

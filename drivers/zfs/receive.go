@@ -22,7 +22,7 @@ import (
 // "zfs receive" creates a dataset in one transaction group and sets its properties in the next. If
 // power fails in between, the dataset still inherits the tag of its parent.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
@@ -106,9 +106,9 @@ func (o *op) receiveZFSStream(f observation, spec drivers.ReceiveSpec, w createO
 	if f.state != stateReady {
 		staging := into + incomingSuffix
 		if f.name == "" {
-			// The received dataset inherits these properties. Setting them here also rejects a
-			// value that this OpenZFS does not support before any data is received.
-			options := append(toDashOArgs("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), toDashOArgs(slices.Concat(w.poolDefaults, w.requested)...)...)
+			// Set the properties on the staging dataset, so that the received dataset inherits
+			// them. An unsupported value then fails before any data is received.
+			options := append(propertiesToOptionArgs("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), propertiesToOptionArgs(slices.Concat(w.poolDefaults, w.requested)...)...)
 			if err := o.createDataset(createOptions{tuning: w.tuning}, slices.Concat([]string{"create"}, replicaTagOptions(spec.CreateSpec, stateReceiving), options), staging); err != nil {
 				return observation{}, err
 			}
@@ -211,11 +211,11 @@ func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w 
 		return err
 	}
 	dataset := f.name + incomingData
-	tags := append(optionValues(replicaTagOptions(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
+	tags := append(optionArgsToProperties(replicaTagOptions(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
 	if err := o.setProperties(dataset, tags...); err != nil {
 		return err
 	}
-	limits := optionValues(w.limits)
+	limits := optionArgsToProperties(w.limits)
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
@@ -224,7 +224,7 @@ func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w 
 			return err
 		}
 	}
-	if err := o.applyTuning(dataset, w.tuning); err != nil {
+	if err := o.applyTuningProperties(dataset, w.tuning); err != nil {
 		return err
 	}
 	return o.runZFS("rename", dataset, o.replicaDataset(spec.ID))
@@ -240,7 +240,7 @@ func (o *op) destroyStagingDataset() error {
 
 // Partial returns the resume token and the snapshot of an interrupted receive, if there is one.
 func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
-	f, err := runQuery(ctx, p, id, "partial", (*op).observeReplica)
+	f, err := runReadOnlyCall(ctx, p, id, "partial", (*op).observeReplica)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		return "", "", nil
@@ -255,7 +255,7 @@ func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, s
 // Abandon discards the data of an interrupted receive. It also removes the replica if that receive
 // created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "abandon", func(o *op) error {
 		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// runReplicaLifecycle makes every driver call that needs no file data. A test on a real ZFS kernel
-// records the commands and TestReplayLifecycle replays them, so that they can be reviewed as text
-// and are tested against the real tools' output.
+// runReplicaLifecycle makes every driver call that needs no file data. TestLabRecordLifecycle
+// records the resulting commands and their output on real ZFS, as a text file that can be reviewed.
+// TestLifecycleMatchesTranscript replays that recording.
 func runReplicaLifecycle(f *fixture, comment func(string)) {
 	ctx := f.Context()
 	checkResult := func(what string, err, want error) {
@@ -93,7 +93,7 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 	try("delete again", nil, func() error { return f.p.Delete(ctx, "r5", 1) })
 }
 
-func TestReplayLifecycle(t *testing.T) {
+func TestLifecycleMatchesTranscript(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("testdata", "life.txt"))
 	must(t, err)
 	recorded, err := transcript.Parse(string(text))
@@ -105,8 +105,8 @@ func TestReplayLifecycle(t *testing.T) {
 	must(t, f.p.Close())
 }
 
-// TestSimulatedLifecycle checks that the recorded scenario also passes on the simulator.
-func TestSimulatedLifecycle(t *testing.T) {
+// TestReplicaLifecycleOnSimulator checks that the recorded scenario also passes on the simulator.
+func TestReplicaLifecycleOnSimulator(t *testing.T) {
 	m, _ := newSimMachine(t)
 	f := &fixture{T: t, s: storage{machine: m, dataset: "tank/cairn"}}
 	f.openPool(nil)

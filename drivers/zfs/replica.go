@@ -15,7 +15,7 @@ import (
 
 // Stat returns the state of one replica. It mounts the replica if it is ready but unmounted.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runQuery(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
 		f, err := o.observeReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -28,7 +28,7 @@ func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, er
 // unreadable tag is an error, because the replica's state is then unknown. List mounts nothing: an
 // unmounted replica is reported as not ready until Stat mounts it.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		if err := o.checkHealth(); err != nil {
 			return nil, err
 		}
@@ -91,7 +91,7 @@ func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 
 // Create creates an empty replica with one atomic command.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		w, err := o.parseCreateSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
@@ -111,11 +111,11 @@ type provenance struct {
 
 // replicaTagOptions returns the options that tag a new replica with its ID, epoch and state.
 func replicaTagOptions(spec drivers.CreateSpec, s state) []string {
-	return toDashOArgs("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
+	return propertiesToOptionArgs("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
 }
 
-// toDashOArgs converts name=value pairs to "-o name=value" arguments.
-func toDashOArgs(properties ...string) []string {
+// propertiesToOptionArgs converts name=value pairs to "-o name=value" arguments.
+func propertiesToOptionArgs(properties ...string) []string {
 	var args []string
 	for _, property := range properties {
 		args = append(args, "-o", property)
@@ -187,7 +187,7 @@ func (o *op) statCreatedReplica() (drivers.Object, error) {
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete", func(o *op) error {
 		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -222,7 +222,7 @@ func (o *op) removeReplica(f observation) error {
 // Seal makes the dataset read-only and stores the epoch, in one command. Writes to files that
 // clients already have open fail too.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "seal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "seal", func(o *op) error {
 		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -239,7 +239,7 @@ func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 
 // Unseal makes the dataset writable and stores the epoch, in one command.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "unseal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "unseal", func(o *op) error {
 		f, err := o.observeReplica()
 		if err != nil {
 			return err
@@ -269,8 +269,8 @@ func (o *op) setReadonly(f observation, epoch uint64, properties ...string) erro
 		properties = slices.Insert(properties, 0, "cairn:format="+formatBlock)
 	}
 	err := o.runZFS(slices.Concat([]string{"set"}, properties, []string{f.name})...)
-	// Ignore a failed remount if the properties took effect. OpenZFS 2.3.7 attempts the remount
-	// regardless of their order, but only after it has set them.
+	// Ignore a failed remount if the properties took effect. OpenZFS 2.3.7 always attempts a
+	// remount, but only after it has set the properties.
 	if errors.Is(err, errNotRemounted) {
 		if now, observeErr := o.observeDataset(f.name); observeErr == nil && now.epoch == epoch && now.isSealed() == slices.Contains(properties, readonly) {
 			return nil
@@ -279,5 +279,5 @@ func (o *op) setReadonly(f observation, epoch uint64, properties ...string) erro
 	return err
 }
 
-// readonly is the property that seals a dataset.
+// readonly is the property setting that makes a dataset read-only.
 const readonly = "readonly=on"

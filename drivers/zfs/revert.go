@@ -28,8 +28,9 @@ const (
 	incomingSuffix    = "-in"
 )
 
-// findSiblingDatasets returns the replica's sibling datasets that rows refer to as origin or clone.
-// It skips the names in seen, and adds the new ones to seen.
+// findSiblingDatasets returns the names of the replica's additional datasets, such as those left by
+// a revert. It finds them among the origins and clones of the listed rows. It skips the names in
+// the seen map, and adds the new ones to that map.
 func (o *op) findSiblingDatasets(rows []row, seen map[string]bool) ([]string, error) {
 	var names []string
 	for _, r := range rows {
@@ -113,9 +114,9 @@ func (f observation) datasetOf(snapshot row) row {
 	return nil
 }
 
-// originOf returns the row of the dataset that r was cloned from, or nil if r has no origin within
-// this replica.
-func (f observation) originOf(r row) row { return f.datasetOf(row{"name": r["origin"]}) }
+// originDatasetOf returns the row of the dataset that r was cloned from, or nil if r has no origin
+// within this replica.
+func (f observation) originDatasetOf(r row) row { return f.datasetOf(row{"name": r["origin"]}) }
 
 // findSiblingDataset returns the row of the named sibling dataset, or nil.
 func (f observation) findSiblingDataset(name string) row {
@@ -135,9 +136,10 @@ func (f observation) snapshotsNewerThan(than row) []row {
 	})
 }
 
-// revertByClone reverts a replica to a snapshot that a rollback cannot reach. The commit point is
-// the rename of the current dataset to an aside name. The next call undoes a revert that crashed
-// before that point, and completes one that crashed after it.
+// revertByClone reverts a replica to an older snapshot by cloning it, because "zfs rollback" would
+// destroy the newer snapshots. The revert commits when the current dataset is renamed to
+// <replica>-aside-<n>. The next call undoes a revert that crashed before that point, and completes
+// one that crashed after it.
 func (o *op) revertByClone(f observation, r row) error {
 	err := o.createRevertClone(f, r)
 	if err == nil {
@@ -193,7 +195,7 @@ func (o *op) createRevertClone(f observation, r row) error {
 			return err
 		}
 		revertClone := f.findSiblingDataset(f.name + revertCloneSuffix)
-		if revertClone == nil || f.originOf(revertClone) == nil {
+		if revertClone == nil || f.originDatasetOf(revertClone) == nil {
 			return nil
 		}
 		if err := o.runZFS("promote", revertClone["name"]); err != nil {
@@ -233,7 +235,7 @@ func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
 			set = append(set, name+"="+value)
 		}
 	}
-	return append(sizeLimitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), toDashOArgs(set...)...), nil
+	return append(sizeLimitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), propertiesToOptionArgs(set...)...), nil
 }
 
 // undoRevert rolls back a revert that failed with err, and returns err. The rollback is best
@@ -330,10 +332,10 @@ func (o *op) rereadAndRecoverRevert(f *observation, at string) error {
 	return o.recoverRevert(f)
 }
 
-// nextDatasetToPromote returns the next dataset to run "zfs promote" on when undoing a revert, or
-// nil. Among the datasets cloned from the revert clone's snapshots, it picks the one with the
-// oldest origin. Promotion takes over all snapshots up to the origin, so any other order would give
-// a dataset snapshots that are not its own.
+// nextDatasetToPromote returns the next dataset to "zfs promote" in order to undo a revert, or nil.
+// The candidates are the clones of revertClone's snapshots, and the one with the oldest origin
+// comes first. Promotion takes over all snapshots up to the origin, so any other order would move
+// snapshots to the wrong dataset.
 func (f observation) nextDatasetToPromote(revertClone row) row {
 	var dependents []row
 	createTxg := make(map[string]int64)

@@ -16,7 +16,7 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 	t.Run("busy", func(t *testing.T) {
 		m, z := newSimMachine(t)
 		f := newFixture(t, m, nil)
-		f.createWithSnapshots("r1", nil)
+		f.createReplicaWithSnapshots("r1", nil)
 		release, err := z.Occupy(f.s.dataset + "/r1")
 		must(t, err)
 		f.expectError("Revert of a busy dataset", f.p.Revert(t.Context(), "r1", 1, "s1"), cairn.ErrInUse)
@@ -32,16 +32,16 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 // cover.
 func runRevertTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
-		"properties": testRevertKeepsProperties, "encrypted": testRevertReloadsEncryptionKey, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsRevertedBase,
+		"properties": testRevertKeepsProperties, "encrypted": testRevertReloadsEncryptionKey, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsBaseUndoneByRevert,
 		"partial receive is tagged": testPartialReceiveIsTagged,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
 	}
 }
 
-// createWithSnapshots creates a replica that contains "three", with snapshots s1 ("one") and s2
-// ("two").
-func (f *fixture) createWithSnapshots(id cairn.ReplicaID, specs map[string]string) {
+// createReplicaWithSnapshots creates a replica that contains "three", with snapshots s1 ("one") and
+// s2 ("two").
+func (f *fixture) createReplicaWithSnapshots(id cairn.ReplicaID, specs map[string]string) {
 	f.Helper()
 	f.mustCreate(id, specs)
 	for i, text := range []string{"one", "two"} {
@@ -71,7 +71,7 @@ func (f *fixture) expectNoSiblingDatasets(id cairn.ReplicaID) {
 }
 
 func testRevertKeepsProperties(f *fixture) {
-	f.createWithSnapshots("r1", map[string]string{"zfs:thick": "true", "zfs:snapshot_reserve_percent": "50", "zfs:compression": "lz4", "zfs:recordsize": "16K"})
+	f.createReplicaWithSnapshots("r1", map[string]string{"zfs:thick": "true", "zfs:snapshot_reserve_percent": "50", "zfs:compression": "lz4", "zfs:recordsize": "16K"})
 	must(f.T, f.p.Revert(f.Context(), "r1", 1, "s1"))
 	f.expectContent(f.mustStat("r1").Root, "one")
 	for name, want := range map[string]string{
@@ -95,7 +95,7 @@ func testRevertKeepsProperties(f *fixture) {
 func testRevertReloadsEncryptionKey(f *fixture) {
 	key := filepath.Join(f.TempDir(), "key")
 	must(f.T, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
-	f.createWithSnapshots("r1", map[string]string{"zfs:encryption": "aes-256-gcm", "zfs:key_file": key})
+	f.createReplicaWithSnapshots("r1", map[string]string{"zfs:encryption": "aes-256-gcm", "zfs:key_file": key})
 	must(f.T, f.p.Revert(f.Context(), "r1", 1, "s1"))
 	object := f.mustStat("r1")
 	f.expectContent(object.Root, "one")
@@ -118,7 +118,7 @@ func testRevertReloadsEncryptionKey(f *fixture) {
 // testRevertLeavesUnmanagedObjects checks that a revert never moves datasets or snapshots that
 // Cairn does not own.
 func testRevertLeavesUnmanagedObjects(f *fixture) {
-	f.createWithSnapshots("r1", nil)
+	f.createReplicaWithSnapshots("r1", nil)
 	f.runZFS("create", f.s.dataset+"/r1/nested")
 	f.expectError("Revert with an unmanaged child dataset", f.p.Revert(f.Context(), "r1", 1, "s1"), cairn.ErrInUse, "nested")
 	f.runZFS("destroy", f.s.dataset+"/r1/nested")
@@ -152,10 +152,10 @@ func testRevertKeepsBookmarks(f *fixture) {
 	f.expectContent(f.mustStat("r2").Root, "three")
 }
 
-// testSendRejectsRevertedBase checks that after a revert, a snapshot newer than the revert's target
-// cannot be the base of an incremental stream of later snapshots.
-func testSendRejectsRevertedBase(f *fixture) {
-	f.createWithSnapshots("r1", nil)
+// testSendRejectsBaseUndoneByRevert reverts a replica from s2 to s1 and takes snapshot s3. s3 does
+// not descend from s2, so Send must reject s2 as its incremental base.
+func testSendRejectsBaseUndoneByRevert(f *fixture) {
+	f.createReplicaWithSnapshots("r1", nil)
 	must(f.T, f.p.Revert(f.Context(), "r1", 1, "s1"))
 	f.writeFile("r1", "four")
 	f.mustSnapshot("r1", "s3")

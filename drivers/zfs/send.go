@@ -16,9 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// holdTag names the ZFS hold that protects a snapshot from destruction while it is sent. If this
-// process is not sending the snapshot, the hold was left by a crash. The first call that such a
-// hold blocks releases it.
+// holdTag names the ZFS hold that protects a snapshot from destruction while it is sent. A crash
+// can leave a stale hold on a snapshot that is no longer being sent. A later call releases the
+// stale hold if it gets in the way.
 const holdTag = "cairn-send"
 
 // releaseStaleHolds releases Cairn's holds on the snapshots in rows. It must only be called while
@@ -64,12 +64,13 @@ type sendPlan struct {
 // replica has its own key. It also bookmarks the snapshot, so that the next stream still has a base
 // after the snapshot is deleted.
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
-	s, err := p.holdAndSend(ctx, id, spec, w)
+	s, err := p.holdSnapshotAndSend(ctx, id, spec, w)
 	if s.snapshot == "" || ctx.Err() != nil {
-		// Skip releasing the ZFS hold. If one remains, the next call that it blocks releases it.
+		// Return without releasing the ZFS hold. A later call releases a stale hold if it gets in
+		// the way.
 		return err
 	}
-	return errors.Join(err, runMutationNoResult(ctx, p, id, "send", func(o *op) (err error) {
+	return errors.Join(err, runWithReplicaLockNoResult(ctx, p, id, "send", func(o *op) (err error) {
 		for _, snapshot := range s.snapshotsToHold() {
 			// ErrInUse means that another stream of the snapshot still needs the hold.
 			if releaseErr := o.releaseStaleHold(snapshot); !errors.Is(releaseErr, cairn.ErrInUse) {
@@ -80,7 +81,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 	}))
 }
 
-func (p *Pool) holdAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) (sendPlan, error) {
+func (p *Pool) holdSnapshotAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) (sendPlan, error) {
 	claims := []string{snapshotInUseKey(id, spec.Snapshot)}
 	if spec.Exchange && spec.Base != "" {
 		claims = append(claims, snapshotInUseKey(id, spec.Base))
@@ -90,7 +91,7 @@ func (p *Pool) holdAndSend(ctx context.Context, id cairn.ReplicaID, spec drivers
 		return sendPlan{}, fmt.Errorf("replica %s: send: %w", id, err)
 	}
 	defer release()
-	s, err := runMutation(ctx, p, id, "send", func(o *op) (sendPlan, error) { return o.prepareSend(spec) })
+	s, err := runWithReplicaLock(ctx, p, id, "send", func(o *op) (sendPlan, error) { return o.prepareSend(spec) })
 	if err != nil {
 		return sendPlan{}, err
 	}
@@ -193,7 +194,7 @@ var resumeToken = regexp.MustCompile(`^[0-9]+-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+$`)
 
 // SendSize estimates the size of a stream with a dry run.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return runQuery(ctx, p, id, "send size", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "send size", func(o *op) (int64, error) {
 		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
@@ -209,7 +210,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // Changed returns the number of bytes written since the snapshot. ZFS counts only data that is on
 // disk, so a result of 0 is confirmed after a flush.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return runQuery(ctx, p, id, "changed", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "changed", func(o *op) (int64, error) {
 		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
@@ -241,9 +242,9 @@ func (o *op) bytesWrittenSince(f observation, since cairn.SnapshotID) (int64, er
 	return strconv.ParseInt(strings.TrimSpace(out), 10, 64)
 }
 
-// dryRunSend returns the estimated size of the stream. It also verifies that the stream is of the
-// requested snapshot, because a resume token comes from another node and zfs searches the whole
-// zpool for the snapshot that it names.
+// dryRunSend returns the estimated size of the stream. It also verifies that zfs would send the
+// requested snapshot. A resume token comes from another node, and could select any snapshot in the
+// zpool.
 func (o *op) dryRunSend(s sendPlan) (int64, error) {
 	out, err := o.runTool("zfs", slices.Insert(slices.Clone(s.args), 1, "-nP")...)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 // Resize sets the dataset's quotas and reservations in an order that OpenZFS accepts, and records
 // the new size last.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func formatBytes(n int64) string { return strconv.FormatInt(n, 10) }
 // Usage returns the bytes that count against the replica's size: all that its data references,
 // whether shared with snapshots or not. It flushes the zpool so that recent writes are included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "usage", func(o *op) (int64, error) {
 		// Check the health first, because syncPool would hang on an unresponsive zpool.
 		if err := o.checkHealth(); err != nil {
 			return 0, err

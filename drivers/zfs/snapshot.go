@@ -17,7 +17,7 @@ const snapshotTag = "cairn:snapshot=on"
 
 // CreateSnapshot takes a snapshot with one command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runWithReplicaLock(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -63,7 +63,7 @@ func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.Snaps
 // ops holds the replicas that are locked so far.
 func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotRequest, ops []*op) error {
 	if len(ops) < len(requests) {
-		return runMutationNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
+		return runWithReplicaLockNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
 			return p.lockAndSnapshot(ctx, requests, append(ops, o))
 		})
 	}
@@ -92,7 +92,7 @@ func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotR
 // DeleteSnapshot removes one snapshot by its exact name. It returns cairn.ErrInUse if a clone or a
 // running send depends on the snapshot.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -119,8 +119,8 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 	})
 }
 
-// removeSnapshot destroys a snapshot. If only the replica's own datasets depend on it after a
-// revert, its destruction is deferred until the last of them is destroyed.
+// removeSnapshot destroys a snapshot. After a revert, some of the replica's own datasets may be
+// clones of the snapshot. ZFS then defers the destruction until those datasets are destroyed.
 func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	r := f.findSnapshot(snap)
 	destroy := []string{"destroy", r["name"]}
@@ -153,8 +153,9 @@ func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	return o.pruneBookmarks(f)
 }
 
-// maxOrphanBookmarks is the number of sent and deleted snapshots that can still be the base of a
-// stream. A receiver that lags further needs a full stream.
+// maxOrphanBookmarks limits the bookmarks that are kept for deleted snapshots. Each bookmark can
+// serve as the base of an incremental stream. A receiver that lags by more snapshots needs a full
+// stream.
 const maxOrphanBookmarks = 64
 
 // pruneBookmarks removes the oldest bookmarks of deleted snapshots, keeping maxOrphanBookmarks.
@@ -181,7 +182,7 @@ func (o *op) pruneBookmarks(f observation) error {
 // clone, so that newer snapshots survive; see revert.go. Bookmarks of newer, deleted snapshots
 // describe a discarded history and are removed.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -197,15 +198,16 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		if f.datasetOf(r)["name"] != f.name || len(f.snapshotsNewerThan(r)) > 0 || shrinks {
 			return o.revertByClone(f, r)
 		}
-		if err := o.rollBack(f, r); err != nil {
+		if err := o.rollBackToNewestSnapshot(f, r); err != nil {
 			return err
 		}
 		return o.runZFS("set", "cairn:reverted="+string(snap), f.name)
 	})
 }
 
-// rollBack rolls the dataset back to its newest snapshot, after destroying any newer bookmarks.
-func (o *op) rollBack(f observation, newest row) error {
+// rollBackToNewestSnapshot rolls the dataset back to its newest snapshot, after destroying any
+// newer bookmarks.
+func (o *op) rollBackToNewestSnapshot(f observation, newest row) error {
 	for name, txg := range f.bookmarks {
 		if txg > newest.intValue("createtxg") {
 			if err := o.runZFS("destroy", f.name+"#"+name); err != nil {
@@ -219,7 +221,7 @@ func (o *op) rollBack(f observation, newest row) error {
 // Clone creates a replica that shares its blocks with a snapshot, with one command. The snapshot
 // cannot be deleted while the clone exists.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		w, err := o.parseCreateSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err

@@ -66,11 +66,11 @@ func (o *op) parseCreateSpec(spec drivers.CreateSpec) (createOptions, error) {
 			return createOptions{}, fmt.Errorf("extra spec %s: unknown to this driver: %w", key, cairn.ErrInvalid)
 		}
 	}
-	w := createOptions{limits: sizeLimitOptions(spec.Format, spec.Size, thick, reserve), tuning: newTuning(o.options, spec.Specs), createOnly: o.createOnlyOptions()}
+	w := createOptions{limits: sizeLimitOptions(spec.Format, spec.Size, thick, reserve), tuning: mergeTuningProperties(o.options, spec.Specs), createOnly: o.createOnlyOptions()}
 	if isVolume(spec.Format) && o.options["recordsize"] == "" && spec.Specs["zfs:recordsize"] == "" {
 		w.poolDefaults = append(w.poolDefaults, volumeRecordSize)
 	}
-	return w, w.addEncryption(spec.Specs)
+	return w, w.addEncryptionOptions(spec.Specs)
 }
 
 // sizeLimitOptions returns the options that limit a replica to size. reserve is the space for
@@ -88,7 +88,7 @@ func sizeLimitOptions(format cairn.Format, size int64, thick bool, reserve int64
 	if thick {
 		set = append(set, "refreservation="+formatBytes(size), "cairn:thick=on")
 	}
-	return toDashOArgs(set...)
+	return propertiesToOptionArgs(set...)
 }
 
 // sizeWithSnapshotReserve returns size plus the given percentage for snapshots.
@@ -96,8 +96,8 @@ func sizeWithSnapshotReserve(size, percent int64) int64 {
 	return size + size/100*percent + size%100*percent/100
 }
 
-// addEncryption adds the options for native encryption and reads the key.
-func (w *createOptions) addEncryption(specs map[string]string) error {
+// addEncryptionOptions adds the options for native encryption and reads the key.
+func (w *createOptions) addEncryptionOptions(specs map[string]string) error {
 	cipher, file := specs["zfs:encryption"], specs[keySpec]
 	if cipher == "" && file == "" || cipher == "off" && file == "" {
 		return nil
@@ -110,7 +110,7 @@ func (w *createOptions) addEncryption(specs map[string]string) error {
 		return err
 	}
 	w.key, w.keyFile = key, file
-	w.createOnly = append(w.createOnly, toDashOArgs("encryption="+cipher, "keyformat="+format, "keylocation=prompt", "cairn:key="+file)...)
+	w.createOnly = append(w.createOnly, propertiesToOptionArgs("encryption="+cipher, "keyformat="+format, "keylocation=prompt", "cairn:key="+file)...)
 	return nil
 }
 
@@ -121,9 +121,9 @@ func (p *Pool) hasOwnEncryptionKey(r row) bool {
 	return root != "" && root != p.dataset && !strings.HasPrefix(p.dataset, root+"/")
 }
 
-// checkEncryptionMatches verifies that an existing dataset has the requested encryption. If a key
-// file is requested, the dataset must be encrypted with its own key. Without one, a dataset that
-// has its own key must have that key loaded. A dataset with the cairn:key property passed these
+// checkEncryptionMatches verifies that an existing dataset has the requested encryption. If the
+// request names a key file, the dataset must be encrypted with its own key. Otherwise, the
+// dataset's own key, if any, must be loaded. A dataset with the cairn:key property passed these
 // checks in an earlier call.
 func (p *Pool) checkEncryptionMatches(w createOptions, r row) error {
 	switch {
@@ -163,9 +163,9 @@ func (o *op) createDataset(w createOptions, args []string, more ...string) error
 	return w.addRejectedSpecToError(err)
 }
 
-// missingKeyError returns an error that tells the operator how to load an encryption key for which
-// Cairn has no key file. The missing key is the pool's, or the source pool's if an older Cairn
-// version received the replica.
+// missingKeyError returns an error that tells the operator how to load an encryption key by hand,
+// because Cairn has no file for it. Normally this is the pool's key. For a replica received by an
+// older Cairn version, it is the key of the sending pool.
 func missingKeyError(r row) error {
 	root, inherit := r["encryptionroot"], ""
 	if root == r["name"] && r["cairn:id"] != "" && r["cairn:adopted"] == "" {

@@ -31,13 +31,14 @@ var plainValue = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.,-]*$`)
 // them from their source.
 var createOnlyProperties = map[string]bool{"casesensitivity": true, "normalization": true, "utf8only": true}
 
-// tuning holds the OpenZFS properties to set on a replica, however it is created.
+// tuning holds the configurable OpenZFS properties of a replica. They apply whether the replica is
+// created empty, cloned, adopted or received.
 type tuning struct {
 	requested    []string // name=value pairs from the share type
 	poolDefaults []string // name=value pairs from the pool's configuration, for new datasets
 }
 
-func newTuning(pool, specs map[string]string) tuning {
+func mergeTuningProperties(pool, specs map[string]string) tuning {
 	t := tuning{requested: requestedProperties(specs)}
 	for _, name := range slices.Sorted(maps.Keys(pool)) {
 		if _, overruled := specs["zfs:"+name]; !overruled && !createOnlyProperties[name] {
@@ -65,18 +66,18 @@ func (p *Pool) createOnlyOptions() []string {
 			properties = append(properties, name+"="+value)
 		}
 	}
-	return toDashOArgs(properties...)
+	return propertiesToOptionArgs(properties...)
 }
 
 // tuningOptions returns all properties of t as options for a command that creates a dataset.
 func (t tuning) tuningOptions() []string {
-	return toDashOArgs(slices.Concat(t.poolDefaults, t.requested, t.tuningRecordProperty())...)
+	return propertiesToOptionArgs(slices.Concat(t.poolDefaults, t.requested, t.appliedTuningProperty())...)
 }
 
-// tuningRecordProperty returns the cairn:tuning property, which records what the share type
+// appliedTuningProperty returns the cairn:tuning property, which records what the share type
 // requested. A replica that lacks it was created by a Cairn version that did not apply these
 // properties.
-func (t tuning) tuningRecordProperty() []string {
+func (t tuning) appliedTuningProperty() []string {
 	if len(t.requested) == 0 {
 		return nil
 	}
@@ -92,19 +93,19 @@ func (p *Pool) Tuning(specs map[string]string) string {
 // records the request in cairn:tuning, so that Tune is not repeated and an operator's later changes
 // are preserved.
 func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
-	return runMutationNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
 		f, err := o.observeReadyReplica(spec.Epoch)
 		if err != nil {
 			return err
 		}
-		return o.applyTuning(f.name, tuning{requested: requestedProperties(spec.Specs)})
+		return o.applyTuningProperties(f.name, tuning{requested: requestedProperties(spec.Specs)})
 	})
 }
 
-// applyTuning sets the properties on an existing dataset. It sets cairn:tuning in a separate, final
-// command, because "zfs set" applies some properties even if it rejects others.
-func (o *op) applyTuning(dataset string, t tuning) error {
-	for _, set := range [][]string{slices.Concat(t.poolDefaults, t.requested), t.tuningRecordProperty()} {
+// applyTuningProperties sets the properties on an existing dataset. It sets cairn:tuning in a
+// separate, final command, because "zfs set" applies some properties even if it rejects others.
+func (o *op) applyTuningProperties(dataset string, t tuning) error {
+	for _, set := range [][]string{slices.Concat(t.poolDefaults, t.requested), t.appliedTuningProperty()} {
 		if len(set) == 0 {
 			continue
 		}

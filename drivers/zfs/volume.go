@@ -44,8 +44,8 @@ func (f observation) format() cairn.Format {
 
 func isVolume(format cairn.Format) bool { return format == cairn.FormatBlock }
 
-// dataPath returns the path to export for a dataset or snapshot that is mounted at dir.
-func (f observation) dataPath(dir string) string {
+// exportPathIn returns the path to export for a dataset or snapshot that is mounted at dir.
+func (f observation) exportPathIn(dir string) string {
 	if f.isVolume() {
 		return image.Path(dir)
 	}
@@ -55,8 +55,8 @@ func (f observation) dataPath(dir string) string {
 // zfsEntry is the directory that appears at the root of a file system if snapdir=visible.
 const zfsEntry = ".zfs"
 
-// snapshotSize returns the disk size of a volume's snapshot, and otherwise the bytes that the
-// snapshot references.
+// snapshotSize returns the size of a snapshot. For a volume, this is the size of its disk file. For
+// a share, it is the bytes that the snapshot references.
 func (f observation) snapshotSize(snapshot row) int64 {
 	if size, _, err := image.Size(snapshotDir(f.row, snapshot)); f.isVolume() && err == nil {
 		return size
@@ -83,15 +83,16 @@ func initialReplicaState(format cairn.Format) state {
 	return stateReady
 }
 
-// hasInterruptedVolumeReceive reports whether a sealed volume has an interrupted stream. The
-// partial data stays valid only while the disk matches the newest snapshot, so the disk cannot grow
-// until the stream is completed or abandoned.
+// hasInterruptedVolumeReceive reports whether a sealed (read-only) volume has partly received a
+// stream. The partial data stays valid only while the disk matches the newest snapshot. The disk
+// therefore cannot grow until the stream is completed or abandoned.
 func (f observation) hasInterruptedVolumeReceive() bool {
 	return f.isVolume() && f.isSealed() && f.row["receive_resume_token"] != ""
 }
 
-// growDiskFile creates or extends a volume's disk file to the replica's size. A sealed volume is
-// made writable for the duration; shrinkDiskToSnapshot undoes the change before the next stream.
+// growDiskFile creates or extends a volume's disk file to the replica's size. It makes a read-only
+// volume temporarily writable to do so. shrinkDiskToSnapshot undoes the growth before the next
+// stream is received.
 func (o *op) growDiskFile(f observation) error {
 	if !f.isVolume() || f.hasInterruptedVolumeReceive() {
 		return nil
@@ -190,8 +191,8 @@ func (o *op) wouldShrinkDisk(f observation, snapshot row) (bool, error) {
 	return size < f.size(), err
 }
 
-// shrinkDiskToSnapshot rolls a sealed volume back to its newest snapshot if the disk has grown
-// since. An incremental stream requires an unmodified dataset.
+// shrinkDiskToSnapshot rolls a read-only volume back to its newest snapshot if the disk file has
+// grown since that snapshot. ZFS receives an incremental stream only into an unmodified dataset.
 func (o *op) shrinkDiskToSnapshot(f observation) error {
 	own := slices.DeleteFunc(slices.Clone(f.snapshots), func(r row) bool { return !strings.HasPrefix(r["name"], f.name+"@") })
 	if !f.isVolume() || len(own) == 0 || f.row["receive_resume_token"] != "" {

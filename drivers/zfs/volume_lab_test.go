@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestLabVolumes checks behavior that the simulator cannot show: a sealed volume rejects writes but
-// can still be extended, and it accepts a stream afterwards.
-func TestLabVolumes(t *testing.T) {
+// TestLabReadOnlyVolumeGrowsAndReceives checks behavior that the simulator cannot show. A sealed
+// (read-only) volume rejects writes, but can still be extended and then receive a stream.
+func TestLabReadOnlyVolumeGrowsAndReceives(t *testing.T) {
 	const small, large = 32 << 20, 48 << 20
 	f, disk := newFixture(t, newLabMachine(t), nil), drivertest.Disk{}
 	spec := func(id cairn.ReplicaID, size int64) drivers.CreateSpec {

@@ -251,7 +251,7 @@ func (p *Pool) checkPoolDataset(parent row) error {
 
 // Info reports the exact total and free bytes of the pool's dataset.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return runQuery(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+	return runReadOnlyCall(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
 		health, err := o.readHealth()
 		if err != nil {
 			return drivers.Info{}, err
