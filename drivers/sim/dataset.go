@@ -29,7 +29,9 @@ type dataset struct {
 	encryption *keyState       // shared with datasets that inherit the key; nil if not encrypted
 	partial    *partialReceive // state of an interrupted receive, or nil
 	incomplete bool            // whether the dataset is only the remains of an incomplete first receive
-	last       state           // file metadata when the contents last equaled the latest snapshot
+	// last holds the metadata of the files as of the last moment at which they equaled the latest
+	// snapshot.
+	last state
 	location
 }
 
@@ -64,12 +66,12 @@ type bookmark struct {
 func (s *snapshot) fullName() string { return s.dataset.name + "@" + s.name }
 func (b *bookmark) fullName() string { return b.dataset.name + "#" + b.name }
 
-func (z *ZFS) newIdentity() identity {
+func (z *ZFS) newGUIDAndCreationTime() identity {
 	return identity{guid: z.nextSerial(), createtxg: z.txg, creation: unixNow()}
 }
 
 func (z *ZFS) newDataset(name string) *dataset {
-	d := &dataset{name: name, identity: z.newIdentity(), object: z.nextSerial(), props: make(map[string]string), received: make(map[string]string), shadowed: make(map[string]bool)}
+	d := &dataset{name: name, identity: z.newGUIDAndCreationTime(), object: z.nextSerial(), props: make(map[string]string), received: make(map[string]string), shadowed: make(map[string]bool)}
 	d.storeDir = z.storeDirFor(d)
 	return d
 }

@@ -36,7 +36,7 @@ func NewExports() *Exports { return &Exports{} }
 // Run implements tool.Runner.
 func (x *Exports) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, newCancellationError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()

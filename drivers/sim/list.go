@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// parseTypes returns the kinds that -t selects, or fallback if -t is absent.
-func (c *call) parseTypes(fallback kinds) (kinds, error) {
+// parseTypeFlag returns the entity types that the -t flag selects, or fallback if -t is absent.
+func (c *call) parseTypeFlag(fallback kinds) (kinds, error) {
 	if !c.hasFlag('t') {
 		return fallback, nil
 	}
@@ -25,8 +25,8 @@ func (c *call) parseTypes(fallback kinds) (kinds, error) {
 	return all, nil
 }
 
-// parseDepth returns the recursion depth that -r or -d selects.
-func (c *call) parseDepth() (int, error) {
+// parseRecursionDepth returns the recursion depth that -r or -d selects.
+func (c *call) parseRecursionDepth() (int, error) {
 	if c.hasFlag('d') {
 		n, err := strconv.Atoi(c.flagValue('d', ""))
 		if err != nil || n < 0 {
@@ -124,11 +124,11 @@ func compareEntities(a, b entity) int {
 }
 
 func (z *ZFS) runList(c *call) error {
-	want, err := c.parseTypes(filesystem)
+	want, err := c.parseTypeFlag(filesystem)
 	if err != nil {
 		return err
 	}
-	depth, err := c.parseDepth()
+	depth, err := c.parseRecursionDepth()
 	if err != nil {
 		return err
 	}
@@ -180,11 +180,11 @@ func checkPropertiesSimulated(c *call, names []string) error {
 }
 
 func (z *ZFS) runGet(c *call) error {
-	want, err := c.parseTypes(everything)
+	want, err := c.parseTypeFlag(everything)
 	if err != nil {
 		return err
 	}
-	depth, err := c.parseDepth()
+	depth, err := c.parseRecursionDepth()
 	if err != nil {
 		return err
 	}

@@ -43,8 +43,8 @@ var (
 	sourceGUID         = regexp.MustCompile(`incremental source (0x[0-9a-f]+) no longer`)
 )
 
-// outputColumns returns the property that each field of an output line holds. A "value" column
-// holds the property that the line itself names.
+// outputColumns returns the ZFS property name for each column of a command's output. The name
+// "value" is a placeholder: the property is then named in another column of the same line.
 func outputColumns(argv []string) []string {
 	fields := map[string]string{
 		"zfs get": "name,property,value,source", "zpool get": "name,property,value,source",
@@ -73,14 +73,14 @@ func outputColumns(argv []string) []string {
 // -o in argv.
 func requestedProperty(argv []string, columns int) string {
 	for i, arg := range argv[2:] {
-		if !strings.HasPrefix(arg, "-") && i+2 != columns+1 && !takesValue(argv[i+1]) {
+		if !strings.HasPrefix(arg, "-") && i+2 != columns+1 && !optionTakesValue(argv[i+1]) {
 			return arg
 		}
 	}
 	return ""
 }
 
-func takesValue(option string) bool { return option == "-t" || option == "-d" || option == "-s" }
+func optionTakesValue(option string) bool { return option == "-t" || option == "-d" || option == "-s" }
 
 func findCellsInLine(columns []string, start int, line string) []transcript.Cell {
 	fields := strings.Split(line, "\t")

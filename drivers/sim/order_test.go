@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/sim"
 )
 
-func TestOrderSortsUnorderedOutput(t *testing.T) {
+func TestOnlyHashOrderedToolOutputIsSorted(t *testing.T) {
 	unordered := "cannot destroy 'a@1': has clones\nuse '-R' to destroy the following datasets:\nz\nb\ncannot destroy 'a@2': has clones\nuse '-R' to destroy the following datasets:\nd\nc\n"
 	ordered := "cannot destroy 'a@1': has clones\nuse '-R' to destroy the following datasets:\nb\nz\ncannot destroy 'a@2': has clones\nuse '-R' to destroy the following datasets:\nc\nd\n"
 	tests := []struct{ command, output, want string }{

@@ -42,8 +42,8 @@ type nativeProperty struct {
 	readonly   bool
 	createOnly bool // whether the property can only be set at creation
 	inherit    bool
-	// limited means that zfs tracks the property only if a limit is set, and then reports its
-	// source as local.
+	// limited marks a count property, such as snapshot_count. zfs tracks it only if the dataset has
+	// a count limit, and then reports its source as "local".
 	limited bool
 	value   string   // default value
 	values  []string // allowed values; nil allows any
@@ -184,8 +184,8 @@ func (z *ZFS) lookupProperty(e entity, name string) value {
 	return value{def.value, "default"}
 }
 
-// lookupCountProperty returns the number of file systems or snapshots below d, if d has a limit on
-// either.
+// lookupCountProperty returns the filesystem_count or snapshot_count of d. Both are unset unless d
+// has a filesystem_limit or a snapshot_limit.
 func (z *ZFS) lookupCountProperty(d *dataset, name string) value {
 	if d.props["filesystem_limit"] == "" && d.props["snapshot_limit"] == "" {
 		return none

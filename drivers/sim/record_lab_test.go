@@ -117,7 +117,7 @@ func runScript(t *testing.T, r *transcript.Recorder, file string) {
 		if comment, ok := strings.CutPrefix(line, "# "); ok {
 			r.Comment(comment)
 		} else if line != "" {
-			s.runLine(line)
+			s.runScriptLine(line)
 		}
 	}
 }
@@ -129,7 +129,7 @@ type script struct {
 	last    string
 }
 
-func (s *script) runLine(line string) {
+func (s *script) runScriptLine(line string) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), recordTimeout)
 	defer cancel()
 	line, text, fed := strings.Cut(line, " <<")
@@ -151,7 +151,7 @@ func (s *script) runLine(line string) {
 		_, err = s.r.Stream(ctx, c, nil, &written)
 		s.streams[into] = []byte(written.String())
 	case from != "":
-		got, err = s.r.Stream(ctx, c, strings.NewReader(s.streamInput(from)), nil)
+		got, err = s.r.Stream(ctx, c, strings.NewReader(s.savedStreamAsStdin(from)), nil)
 	default:
 		got, err = s.r.Run(ctx, c)
 	}
@@ -174,7 +174,7 @@ func (s *script) parseCommand(line string) tool.Cmd {
 	return tool.Cmd{Name: argv[0], Args: argv[1:]}
 }
 
-func (s *script) streamInput(from string) string {
+func (s *script) savedStreamAsStdin(from string) string {
 	words := strings.Fields(from)
 	stream := s.streams[words[0]]
 	if len(words) > 1 {

@@ -132,7 +132,8 @@ func (z *ZFS) resolveIncrementalBase(c *call, s *snapshot, from string) (guid ui
 	return e.bookmark.guid, base, nil
 }
 
-// isInSnapshotLineage reports whether e belongs to the file system of s or to one of its origins.
+// isInSnapshotLineage reports whether e belongs to the same file system as s, or to an ancestor
+// from which that file system was cloned.
 func (z *ZFS) isInSnapshotLineage(e entity, s *snapshot) bool {
 	for d := s.dataset; d != nil; d = d.origin.dataset {
 		if e.fileSystem() == d {
@@ -160,8 +161,9 @@ func (z *ZFS) resolveResumeToken(c *call, token string) (h header, offset int, s
 		return h, 0, nil, nil, notSimulatedError("send -t from a suspended pool")
 	case ok && e.snap.guid == parsed.To:
 	case z.hasSnapshotWithGUID(parsed.To) && parsed.From != 0 && c.hasFlag('n'):
-		// The token's GUID matches a received copy of the snapshot. Real zfs picks that copy, and
-		// fails because its file system lacks the base snapshot.
+		// Simulate a quirk of zfs. If the resume token's GUID matches a received copy of the
+		// snapshot, zfs picks that copy. It then fails, because the copy's file system lacks the
+		// base snapshot.
 		return h, 0, nil, nil, newResumeError("Invalid cross-device link")
 	case z.hasSnapshotWithGUID(parsed.To):
 		return h, 0, nil, nil, notSimulatedError("a token of a snapshot that has another name now")

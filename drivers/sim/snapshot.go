@@ -54,7 +54,7 @@ func (z *ZFS) takeSnapshots(c *call, snapshots []*snapshot) error {
 		return err
 	}
 	for _, s := range snapshots {
-		s.identity, s.props, s.holds = z.newIdentity(), withSettings(nil, set), make(map[string]int64)
+		s.identity, s.props, s.holds = z.newGUIDAndCreationTime(), withSettings(nil, set), make(map[string]int64)
 		if err := z.takeSnapshot(s); err != nil {
 			return err
 		}

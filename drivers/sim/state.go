@@ -32,7 +32,7 @@ func scanFileMetadata(root string, skip func(string) (skipped, mounted bool)) (s
 			return err
 		}
 		if skipped, _ := skip(path); skipped {
-			return skipEntry(entry)
+			return skipIfDirectory(entry)
 		}
 		var st unix.Stat_t
 		if err := unix.Lstat(path, &st); err != nil {

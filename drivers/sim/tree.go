@@ -46,7 +46,7 @@ func packTree(root string, skip func(string) (skipped, mounted bool)) ([]node, e
 			nodes = append(nodes, node{Path: path[len(root):], Mode: unix.S_IFDIR | 0o755})
 		}
 		if skipped {
-			return skipEntry(entry)
+			return skipIfDirectory(entry)
 		}
 		var st unix.Stat_t
 		if err := unix.Lstat(path, &st); err != nil {
@@ -144,20 +144,20 @@ func readUserXattrs(path string) ([][2]string, error) {
 // unpackTree creates a file tree from nodes. root must not exist.
 func unpackTree(nodes []node, root string) error {
 	for _, n := range nodes {
-		if err := n.createEntry(root); err != nil {
+		if err := n.createFileEntry(root); err != nil {
 			return fmt.Errorf("sim: copy: %w", err)
 		}
 	}
 	// Process the deepest entries first, because changing a directory's entries changes its mtime.
 	for i := len(nodes) - 1; i >= 0; i-- {
-		if err := nodes[i].applyMetadata(root + nodes[i].Path); err != nil {
+		if err := nodes[i].applyFileMetadata(root + nodes[i].Path); err != nil {
 			return fmt.Errorf("sim: copy: %w", err)
 		}
 	}
 	return nil
 }
 
-func (n node) createEntry(root string) error {
+func (n node) createFileEntry(root string) error {
 	to := root + n.Path
 	if n.Linked {
 		return os.Link(root+n.Same, to)
@@ -173,8 +173,8 @@ func (n node) createEntry(root string) error {
 	return n.writeExtents(to)
 }
 
-// applyMetadata sets the extended attributes, mode and mtime of a copied file.
-func (n node) applyMetadata(to string) error {
+// applyFileMetadata sets the extended attributes, mode and mtime of a copied file.
+func (n node) applyFileMetadata(to string) error {
 	for _, attr := range n.Attrs {
 		if err := unix.Lsetxattr(to, attr[0], []byte(attr[1]), 0); err != nil {
 			return err
@@ -216,7 +216,7 @@ func removeTree(root string) error {
 // skipNothing is a skip function that includes every path.
 func skipNothing(string) (skipped, mounted bool) { return false, false }
 
-func skipEntry(entry fs.DirEntry) error {
+func skipIfDirectory(entry fs.DirEntry) error {
 	if entry.IsDir() {
 		return fs.SkipDir
 	}

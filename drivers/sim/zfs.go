@@ -86,7 +86,7 @@ func (z *ZFS) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 // Stream implements tool.Streamer.
 func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, newCancellationError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	run, err := parseCall(c)
 	var failed *failure
@@ -113,7 +113,7 @@ func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io
 	}
 	z.releaseSentSnapshot(run)
 	if ctx.Err() != nil {
-		return tool.Result{}, contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return tool.Result{}, newCancellationError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 	return run.toResult(ioErr)
 }
@@ -133,8 +133,8 @@ func (c *call) toResult(ioErr error) (tool.Result, error) {
 	return tool.Result{Stdout: stdout, Stderr: stderr}, nil
 }
 
-// contextError returns the error that tool.Machine reports when a tool's context is done.
-func contextError(c tool.Cmd, what string, err, canceled error) error {
+// newCancellationError returns the error that tool.Machine reports when a tool's context is done.
+func newCancellationError(c tool.Cmd, what string, err, canceled error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		canceled = cairn.ErrTimeout
 	}

@@ -104,7 +104,7 @@ func parseCommandLine(line string) tool.Cmd {
 	return tool.Cmd{Name: words[0], Args: words[1:]}
 }
 
-func TestContentsFollowDatasetOperations(t *testing.T) {
+func TestSnapshotCloneAndRollbackPreserveFiles(t *testing.T) {
 	b := newFixture(t)
 	b.mustRun("zfs create tank/a")
 	b.mustRun("zfs create tank/a/child")
@@ -269,9 +269,9 @@ func TestSentSnapshotIsBusy(t *testing.T) {
 	b.mustRun("zfs destroy tank/a@s1")
 }
 
-// TestReceiveFromABrokenReader checks that the received data is retained, and that the error wraps
-// both the read error and the tool's exit error.
-func TestReceiveFromABrokenReader(t *testing.T) {
+// TestReceiveKeepsDataAfterReadError checks that the received data is retained, and that the error
+// wraps both the read error and the tool's exit error.
+func TestReceiveKeepsDataAfterReadError(t *testing.T) {
 	b := newFixture(t)
 	b.mustRun("zfs create tank/a")
 	b.fillTree(b.joinPath("tank/a"), strings.Repeat("one", 20))
@@ -325,7 +325,7 @@ func canceledContext(t *testing.T) context.Context {
 	return ctx
 }
 
-func TestInjectedFaults(t *testing.T) {
+func TestInjectedFaultsFailCommands(t *testing.T) {
 	b := newFixture(t)
 	b.mustRun("zfs create tank/a")
 	b.z.FailNext("cannot create 'tank/b': the disk is on fire")
