@@ -20,7 +20,7 @@ import (
 // directory cannot become a subvolume, and files cannot be renamed into one. Until the copy is
 // complete, removing the replica restores the original under its name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
@@ -160,7 +160,7 @@ func (o *op) checkAdoptable(name string, size int64) error {
 // Release copies the replica's files with reflinks into a plain subvolume, renames that to name,
 // and removes the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
@@ -199,8 +199,8 @@ func (f observation) isBeingAdoptedOrReleased(name string) bool {
 	case stateReleasing, stateReleased:
 		return f.Released == name
 	}
-	// An empty state means that the metadata is already removed, so the caller must verify the name
-	// itself.
+	// An empty state means that the metadata is already removed, so no name is recorded. Accept any
+	// name; the caller must verify it.
 	return f.State == ""
 }
 
@@ -218,8 +218,8 @@ func (o *op) startRelease(f *observation, name string) error {
 	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-// returnDataToUser moves the data of an incomplete adoption or release to its external name.
-func (o *op) returnDataToUser(f *observation) error {
+// moveDataToUnmanagedName moves the data of an incomplete adoption or release to its external name.
+func (o *op) moveDataToUnmanagedName(f *observation) error {
 	switch f.State {
 	case stateAdopting:
 		if exists, err := pathExists(o.replicaPath("origin")); err != nil || !exists {
@@ -268,7 +268,7 @@ func (o *op) checkReleased(name string) error {
 
 // Survey lists the directories and subvolumes that have no Cairn tag.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	found, err = runQuery(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
+	found, err = runReadOnlyCall(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
 			return (&op{Pool: p, ctx: ctx}).sumApparentFileSizes(dir)
 		})

@@ -19,7 +19,7 @@ import (
 // alternates between the driver and the bare tools followed by a flush. "ratio" is the driver's
 // throughput divided by that of the tools.
 func BenchmarkReplicate(b *testing.B) {
-	if !enterBenchNamespace(b) {
+	if !ensureMountNamespace(b) {
 		return
 	}
 	disks := newDisks(b, 2)
@@ -46,9 +46,9 @@ func BenchmarkReplicate(b *testing.B) {
 	b.ReportMetric(float64(b.N)*(large+small*8<<10)/mib/bare.Seconds(), "tools-MiB/s")
 }
 
-// enterBenchNamespace reports whether the process has its own mount namespace. If not, it runs the
+// ensureMountNamespace reports whether the process has its own mount namespace. If not, it runs the
 // benchmark in a child process that has one.
-func enterBenchNamespace(b *testing.B) bool {
+func ensureMountNamespace(b *testing.B) bool {
 	if isInMountNamespace(b) {
 		return true
 	}
@@ -61,7 +61,7 @@ func enterBenchNamespace(b *testing.B) bool {
 }
 
 func BenchmarkRounds(b *testing.B) {
-	if enterBenchNamespace(b) {
+	if ensureMountNamespace(b) {
 		drivertest.BenchmarkRounds(b, newFixture(b, newDisks(b, 1)[0], nil).p, gib/2)
 	}
 }

@@ -180,7 +180,7 @@ func (o *op) ensurePoolTag(mustExist bool) error {
 // Info reports the size of the file system, or MaxBytes if that is lower. Free is the kernel's
 // estimate, because it depends on what will be written.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return runQuery(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+	return runReadOnlyCall(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
 		if err := o.checkPoolTag(); err != nil {
 			return drivers.Info{}, err
 		}

@@ -206,9 +206,9 @@ func TestReceiveRejectsBadStreams(t *testing.T) {
 	})
 }
 
-// TestUploadsAreNotCopied checks that an upload in progress during a snapshot does not reach a
-// clone, a standby or reverted data.
-func TestUploadsAreNotCopied(t *testing.T) {
+// TestUnfinishedUploadsAreNotCopied checks that an upload in progress during a snapshot does not
+// reach a clone, a standby or reverted data.
+func TestUnfinishedUploadsAreNotCopied(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
 		object := f.mustCreate("r1", gib/8)

@@ -25,19 +25,19 @@ func (o *op) runModifyingStep(name string, change func() error) error {
 	return o.step(name, change)
 }
 
-// runMutation runs f, which may modify the replica, under the replica's lock.
-func runMutation[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+// runWithReplicaLock runs f, which may modify the replica, under the replica's lock.
+func runWithReplicaLock[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// runMutationNoResult is like runMutation for a function that returns only an error.
-func runMutationNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
-	_, err := runMutation(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runWithReplicaLockNoResult is like runWithReplicaLock for a function that returns only an error.
+func runWithReplicaLockNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
+	_, err := runWithReplicaLock(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// runQuery runs f, which does not modify the replica. An empty id refers to the pool itself.
-func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+// runReadOnlyCall runs f, which does not modify the replica. An empty id refers to the pool itself.
+func runReadOnlyCall[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
 	return calls.Inspect(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
@@ -55,8 +55,9 @@ func (o *op) runTool(step, name string, args ...string) error {
 	})
 }
 
-// runStreaming runs the btrfs tool with the given input and output, either of which may be nil.
-func (o *op) runStreaming(stdin io.Reader, stdout io.Writer, args ...string) error {
+// runBtrfsWithStreams runs the btrfs tool with the given input and output, either of which may be
+// nil.
+func (o *op) runBtrfsWithStreams(stdin io.Reader, stdout io.Writer, args ...string) error {
 	_, err := o.runner.Stream(o.ctx, tool.Cmd{Name: "btrfs", Args: args}, stdin, stdout)
 	return messages.Diagnose(err)
 }

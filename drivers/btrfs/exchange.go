@@ -49,7 +49,7 @@ func (o *op) receiveFromOtherDriver(path string, spec drivers.ReceiveSpec, r io.
 		return "", err
 	}
 	if spec.Base == "" {
-		err = o.createEmptyLayout(path)
+		err = o.createSubvolumeWithDirs(path)
 	} else {
 		err = o.snapshotSubvolume("begin tree", o.replicaPath("snapshots", string(spec.Base)), path, false)
 	}

@@ -71,8 +71,9 @@ func TestErrorClassification(t *testing.T) {
 	}
 }
 
-// TestExtentSize checks that only data extents of the given generation or later count.
-func TestExtentSize(t *testing.T) {
+// TestExtentSizeSkipsHolesAndOldExtents checks that only data extents of the given generation or
+// later count.
+func TestExtentSizeSkipsHolesAndOldExtents(t *testing.T) {
 	item := func(kind byte, disk uint64, size int) []byte {
 		item := make([]byte, size)
 		item[0], item[8], item[20] = 7, 200, kind
@@ -104,8 +105,9 @@ func TestExtentSize(t *testing.T) {
 	}
 }
 
-// TestEqualsSnapshot checks the only cases in which Changed may return 0.
-func TestEqualsSnapshot(t *testing.T) {
+// TestEqualsSnapshotOnlyWithoutLaterWrites checks when live data counts as equal to a snapshot.
+// Only in these cases may Pool.Changed report 0 changed bytes.
+func TestEqualsSnapshotOnlyWithoutLaterWrites(t *testing.T) {
 	a, b, c := uuid{1}, uuid{2}, uuid{3}
 	tests := []struct {
 		name       string

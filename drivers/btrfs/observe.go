@@ -82,8 +82,8 @@ func (o *op) observeReplicaOnce() (observation, error) {
 	return observation{}, cairn.ErrNotFound
 }
 
-// observeDir reads a replica's directory. It reports missing files only if the directory has not
-// moved in the meantime, and otherwise returns errMoved.
+// observeDir reads a replica's state from its directory. If files are missing because a concurrent
+// call moved the directory, it returns errMoved instead of reporting damage.
 func (o *op) observeDir(dir string) (observation, error) {
 	info, err := os.Lstat(dir)
 	if err != nil {
@@ -211,8 +211,9 @@ func (o *op) cleanUpInterruptedCalls(f *observation) error {
 		return err
 	}
 	for _, s := range f.snapshots {
-		// A revert swaps the data subvolume with a new copy at the path "aside". If the data
-		// subvolume is the newer of the two, the swap has happened, so record the revert.
+		// Record an interrupted revert if it has taken effect. A revert swaps the data subvolume
+		// with a new copy at the path "aside". If the data subvolume is the newer of the two, the
+		// swap has happened.
 		if f.data.ParentUUID == s.UUID && f.data.Created > aside.Created && f.Reverted != s.id {
 			f.Reverted = s.id
 			if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {

@@ -152,9 +152,9 @@ type groupQueue struct {
 	ids []uint64
 }
 
-// push appends id. If the queue is then too long, it removes and returns the oldest ID, whose group
-// the kernel has had time to delete.
-func (d *groupQueue) push(id uint64) (oldest uint64, ok bool) {
+// pushAndEvictOldest appends a quota group ID. If the queue is then too long, it removes and
+// returns the oldest ID. By then the kernel has had time to delete that group.
+func (d *groupQueue) pushAndEvictOldest(id uint64) (oldest uint64, ok bool) {
 	const maxQueued = 16
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -170,7 +170,7 @@ func (d *groupQueue) push(id uint64) (oldest uint64, ok bool) {
 // 6.11 and later do that themselves after a delay. On older kernels orphaned groups accumulate, and
 // every commit must process them.
 func (o *op) dropQuotaGroup(id uint64) error {
-	oldest, ok := o.deletedGroups.push(id)
+	oldest, ok := o.deletedGroups.pushAndEvictOldest(id)
 	if !ok || !o.quota.isEnabled() {
 		return nil
 	}

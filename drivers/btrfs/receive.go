@@ -23,7 +23,7 @@ import (
 // snapshotted, because the kernel cannot move a read-only subvolume. The data is unchanged until
 // Revert.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
@@ -60,7 +60,7 @@ func (o *op) receiveFull(spec drivers.ReceiveSpec, r io.Reader) error {
 				return err
 			}
 		}
-		return o.createDataCopy(snapshot, filepath.Join(work, "data"), want, true)
+		return o.cloneDataSubvolume(snapshot, filepath.Join(work, "data"), want, true)
 	})
 	return err
 }
@@ -122,7 +122,7 @@ func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, lef
 		*leftOut, err = o.receiveFromOtherDriver(path, spec, r)
 	} else {
 		in := &commandReader{in: bufio.NewReaderSize(r, copyBytes)}
-		err = o.runModifyingStep("receive", func() error { return o.runStreaming(in, nil, "receive", filepath.Dir(path)) })
+		err = o.runModifyingStep("receive", func() error { return o.runBtrfsWithStreams(in, nil, "receive", filepath.Dir(path)) })
 		if errors.Is(err, errTreeFollows) {
 			if err = o.removePath(path); err == nil {
 				err = o.receiveFileArchive(path, spec, in.in)
@@ -160,7 +160,7 @@ func (p *Pool) Partial(context.Context, cairn.ReplicaID) (token string, snap cai
 // Abandon removes the remains of an interrupted receive. It also removes the replica if that
 // receive created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "abandon", func(o *op) error {
 		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil

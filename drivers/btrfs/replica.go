@@ -16,7 +16,7 @@ import (
 
 // Stat returns the state of one replica without walking its files.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runQuery(ctx, p, id, "stat", (*op).statReplica)
+	return runReadOnlyCall(ctx, p, id, "stat", (*op).statReplica)
 }
 
 func (o *op) statReplica() (drivers.Object, error) {
@@ -29,7 +29,7 @@ func (o *op) statReplica() (drivers.Object, error) {
 
 // List returns the state of all replicas without walking their files.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		return pooldir.List(p.path, p.poolID, func(id cairn.ReplicaID) (drivers.Object, error) {
 			return (&op{Pool: p, ctx: ctx, id: id}).statReplica()
 		})
@@ -38,7 +38,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 
 // Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		want := newMetadata(spec, stateReady)
 		return o.ensureReplica(spec, want, func(work string) error {
 			data := filepath.Join(work, "data")
@@ -52,13 +52,13 @@ func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Obj
 
 // createDataSubvolume creates an empty data subvolume with its directories and its limit.
 func (o *op) createDataSubvolume(path string, m metadata) error {
-	if err := o.createEmptyLayout(path); err != nil {
+	if err := o.createSubvolumeWithDirs(path); err != nil {
 		return err
 	}
 	return o.setQuotaLimit(path, m.quotaLimit())
 }
 
-func (o *op) createEmptyLayout(path string) error {
+func (o *op) createSubvolumeWithDirs(path string) error {
 	if err := o.createSubvolume(path); err != nil {
 		return err
 	}
@@ -108,9 +108,9 @@ func (o *op) statReplicaIfSpecMatches(f observation, want metadata) (drivers.Obj
 	return o.toDriverObject(f)
 }
 
-// buildReplica creates the complete replica in the work directory and then commits it. The remains
-// of an earlier attempt keep their metadata, and thus their epoch, until the new metadata replaces
-// it.
+// buildReplica creates the complete replica in the work directory and then renames it into the
+// pool. The metadata of an earlier attempt is overwritten rather than deleted, so that a crash
+// cannot lose the epoch.
 func (o *op) buildReplica(want metadata, populate func(work string) error) error {
 	work := o.workDir(o.id)
 	if err := o.mkdir("make replica", work, 0o700); err != nil {
@@ -139,7 +139,7 @@ func (o *op) buildReplica(want metadata, populate func(work string) error) error
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete", func(o *op) error {
 		f, err := o.observeReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -173,7 +173,7 @@ func (o *op) moveToWorkDir(f observation) error {
 	if !f.committed {
 		return nil
 	}
-	if err := o.returnDataToUser(&f); err != nil {
+	if err := o.moveDataToUnmanagedName(&f); err != nil {
 		return err
 	}
 	if err := o.removeWorkDir(); err != nil {
@@ -213,10 +213,10 @@ func (o *op) clearWorkDir(work string) error {
 	return nil
 }
 
-// Resize changes the quota limit, and then the size in the metadata. A sealed replica gets its new
-// limit when it is unsealed.
+// Resize changes the quota limit, and then the size in the metadata. A sealed (read-only) replica
+// gets its new limit only when it becomes writable again.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
@@ -246,8 +246,8 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 	})
 }
 
-// extendVolume grows a volume atomically. A sealed volume is replaced by a larger copy that is
-// already sealed.
+// extendVolume grows a volume atomically. A sealed (read-only) volume is replaced by a larger
+// read-only copy.
 func (o *op) extendVolume(f observation, size int64) error {
 	if size < f.Size {
 		return fmt.Errorf("a volume cannot shrink: %w", cairn.ErrNotSupported)
@@ -274,7 +274,7 @@ func (o *op) growDisk(m metadata, data string) error {
 // whether shared with snapshots or not. It flushes the file system so that recent writes are
 // included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "usage", func(o *op) (int64, error) {
 		f, err := o.observeReplica()
 		if err != nil {
 			return 0, err
@@ -289,7 +289,7 @@ func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 // Seal makes the data read-only, which rejects new opens for writing. It then sets a limit that
 // rejects writes to files that are already open.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "seal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "seal", func(o *op) error {
 		_, err := o.observeReadyReplica(epoch)
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -297,13 +297,13 @@ func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 		if err != nil {
 			return err
 		}
-		return o.sealSubvolume(o.replicaPath("data"))
+		return o.blockWritesToSubvolume(o.replicaPath("data"))
 	})
 }
 
-// sealSubvolume blocks all writes to a subvolume and flushes earlier ones. It lifts the limit
-// first, because the kernel rejects changes to a subvolume that is at its limit.
-func (o *op) sealSubvolume(path string) error {
+// blockWritesToSubvolume blocks all writes to a subvolume and flushes earlier ones. It lifts the
+// limit first, because the kernel rejects changes to a subvolume that is at its limit.
+func (o *op) blockWritesToSubvolume(path string) error {
 	s, err := statSubvolume(path)
 	if err != nil {
 		return err
@@ -324,7 +324,7 @@ func (o *op) sealSubvolume(path string) error {
 
 // Unseal makes the data writable again and restores its limit.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "unseal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "unseal", func(o *op) error {
 		f, err := o.observeReadyReplica(epoch)
 		if err != nil || !f.data.isReadOnly() {
 			return err

@@ -55,9 +55,9 @@ type searchArgs struct {
 // searchHeaderSize is the size of struct btrfs_ioctl_search_header, which precedes each item.
 const searchHeaderSize = 32
 
-// forEachItem calls visit for the items of a subvolume with keys between from and to. It may skip
-// items that are older than generation since.
-func (s *searchArgs) forEachItem(subvolume int, from, to key, since uint64, visit func(at key, item []byte)) error {
+// forEachBTreeItem calls visit for each B-tree item of a subvolume in the key range [from, to]. It
+// may skip items that are older than the given generation.
+func (s *searchArgs) forEachBTreeItem(subvolume int, from, to key, since uint64, visit func(at key, item []byte)) error {
 	for {
 		s.MinInode, s.MinKind, s.MinOffset, s.MinGeneration = from.inode, from.kind, from.offset, since
 		s.MaxInode, s.MaxKind, s.MaxOffset, s.MaxGeneration = to.inode, to.kind, to.offset, math.MaxUint64
@@ -83,7 +83,7 @@ func (s *searchArgs) forEachItem(subvolume int, from, to key, since uint64, visi
 // later. It avoids "btrfs subvolume find-new", which crashes on paths longer than 4,096 bytes.
 func bytesWrittenSince(subvolume int, since uint64) (bytes int64, err error) {
 	last := key{math.MaxUint64, math.MaxUint8, math.MaxUint64}
-	err = new(searchArgs).forEachItem(subvolume, key{}, last, since, func(at key, item []byte) {
+	err = new(searchArgs).forEachBTreeItem(subvolume, key{}, last, since, func(at key, item []byte) {
 		if at.kind == extentItem {
 			bytes += extentSize(item, since)
 		}
@@ -113,7 +113,7 @@ type inodeVersion struct{ created, changed uint64 }
 // readInodeVersion returns the version of an inode, or the zero value if it cannot be read.
 func (s *searchArgs) readInodeVersion(subvolume int, inode uint64) (v inodeVersion) {
 	at := key{inode: inode, kind: inodeItem}
-	err := s.forEachItem(subvolume, at, at, 0, func(_ key, item []byte) {
+	err := s.forEachBTreeItem(subvolume, at, at, 0, func(_ key, item []byte) {
 		if len(item) >= 16 {
 			v = inodeVersion{binary.LittleEndian.Uint64(item), binary.LittleEndian.Uint64(item[8:])}
 		}
@@ -124,9 +124,10 @@ func (s *searchArgs) readInodeVersion(subvolume int, inode uint64) (v inodeVersi
 	return v
 }
 
-// newFileUnchangedPredicate returns a predicate that tells archive.Diff which files of a snapshot
-// are unchanged from its base. Taking a snapshot ends a transaction, so any later write changes the
-// inode's version, even in data that a revert copied from the snapshot. Clocks play no part.
+// newFileUnchangedPredicate returns a function that reports whether a file is the same in a
+// snapshot and its base. The function compares inode versions, so it does not depend on clocks.
+// Taking a snapshot ends a transaction, so any later write changes the inode's version. This also
+// holds for data that a revert copied from the snapshot.
 func newFileUnchangedPredicate(snapshot, base int) func(n *tree.Node, before *unix.Stat_t) bool {
 	s := new(searchArgs)
 	return func(n *tree.Node, before *unix.Stat_t) bool {

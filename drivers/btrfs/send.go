@@ -23,13 +23,13 @@ type fallbackSet struct {
 	ids map[cairn.ReplicaID]bool
 }
 
-func (r *fallbackSet) contains(id cairn.ReplicaID) bool {
+func (r *fallbackSet) usesArchiveFallback(id cairn.ReplicaID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.ids[id]
 }
 
-func (r *fallbackSet) addOrRemove(id cairn.ReplicaID, member bool) {
+func (r *fallbackSet) setUsesArchiveFallback(id cairn.ReplicaID, member bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ids == nil {
@@ -72,7 +72,7 @@ func (o *op) writeStream(spec drivers.SendSpec, paths []string, w io.Writer) err
 		return err
 	}
 	if spec.Version < streamVersion {
-		err := o.runStreaming(nil, w, args...)
+		err := o.runBtrfsWithStreams(nil, w, args...)
 		if errors.Is(err, errPathTooLong) {
 			err = fmt.Errorf("upgrade the receiving node, or shorten the path: %w", err)
 		}
@@ -84,20 +84,20 @@ func (o *op) writeStream(spec drivers.SendSpec, paths []string, w io.Writer) err
 	if m.Volume {
 		return o.sendFileArchive(spec, paths, archive.Version, w)
 	}
-	if !isFull || !o.sendFallbacks.contains(o.id) {
+	if !isFull || !o.sendFallbacks.usesArchiveFallback(o.id) {
 		kernel := &commandWriter{to: w}
-		err := o.runStreaming(nil, kernel, args...)
+		err := o.runBtrfsWithStreams(nil, kernel, args...)
 		if err == nil {
 			return kernel.flushIncompleteCommand()
 		}
 		if !errors.Is(err, errPathTooLong) {
 			return err
 		}
-		o.sendFallbacks.addOrRemove(o.id, true)
+		o.sendFallbacks.setUsesArchiveFallback(o.id, true)
 	}
 	err = o.sendFileArchive(spec, paths, archive.Exact, w)
 	if err == nil && isFull {
-		o.sendFallbacks.addOrRemove(o.id, false) // The next send tries the native stream again.
+		o.sendFallbacks.setUsesArchiveFallback(o.id, false) // The next send tries the native stream again.
 	}
 	return err
 }
@@ -135,8 +135,8 @@ func (o *op) checkSendable(spec drivers.SendSpec) (since uint64, err error) {
 }
 
 // firstGenerationAfterSnapshot returns the first btrfs generation whose writes are not in the
-// snapshot. A received snapshot gets its data after its creation, so its last change counts instead
-// of its creation.
+// snapshot. Normally this follows the generation that created the snapshot. A received snapshot is
+// filled after its creation, so its last change is used instead.
 func (s subvolume) firstGenerationAfterSnapshot() uint64 {
 	if s.Received != (uuid{}) && s.ReceivedAt >= s.Created {
 		return s.Generation + 1
@@ -147,7 +147,7 @@ func (s subvolume) firstGenerationAfterSnapshot() uint64 {
 
 // SendSize estimates a stream's size as the amount of data that is newer than the base.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return runQuery(ctx, p, id, "send size", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "send size", func(o *op) (int64, error) {
 		since, err := o.checkSendable(spec)
 		if err != nil {
 			return 0, err
@@ -168,7 +168,7 @@ const emptyStream = 128
 // Changed estimates the bytes written since a snapshot by comparing btrfs generations. Generations
 // reflect only writes that are on disk, so before it returns 0, it flushes and compares again.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return runQuery(ctx, p, id, "changed", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "changed", func(o *op) (int64, error) {
 		if n, err := o.estimateChangedBytes(since); err != nil || n > 0 {
 			return n, err
 		}

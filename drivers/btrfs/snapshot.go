@@ -14,7 +14,7 @@ import (
 
 // CreateSnapshot takes the snapshot with one atomic command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runWithReplicaLock(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -40,7 +40,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 // DeleteSnapshot removes one snapshot. Only a running send can prevent that; clones share the
 // snapshot's blocks but do not depend on it.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 // data. It does so even after an earlier revert to the same snapshot, because clients may have
 // written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -94,7 +94,7 @@ func (o *op) revertToSnapshot(f observation, snap cairn.SnapshotID) error {
 // replaceData atomically replaces the data with a copy of the subvolume at source, and then writes
 // f's metadata.
 func (o *op) replaceData(f observation, source string) error {
-	if err := o.createDataCopy(source, o.replicaPath("aside"), f.metadata, f.data.isReadOnly()); err != nil {
+	if err := o.cloneDataSubvolume(source, o.replicaPath("aside"), f.metadata, f.data.isReadOnly()); err != nil {
 		return err
 	}
 	if err := o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(o.replicaPath("aside"), o.replicaPath("data")) }); err != nil {
@@ -109,7 +109,7 @@ func (o *op) replaceData(f observation, source string) error {
 // Clone creates a replica whose data is a writable copy of a snapshot. The clone does not depend on
 // the snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		want := newMetadata(spec, stateReady)
 		want.Source = snap
 		return o.ensureReplica(spec, want, func(work string) error {
@@ -118,7 +118,7 @@ func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.
 			if err != nil {
 				return fmt.Errorf("source replica %s: %w", source, err)
 			}
-			return o.createDataCopy(path, work+"/data", want, false)
+			return o.cloneDataSubvolume(path, work+"/data", want, false)
 		})
 	})
 }

@@ -75,8 +75,8 @@ const (
 // remain writable.
 func (s subvolume) isReadOnly() bool { return s.Flags&flagReadOnly != 0 }
 
-// statSubvolume returns the subvolume whose root is path, or fs.ErrNotExist if the path is
-// certainly absent. Its generation covers only writes before the last flush.
+// statSubvolume returns the kernel's information about the subvolume at path, or fs.ErrNotExist if
+// the path is certainly absent. The reported generation does not reflect unflushed writes.
 func statSubvolume(path string) (subvolume, error) {
 	kind, err := pathKind(path)
 	switch {
@@ -145,9 +145,10 @@ func (o *op) setReadOnly(path string, on bool) error {
 	return o.runTool("set read-only "+value, "btrfs", "property", "set", "-t", "subvol", path, "ro", value)
 }
 
-// createDataCopy snapshots source at path as a future data subvolume. It removes uploads that were
-// in progress, applies the size and limit in m, and seals the copy if requested.
-func (o *op) createDataCopy(source, path string, m metadata, sealed bool) error {
+// cloneDataSubvolume creates a snapshot of source at path, to become a replica's live data. It
+// removes unfinished uploads from the copy, and applies the size and quota limit in m. If sealed is
+// set, it makes the copy read-only.
+func (o *op) cloneDataSubvolume(source, path string, m metadata, sealed bool) error {
 	if err := o.removePath(path); err != nil {
 		return err
 	}
@@ -172,7 +173,7 @@ func (o *op) createDataCopy(source, path string, m metadata, sealed bool) error 
 		return err
 	}
 	if sealed {
-		return o.sealSubvolume(path)
+		return o.blockWritesToSubvolume(path)
 	}
 	return o.setQuotaLimit(path, m.quotaLimit())
 }

@@ -31,8 +31,8 @@ type identity struct {
 	Changed uint64
 }
 
-// streamIdentity returns the identity under which s is sent. A received subvolume uses that of its
-// original, as in the kernel's send_subvol_begin.
+// streamIdentity returns the UUID and generation that identify s in a stream. A received subvolume
+// uses the UUID of the subvolume that it was copied from, as in the kernel's send_subvol_begin.
 func (s subvolume) streamIdentity() identity {
 	if s.Received != (uuid{}) {
 		return identity{s.Received, s.Changed}

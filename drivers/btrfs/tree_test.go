@@ -79,8 +79,8 @@ func (p *pair) fingerprintLastSnapshot(f *fixture, id cairn.ReplicaID) string {
 	return "nothing"
 }
 
-// swapRoles makes the standby active and the active replica a standby.
-func (p *pair) swapRoles() {
+// swapActiveAndStandby makes the standby active and the active replica a standby.
+func (p *pair) swapActiveAndStandby() {
 	p.Helper()
 	must(p, p.active.p.Seal(p.Context(), p.from, 2))
 	must(p, p.standby.p.Revert(p.Context(), p.to, 2, p.last))
@@ -88,12 +88,12 @@ func (p *pair) swapRoles() {
 	p.active, p.standby, p.from, p.to = p.standby, p.active, p.to, p.from
 }
 
-func (p *pair) activeRoot() string { return p.active.mustStat(p.from).Root }
+func (p *pair) activeReplicaRoot() string { return p.active.mustStat(p.from).Root }
 
 // writeNestedFile writes a file below the given number of directories, each with a 100-byte name.
 func (p *pair) writeNestedFile(levels int, text string) {
 	p.Helper()
-	top, err := tree.Open(unix.AT_FDCWD, p.activeRoot())
+	top, err := tree.Open(unix.AT_FDCWD, p.activeReplicaRoot())
 	must(p, err)
 	defer top.Release()
 	at := tree.NewCursor(top)
@@ -118,7 +118,7 @@ func TestLongPathsFallBackToFileArchive(t *testing.T) {
 		p := &pair{TB: t, active: newFixture(t, disks[0], nil), standby: newFixture(t, disks[1], nil), from: "a1", to: "b1"}
 		_, err := p.active.p.Create(t.Context(), newSpecWithEpoch2("a1"))
 		must(t, err)
-		inRoot := func(name string) string { return filepath.Join(p.activeRoot(), name) }
+		inRoot := func(name string) string { return filepath.Join(p.activeReplicaRoot(), name) }
 		// These are directory depths, at 100 bytes per level. The middle one gives a path of 3,600
 		// bytes, which the kernel can send but "btrfs receive" may be unable to use.
 		const short, narrow, long = 1, 36, 50
@@ -146,9 +146,9 @@ func TestLongPathsFallBackToFileArchive(t *testing.T) {
 				must(t, errors.Join(unix.Removexattr(inRoot("acl/dir"), "security.cairn"), os.Rename(inRoot("acl"), inRoot("moved"))))
 				must(t, errors.Join(os.WriteFile(inRoot("again"), randomBytes(mib), 0o644), os.Remove(inRoot("linked"))))
 			}, false},
-			{"roles swapped, other files", func() { p.swapRoles(); p.writeNestedFile(short, "three") }, false},
+			{"roles swapped, other files", func() { p.swapActiveAndStandby(); p.writeNestedFile(short, "three") }, false},
 			{"a long path again", func() { p.writeNestedFile(long, "two") }, true},
-			{"roles swapped back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
+			{"roles swapped back, other files", func() { p.swapActiveAndStandby(); p.writeNestedFile(short, "four") }, false},
 			// The kernel's stream removes a directory tree from the top down, so it contains no
 			// long path.
 			{"the long path is removed", func() {
