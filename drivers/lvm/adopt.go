@@ -15,7 +15,7 @@ import (
 // Adopt turns an unmanaged logical volume into a replica. It tags the volume, renames it to the
 // replica ID and then marks it ready.
 func (p *store) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "adopt "+name, func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "adopt "+name, func(o *op) (drivers.Object, error) {
 		if err := errors.Join(o.checkSpec(spec), checkName("logical volume", name)); err != nil {
 			return drivers.Object{}, err
 		}
@@ -81,7 +81,7 @@ func (o *op) findAdoptableVolume(all listing, name string, size int64) (volume, 
 	case int64(v.Size) < size && o.files == nil:
 		return volume{}, fmt.Errorf("logical volume %s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", o.lvPath(name), v.Size, size, cairn.ErrPrecondition)
 	}
-	return *v, errors.Join(checkVolumeNotInUse(*v), o.checkFileSystem(*v))
+	return *v, errors.Join(checkVolumeNotInUse(*v), o.checkHasSupportedFileSystem(*v))
 }
 
 // unadoptableReason returns why this pool cannot adopt an unmanaged volume, or "" if it can.
@@ -110,7 +110,7 @@ func (o *op) renameVolume(v *volume, name string) error {
 // Release turns a replica into an unmanaged volume. It records the release in a tag, renames the
 // volume and then removes Cairn's tags.
 func (p *store) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runMutationNoResult(ctx, p, id, "release as "+name, func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "release as "+name, func(o *op) error {
 		if err := checkName("logical volume", name); err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func (o *op) unmanageVolume(v volume, name string) error {
 // Survey lists the unmanaged logical volumes of the volume group. A volume whose origin is a
 // replica is reported as a snapshot of that replica.
 func (p *store) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	unmanaged, err := runQuery(ctx, p, "", "survey", func(o *op) (unmanaged []drivers.Foreign, err error) {
+	unmanaged, err := runReadOnlyCall(ctx, p, "", "survey", func(o *op) (unmanaged []drivers.Foreign, err error) {
 		all, err := o.listVolumes()
 		for _, v := range all.volumes {
 			if len(v.tags) > 0 {

@@ -13,7 +13,7 @@ import (
 // AdoptSnapshot adopts an unmanaged thin snapshot of the replica. It tags the snapshot, renames it
 // and then marks it ready.
 func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runMutationNoResult(ctx, p.store, id, "adopt snapshot "+name, func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "adopt snapshot "+name, func(o *op) error {
 		if err := errors.Join(cairn.CheckName("snapshot", string(snap)), checkName("logical volume", name)); err != nil {
 			return err
 		}
@@ -31,7 +31,9 @@ func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint
 			if err != nil {
 				return err
 			}
-			if int64(v.Size) != f.head.roundToExtents(size) { // The replica was extended after the snapshot was taken.
+			// If the replica was extended after the snapshot was taken, record the snapshot's own
+			// size.
+			if int64(v.Size) != f.head.roundToExtents(size) {
 				size = int64(v.Size)
 			}
 			err = o.setTags(&v, "of="+string(id), "snapshot="+string(snap), "size="+strconv.FormatInt(size, 10), "state="+stateAdopting, "adopted="+name)
@@ -57,7 +59,8 @@ func (o *op) findAdoptableSnapshot(f replicaVolumes, name string) (volume, error
 		return volume{}, err
 	}
 	v := all.findVolume(name)
-	if v == nil { // The name may be the ID of a managed snapshot.
+	// No volume has this name, but it may be the ID of a snapshot that Cairn already manages.
+	if v == nil {
 		if _, err := f.findSnapshot(cairn.SnapshotID(name)); err == nil {
 			return volume{}, fmt.Errorf("snapshot %s is already managed: %w", name, cairn.ErrExists)
 		}
@@ -75,7 +78,7 @@ func (o *op) findAdoptableSnapshot(f replicaVolumes, name string) (volume, error
 // ReleaseSnapshot turns a snapshot into an unmanaged volume. It records the release in a tag,
 // renames the snapshot and then removes Cairn's tags.
 func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error {
-	return runMutationNoResult(ctx, p.store, id, "release snapshot "+string(snap), func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "release snapshot "+string(snap), func(o *op) error {
 		if err := errors.Join(cairn.CheckName("snapshot", string(snap)), checkName("logical volume", name)); err != nil {
 			return err
 		}

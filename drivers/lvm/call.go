@@ -20,19 +20,19 @@ type op struct {
 	id  cairn.ReplicaID
 }
 
-// runMutation runs f, which may modify the replica, under the replica's lock.
-func runMutation[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runWithReplicaLock runs f, which may modify the replica, under the replica's lock.
+func runWithReplicaLock[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
-// runMutationNoResult is like runMutation for a function that returns only an error.
-func runMutationNoResult(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := runMutation(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runWithReplicaLockNoResult is like runWithReplicaLock for a function that returns only an error.
+func runWithReplicaLockNoResult(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := runWithReplicaLock(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// runQuery runs the read-only function f. An empty ID stands for the pool itself.
-func runQuery[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runReadOnlyCall runs the read-only function f. An empty ID stands for the pool itself.
+func runReadOnlyCall[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Inspect(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
@@ -58,7 +58,7 @@ func (o *op) runLVM(name string, args ...string) error {
 // leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
 // locks its metadata.
 func (o *op) runLVMWithoutRepair(name string, args ...string) error {
-	deviceArgs, err := o.disks.groupDevicesArgs(o)
+	deviceArgs, err := o.disks.devicesArgsForVolumeGroup(o)
 	if err != nil {
 		return err
 	}

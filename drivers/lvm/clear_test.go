@@ -84,10 +84,10 @@ func TestZeroOnDeleteLeavesNoDataOnDisk(t *testing.T) {
 				spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 64 << 20, Format: cairn.FormatBlock, Specs: tt.specs}
 				object, err := p.Create(t.Context(), spec)
 				must(t, err)
-				must(t, writeText(object.Root, secret+" 1"))
+				must(t, writeTextToVolume(object.Root, secret+" 1"))
 				_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 				must(t, err)
-				must(t, writeText(object.Root, secret+" 2"))
+				must(t, writeTextToVolume(object.Root, secret+" 2"))
 				spec.ID = "r2"
 				_, err = p.Clone(t.Context(), spec, "r1", "s1")
 				must(t, errors.Join(err, p.Revert(t.Context(), "r1", 1, "s1")))
@@ -145,7 +145,7 @@ func diskContains(disk, text string) (found bool, err error) {
 	return found, errors.Join(err, f.Close())
 }
 
-func writeText(root, text string) error { return writeTextAt(root, text, 20<<20) }
+func writeTextToVolume(root, text string) error { return writeTextAt(root, text, 20<<20) }
 
 func writeTextAt(root, text string, at int64) error {
 	f, err := os.OpenFile(root, os.O_RDWR, 0)

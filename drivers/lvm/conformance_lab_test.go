@@ -84,17 +84,18 @@ func (m machine) visitMappedRanges(root string, visit func(start, end int64) err
 	return nil
 }
 
-// TestLabConformance runs the conformance clause that depends most on the real tools. TestLabNBD
-// covers the other tools, and TestLabConformanceSweep runs every clause.
+// TestLabConformance runs the conformance clause that depends most on the real tools.
+// TestLabNBDWritesReachLogicalVolume covers the other tools, and
+// TestLabThinVolumeConformanceSweep runs every clause.
 func TestLabConformance(t *testing.T) {
 	h := newLabMachine(t).newHarness()
 	h.Clauses = []string{"send: what is sent is what is received"}
 	drivertest.Conformance(t, h)
 }
 
-// TestLabConformanceSweep runs the whole conformance suite. It takes minutes under emulation, so it
-// runs only with CAIRN_SWEEP_EVERY=1.
-func TestLabConformanceSweep(t *testing.T) {
+// TestLabThinVolumeConformanceSweep runs the whole conformance suite. It takes minutes under
+// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+func TestLabThinVolumeConformanceSweep(t *testing.T) {
 	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}

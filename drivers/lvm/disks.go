@@ -25,8 +25,8 @@ type disks struct {
 	discovered []string
 }
 
-// dropDiscoveredDisks drops the discovered disks and reports whether they will be discovered again,
-// which is not the case for configured disks.
+// dropDiscoveredDisks clears the cached list of discovered disks. It reports whether the next
+// command will repeat the discovery, which is false if the operator configured the disks.
 func (d *disks) dropDiscoveredDisks() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -34,11 +34,11 @@ func (d *disks) dropDiscoveredDisks() bool {
 	return len(d.configured) == 0
 }
 
-// groupDevicesArgs returns the --devices arguments for the volume group, discovering its disks if
-// necessary.
-func (d *disks) groupDevicesArgs(o *op) ([]string, error) {
+// devicesArgsForVolumeGroup returns the --devices arguments for the volume group, discovering its
+// disks if necessary.
+func (d *disks) devicesArgsForVolumeGroup(o *op) ([]string, error) {
 	if len(d.configured) > 0 {
-		return devicesArgs(d.configured), nil
+		return disksToDevicesArgs(d.configured), nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -49,10 +49,10 @@ func (d *disks) groupDevicesArgs(o *op) ([]string, error) {
 		}
 		d.discovered = found
 	}
-	return devicesArgs(d.discovered), nil
+	return disksToDevicesArgs(d.discovered), nil
 }
 
-func devicesArgs(disks []string) []string {
+func disksToDevicesArgs(disks []string) []string {
 	var args []string
 	for _, disk := range disks {
 		args = append(args, "--devices", disk)
@@ -75,7 +75,7 @@ func (d *disks) discoverGroupDisks(o *op) ([]string, error) {
 		} `json:"report"`
 	}
 	if len(local) > 0 {
-		out, err := o.runTool(tool.Cmd{Name: "pvs", Args: slices.Concat(devicesArgs(local), asJSON, []string{"-o", "pv_name,vg_name"})})
+		out, err := o.runTool(tool.Cmd{Name: "pvs", Args: slices.Concat(disksToDevicesArgs(local), asJSON, []string{"-o", "pv_name,vg_name"})})
 		if err != nil {
 			return nil, fmt.Errorf("disks: %w", err)
 		}

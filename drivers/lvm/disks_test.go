@@ -81,15 +81,15 @@ func TestDiscoveryScansOnlyLocalDisks(t *testing.T) {
 	for group, want := range map[string][]string{"data": {"--devices", "/dev/md0", "--devices", "/dev/sda1"}, "guests": nil} {
 		runner := &fakePVS{}
 		o := &op{store: &store{group: group, runner: runner, disks: disks{sys: sys}}, ctx: t.Context()}
-		on, err := o.disks.groupDevicesArgs(o)
+		on, err := o.disks.devicesArgsForVolumeGroup(o)
 		if !slices.Equal(on, want) || errors.Is(err, cairn.ErrUnavailable) != (want == nil) {
 			t.Errorf("disks of %s: %v, %v; want %v", group, on, err, want)
 		}
-		if _, secondErr := o.disks.groupDevicesArgs(o); secondErr == nil && runner.calls != 1 {
+		if _, secondErr := o.disks.devicesArgsForVolumeGroup(o); secondErr == nil && runner.calls != 1 {
 			t.Errorf("the disks of %s were discovered %d times", group, runner.calls)
 		}
-		if !slices.Equal(runner.deviceArgs, devicesArgs(got)) {
-			t.Errorf("--devices arguments = %v, want %v", runner.deviceArgs, devicesArgs(got))
+		if !slices.Equal(runner.deviceArgs, disksToDevicesArgs(got)) {
+			t.Errorf("--devices arguments = %v, want %v", runner.deviceArgs, disksToDevicesArgs(got))
 		}
 	}
 }

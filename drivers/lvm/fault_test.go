@@ -61,7 +61,7 @@ func TestNoChangesWhileDiskIsMissing(t *testing.T) {
 	}
 }
 
-func TestRemovedVolumeIsAbsentOnlyWithoutSnapshots(t *testing.T) {
+func TestReplicaWithOnlySnapshotsLeftIsNotReportedAbsent(t *testing.T) {
 	l := newFixture(t)
 	_, err := l.m.runLVM("lvremove", "-f", "data/r1")
 	must(t, err)
@@ -124,9 +124,9 @@ func TestLVMErrorClassification(t *testing.T) {
 	}
 }
 
-// If lvcreate is killed during a snapshot, the volume's users could hang for ever, LVM could take
-// the snapshot at a later time, and in the worst case the thin pool could accept no new volumes.
-// The driver must repair all of these.
+// The driver must repair the damage from an lvcreate that is killed during a snapshot. The volume's
+// users could hang for ever. LVM could take the snapshot later, with the wrong data. In the worst
+// case, the thin pool could reject all new volumes.
 func TestRecoveryFromKilledLVCreate(t *testing.T) {
 	for name, at := range map[string]lvmsim.Moment{"before the kernel creates the snapshot": lvmsim.BeforeCut, "before LVM records the snapshot": lvmsim.BeforeValid} {
 		t.Run(name, func(t *testing.T) {
@@ -177,7 +177,7 @@ func TestHangingCommandTimesOut(t *testing.T) {
 
 // Every LVM command must list the disks that it may read, so that it never sees a guest's volume
 // group.
-func TestCommandsListTheirDevices(t *testing.T) {
+func TestLVMCommandsAreRestrictedToListedDisks(t *testing.T) {
 	l := newFixture(t)
 	recorder := &recordingRunner{Runner: l.m.Runner}
 	m := l.m

@@ -104,9 +104,9 @@ func (o *op) mkfs() error {
 	return o.runFSTool(tool.Cmd{Name: args[0], Args: append(args[1:len(args):len(args)], f.head.Path)})
 }
 
-// checkFileSystem returns an error if a volume to be adopted as a share contains no supported file
-// system.
-func (o *op) checkFileSystem(v volume) error {
+// checkHasSupportedFileSystem returns an error if a volume to be adopted as a share contains no
+// supported file system.
+func (o *op) checkHasSupportedFileSystem(v volume) error {
 	if o.files == nil {
 		return nil
 	}

@@ -174,13 +174,13 @@ func (o *op) listVolumes() (listing, error) {
 
 func (o *op) checkPoolTag(all *listing) error {
 	if o.isThick() {
-		return o.checkGroupTag(all)
+		return o.checkVolumeGroupOwnerTag(all)
 	}
 	pool := all.findVolume(o.thin)
 	if pool == nil {
 		return fmt.Errorf("thin pool %s does not exist: %w", o.lvPath(o.thin), cairn.ErrUnavailable)
 	}
-	if err := o.checkOwner(pool.tags["pool"]); err != nil {
+	if err := o.checkPoolOwnerTag(pool.tags["pool"]); err != nil {
 		return fmt.Errorf("thin pool %s: %w", o.lvPath(o.thin), err)
 	}
 	return nil
@@ -218,7 +218,7 @@ func queryLVMReport[T any](o *op, lister, columns, target string, missing func(T
 }
 
 func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
-	deviceArgs, err := o.disks.groupDevicesArgs(o)
+	deviceArgs, err := o.disks.devicesArgsForVolumeGroup(o)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -227,7 +227,9 @@ func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing fu
 		return nil, 0, err
 	}
 	var parsed struct {
-		Report []map[string][]T `json:"report"` // key "lv" for lvs, "vg" for vgs
+		// Report holds the rows under the key "lv" in the output of lvs, and under "vg" in the
+		// output of vgs.
+		Report []map[string][]T `json:"report"`
 	}
 	if err := json.Unmarshal(out, &parsed); err != nil || len(parsed.Report) != 1 {
 		return nil, 0, fmt.Errorf("%s: want a report as JSON, not %.100q: %w", lister, out, errors.Join(err, cairn.ErrCorrupt))

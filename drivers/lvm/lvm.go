@@ -77,8 +77,9 @@ type store struct {
 	listings     listings
 	devices      deviceUsers
 	writeTracker writeTracker
-	files        *shareMounts // nil in a pool of block volumes
-	hasThinDelta atomic.Bool  // whether the version of thin_delta has passed checkThinDelta
+	// files holds the mount state of a pool of file shares. It is nil in a pool of block volumes.
+	files        *shareMounts
+	hasThinDelta atomic.Bool // whether the version of thin_delta has passed checkThinDelta
 }
 
 var (
@@ -159,7 +160,7 @@ func (o *op) initThinPool(mustExist bool) error {
 		return err
 	}
 	owner, holds := pool.tags["pool"], ""
-	if err := o.checkOwner(owner); err != nil && (owner != "" || mustExist) {
+	if err := o.checkPoolOwnerTag(owner); err != nil && (owner != "" || mustExist) {
 		return err
 	}
 	if o.replicaFormat() == cairn.FormatFiles {
@@ -191,8 +192,8 @@ func (s *store) replicaFormat() cairn.Format {
 	return cairn.FormatBlock
 }
 
-// checkOwner returns an error unless the value of the cairn.pool tag is this pool's ID.
-func (s *store) checkOwner(owner string) error {
+// checkPoolOwnerTag returns an error unless the value of the cairn.pool tag is this pool's ID.
+func (s *store) checkPoolOwnerTag(owner string) error {
 	switch owner {
 	case string(s.poolID):
 		return nil

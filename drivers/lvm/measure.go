@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Measure returns the space used by all replicas, with two runs of lvs. LVM reports no usage for
-// inactive thin volumes, and snapshots are active only while they are being read.
+// Measure returns the space used by all replicas, with two runs of lvs. The usage of a thin
+// snapshot is usually unknown: LVM reports it only for active volumes, and a snapshot is active
+// only while it is being read.
 func (p *store) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
 		o := &op{store: p, ctx: ctx}
@@ -52,7 +53,9 @@ func (o *op) queryAllocatedBytes() (map[string]int64, error) {
 		Name    string `json:"lv_name"`
 		Size    number `json:"lv_size"`
 		Missing number `json:"vg_missing_pv_count"`
-		Data    string `json:"data_percent"` // a string, because "" (unknown) differs from 0
+		// Data is the allocated percentage of the volume. It is a string, so that "" (unknown)
+		// differs from 0.
+		Data string `json:"data_percent"`
 	}
 	rows, err := queryLVMReport[row](o, "lvs", "lv_name,lv_size,vg_missing_pv_count,data_percent", o.group, func(r row) int64 { return int64(r.Missing) })
 	for _, r := range rows {

@@ -118,8 +118,8 @@ func (o *op) ensureMounted(v *volume) error {
 }
 
 // unmountShutDownFS unmounts a file system that the kernel has shut down, for example after a disk
-// error or in a full thin pool. The file system becomes usable only after the exporters' mounts of
-// it are gone too, so it returns an error that tells the operator how to remove them.
+// error or in a full thin pool. The file system stays unusable until the exporters' mounts of it
+// are removed too. The returned error tells the operator how to remove them.
 func (o *op) unmountShutDownFS(v volume) error {
 	device, err := deviceNumber(v.Path)
 	all, listErr := mounts.Read(mounts.Own)
@@ -143,8 +143,8 @@ func (o *op) tryGrowFileSystem(v volume) {
 	}
 }
 
-// replayJournal replays the journal of a file system that Seal shut down, and tags the share as
-// fully sealed.
+// replayJournal finishes making a share read-only after Seal had to shut down its file system. It
+// replays the journal by mounting and unmounting, and then sets the cairn.sealed tag.
 func (o *op) replayJournal(v *volume) error {
 	if err := o.mount(*v, false); err != nil {
 		return err
@@ -286,9 +286,9 @@ func (o *op) flushVolume(v volume) error {
 // use.
 var superblock = span{start: 1024, end: 2048}
 
-// ignoreSuperblockChange returns no spans if the volume differs from the snapshot only in the ext4
-// superblock. ext4 marks itself as in use again after every snapshot, so an idle share would
-// otherwise always look changed and get new snapshots for ever.
+// ignoreSuperblockChange takes the byte ranges in which a volume differs from a snapshot, and drops
+// them if only the ext4 superblock differs. ext4 rewrites its superblock after every snapshot. An
+// idle share would otherwise always look changed and get new snapshots for ever.
 func (o *op) ignoreSuperblockChange(snap, head volume, spans []span) ([]span, error) {
 	const maxCompared = 16 << 20
 	if o.files == nil || len(spans) != 1 || spans[0].start != 0 || spans[0].isDiscarded || spans[0].end > maxCompared {

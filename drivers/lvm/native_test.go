@@ -57,9 +57,9 @@ func (r privateLVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	return r.Runner.Run(ctx, c)
 }
 
-// TestNativeGroupMetadata checks with the real LVM that the driver's changes are not archived, and
-// that the pool warns before the metadata area is full.
-func TestNativeGroupMetadata(t *testing.T) {
+// TestNativeVGMetadataWarnsAndIsNotArchived checks with the real LVM that the driver's changes are
+// not archived, and that the pool warns before the metadata area is full.
+func TestNativeVGMetadataWarnsAndIsNotArchived(t *testing.T) {
 	if _, err := exec.LookPath("vgcreate"); err != nil {
 		t.Skip(err)
 	}
@@ -98,9 +98,9 @@ func TestNativeGroupMetadata(t *testing.T) {
 	}
 }
 
-// TestNativeLargeSectors checks that a file system created on 512-byte sectors mounts on 4096-byte
-// ones.
-func TestNativeLargeSectors(t *testing.T) {
+// TestNativeFileSystemMountsOn4KSectors checks that a file system created on 512-byte sectors
+// mounts on 4096-byte ones.
+func TestNativeFileSystemMountsOn4KSectors(t *testing.T) {
 	known, err := os.ReadFile("/proc/filesystems")
 	must(t, err)
 	for _, fileSystem := range lvm.FileSystems() {

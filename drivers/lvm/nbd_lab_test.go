@@ -22,7 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// allowAllGuard is a guard that permits serving every replica.
+// allowAllGuard is a drivers.Guard that permits serving every replica.
 type allowAllGuard struct{}
 
 func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
@@ -41,9 +41,9 @@ const (
 	secret  = "w-Secret_1"
 )
 
-// TestLabNBD writes to a volume over NBD, as a host does, and checks that writes, discards and
-// resizes reach the logical volume.
-func TestLabNBD(t *testing.T) {
+// TestLabNBDWritesReachLogicalVolume writes to a volume over NBD, as a host does, and checks that
+// writes, discards and resizes reach the logical volume.
+func TestLabNBDWritesReachLogicalVolume(t *testing.T) {
 	m := newLabMachine(t)
 	_, err := m.Run(t.Context(), tool.Cmd{Name: "modprobe", Args: []string{"nbd"}})
 	must(t, err)

@@ -16,7 +16,7 @@ import (
 // base. A newly created replica has the snapshot's data. The data of an existing replica is
 // unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runMutationNoResult(ctx, p.store, spec.ID, "receive", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, spec.ID, "receive", func(o *op) error {
 		if err := errors.Join(o.checkSpec(spec.CreateSpec), cairn.CheckName("snapshot", string(spec.Snapshot))); err != nil {
 			return err
 		}
@@ -189,7 +189,8 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 			if err := o.runModifyingStep("flush", f.Sync); err != nil {
 				return err
 			}
-			// Clear the resume offset: after this point, a failure requires a new stream.
+			// The stream is complete, so remove the tag with the resume offset. If a later step
+			// fails, the whole stream must be sent again.
 			return o.setTags(v, "at=")
 		case errors.Is(err, errInterrupted) && received > recorded:
 			return errors.Join(err, o.saveResumeOffset(v, f, stream, received))
@@ -208,8 +209,9 @@ func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 	}
 }
 
-// writeRecord writes one stream record to the volume, or zeros if data is nil. It does nothing if
-// length is zero or less, which happens when the sender's last extent reaches beyond this volume.
+// writeRecord writes one stream record to the volume, or zeros if data is nil. It ignores a record
+// with a length of zero or less. Such a record lies beyond the end of this volume, in the sender's
+// last extent.
 func (o *op) writeRecord(f *os.File, at, length int64, data []byte) error {
 	if length <= 0 {
 		return nil
@@ -258,7 +260,7 @@ func (o *op) removePartialReceive(f replicaVolumes) error {
 
 // Abandon removes the incomplete replica or snapshots that a stream left.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p.store, id, "abandon", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "abandon", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil

@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// stuckPoolPattern matches LVM's error about a thin volume that exists in the kernel but is not
-// recorded as created, because a command was killed in between. LVM retries that creation before
-// every other change to the pool, and fails each time.
+// stuckPoolPattern matches LVM's error for a thin pool that is blocked by a half-created volume. A
+// killed command created the volume in the kernel, but did not record that in LVM's metadata. LVM
+// retries the creation before every other change to the pool, and fails each time.
 var stuckPoolPattern = regexp.MustCompile(`already contains? thin device with device_id ([0-9]+)`)
 
 // orphanedCOWPattern matches LVM's error after a command was killed between creating the
@@ -126,8 +126,9 @@ func (o *op) repairAfterKilledCommand(cmdErr error) error {
 	return errors.Join(fmt.Errorf("%w: %w", cmdErr, cairn.ErrUnknownOutcome), err)
 }
 
-// unblockThinPool removes the thin volume with the given device ID that blocks the pool. It does so
-// only if the volume was never complete. Otherwise the operator must decide.
+// unblockThinPool removes a half-created volume that makes all changes to the thin pool fail.
+// thinID is the volume's device ID. If the volume was ever complete, it is left for the operator to
+// handle.
 func (o *op) unblockThinPool(cmdErr error, thinID string) error {
 	all, err := o.listVolumes()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // Stat returns the state of one replica. It activates a complete replica that is inactive, for
 // example after a reboot.
 func (p *store) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runQuery(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -50,7 +50,7 @@ func (o *op) activateAndStat(f replicaVolumes) (drivers.Object, error) {
 // List returns all replicas, with one run of lvs. It activates nothing, so an inactive replica is
 // not ready until Stat has activated it.
 func (p *store) List(ctx context.Context) ([]drivers.Object, error) {
-	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		all, err := o.listVolumes()
 		if err != nil {
 			return nil, err
@@ -119,7 +119,7 @@ func (s *store) checkSpec(spec drivers.CreateSpec) error {
 
 // Create creates an empty replica.
 func (p *store) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{}, func(pool volume) error {
 			if err := o.checkMinSize(spec.Size); err != nil {
 				return err
@@ -182,8 +182,9 @@ type provenance struct {
 	adopted string
 }
 
-// ensureReplica returns the requested replica if it exists. Otherwise it removes any incomplete one
-// that cannot be resumed and calls build, passing the thin pool's volume.
+// ensureReplica returns the requested replica, and creates it if necessary by calling the build
+// function with the thin pool's own volume. An incomplete replica is first removed, unless its
+// creation can resume.
 func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(pool volume) error) (drivers.Object, error) {
 	if err := o.checkSpec(spec); err != nil {
 		return drivers.Object{}, err
@@ -239,7 +240,7 @@ func (o *op) statReplicaIfSpecMatches(f replicaVolumes, size int64, want provena
 
 // Delete removes a volume that has no snapshots.
 func (p *store) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete", func(o *op) error {
 		all, err := o.listVolumes()
 		if err != nil {
 			return err
@@ -284,7 +285,7 @@ func (o *op) removeReplica(f replicaVolumes) error {
 
 // Resize extends a volume, also while it is in use.
 func (p *store) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}

@@ -51,8 +51,9 @@ func (o *op) loadSnapshotModule() {
 	}
 }
 
-// faultyThinDelta matches the output of thin_delta -V for versions 1.0.0 to 1.0.5. Version 1.0.0
-// calls itself "thin_delta 0.9.0", and the real 0.9.0 prints only the number.
+// faultyThinDelta matches the output of thin_delta -V for the faulty versions 1.0.0 to 1.0.5.
+// Version 1.0.0 wrongly prints "thin_delta 0.9.0". The real version 0.9.0 prints only "0.9.0" and
+// does not match.
 var faultyThinDelta = regexp.MustCompile(`^(thin_delta 0\.9\.0|(thin_delta )?1\.0\.[0-5])($|\D)`)
 
 // checkThinDelta returns cairn.ErrNotSupported if thin_delta is missing or can report changed

@@ -23,7 +23,7 @@ const checkpointInterval = 4 << 30
 // Partial returns the resume token and the snapshot ID of an interrupted stream. The token contains
 // the offset reached and the base.
 func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
-	_, err = runQuery(ctx, p.store, id, "partial", func(o *op) (struct{}, error) {
+	_, err = runReadOnlyCall(ctx, p.store, id, "partial", func(o *op) (struct{}, error) {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return struct{}{}, nil

@@ -70,7 +70,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			if part.start, part.end = max(part.start, from), min(part.end, int64(snap.Size)); part.start >= part.end {
 				continue
 			}
-			if err := o.sendByteRange(s, uncachedReader{f}, part); err != nil {
+			if err := o.sendVolumeRange(s, uncachedReader{f}, part); err != nil {
 				return err
 			}
 		}
@@ -91,7 +91,7 @@ func (o uncachedReader) ReadAt(data []byte, at int64) (int, error) {
 	return n, unix.Fadvise(int(o.device.Fd()), at, int64(n), unix.FADV_DONTNEED)
 }
 
-func (o *op) sendByteRange(s *streamWriter, f io.ReaderAt, part span) error {
+func (o *op) sendVolumeRange(s *streamWriter, f io.ReaderAt, part span) error {
 	if part.isDiscarded {
 		return s.writeRecord(recordZeros, part.start, part.end-part.start, nil)
 	}
@@ -113,7 +113,7 @@ func (o *op) sendByteRange(s *streamWriter, f io.ReaderAt, part span) error {
 
 // SendSize estimates the size of a stream from the thin pool's metadata.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return runQuery(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
 		snap, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
@@ -139,7 +139,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // last ran. Without a baseline it runs thin_delta. An idle volume therefore costs one run of
 // thin_delta per restart.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return runQuery(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
@@ -148,8 +148,8 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		if err != nil {
 			return 0, err
 		}
-		// Report a change, so that the caller reverts again and thereby finishes an interrupted
-		// revert.
+		// A revert was interrupted. Report that the data has changed, so that the caller repeats
+		// the revert and thereby finishes it.
 		if !f.isReady() || len(f.leftovers) > 0 {
 			return 1, nil
 		}
@@ -182,7 +182,8 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 	})
 }
 
-// writeTracker stores, for each replica, the device's write counter at the last comparison with a
+// writeTracker detects changes to volumes cheaply, from the kernel's count of bytes written to each
+// device. For each replica, it stores the count from the last comparison of the volume with a
 // snapshot.
 type writeTracker struct {
 	sys string // mount point of sysfs
@@ -191,8 +192,8 @@ type writeTracker struct {
 	baselines map[cairn.ReplicaID]writeBaseline
 }
 
-// writeBaseline records the write counter at a comparison with a snapshot, and how many bytes
-// differed at that time.
+// writeBaseline is the result of comparing a volume with a snapshot: the bytes that differed, and
+// the device's count of written bytes at that time.
 type writeBaseline struct {
 	snapshot     string
 	counter      writeCounter
@@ -201,7 +202,9 @@ type writeBaseline struct {
 
 // writeCounter is the number of bytes written to or discarded from a device since its activation.
 type writeCounter struct {
-	device uint64 // the kernel's diskseq, which is unique until the next boot
+	// device is the kernel's sequence number for the block device (diskseq). It is unique until the
+	// next boot.
+	device uint64
 	bytes  int64
 }
 

@@ -75,7 +75,7 @@ var errNeedsMount = errors.New("is not mounted")
 // Stat returns the state of one replica. It mounts a complete replica that is not mounted, for
 // example after a reboot. It also finishes an interrupted seal or resize.
 func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	object, err := runQuery(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
+	object, err := runReadOnlyCall(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -88,7 +88,7 @@ func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, 
 	if !errors.Is(err, errNeedsMount) {
 		return object, err
 	}
-	return runMutation(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
@@ -102,7 +102,7 @@ func (s *Shares) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	if _, err := s.Stat(ctx, id); err != nil {
 		return 0, err
 	}
-	return runQuery(ctx, s.store, id, "usage", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, s.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
@@ -129,7 +129,7 @@ const (
 // flushes the file system and shuts it down. All writes then fail, and the file system is mounted
 // again once the files are closed.
 func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, s.store, id, "seal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, s.store, id, "seal", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -161,7 +161,7 @@ func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 
 // Unseal mounts the file system for writing.
 func (s *Shares) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, s.store, id, "unseal", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, s.store, id, "unseal", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -178,21 +178,22 @@ func (s *Shares) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) e
 	})
 }
 
-// Survey lists the unmanaged volumes, and reports those without a supported file system as unfit.
+// Survey lists the volumes that Cairn does not manage. It marks those without a supported file
+// system as not adoptable.
 func (s *Shares) Survey(ctx context.Context, after string, limit int) ([]drivers.Foreign, bool, error) {
 	found, more, err := s.Pool.Survey(ctx, after, limit)
 	if err != nil {
 		return nil, false, err
 	}
-	_, err = runQuery(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
+	_, err = runReadOnlyCall(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
 		all, err := o.listVolumes()
 		for i := range found {
 			v := all.findVolume(found[i].Name)
 			if v == nil || found[i].Unfit != "" {
 				continue
 			}
-			// detectFS does not activate the volume, so an inactive volume is not reported as
-			// unfit.
+			// Mark a volume without a supported file system as not adoptable. An inactive volume is
+			// not marked, because detectFS does not activate it.
 			if _, _, err := detectFS(v.Path); errors.Is(err, errUnknownFS) {
 				found[i].Unfit = errUnknownFS.Error()
 			}

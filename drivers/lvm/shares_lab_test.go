@@ -161,8 +161,8 @@ func TestLabSharesCrash(t *testing.T) {
 	}
 }
 
-// TestLabShares runs the conformance clauses that depend most on the kernel. TestLabSharesSweep
-// runs every clause.
+// TestLabShares runs the conformance clauses that depend most on the kernel.
+// TestLabFileShareConformanceSweep runs every clause.
 func TestLabShares(t *testing.T) {
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) {
@@ -173,9 +173,9 @@ func TestLabShares(t *testing.T) {
 	}
 }
 
-// TestLabSharesSweep runs the whole conformance suite on file shares. It takes many minutes under
-// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
-func TestLabSharesSweep(t *testing.T) {
+// TestLabFileShareConformanceSweep runs the whole conformance suite on file shares. It takes many
+// minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+func TestLabFileShareConformanceSweep(t *testing.T) {
 	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}

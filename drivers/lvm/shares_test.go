@@ -10,9 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvm"
 )
 
-// TestPoolFormatIsFixed checks that a thin pool keeps the format of its first use, volumes or file
-// shares. It cannot be opened for the other format, and rejects replicas of that format.
-func TestPoolFormatIsFixed(t *testing.T) {
+// TestPoolHoldsEitherVolumesOrShares checks that a thin pool keeps the format of its first use,
+// volumes or file shares. It cannot be opened for the other format, and rejects replicas of that
+// format.
+func TestPoolHoldsEitherVolumesOrShares(t *testing.T) {
 	for _, test := range []struct {
 		name          string
 		first, second string // file system for each open; "" opens a pool of volumes

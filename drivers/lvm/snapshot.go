@@ -17,7 +17,7 @@ import (
 
 // CreateSnapshot takes a snapshot that contains all earlier writes.
 func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runWithReplicaLock(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -46,9 +46,9 @@ func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 	})
 }
 
-// takeSnapshot creates an inactive snapshot; see OpenSnapshot. extraTags may include cairn.cut, a
-// timestamp: the snapshot contains all changes made before that time. Snapshots of data from
-// another node have no such tag, because that node's clock may differ.
+// takeSnapshot creates a snapshot, which has no device until OpenSnapshot activates it. extraTags
+// may include cairn.cut, a timestamp: the snapshot contains all changes made before that time.
+// Snapshots of data from another node have no such tag, because that node's clock may differ.
 func (o *op) takeSnapshot(f replicaVolumes, snap cairn.SnapshotID, extraTags ...string) error {
 	size, err := f.head.logicalSize()
 	if err != nil {
@@ -90,7 +90,7 @@ func (o *op) snapshotTagArgs(snap cairn.SnapshotID, size int64, extraTags ...str
 // DeleteSnapshot removes one snapshot. Clones do not depend on it, because the thin pool counts the
 // references to each block.
 func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 // Revert creates a new volume from the snapshot. The new volume replaces the replica's volume as
 // soon as it is complete.
 func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -210,7 +210,7 @@ func (o *op) cloneVolume(from volume, name string, spec drivers.CreateSpec, extr
 
 // Clone creates a replica from a snapshot. In a thin pool the two share their blocks.
 func (p *store) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{source: snap}, func(volume) error {
 			from, release, err := (&op{store: p, ctx: ctx, id: source}).pinSnapshot(snap)
 			if err != nil {
@@ -246,7 +246,7 @@ func (o *op) pinSnapshot(snap cairn.SnapshotID) (v volume, release func(), err e
 
 // OpenSnapshot activates a snapshot, and mounts it if it belongs to a file share.
 func (p *Pool) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p.store, id, "open snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "open snapshot", func(o *op) error {
 		f, err := o.findReplica()
 		if err != nil {
 			return err
@@ -264,7 +264,7 @@ func (p *Pool) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.
 
 // CloseSnapshot unmounts and deactivates a snapshot, unless it is still in use.
 func (p *Pool) CloseSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p.store, id, "close snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "close snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}

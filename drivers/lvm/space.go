@@ -8,14 +8,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Usage thresholds of a thin pool, in percent. The operator is warned from warnPercent, and no new
-// volumes are created from fullPercent.
+// Usage thresholds of a thin pool, in percent. At warnPercent the operator gets a warning, and at
+// fullPercent the driver stops creating volumes.
 const (
 	warnPercent = 80
 	fullPercent = 90
-	// warnMetadataPercent is the warning threshold for metadata usage. It is lower than
-	// warnPercent, because LVM creates no volumes or snapshots from 75% on in a pool with up to 16
-	// MiB of metadata.
+	// warnMetadataPercent is the warning threshold for metadata usage. It is lower than warnPercent
+	// because LVM stops creating volumes and snapshots at 75% usage if the metadata is 16 MiB or
+	// smaller.
 	warnMetadataPercent = 65
 )
 
@@ -29,7 +29,7 @@ const (
 // Info reports the capacity and usage of the thin pool. Metadata usage counts too, because writes
 // also fail when the metadata is full.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return runQuery(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
+	return runReadOnlyCall(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
 		pool, err := o.queryThinPool()
 		if err != nil {
 			return drivers.Info{}, err
@@ -104,7 +104,7 @@ func (o *op) checkFreeSpace() error {
 // Usage returns the space allocated to the volume in the thin pool, including blocks shared with
 // snapshots. LVM reports it with a precision of 0.01%.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return runQuery(ctx, p.store, id, "usage", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err

@@ -101,7 +101,7 @@ func (o *op) initVolumeGroup(mustExist bool) error {
 		return err
 	}
 	owner := parseTags(g.GroupTags)["pool"]
-	if err := o.checkOwner(owner); err != nil && (owner != "" || mustExist) {
+	if err := o.checkPoolOwnerTag(owner); err != nil && (owner != "" || mustExist) {
 		return err
 	}
 	if owner == "" {
@@ -112,9 +112,9 @@ func (o *op) initVolumeGroup(mustExist bool) error {
 	return o.recoverAfterRestart()
 }
 
-// checkGroupTag implements checkPoolTag for thick pools. It queries the volume group separately if
-// the listing has no rows.
-func (o *op) checkGroupTag(all *listing) error {
+// checkVolumeGroupOwnerTag implements checkPoolTag for thick pools. It queries the volume group
+// separately if the listing has no rows.
+func (o *op) checkVolumeGroupOwnerTag(all *listing) error {
 	var g group
 	if len(all.volumes) > 0 {
 		g = all.volumes[0].group
@@ -124,7 +124,7 @@ func (o *op) checkGroupTag(all *listing) error {
 			return err
 		}
 	}
-	if err := o.checkOwner(parseTags(g.GroupTags)["pool"]); err != nil {
+	if err := o.checkPoolOwnerTag(parseTags(g.GroupTags)["pool"]); err != nil {
 		return fmt.Errorf("volume group %s: %w", o.group, err)
 	}
 	all.group = g
@@ -134,7 +134,7 @@ func (o *op) checkGroupTag(all *listing) error {
 // Info reports the capacity as the free space of the volume group plus the size of the pool's
 // volumes. Space used by other volumes does not count.
 func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
-	return runQuery(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
+	return runReadOnlyCall(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
 		all, err := o.listVolumes()
 		if err != nil {
 			return drivers.Info{}, err
@@ -156,7 +156,7 @@ func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 
 // Usage returns the size of the volume, because a thick volume is fully allocated.
 func (t *Thick) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return runQuery(ctx, t.store, id, "usage", func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, t.store, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		return int64(f.head.Size), err
 	})
@@ -164,7 +164,7 @@ func (t *Thick) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 
 // Create creates a volume and fills it with zeros, which takes as long as writing the whole volume.
 func (t *Thick) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runMutation(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		return o.ensureReplica(spec, provenance{}, func(volume) error { return o.buildThickVolume(string(spec.ID), spec, nil) })
 	})
 }
@@ -308,8 +308,8 @@ func (o *op) addZeroedExtents(v volume, to int64) error {
 		if err := o.runLVM("lvremove", "-f", "--config", "devices/issue_discards=0", o.lvPath(tempName)); err != nil {
 			return err
 		}
-		// Deactivate as late as possible, because the system activates all volumes whenever it
-		// discovers their disks.
+		// Deactivate the volume only just before lvextend. The system reactivates all volumes
+		// whenever it discovers their disks, which could undo an earlier deactivation.
 		if hasSnapshots {
 			if err := o.runLVM("lvchange", "-a", "n", path); err != nil {
 				return fmt.Errorf("%s: %w", mustBeIdleMessage, err)

@@ -45,9 +45,9 @@ func newThickLabMachine(t *testing.T) (m machine, file string, createGroup func(
 	}
 }
 
-// TestLabThickSweep runs the whole conformance suite on thick volumes. It takes 15 minutes under
-// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
-func TestLabThickSweep(t *testing.T) {
+// TestLabThickVolumeConformanceSweep runs the whole conformance suite on thick volumes. It takes
+// 15 minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+func TestLabThickVolumeConformanceSweep(t *testing.T) {
 	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
@@ -79,10 +79,10 @@ func TestLabThickLifecycle(t *testing.T) {
 		}
 		must(t, used.Close())
 		for _, snap := range []cairn.SnapshotID{"s1", "s2"} {
-			must(t, writeText(object.Root, secret))
+			must(t, writeTextToVolume(object.Root, secret))
 			_, err := p.CreateSnapshot(t.Context(), "r1", 1, snap)
 			must(t, err)
-			must(t, writeText(object.Root, strings.ToUpper(secret)))
+			must(t, writeTextToVolume(object.Root, strings.ToUpper(secret)))
 		}
 		must(t, errors.Join(p.Revert(t.Context(), "r1", 1, "s1"), p.Resize(t.Context(), "r1", 1, 128<<20)))
 		if data, err := os.ReadFile(object.Root); err != nil || len(data) != 128<<20 || bytes.Count(data, []byte(secret)) != 1000 {

@@ -40,9 +40,9 @@ func TestInvalidThickSnapshotIsRejected(t *testing.T) {
 	must(t, errors.Join(p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), p.Delete(t.Context(), "r1", 1), p.Delete(t.Context(), "r2", 1)))
 }
 
-// If a replica's current volume is removed by hand, the old volume that a revert retained must
-// never take its place.
-func TestOldThickVolumeNeverReplacesRemovedOne(t *testing.T) {
+// A revert keeps a replica's old thick volume for its snapshots. If the current volume is then
+// removed by hand, the driver must not use the old volume instead.
+func TestPreRevertVolumeNeverBecomesCurrentAgain(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
 	_, err := l.m.runLVM("lvremove", "-f", "data/r1")

@@ -38,10 +38,10 @@ func (k *killingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 	return k.Runner.Run(ctx, c)
 }
 
-// TestLabThickKilledSweep kills lvcreate after each suspend during a snapshot, which would make the
-// volume's users hang for ever. It takes two minutes under emulation, so it runs only with
-// CAIRN_SWEEP_EVERY=1.
-func TestLabThickKilledSweep(t *testing.T) {
+// TestLabThickVolumeSurvivesLVCreateKillSweep kills lvcreate each time it has suspended a device
+// for a snapshot. Without repair, the volume's users would hang for ever. The test takes two
+// minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+func TestLabThickVolumeSurvivesLVCreateKillSweep(t *testing.T) {
 	if drivertest.SweepSampleInterval(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
@@ -73,7 +73,7 @@ func TestLabThickKilledSweep(t *testing.T) {
 		t.Logf("killed at call %d: %v", call+1, err)
 		text := "written after " + string(snap)
 		written := make(chan error, 1)
-		go func() { written <- writeText(object.Root, text) }()
+		go func() { written <- writeTextToVolume(object.Root, text) }()
 		select {
 		case err := <-written:
 			must(t, err)

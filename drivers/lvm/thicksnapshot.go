@@ -54,7 +54,7 @@ func (o *op) checkSnapshotValid(v volume) error {
 
 // OpenSnapshot activates a snapshot and checks that it is valid.
 func (t *Thick) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, t.store, id, "open snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, t.store, id, "open snapshot", func(o *op) error {
 		f, err := o.findReplica()
 		if err != nil {
 			return err
