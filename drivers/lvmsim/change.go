@@ -117,7 +117,7 @@ func (l *LVM) lvextend(run *call) error {
 		}
 	}
 	run.printLine("Size of logical volume %s/%s changed from %s (%d extents) to %s (%d extents).", group, name, formatSize(v.size), v.size/extent, formatSize(to), to/extent)
-	if err := l.applyPendingChanges(fmt.Sprintf("Failed to suspend logical volume %s/%s.", group, name)); err != nil {
+	if err := l.completeKilledLVCreate(fmt.Sprintf("Failed to suspend logical volume %s/%s.", group, name)); err != nil {
 		return err
 	}
 	if err := os.Truncate(v.file, to); err != nil {
@@ -155,7 +155,7 @@ func (l *LVM) lvrename(run *call) error {
 	case v.isPool():
 		return notSimulatedError("%s", run.cmd)
 	}
-	if err := l.applyPendingChanges(fmt.Sprintf("Failed to suspend logical volume %s/%s.", group, to)); err != nil {
+	if err := l.completeKilledLVCreate(fmt.Sprintf("Failed to suspend logical volume %s/%s.", group, to)); err != nil {
 		return err
 	}
 	if v.active {
@@ -197,7 +197,7 @@ func (l *LVM) lvremove(run *call) error {
 		}
 		if v.thick == nil && v.killedAt != BeforeCut {
 			pool := l.group.Name + "/" + l.volumes[0].name
-			if err := l.applyPendingChanges("Failed to suspend "+pool+" with queued messages.", "Failed to update pool "+pool+"."); err != nil {
+			if err := l.completeKilledLVCreate("Failed to suspend "+pool+" with queued messages.", "Failed to update pool "+pool+"."); err != nil {
 				return err
 			}
 		}

@@ -48,7 +48,7 @@ func (l *LVM) addThinVolume(run *call, created *volume) error {
 	if err := l.checkPoolSpace(pool); err != nil {
 		return err
 	}
-	if err := l.applyPendingChanges("Failed to suspend " + pool + " with queued messages."); err != nil {
+	if err := l.completeKilledLVCreate("Failed to suspend " + pool + " with queued messages."); err != nil {
 		return err
 	}
 	for _, v := range l.volumes {

@@ -66,7 +66,7 @@ func (l *LVM) waitWhileHanging(ctx context.Context, c tool.Cmd) error {
 	case <-hanging:
 		return nil
 	case <-ctx.Done():
-		return contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return newCancellationError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 }
 

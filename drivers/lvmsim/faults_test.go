@@ -61,7 +61,7 @@ func TestOpenDeviceIsInUse(t *testing.T) {
 	}
 }
 
-func TestInjectedFaults(t *testing.T) {
+func TestInjectedFaultsFailCommands(t *testing.T) {
 	m := newMachine(t)
 	m.FailNext("Something new.")
 	var exit *tool.ExitError

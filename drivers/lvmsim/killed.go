@@ -17,11 +17,11 @@ type Moment int
 // Points at which lvcreate can be killed. Whole means that it runs to completion.
 const (
 	Whole Moment = iota
-	// BeforeCut means that LVM's metadata has the volume, but the thin pool does not. LVM creates
-	// the volume at its next change to the pool.
+	// BeforeCut kills lvcreate after it has added the volume to LVM's metadata, but before the
+	// kernel has created it. LVM creates the volume at its next change to the thin pool.
 	BeforeCut
-	// BeforeValid means that the thin pool also has the volume, but LVM has not recorded that. If
-	// the volume is a snapshot, all later changes to the pool fail.
+	// BeforeValid kills lvcreate after the kernel has created the volume, but before LVM has
+	// recorded the creation. If the volume is a snapshot, all later changes to the thin pool fail.
 	BeforeValid
 )
 
@@ -65,14 +65,14 @@ func (l *LVM) refreshVolume(run *call, v *volume) error {
 		v.suspended = false
 		run.printWarning("Attempted to decrement suspended device counter below zero.")
 	case v.active:
-		return l.applyPendingChanges(fmt.Sprintf("Failed to suspend %s/%s.", l.group.Name, v.name))
+		return l.completeKilledLVCreate(fmt.Sprintf("Failed to suspend %s/%s.", l.group.Name, v.name))
 	}
 	return nil
 }
 
-// applyPendingChanges completes the thin pool changes that a killed command left. If that is
-// impossible, it returns LVM's error, followed by the lines in why.
-func (l *LVM) applyPendingChanges(why ...string) error {
+// completeKilledLVCreate completes the thin pool changes that a killed command left unfinished. If
+// that is impossible, it returns LVM's error message with the given lines appended.
+func (l *LVM) completeKilledLVCreate(why ...string) error {
 	for _, v := range l.volumes {
 		switch {
 		case v.killedAt == BeforeValid && v.origin == nil:

@@ -64,7 +64,7 @@ func New(dir string, group Group) (*LVM, error) {
 // Run implements tool.Runner.
 func (l *LVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, newCancellationError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	run, err := parseCall(c)
 	if err == nil {
@@ -82,7 +82,7 @@ func (l *LVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 		return tool.Result{}, err
 	}
 	if ctx.Err() != nil {
-		return tool.Result{}, contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return tool.Result{}, newCancellationError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 	return tool.Result{Stdout: run.stdout.Bytes(), Stderr: run.stderr.Bytes()}, nil
 }
@@ -99,8 +99,9 @@ func (l *LVM) Stream(ctx context.Context, c tool.Cmd, _ io.Reader, stdout io.Wri
 	return tool.Result{Stderr: result.Stderr}, nil
 }
 
-// contextError returns the error that tool.Machine returns for a command whose context is done.
-func contextError(c tool.Cmd, what string, err, canceled error) error {
+// newCancellationError returns the error that tool.Machine returns for a command whose context is
+// done.
+func newCancellationError(c tool.Cmd, what string, err, canceled error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		canceled = cairn.ErrTimeout
 	}

@@ -168,7 +168,8 @@ func (l *LVM) thinDelta(run *call) error {
 	return nil
 }
 
-// difference is a range of blocks with the same comparison result between two volumes.
+// difference is one range of blocks in the output of thin_delta. Its kind says how the two volumes
+// compare in that range.
 type difference struct {
 	kind          string
 	begin, length int64

@@ -70,8 +70,8 @@ func commandOnBothDisks(name, rest string) string {
 	return name + " --devices /dev/loop10 --devices /dev/loop11 " + rest
 }
 
-// replayMachine runs the commands of the transcripts. It simulates LVM, and runs commands that only
-// access devices on the backing files.
+// replayMachine runs the commands of the recorded transcripts. It simulates the LVM commands.
+// Commands that only read or write a device really run, on the volume's backing file.
 type replayMachine struct {
 	*lvmsim.LVM
 	dir           string
@@ -115,14 +115,14 @@ func (m *replayMachine) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 	case c.Name == "mkfs.ext4":
 		return tool.Result{}, nil
 	case c.Name == "mount":
-		return m.markBusy(lvmsim.Mounted)
+		return m.markTestVolumeBusy(lvmsim.Mounted)
 	case strings.HasPrefix(line, "dmsetup create"):
-		return m.markBusy(lvmsim.Stacked)
+		return m.markTestVolumeBusy(lvmsim.Stacked)
 	}
 	return m.LVM.Run(ctx, c)
 }
 
-func (m *replayMachine) markBusy(use lvmsim.Use) (_ tool.Result, err error) {
+func (m *replayMachine) markTestVolumeBusy(use lvmsim.Use) (_ tool.Result, err error) {
 	m.releaseDevice, err = m.Occupy("r1", use)
 	return tool.Result{}, err
 }

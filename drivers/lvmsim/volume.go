@@ -151,8 +151,9 @@ func (l *LVM) deactivate(v *volume) error {
 	return os.Remove(l.devicePath(v.name))
 }
 
-// deviceUseState returns how the device is in use: as set by Occupy, or Open if this process has it
-// open.
+// deviceUseState reports whether and how the volume's device is in use. A use simulated with
+// LVM.Occupy takes precedence. Otherwise the result is Open if this process has the device open,
+// and Idle if not.
 func (v *volume) deviceUseState() (Use, error) {
 	if v.busy != Idle {
 		return v.busy, nil
