@@ -18,7 +18,7 @@ import (
 // the directory into it with one rename. Before that rename the directory's data is unchanged, and
 // after it the replica is ready.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
@@ -91,7 +91,7 @@ func (o *op) checkAdoptable(name string, size int64) error {
 // Release is the reverse of Adopt. It records the release in the marker file, moves the data out
 // with one rename, and removes the rest of the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return runMutationNoResult(ctx, p, id, "release", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
@@ -123,8 +123,9 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 	})
 }
 
-// isDataAtUnmanagedName reports whether the data of a replica that is not ready is in the pool
-// directory under the given name, because it was already moved out or never moved in.
+// isDataAtUnmanagedName reports whether an incomplete replica's data is in the unmanaged directory
+// with the given name. That is the case after a release has moved the data out, and before an
+// adoption has moved it in.
 func (f replicaState) isDataAtUnmanagedName(name string) bool {
 	switch f.State {
 	case stateReleasing:
@@ -163,7 +164,7 @@ func (o *op) checkReleased(name string) error {
 
 // Survey lists the unmanaged directories, which have no marker file.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	found, err = runQuery(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
+	found, err = runReadOnlyCall(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
 			return (&op{Pool: p, ctx: ctx}).apparentSize(dir)
 		})

@@ -32,23 +32,23 @@ func (o *op) runModifyingStep(name string, change func() error) error {
 	return err
 }
 
-// runMutation runs f, which may modify the replica, under the replica's lock.
-func runMutation[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runWithReplicaLock runs f, which may modify the replica, under the replica's lock.
+func runWithReplicaLock[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) {
-		defer p.reserve.refill()
+		defer p.reserve.retryAllocateSpace()
 		return f(&op{Pool: p, ctx: ctx, id: id})
 	})
 }
 
-// runMutationNoResult is like runMutation for a function that returns only an error.
-func runMutationNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := runMutation(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runWithReplicaLockNoResult is like runWithReplicaLock for a function that returns only an error.
+func runWithReplicaLockNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := runWithReplicaLock(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// runQuery runs the read-only function f without taking a lock. An empty ID stands for the pool
-// itself.
-func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// runReadOnlyCall runs the read-only function f without taking a lock. An empty ID stands for the
+// pool itself.
+func runReadOnlyCall[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.RunUnlocked(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
@@ -77,9 +77,9 @@ func (o *op) renameForRemoval(name, from, to string) error {
 	return o.runModifyingStep(name, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Rename(from, to) }) })
 }
 
-// runWithinBudget runs a copy within the pool's space budget. The op passed to run is cancelled
-// when space runs out.
-func (o *op) runWithinBudget(cost pooldir.Cost, run func(*op) error) error {
+// runCopyWithinSpaceBudget runs a function that copies data, if the copy leaves enough free space
+// for clients. The function's context is cancelled when space runs out.
+func (o *op) runCopyWithinSpaceBudget(cost pooldir.Cost, run func(*op) error) error {
 	return o.budget.Run(o.ctx, cost, func(ctx context.Context) error { return run(&op{Pool: o.Pool, ctx: ctx, id: o.id}) })
 }
 

@@ -194,7 +194,7 @@ func (o *op) clearStagingDirs() error {
 
 // Info reports the capacity of the file system, capped at Config.MaxBytes, and the pool's features.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return runQuery(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+	return runReadOnlyCall(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
 		if err := o.checkPoolMarker(); err != nil {
 			return drivers.Info{}, err
 		}

@@ -145,9 +145,9 @@ func TestOpenClearsStagingDirs(t *testing.T) {
 	}
 }
 
-// TestReceiveCleansUpInterruptedRevert kills a standby at every step of the revert that precedes
-// its promotion, after which another replica becomes active. Receiving the next snapshot must
-// remove the revert's copy.
+// TestReceiveCleansUpInterruptedRevert crashes a standby at each step of a revert, as in a failed
+// promotion. The standby then receives the next snapshot, which must remove the copy that the
+// revert left.
 func TestReceiveCleansUpInterruptedRevert(t *testing.T) {
 	source, _ := openTestPool(t, nil)
 	root := createReplica(t, source, "r1").Root
@@ -274,9 +274,9 @@ func TestLostAdoptedDataIsReportedAsCorrupt(t *testing.T) {
 	checkErrorIs(t, "Stat", err, cairn.ErrCorrupt)
 }
 
-// A Release that was interrupted after its commit point can be retried only with the same directory
-// name, even if a directory with another name exists.
-func TestInterruptedReleaseKeepsItsName(t *testing.T) {
+// If Release is interrupted after its commit point, the retry must pass the same directory name.
+// Any other name must be rejected, even if such a directory exists.
+func TestRetriedReleaseRequiresSameDirName(t *testing.T) {
 	interrupt := errors.New("interrupted")
 	p, path := openTestPool(t, func(name string, do func() error) error {
 		if name == "COMMIT take replica away" && interrupt != nil {

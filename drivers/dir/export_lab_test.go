@@ -8,13 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProjectOf returns the quota project of a file or directory, and whether new entries inherit it.
-func ProjectOf(path string) (id uint32, inherited bool, err error) {
-	return ProjectAt(unix.AT_FDCWD, path)
+// QuotaProjectOf returns the quota project of a file or directory, and whether new entries inherit
+// it.
+func QuotaProjectOf(path string) (id uint32, inherited bool, err error) {
+	return QuotaProjectAt(unix.AT_FDCWD, path)
 }
 
-// ProjectAt is like ProjectOf for a name in an open directory.
-func ProjectAt(at int, name string) (id uint32, inherited bool, err error) {
+// QuotaProjectAt is like QuotaProjectOf for a name in an open directory.
+func QuotaProjectAt(at int, name string) (id uint32, inherited bool, err error) {
 	x, err := withFsxattr(at, name, func(*fsxattr) bool { return false })
 	return uint32(x.Project), x.Flags&projInherit != 0, err
 }

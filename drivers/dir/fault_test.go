@@ -14,10 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestNoSpaceAtEveryStep injects a single ENOSPC at each step in turn. Every call must report it,
-// retain the existing data and leave nothing incomplete, because a call that failed on a full disk
-// may never be retried.
-func TestNoSpaceAtEveryStep(t *testing.T) {
+// TestENOSPCAtAnyStepLeavesNothingIncomplete injects a single ENOSPC at each step in turn. Every
+// call must report it, retain the existing data and leave nothing incomplete, because a call that
+// failed on a full disk may never be retried.
+func TestENOSPCAtAnyStepLeavesNothingIncomplete(t *testing.T) {
 	ctx := t.Context()
 	ops := map[string]func(p *dir.Pool) error{
 		"create": func(p *dir.Pool) error {
@@ -88,8 +88,8 @@ type fullDisk struct {
 	hit  bool
 }
 
-// failAtStep selects the step that fails, counted from now, and reports whether the previously
-// selected step was reached.
+// failAtStep makes the given step fail with ENOSPC, counting steps from now. It reports whether the
+// failure from the previous failAtStep call was triggered.
 func (f *fullDisk) failAtStep(at int) (hit bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -27,9 +27,9 @@ const (
 	maxIndexedPathLen = 4096
 )
 
-// newStableFileVersionFunc returns a function that gives a file's version and reports whether the
-// file last changed at least one clock tick before the given time. Files written just before a
-// snapshot are therefore never indexed.
+// newStableFileVersionFunc returns a function that returns a file's version and whether that
+// version is reliable. It is reliable if the file last changed at least one clock tick before the
+// given time. Files written just before a snapshot are therefore never indexed.
 func newStableFileVersionFunc(by time.Time) func(*tree.Node) (fileVersion, bool) {
 	by = by.Add(-tree.ClockTick)
 	return func(n *tree.Node) (fileVersion, bool) {

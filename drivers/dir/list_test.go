@@ -14,7 +14,7 @@ import (
 // List must not report damage if a replica is deleted, and possibly replaced, between reading its
 // marker file and checking its data. List holds no lock, so the test pauses it there by replacing
 // the marker file with a FIFO.
-func TestListDuringDelete(t *testing.T) {
+func TestListToleratesConcurrentDelete(t *testing.T) {
 	tests := map[string]func(t *testing.T, home string){
 		"gone":     func(*testing.T, string) {},
 		"replaced": func(t *testing.T, home string) { must(t, os.Mkdir(home, 0o700)) },
@@ -27,7 +27,7 @@ func TestListDuringDelete(t *testing.T) {
 				if name != "COMMIT take replica away" {
 					return do()
 				}
-				return listDuringMove(t, p, path, func() error {
+				return listPoolDuringReplicaMove(t, p, path, func() error {
 					err := do()
 					next(t, filepath.Join(path, "r1"))
 					return err
@@ -39,9 +39,9 @@ func TestListDuringDelete(t *testing.T) {
 	}
 }
 
-// listDuringMove runs List, and calls move, which moves r1 to the work directory, after List has
-// opened r1's marker file for the last time.
-func listDuringMove(t *testing.T, p *dir.Pool, path string, move func() error) error {
+// listPoolDuringReplicaMove runs List and pauses it after its last open of r1's marker file. It
+// then calls the move function, which moves r1 to the work directory.
+func listPoolDuringReplicaMove(t *testing.T, p *dir.Pool, path string, move func() error) error {
 	mark := filepath.Join(path, "r1/.cairn-replica")
 	content, err := os.ReadFile(mark)
 	must(t, err)

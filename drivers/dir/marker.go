@@ -8,9 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// state names the operation in progress on a replica in its final location. In stateReady the data
-// directory must exist. In the other states, the presence of that directory shows whether the
-// operation has committed.
+// state is the lifecycle state of a replica that has been moved into the pool directory. In
+// stateReady the data directory must exist. During an adoption or release, the presence of the data
+// directory shows whether the operation has committed.
 type state string
 
 const (
@@ -36,8 +36,8 @@ type marker struct {
 	Project project `json:"project,omitempty"`
 	// Volume means that the data is a disk image of at least Size bytes; see package image.
 	Volume bool `json:"volume,omitempty"`
-	// LeftOut describes the files that the latest stream omitted. Unmade describes those that it
-	// contained but this process was not permitted to create.
+	// LeftOut describes the files that the sender omitted from the latest stream. Unmade describes
+	// the files in that stream that this process was not permitted to create.
 	LeftOut string `json:"left_out,omitempty"`
 	Unmade  string `json:"unmade,omitempty"`
 	Label   string `json:"label,omitempty"`

@@ -32,7 +32,7 @@ type quota struct {
 
 func (q *quota) isEnabled() bool { return q.disabledReason == "" }
 
-// unlimited is the limit value that removes a limit.
+// unlimited is the quota value that means no limit.
 const unlimited = 0
 
 // probeQuota tests in dir whether the kernel rejects a write beyond a quota. It returns why quotas
@@ -61,7 +61,8 @@ func (o *op) probeQuota(dir string) (why string) {
 	return ""
 }
 
-// checkQuotaSupport returns an unused project, or why quotas cannot be set. It writes nothing.
+// checkQuotaSupport returns an unused quota project ID, or the reason why quotas cannot be set. It
+// writes nothing.
 func (o *op) checkQuotaSupport() (unused project, why string) {
 	if outer, err := getQuotaProject(unix.AT_FDCWD, o.path); err != nil {
 		return 0, fmt.Sprintf("the file system has no project IDs (%v)", err)
@@ -110,7 +111,7 @@ func (o *op) reconcileQuotas() error {
 	return nil
 }
 
-// applyReplicaQuota assigns a project to a ready replica if it has none, and sets its limit.
+// applyReplicaQuota assigns a quota project to a ready replica if it has none, and sets its limit.
 func (o *op) applyReplicaQuota(m marker) error {
 	if m.Volume {
 		return nil
@@ -143,12 +144,12 @@ func (o *op) applyReplicaQuota(m marker) error {
 	return o.setQuotaLimit(m.Project, m.Size)
 }
 
-// assignQuotaProject chooses a project for a replica that has none, if quotas are enabled. The
-// project is reserved immediately, and durably once the marker file is written, until the replica
-// is removed.
+// assignQuotaProject chooses a quota project ID for a replica that has none, if quotas are enabled.
+// The ID stays reserved until the replica is removed. The reservation is only in memory until the
+// marker file is written.
 func (o *op) assignQuotaProject(m *marker) (err error) {
-	// A volume needs no project. Its disk image limits its size, and file system overhead must not
-	// count against the user.
+	// A volume needs no quota project. Its disk image limits its size, and file system overhead
+	// must not count against the user.
 	if !o.quota.isEnabled() || m.Project != 0 || m.Volume {
 		return nil
 	}
@@ -160,8 +161,8 @@ func (o *op) assignQuotaProject(m *marker) (err error) {
 	return err
 }
 
-// releaseQuotaProject makes a project available again after its replica and marker file have been
-// removed.
+// releaseQuotaProject makes a quota project ID available again after its replica and marker file
+// have been removed.
 func (q *quota) releaseQuotaProject(p project) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -198,9 +199,9 @@ func (o *op) setQuotaLimit(p project, size int64) error {
 	return o.runModifyingStep("set limit", func() error { return o.setQuota(p, size) })
 }
 
-// clearQuotaProjectOfUserData removes the replica's quota project from data that belongs to the
-// user again, after an adoption that did not commit or a release that did. Files of other projects
-// are not changed.
+// clearQuotaProjectOfUserData removes the replica's quota project from files that Cairn no longer
+// manages. This is needed after an aborted adoption and after a committed release. Files of other
+// quota projects are not changed.
 func (o *op) clearQuotaProjectOfUserData(m marker) error {
 	name := m.Adopted
 	if m.State == stateReleasing {
@@ -296,7 +297,7 @@ type dqblk struct {
 
 func quotaBlocks(size int64) uint64 { return (uint64(size) + qifBlock - 1) / qifBlock }
 
-// getQuota returns the usage and limits of a project. They are 0 for an unused project.
+// getQuota returns the usage and limits of a quota project. They are 0 for an unused project.
 func (p *Pool) getQuota(id project) (dqblk, error) {
 	var q dqblk
 	err := p.quotactl("get quota", qGetQuota, id, &q)

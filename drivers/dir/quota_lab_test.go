@@ -84,7 +84,7 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 	if err != nil {
 		return nil, nil, err
 	}
-	owned := make(map[string]uint32) // expected project of each tree
+	owned := make(map[string]uint32) // expected quota project ID, by root directory
 	for _, root := range foreign {
 		owned[root] = 0
 	}
@@ -97,7 +97,7 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 		if !object.Ready {
 			continue
 		}
-		project, _, err := dir.ProjectOf(object.Root)
+		project, _, err := dir.QuotaProjectOf(object.Root)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -109,7 +109,7 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 		}
 	}
 	for root, project := range owned {
-		strays, err := findFilesOutsideProject(root, project)
+		strays, err := findFilesOutsideQuotaProject(root, project)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -139,8 +139,9 @@ func (s quotaStepsStorage) Open(ctx context.Context, step drivertest.Step) (driv
 	})
 }
 
-// findFilesOutsideProject returns the entries of a tree that do not belong to the project.
-func findFilesOutsideProject(root string, project uint32) ([]string, error) {
+// findFilesOutsideQuotaProject returns the entries of a tree that do not belong to the given quota
+// project.
+func findFilesOutsideQuotaProject(root string, project uint32) ([]string, error) {
 	top, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return nil, err
@@ -148,7 +149,7 @@ func findFilesOutsideProject(root string, project uint32) ([]string, error) {
 	defer top.Release()
 	var strays []string
 	checkEntry := func(at int, name string, isDir bool) error {
-		has, inherited, err := dir.ProjectAt(at, name)
+		has, inherited, err := dir.QuotaProjectAt(at, name)
 		if has != project || inherited != (isDir && project != 0) {
 			strays = append(strays, fmt.Sprintf("%s: %s has project %d, inherited: %t; want %d", root, name, has, inherited, project))
 		}
@@ -163,9 +164,9 @@ func findFilesOutsideProject(root string, project uint32) ([]string, error) {
 	return strays, errors.Join(err, checkEntry(top.FD(), ".", true))
 }
 
-// listActiveProjects returns the non-zero projects that have a limit or any usage, according to
-// repquota.
-func listActiveProjects(t *testing.T, mnt string) []string {
+// listUsedQuotaProjects returns the non-zero quota projects that have a limit or any usage,
+// according to repquota.
+func listUsedQuotaProjects(t *testing.T, mnt string) []string {
 	t.Helper()
 	out, err := exec.Command("repquota", "-P", "-n", "-v", mnt).Output()
 	must(t, err)
@@ -248,15 +249,15 @@ func TestLabQuota(t *testing.T) {
 		}
 		must(t, p.Delete(ctx, "r1", 1))
 		must(t, p.Delete(ctx, "r2", 1))
-		if left := listActiveProjects(t, mnt); len(left) > 0 {
+		if left := listUsedQuotaProjects(t, mnt); len(left) > 0 {
 			t.Errorf("projects after deleting the last replica = %q, want none", left)
 		}
 	})
 }
 
-// TestLabQuotaAdopt checks that adopted data counts against the quota, also after renames, and that
-// a release removes the quota.
-func TestLabQuotaAdopt(t *testing.T) {
+// TestLabAdoptedDataCountsAgainstQuota checks that adopted data counts against the quota, also
+// after renames, and that a release removes the quota.
+func TestLabAdoptedDataCountsAgainstQuota(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		ctx := t.Context()
 		path := filepath.Join(mnt, "pool")
@@ -277,7 +278,7 @@ func TestLabQuotaAdopt(t *testing.T) {
 		if !tryWriteFile(t, theirs+"/sub/beyond", 5*mib) {
 			t.Error("released data still has a limit")
 		}
-		if left := listActiveProjects(t, mnt); len(left) > 0 {
+		if left := listUsedQuotaProjects(t, mnt); len(left) > 0 {
 			t.Errorf("after the release: %q", left)
 		}
 
@@ -287,20 +288,20 @@ func TestLabQuotaAdopt(t *testing.T) {
 	})
 }
 
-// TestLabQuotaSkipsUsedProject checks that a replica never gets a project that other files already
-// use.
+// TestLabQuotaSkipsUsedProject checks that a replica never gets a quota project ID that other files
+// already use.
 func TestLabQuotaSkipsUsedProject(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "pool"), PoolID: poolID})
 		must(t, err)
 		defer func() { must(t, p.Close()) }()
-		taken, _, err := dir.ProjectOf(createReplica(t, p, "r1").Root)
+		taken, _, err := dir.QuotaProjectOf(createReplica(t, p, "r1").Root)
 		must(t, err)
 		must(t, p.Delete(t.Context(), "r1", 1))
 		other := filepath.Join(mnt, "other")
 		must(t, os.Mkdir(other, 0o755))
 		must(t, runCommand("chattr", "-p", fmt.Sprint(taken), other))
-		now, _, err := dir.ProjectOf(createReplica(t, p, "r1").Root)
+		now, _, err := dir.QuotaProjectOf(createReplica(t, p, "r1").Root)
 		must(t, err)
 		if now == 0 || now == taken {
 			t.Errorf("project of r1: %d; other files use %d", now, taken)
@@ -350,7 +351,7 @@ func TestLabQuotaDetectsBypassCapability(t *testing.T) {
 		defer func() { must(t, p.Close()) }()
 		checkExporterEnforcesSizes(t, p, "CAP_SYS_RESOURCE")
 		createReplica(t, p, "r1")
-		if left := listActiveProjects(t, disk.dir); len(left) > 0 {
+		if left := listUsedQuotaProjects(t, disk.dir); len(left) > 0 {
 			t.Errorf("projects: %q; want none", left)
 		}
 	})

@@ -24,7 +24,7 @@ import (
 // because snapshots are never written to. A newly created replica has the snapshot's data. The data
 // of an existing replica is unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return runMutationNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		for _, snap := range []cairn.SnapshotID{spec.Snapshot, spec.Base} {
 			if snap != "" || snap == spec.Snapshot {
 				if err := cairn.CheckName("snapshot", string(snap)); err != nil {
@@ -123,7 +123,7 @@ func (p *Pool) Partial(context.Context, cairn.ReplicaID) (string, cairn.Snapshot
 // Abandon only records the epoch, as every modifying call does. The next Receive removes any
 // partial data.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "abandon", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "abandon", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
@@ -135,9 +135,9 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 	})
 }
 
-// streamSpaceNeeded returns the sender's size estimate as the space that a stream needs, or zero if
-// the estimate is unreliable. Other drivers estimate differently. This driver counts each changed
-// file in full, which is too much if the file shares blocks with the base.
+// streamSpaceNeeded returns the disk space that a stream needs according to its sender, or zero if
+// that estimate is unreliable. Estimates from other drivers are unreliable. So are those of
+// incremental streams on a file system with reflinks, because they count each changed file in full.
 func (o *op) streamSpaceNeeded(spec drivers.ReceiveSpec) pooldir.Cost {
 	if spec.Exchange || o.reflink && spec.Base != "" {
 		return pooldir.Cost{}
@@ -148,7 +148,7 @@ func (o *op) streamSpaceNeeded(spec drivers.ReceiveSpec) pooldir.Cost {
 // unpackStream durably builds a directory tree from the base snapshot and a stream, within the
 // space budget. It records in m the files that could not be transferred.
 func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
-	err := o.runWithinBudget(o.streamSpaceNeeded(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
+	err := o.runCopyWithinSpaceBudget(o.streamSpaceNeeded(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
 	if err != nil {
 		return err
 	}

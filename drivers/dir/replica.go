@@ -94,9 +94,9 @@ func (o *op) readReplicaDir(dir string) (replicaState, error) {
 	return f, nil
 }
 
-// checkDataPresent returns fs.ErrNotExist if the data is missing or truncated. A committed volume
-// takes its size from its disk image, so that growing is one atomic step. An image smaller than the
-// size in the marker file has lost data.
+// checkDataPresent returns fs.ErrNotExist if the replica's data is missing, or if a ready volume's
+// disk image is smaller than the recorded size. If the image is larger, it raises f.Size to match,
+// so that extending the image resizes the volume atomically.
 func (f *replicaState) checkDataPresent(data string, placed bool) error {
 	if !f.Volume || !placed {
 		_, err := os.Lstat(data)
@@ -222,7 +222,7 @@ func (o *op) checkNoSnapshots() error {
 
 // Stat returns the state of one replica without walking its data.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runMutation(ctx, p, id, "stat", (*op).statReplica)
+	return runWithReplicaLock(ctx, p, id, "stat", (*op).statReplica)
 }
 
 func (o *op) statReplica() (drivers.Object, error) {
@@ -236,7 +236,7 @@ func (o *op) statReplica() (drivers.Object, error) {
 // List returns all replicas from their marker files, without walking their data. It takes no lock,
 // so a replica that is being modified is reported in its momentary state.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runReadOnlyCall(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		return pooldir.List(p.path, p.poolID, func(id cairn.ReplicaID) (drivers.Object, error) {
 			return (&op{Pool: p, ctx: ctx, id: id}).statReplica()
 		})
@@ -245,7 +245,7 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 
 // Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
 		want := newMarker(spec, stateReady)
 		return o.ensureReplica(spec, &want, func(data string) error {
 			if err := o.runModifyingStep("make data", func() error { return mkdirInQuotaProject(data, 0o755, want.Project) }); err != nil || !want.Volume {
@@ -363,7 +363,7 @@ func (o *op) growImage(m marker, data string) error {
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return runMutationNoResult(ctx, p, id, "delete", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete", func(o *op) error {
 		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil

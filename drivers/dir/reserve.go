@@ -31,7 +31,7 @@ func (r *reserve) open(pool string) (err error) {
 	if r.file, err = os.OpenFile(filepath.Join(pool, pooldir.PoolFile), os.O_WRONLY, 0); err != nil {
 		return err
 	}
-	r.allocate()
+	r.allocateSpace()
 	return nil
 }
 
@@ -45,9 +45,9 @@ func (r *reserve) close() error {
 	return file.Close()
 }
 
-// allocate allocates as much of the reserve as possible. A file system without fallocate gets no
-// reserve.
-func (r *reserve) allocate() {
+// allocateSpace preallocates as much of the reserved disk space as possible. On a file system
+// without fallocate, no space is reserved.
+func (r *reserve) allocateSpace() {
 	var err error
 	for end := int64(reserveStep); end <= reserveBytes && err == nil; end += reserveStep {
 		err = unix.Fallocate(int(r.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, end)
@@ -55,20 +55,21 @@ func (r *reserve) allocate() {
 	r.isShort.Store(isDiskFull(err))
 }
 
-// refill retries allocating the reserved disk space if the last attempt got only part of it.
-func (r *reserve) refill() {
+// retryAllocateSpace retries allocating the reserved disk space if the last attempt got only part
+// of it.
+func (r *reserve) retryAllocateSpace() {
 	if !r.isShort.Load() {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.file != nil {
-		r.allocate()
+		r.allocateSpace()
 	}
 }
 
-// retryIfFull runs an idempotent change. If the disk is full, it releases the reserve and runs the
-// change again.
+// retryIfFull runs an idempotent change. If the disk is full, it frees the reserved disk space and
+// runs the change again.
 func (r *reserve) retryIfFull(change func() error) error {
 	err := change()
 	if !isDiskFull(err) {
@@ -87,7 +88,7 @@ func (r *reserve) retryIfFull(change func() error) error {
 		return errors.Join(err, releaseErr)
 	}
 	// Allocate the reserved space again, before clients can use it up.
-	defer r.allocate()
+	defer r.allocateSpace()
 	return change()
 }
 

@@ -13,7 +13,7 @@ func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.Sn
 	if p.reflink {
 		return 0, nil
 	}
-	return runQuery(ctx, p, id, "size of snapshot "+string(snap), func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "size of snapshot "+string(snap), func(o *op) (int64, error) {
 		path, _, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: snap})
 		if err != nil {
 			return 0, err
@@ -26,7 +26,7 @@ func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.Sn
 
 // CheckCopy implements drivers.RevertSizer.
 func (p *Pool) CheckCopy(ctx context.Context, bytes int64) error {
-	_, err := runQuery(ctx, p, "", "check free space", func(o *op) (struct{}, error) {
+	_, err := runReadOnlyCall(ctx, p, "", "check free space", func(o *op) (struct{}, error) {
 		return struct{}{}, o.budget.Check(pooldir.Cost{Bytes: bytes})
 	})
 	return err

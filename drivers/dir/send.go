@@ -54,7 +54,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 		}
 		defer release()
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
-		return o.withDiff(path, base, o.fileVersionLookups(spec), func(d archive.Diff) error {
+		return o.withTreeDiff(path, base, o.fileVersionLookups(spec), func(d archive.Diff) error {
 			return d.Write(ctx, w, label, min(max(spec.Version, 1), archive.Version))
 		})
 	})
@@ -62,7 +62,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 
 // SendSize estimates the size of a stream by walking both trees.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return runQuery(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
 		path, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
@@ -75,7 +75,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 // Changed returns the number of bytes changed since a snapshot, by walking the data and the
 // snapshot. After a restart it reads the files of an unchanged replica once.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return runQuery(ctx, p, id, "changes since "+string(since), func(o *op) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "changes since "+string(since), func(o *op) (int64, error) {
 		base, _, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: since})
 		if err != nil {
 			return 0, err

@@ -12,7 +12,7 @@ import (
 // Resize sets the quota limit and then records the size in the marker file. Without quotas,
 // shrinking walks the data to measure its usage.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return runMutationNoResult(ctx, p, id, "resize", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
@@ -52,7 +52,7 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 // data and sums the apparent file sizes, counting hard-linked files once, as the exporter does when
 // it enforces the size.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return runMutation(ctx, p, id, "usage", func(o *op) (int64, error) {
+	return runWithReplicaLock(ctx, p, id, "usage", func(o *op) (int64, error) {
 		f, err := o.findReplica()
 		if err != nil {
 			return 0, err

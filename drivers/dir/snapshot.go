@@ -38,7 +38,7 @@ func (p *Pool) checkSnapshotExists(id cairn.ReplicaID, snap cairn.SnapshotID) er
 // CreateSnapshot copies the data to a work directory and then renames the copy into place. The
 // caller must have quiesced writes.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return runMutation(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runWithReplicaLock(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
@@ -103,13 +103,13 @@ func (o *op) copyDurably(src, dst string, p project) error {
 	if err := o.removeTree(dst); err != nil {
 		return err
 	}
-	if err := o.copyWithinBudget(src, dst, p); err != nil {
+	if err := o.copyTreeWithinSpaceBudget(src, dst, p); err != nil {
 		return err
 	}
 	return o.syncFileSystem()
 }
 
-func (o *op) copyWithinBudget(src, dst string, p project) error {
+func (o *op) copyTreeWithinSpaceBudget(src, dst string, p project) error {
 	if o.reflink {
 		return o.copyTree(src, dst, p)
 	}
@@ -117,13 +117,13 @@ func (o *op) copyWithinBudget(src, dst string, p project) error {
 	if err != nil {
 		return err
 	}
-	return o.runWithinBudget(cost, func(o *op) error { return o.copyTree(src, dst, p) })
+	return o.runCopyWithinSpaceBudget(cost, func(o *op) error { return o.copyTree(src, dst, p) })
 }
 
 // DeleteSnapshot atomically moves the snapshot to a work directory and then removes it. Clones do
 // not depend on the snapshot, so the error is cairn.ErrInUse only while it is being copied.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
 // interrupted revert. It never skips the work because of an earlier revert to the same snapshot,
 // since clients may have written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runMutationNoResult(ctx, p, id, "revert", func(o *op) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -185,7 +185,7 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		// removed.
 		err = o.setQuotaLimit(f.Project, unlimited)
 		if err == nil {
-			err = o.swapInSnapshot(&f, snap)
+			err = o.replaceDataWithSnapshotCopy(&f, snap)
 		}
 		if err == nil {
 			err = o.cleanUpRevert(f)
@@ -201,7 +201,7 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 // and after the atomic swap with the data directory, the old data.
 func (o *op) revertDir() string { return filepath.Join(o.replicaDir(o.id), "revert") }
 
-func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
+func (o *op) replaceDataWithSnapshotCopy(f *replicaState, snap cairn.SnapshotID) error {
 	home, revertPath := o.replicaDir(o.id), o.revertDir()
 	if err := o.copyDurably(o.snapshotDir(o.id, snap), revertPath, f.Project); err != nil {
 		return err
@@ -231,7 +231,7 @@ func (o *op) cleanUpRevert(f replicaState) error {
 
 // Clone creates a replica whose data is an independent copy of a snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return runMutation(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+	return runWithReplicaLock(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		want := newMarker(spec, stateReady)
 		want.Source = snap
 		return o.ensureReplica(spec, &want, func(data string) error {

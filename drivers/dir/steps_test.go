@@ -37,7 +37,7 @@ func TestOrderOfFileSystemChanges(t *testing.T) {
 		for i, arg := range d.CmdArgs {
 			args[i] = arg.Key
 		}
-		if err := runOperation(t.Context(), p, path, d.Cmd, args); err != nil {
+		if err := runPoolOperationByName(t.Context(), p, path, d.Cmd, args); err != nil {
 			return recorded.takeRecordedSteps() + "error: " + err.Error() + "\n"
 		}
 		return recorded.takeRecordedSteps()
@@ -45,7 +45,7 @@ func TestOrderOfFileSystemChanges(t *testing.T) {
 	must(t, p.Close())
 }
 
-func runOperation(ctx context.Context, p *dir.Pool, path, op string, args []string) error {
+func runPoolOperationByName(ctx context.Context, p *dir.Pool, path, op string, args []string) error {
 	id, snap := cairn.ReplicaID(args[0]), cairn.SnapshotID(args[1])
 	spec := drivers.CreateSpec{ID: id, Epoch: 1, Size: gib}
 	var err error

@@ -20,8 +20,8 @@ var (
 	_ drivers.Exchanger = (*Pool)(nil)
 )
 
-// versionLookups holds the functions that return the known file versions of a tree and of its base.
-// A file with the same version in both need not be read.
+// versionLookups looks up the recorded version (inode, ctime and size) of a file, in a tree and in
+// the base snapshot. A file with the same version in both need not be read.
 type versionLookups struct {
 	inTree, inBase func(*tree.Node) (fileVersion, bool)
 }
@@ -38,8 +38,8 @@ func (k versionLookups) isUnchanged(n *tree.Node, _ *unix.Stat_t) bool {
 	return ok && was && now == then
 }
 
-// withDiff opens two trees and calls use with their diff. base may be "".
-func (o *op) withDiff(path, base string, k versionLookups, use func(archive.Diff) error) error {
+// withTreeDiff opens two trees and calls use with their diff. base may be "".
+func (o *op) withTreeDiff(path, base string, k versionLookups, use func(archive.Diff) error) error {
 	top, err := o.openTree(path)
 	if err != nil {
 		return err
@@ -56,7 +56,7 @@ func (o *op) withDiff(path, base string, k versionLookups, use func(archive.Diff
 }
 
 func (o *op) diffSize(path, base string, k versionLookups) (size int64, err error) {
-	err = o.withDiff(path, base, k, func(d archive.Diff) (err error) {
+	err = o.withTreeDiff(path, base, k, func(d archive.Diff) (err error) {
 		size, err = d.Size(o.ctx)
 		return err
 	})

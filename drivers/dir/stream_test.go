@@ -42,9 +42,9 @@ func receiveAndStat(t *testing.T, p *dir.Pool, snap, base cairn.SnapshotID, stre
 	return object
 }
 
-// TestReceiveFirstReleaseStreams receives streams recorded from the first release: a full one, and
-// an incremental one without the directory "sub".
-func TestReceiveFirstReleaseStreams(t *testing.T) {
+// TestReceiveAcceptsOldestStreamFormat receives two streams that were recorded with the first Cairn
+// release. One is a full stream, and the other an incremental stream without the directory "sub".
+func TestReceiveAcceptsOldestStreamFormat(t *testing.T) {
 	p, _ := openTestPool(t, nil)
 	want := t.TempDir()
 	defer makeDirsRemovable(want)
