@@ -127,16 +127,17 @@ func (b *Budget) watchFreeSpace(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			if b.isExhausted() {
+			if b.isLowOnFreeSpace() {
 				return errExhausted
 			}
 		}
 	}
 }
 
-// isExhausted reports whether less than half of the space reserved for clients (drivers.Headroom)
-// is free. It ignores statfs errors, because on a failing disk the copy itself returns an error.
-func (b *Budget) isExhausted() bool {
+// isLowOnFreeSpace reports whether less than half of the space reserved for clients
+// (drivers.Headroom) is free. It ignores statfs errors, because on a failing disk the copy itself
+// returns an error.
+func (b *Budget) isLowOnFreeSpace() bool {
 	st, err := statfs(b.dir)
 	return err == nil && int64(st.Bavail)*st.Frsize < drivers.Headroom(int64(st.Blocks)*st.Frsize)/2
 }
@@ -153,7 +154,7 @@ type budgetReader struct {
 
 // Read implements io.Reader.
 func (l budgetReader) Read(data []byte) (int, error) {
-	if l.budget.isExhausted() {
+	if l.budget.isLowOnFreeSpace() {
 		return 0, errExhausted
 	}
 	return l.Reader.Read(data)

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// Two measurements of the used space are at least countInterval apart, and together take at
-	// most 1/countShare of the elapsed time.
+	// These constants limit the cost of measuring the used space. Measurements are at least
+	// countInterval apart, and take at most 1/countShare of the elapsed time.
 	countInterval = time.Second
 	countShare    = 100
 	// countWait is how long Read waits for a measurement of the used space before it returns the
