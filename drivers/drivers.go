@@ -133,8 +133,8 @@ type Object struct {
 	// Label is the CreateSpec.Label that the replica was created with. It is empty if there was
 	// none or the pool does not store labels.
 	Label string
-	// Sealed is set if the pool rejects writes to the replica. It is always false if the pool does
-	// not implement Sealer.
+	// Sealed is set if the replica is read-only at the storage level. It is always false if the
+	// pool does not implement Sealer.
 	Sealed bool
 	// Root is the directory or block device that an exporter serves. It is empty until the replica
 	// is ready.
@@ -148,8 +148,8 @@ type Object struct {
 	Reverted cairn.SnapshotID
 	// Source is the snapshot that the replica was cloned from, or "".
 	Source cairn.SnapshotID
-	// Tuning is the result of Tuner.Tuning for the extra specs last applied to the replica, or ""
-	// if they set no properties.
+	// Tuning identifies the storage properties that were last applied to the replica from its share
+	// type; see Tuner.Tuning. It is "" if the share type requested none.
 	Tuning    string
 	Snapshots []SnapshotObject // sorted by ID
 	// LeftOut describes, for operators, the entries that the last received stream could not
@@ -187,8 +187,8 @@ type CreateSpec struct {
 	// Label identifies the data for an operator who has only the pool and not the cluster's
 	// metadata. It does not affect behavior.
 	Label string
-	// Specs holds the share type's driver-qualified extra specs. A driver rejects unknown specs
-	// that are addressed to it with cairn.ErrInvalid.
+	// Specs holds the share type's driver-specific options (extra specs), such as zfs:thick. A
+	// driver returns cairn.ErrInvalid for an unknown option with its own prefix.
 	Specs map[string]string
 }
 
@@ -367,8 +367,8 @@ type Quiescer interface {
 	Quiesce(ctx context.Context, id ExportID) (resume func(), err error)
 }
 
-// Withholder is implemented by exporters that can block their server's responses to clients,
-// although that server responds without involving Cairn.
+// Withholder is implemented by exporters that can withhold (temporarily block) all responses to
+// clients. This works even though the protocol server answers clients without involving Cairn.
 type Withholder interface {
 	// Withhold blocks responses to all clients of all of the exporter's exports, and returns once
 	// the block is in effect. The block lasts until release is called or timeout elapses, even if
@@ -416,9 +416,10 @@ type ExportSpec struct {
 	Staging  string // directory for uploads in progress, on Root's file system; empty for snapshots
 	Epoch    uint64
 	ReadOnly bool // set for snapshots and for replicas that are not active
-	// Standby is set if the snapshot is one that a standby replica received by replication. It is
-	// served under that replica's path. If several are exported, new requests use the one with the
-	// greatest snapshot ID. A request in progress keeps the snapshot that it started with.
+	// Standby is set if the exported snapshot belongs to a standby replica, which received it by
+	// replication. The snapshot is served under that replica's path. If several such snapshots are
+	// exported, new requests use the one with the greatest ID. A request in progress keeps using
+	// its original snapshot.
 	Standby bool `json:",omitempty"`
 	// Version, if nonzero, is the snapshot's creation time in Unix nanoseconds. The share's clients
 	// then see the snapshot as a previous version of their files. Other clients have access only if

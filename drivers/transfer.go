@@ -30,8 +30,8 @@ type Sealer interface {
 	// already open. Like every change, it records the epoch. It succeeds if the replica is already
 	// sealed or does not exist.
 	Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
-	// Unseal makes the replica writable again. Created replicas start unsealed; received replicas
-	// start sealed.
+	// Unseal makes a sealed (read-only) replica writable again. A replica starts writable if Create
+	// made it, and sealed if Receive did.
 	Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 }
 
