@@ -103,9 +103,9 @@ func TestEveryBugCompiles(t *testing.T) {
 	}
 }
 
-// TestRepro plants the bugs named in CAIRN_BUGS and expects the test that each patch names to
-// detect its bug. The value "all" selects every bug that is found quickly, and "sample" selects an
-// eighth of those.
+// TestRepro checks that the test suite detects deliberately planted bugs. Each bug is a patch that
+// names the test that must fail. CAIRN_BUGS lists the bugs to plant: "all" selects every bug that
+// is found quickly, and "sample" selects an eighth of those.
 func TestRepro(t *testing.T) {
 	selection := os.Getenv("CAIRN_BUGS")
 	if selection == "" {
@@ -125,7 +125,7 @@ func TestRepro(t *testing.T) {
 		}
 	}
 	for _, b := range all {
-		t.Run(b.name, func(t *testing.T) { b.requireDetected(t, budget) })
+		t.Run(b.name, func(t *testing.T) { b.requireTestDetectsBug(t, budget) })
 	}
 }
 
@@ -143,15 +143,15 @@ func sampleBugs(t *testing.T, all []*bug, n uint64) []*bug {
 	return some
 }
 
-// requireDetected reruns the test that should detect the planted bug, with new seeds, until it
-// fails with the expected message. It fails t if that takes longer than budget.
-func (b *bug) requireDetected(t *testing.T, budget time.Duration) {
+// requireTestDetectsBug reruns the test that should detect the planted bug, with new seeds, until
+// it fails with the expected message. It fails t if that takes longer than budget.
+func (b *bug) requireTestDetectsBug(t *testing.T, budget time.Duration) {
 	search := filepath.Join(t.TempDir(), "search")
 	if out, err := runCommand(t.Context(), root, nil, "go", "test", "-c", "-overlay", b.writeOverlay(t), "-o", search, "./"+b.pkg); err != nil {
 		t.Fatalf("the search does not compile: %v\n%s", err, out)
 	}
-	// rapid saves failing cases next to the test. Remove them, because the real sources did not
-	// cause them.
+	// The rapid library saves failing cases next to the test. Remove them, because the planted bug
+	// caused them.
 	rapidDir := filepath.Join(root, b.pkg, "testdata", "rapid")
 	if _, err := os.Stat(rapidDir); errors.Is(err, fs.ErrNotExist) {
 		t.Cleanup(func() { _ = os.RemoveAll(rapidDir) })
@@ -248,7 +248,8 @@ func outputTail(out []byte) string {
 	return string(out[max(0, len(out)-4000):])
 }
 
-// lineOfMatch returns the line of out that contains the regexp match with the offsets at.
+// lineOfMatch returns the line of output that contains a regexp match, given the match's start and
+// end offsets.
 func lineOfMatch(out []byte, at []int) string {
 	from, to := bytes.LastIndexByte(out[:at[0]], '\n')+1, bytes.IndexByte(out[at[1]:], '\n')
 	if to < 0 {

@@ -71,14 +71,14 @@ func (c *Client) decodeMultistatus(body io.Reader, tree Tree) error {
 			if err := decoder.DecodeElement(&r, &element); err != nil {
 				return err
 			}
-			if err := c.addToTree(r, tree); err != nil {
+			if err := c.addResourceToTree(r, tree); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (c *Client) addToTree(r response, tree Tree) error {
+func (c *Client) addResourceToTree(r response, tree Tree) error {
 	href, err := url.Parse(r.Href)
 	if err != nil {
 		return err

@@ -45,7 +45,8 @@ type Disk struct {
 	dirty   map[uint64]*undoLog // undo logs by inode; nil if the disk never loses data
 }
 
-// Mount exposes the directory backing at the mount point at. Both directories must exist.
+// Mount mounts a fault-injecting disk that stores its data in the backing directory. The "at"
+// argument is the mount point. Both directories must exist.
 func Mount(backing, at string) (*Disk, error) {
 	return mountFUSE(&Disk{changed: make(chan struct{}), dirty: map[uint64]*undoLog{}}, backing, at)
 }

@@ -21,7 +21,7 @@ func (h *handle) Write(ctx context.Context, data []byte, at int64) (uint32, sysc
 	if errno := h.disk.applyFault(); errno != 0 {
 		return 0, errno
 	}
-	if err := h.disk.recordWrite(h.file, data, at); err != nil {
+	if err := h.disk.saveUndoData(h.file, data, at); err != nil {
 		return 0, fs.ToErrno(err)
 	}
 	return h.LoopbackFile.Write(ctx, data, at)

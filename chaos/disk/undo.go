@@ -25,8 +25,8 @@ type extent struct {
 	data []byte
 }
 
-// recordWrite saves the data that a write is about to overwrite in the file's undo log.
-func (d *Disk) recordWrite(file *os.File, data []byte, at int64) error {
+// saveUndoData saves the data that a write is about to overwrite in the file's undo log.
+func (d *Disk) saveUndoData(file *os.File, data []byte, at int64) error {
 	if d.dirty == nil {
 		return nil
 	}

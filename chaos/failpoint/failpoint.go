@@ -25,7 +25,8 @@ const (
 	// Armed is the file that names the armed failpoint. The first process to reach that failpoint
 	// renames the file and kills itself.
 	Armed = "armed"
-	// Killed is the prefix of the Armed file's new name. The PID of the killed process follows it.
+	// Killed is the prefix of the file name that records a kill. A process renames the Armed file
+	// to this prefix plus its PID before it kills itself.
 	Killed = "killed-"
 	// Reached is the file that lists the failpoints reached, one per line and once per process.
 	Reached = "reached"
@@ -56,7 +57,8 @@ func At(name string) {
 	select {} // Block until the signal arrives.
 }
 
-// In is like At for a family of failpoints. The failpoint is called name-value.
+// In is like At, but for a failpoint that has one variant per value. The variant's name is the
+// given name, a hyphen and the value.
 func In(name string, value any) { At(name + "-" + Spell(fmt.Sprint(value))) }
 
 // Spell formats a value for use in a failpoint name, replacing spaces with hyphens.
@@ -68,7 +70,7 @@ func recordReached(name string) {
 		_, err = file.WriteString(name + "\n")
 	}
 	if err != nil {
-		// A test that cannot see which failpoints were reached would prove nothing.
+		// Panic, because the test is meaningless if it cannot see which failpoints were reached.
 		panic(fmt.Sprintf("failpoint %s: %v", name, err))
 	}
 	_ = file.Close() // The line only needs to reach the page cache.

@@ -26,8 +26,8 @@ func shiftClock(_ context.Context, w *World, target *local.Server, random *rand.
 		if err := ensureRunning(target); err != nil {
 			return err
 		}
-		// Wait for the server, because its start fails if the killed process still had the pool
-		// locked.
+		// Wait until the server is up, to detect a failed start. The start fails if the killed
+		// process still held the pool's lock.
 		return w.Cluster.AwaitUp(ctx, target)
 	}
 	return heal, restartWithClockOffset(target, ahead)

@@ -79,8 +79,9 @@ func (d *Disks) mountTmpfs(dir string, size int) error {
 	return nil
 }
 
-// mountFaultLayer exposes the directory below at the mount point at through a fault-injecting disk.
-// Without FUSE it falls back to a bind mount.
+// mountFaultLayer mounts a fault-injecting FUSE disk over a backing directory. The arguments
+// "below" and "at" are the backing directory and the mount point. Without FUSE it falls back to a
+// bind mount.
 func (d *Disks) mountFaultLayer(s *local.Server, disks map[string]*disk.Disk, mount func(below, at string) (*disk.Disk, error), below, at string) error {
 	failing, err := mount(below, at)
 	if err != nil {
@@ -167,8 +168,8 @@ func fillDiskWithFile(path string) (err error) {
 	return nil
 }
 
-// injectDiskFault returns an injector that sets the fault from newFault on one of the target's
-// disks.
+// injectDiskFault returns a Fault.Inject function that makes one of the target server's disks
+// misbehave. selectDisks chooses the disk, and newFault creates the fault.
 func injectDiskFault(selectDisks func(*Disks) map[string]*disk.Disk, newFault func(*rand.Rand) disk.Fault) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
 	return func(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
 		victim := selectDisks(w.Disks)[target.Name]

@@ -56,15 +56,15 @@ const (
 	NeedsVersions
 )
 
-// Fault is a kind of fault.
+// Fault defines one kind of fault: its requirements, its duration and how to inject it.
 type Fault struct {
 	Name  string
 	About string
 	Needs Needs
 	// Least and Most are the minimum and maximum duration of the fault.
 	Least, Most time.Duration
-	// Inject applies the fault, to target if the fault affects a single server, and returns a
-	// function that heals it. An error means that the injection failed.
+	// Inject applies the fault and returns a function that heals it. A fault that affects a single
+	// server is applied to the target argument. An error means that the injection failed.
 	Inject func(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error)
 }
 
@@ -100,7 +100,7 @@ func Table() []Fault {
 		{"tool-fail", "a storage tool of a server does nothing and fails with an unknown message", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolFail)},
 		{"tool-die", "a storage tool of a server is killed after 1 to 30 ms, or after finishing its work", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolDie)},
 		{"clock", "kill -9 of a server, restarted with monotonic clocks that jump up to five days ahead, or backwards", NeedsClocks, time.Second, 6 * time.Second, shiftClock},
-		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchVersion},
+		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchServerVersion},
 		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, removeAndRejoin},
 	}
 }

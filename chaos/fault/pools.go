@@ -36,8 +36,9 @@ func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 }
 
 // mountBtrfs creates a btrfs image in imageDir and mounts it on dir. The image gets a unique name,
-// because mkfs.btrfs rejects the name of a mounted image, even a hidden one. Data and metadata
-// share block groups, so that a pool that was full regains space for both.
+// because mkfs.btrfs rejects the name of an image that is still mounted, even under another mount.
+// It uses mixed block groups, so that space freed in a full pool is available to both data and
+// metadata.
 func (d *Disks) mountBtrfs(ctx context.Context, imageDir, dir string) error {
 	file, err := os.CreateTemp(imageDir, "image-")
 	if err != nil {

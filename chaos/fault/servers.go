@@ -65,10 +65,10 @@ func restartAllServers(ctx context.Context, w *World, _ *local.Server, _ *rand.R
 	return heal, nil
 }
 
-// switchVersion stops or kills a server and selects a random version for its next start. It never
-// upgrades the first server: once all servers were upgraded, the cluster would write data that
-// earlier versions cannot read.
-func switchVersion(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+// switchServerVersion stops or kills a server and selects a random version for its next start. It
+// never upgrades the first server: once all servers were upgraded, the cluster would write data
+// that earlier versions cannot read.
+func switchServerVersion(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
 	program, stop := w.Versions[random.IntN(len(w.Versions))], target.Stop
 	if random.IntN(2) == 0 {
 		stop = func(context.Context) error { return target.Kill() }
@@ -152,8 +152,9 @@ func injectLatency(ctx context.Context, w *World, target *local.Server, random *
 	return impairLinks(ctx, w, target, w.Network.Delay, time.Duration(20+random.IntN(481))*time.Millisecond)
 }
 
-// impairLinks calls set with amount for both directions between the target and every other server.
-// Healing calls set with zero.
+// impairLinks degrades the links between the target and every other server, in both directions. For
+// each link, the set function applies the given amount of packet loss or latency. Healing resets
+// the amount to zero.
 func impairLinks[T any](ctx context.Context, w *World, target *local.Server, set func(ctx context.Context, from, to string, amount T) error, amount T) (Heal, error) {
 	setAll := func(ctx context.Context, amount T) error {
 		for _, other := range w.Cluster.Servers() {

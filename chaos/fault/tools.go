@@ -16,10 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// wrapperScript runs in place of a tool and injects the fault described in the adjacent ".fault"
-// file, if there is one. If that file is a FIFO, the read blocks until the fault is healed and then
-// returns nothing. The tool never outlives the wrapper, which Cairn arranges to be killed when the
-// server exits.
+// wrapperScript is a shell script that runs in place of a tool. It injects the fault described in
+// the adjacent ".fault" file, if there is one. If that file is a FIFO, the script hangs until the
+// fault is healed. When the server exits, the kernel kills the script, and the tool dies with it.
 const wrapperScript = `#!/bin/sh
 [ -e "$0.fault" ] || exec %[1]s "$@"
 fault=
@@ -32,9 +31,9 @@ esac
 exec %[1]s "$@"
 `
 
-// InstallToolWrappers installs fault-injecting wrappers for the tools that NFS servers run for
-// pools, the packet filter fence and service addresses. Call it before the servers first start. It
-// returns the tools' names, or nil if a program that the wrappers need is missing.
+// InstallToolWrappers installs fault-injecting wrappers for btrfs, nft and ip, which a server needs
+// to serve NFS. Call it before the servers first start. It returns the tools' names, or nil if a
+// program that the wrappers need is missing.
 func InstallToolWrappers(servers []*local.Server) ([]string, error) {
 	for _, needed := range []string{"timeout", "setpriv"} {
 		if _, err := tool.Find(needed); errors.Is(err, cairn.ErrNotSupported) {
@@ -111,8 +110,8 @@ func makeToolDie(path string, random *rand.Rand) error {
 	return os.WriteFile(path, []byte(how+"\n"), 0o600)
 }
 
-// clearToolFault removes a tool's fault file. Opening a FIFO for writing unblocks the waiting
-// wrappers, and later ones find no file.
+// clearToolFault removes a tool's fault file. The file may be a FIFO on which wrapper scripts hang,
+// so it first opens the file for writing to unblock them.
 func clearToolFault(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {

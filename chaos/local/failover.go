@@ -103,7 +103,8 @@ func (w writer) updateMetadata(ctx context.Context, token string) error {
 	return err
 }
 
-// committedWrite is the first write that committed after the kill. Its server is nil if none did.
+// committedWrite is the first write that committed after the leader was killed. Its server field is
+// nil if no write committed.
 type committedWrite struct {
 	writer
 	at  time.Time

@@ -32,9 +32,9 @@ type Config struct {
 	// Base determines the servers' addresses: the n-th server gets Base+n, in a network that the
 	// caller has created. If it is unset, servers use free loopback addresses.
 	Base netip.Addr
-	// Clients determines the addresses in the NFS client network: the n-th server gets Clients+n.
-	// If it is set, every server runs Ganesha on that network and uses a btrfs pool, because a
-	// plain directory cannot be snapshotted while clients write over NFS.
+	// Clients is the base address of the network for NFS clients: the n-th server gets Clients+n.
+	// If it is set, every server runs NFS-Ganesha on that network and uses a btrfs pool. A plain
+	// directory pool cannot be snapshotted while clients write over NFS.
 	Clients netip.Addr
 	// FirstRelease restricts configuration files to the keys that the first release supports.
 	FirstRelease bool
@@ -70,9 +70,9 @@ func New(cfg Config) (*Cluster, error) {
 	return &Cluster{config: cfg, base: base, tools: tool.NewMachine(), clients: map[string]*client.Client{}}, nil
 }
 
-// findFreeLoopbackBase finds a block of 254 unused loopback addresses. A server with its own
-// address can use fixed ports, and no outgoing connection takes those ports while the server is
-// down.
+// findFreeLoopbackBase finds a block of 254 unused loopback addresses and returns its start. Each
+// server gets its own address, so that it can use fixed ports. No outgoing connection can take
+// those ports while the server is down.
 func findFreeLoopbackBase() (uint32, error) {
 	for range 100 {
 		base := 127<<24 | (64+rand.Uint32N(64))<<16 | rand.Uint32N(256)<<8
@@ -301,7 +301,8 @@ const (
 	// check's duration, so that polling does not starve the cluster. maxPollInterval caps that
 	// wait, because a check that blocked on a server may succeed immediately next time.
 	pollInterval, pollBackoffFactor, maxPollInterval = 50 * time.Millisecond, 4, 500 * time.Millisecond
-	// maxWait exceeds the duration of any working operation, even on a shared, emulated processor.
+	// maxWait is the timeout of Await. It is long enough for any operation that is not stuck, even
+	// on a shared, emulated processor.
 	maxWait = 6 * time.Minute
 )
 

@@ -223,8 +223,8 @@ func firstLine(text []byte) []byte {
 	return bytes.TrimSpace(line)
 }
 
-// Objects lists the complete and incomplete objects in the pool, excluding the pool's ownership
-// tag.
+// Objects lists the entries of the pool directory, such as replicas, including incomplete ones. It
+// omits the file that identifies the pool's owner.
 func (s *Server) Objects() ([]string, error) {
 	var objects []string
 	for _, dir := range []string{"", workDir} {
@@ -284,8 +284,8 @@ func (s *Server) ListPoolContents() ([]string, error) {
 	return all, nil
 }
 
-// Inside lists the entries in one subdirectory of an object, as paths relative to the pool. A
-// missing subdirectory counts as empty.
+// Inside lists one subdirectory of a pool object, such as the snapshots of a replica. It returns
+// paths relative to the pool. A missing subdirectory counts as empty.
 func (s *Server) Inside(object, dir string) ([]string, error) {
 	entries, err := os.ReadDir(filepath.Join(s.PoolFiles(), object, dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -44,7 +44,8 @@ type Contents struct {
 	DiskLost bool
 }
 
-// Listing is the result of listing a share that was just read successfully on an idle cluster.
+// Listing is the result of listing the files of a share. The listing must succeed, because the
+// cluster is idle and the share was just read successfully.
 type Listing struct {
 	Share string
 	Fault string // error of the request; "" if the listing was complete
@@ -81,7 +82,7 @@ type Probe struct {
 // Event is one entry of the cluster's event log.
 type Event struct {
 	Seq, Index uint64
-	At         time.Duration // time of the decision by the leader's clock, relative to the start of the run
+	At         time.Duration // when the event occurred, by the leader's clock, relative to the start of the run
 	Kind       string
 	Project    string
 	Resource   string

@@ -6,13 +6,14 @@ package model
 
 import "time"
 
-// Kind is the type of an operation. The part before the dot selects the model.
+// Kind is the type of an operation, such as "share.create". The part before the dot selects the
+// model that checks the operation.
 type Kind string
 
-// Operations on a slot, which is one project's shares and snapshots, used concurrently by a few
-// clients. Mutations identify their target by ID. A mutation by name would not be atomic, because
-// the server resolves the name before it builds the command. The comment on each kind lists the
-// Input fields that it uses.
+// Operations on one project's shares and snapshots, which a few clients use concurrently. Mutations
+// identify their target by ID. A mutation by name would not be atomic, because the server resolves
+// the name before it builds the Raft command. The comment on each kind lists the Input fields that
+// it uses.
 const (
 	CreateShare    Kind = "share.create" // uses Input.Name, Value and Size
 	GetShare       Kind = "share.get"    // uses Input.Name or ID
@@ -101,15 +102,15 @@ const (
 	NBD = "nbd"
 )
 
-// Ack is a record write that the data path acknowledged. No earlier write to Path was acknowledged
-// with the same checksum.
+// Ack describes a client's write of one test record that the server acknowledged. The checksum is
+// unique among the acknowledged writes to Path.
 type Ack struct {
 	Share    string
 	Path     string
 	Record   uint64 // sequence number within the share
 	Sum      string
 	Protocol string // protocol of the write; see HasEpoch
-	Node     string // node that committed the write in Epoch; "" and 0 if not reported
+	Node     string // node that committed the write; Node is "" and Epoch is 0 if the response omits them
 	Epoch    uint64
 	Call     time.Duration
 	Return   time.Duration
@@ -134,10 +135,10 @@ type Hold struct {
 // Takeover is a change of a share's active replica.
 type Takeover struct {
 	Share   string
-	From    uint64 // newest epoch before the takeover in which a write was acknowledged
+	From    uint64 // newest epoch with an acknowledged write before the active replica changed
 	Planned bool
-	// LeftBehind is the window of writes that the cluster reported as possibly lost. It is 0 for a
-	// planned promotion.
+	// LeftBehind is the length of the period before the failover whose writes may be lost, as
+	// reported by the cluster. It is 0 for a planned promotion.
 	LeftBehind time.Duration
 	// At is the last moment at which the old active replica can have accepted a write, relative to
 	// the start of the run. For a failover, that is when its node was declared down.

@@ -5,16 +5,17 @@ import (
 	"strings"
 )
 
-// State is the modelled state of one resource. The kinds of the resource's operations select the
-// model. The zero State is an unused resource.
+// State is the expected state of one resource in the linearizability check. It models either a
+// project's shares or a set of named values, depending on the Kind of the operations. The zero
+// State is an unused resource.
 type State struct {
 	slot slot
 	set  set
 }
 
 // Step applies an operation atomically. It returns the new state and whether the operation's
-// response is legal in s. An operation with an unknown outcome is applied if possible. The case
-// that it never ran needs no handling, because that is equivalent to ordering it last.
+// response is legal in s. An operation with an unknown outcome is applied if possible. Such an
+// operation may never have run, but the checker covers that case by ordering it last.
 func (s State) Step(op Operation) (State, bool) {
 	var ok bool
 	known := op.Outcome == Known

@@ -49,7 +49,8 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	if known && out.Refusal != "" {
 		switch out.Refusal {
 		case NotFound:
-			// A request with an ID may get "not found" unless the entry is known to have that ID.
+			// If the request names an ID, "not found" is a legal response unless the entry is known
+			// to have that ID.
 			exists = exists && (in.ID == "" || in.ID == value)
 			return s, (kind == Get || kind == Remove) && !exists
 		case Exists:
@@ -73,7 +74,7 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	case Get:
 		return s, exists && len(out.Items) == 1 && out.Items[0].Value == value
 	case List:
-		return s.applyList(out.Items)
+		return s.checkAndApplyListing(out.Items)
 	case Remove:
 		if at < 0 || !canMatchEntryID(value, in.ID) {
 			return s, !known
@@ -85,14 +86,14 @@ func (s set) applyOperation(kind Kind, in Input, out Output, known bool) (set, b
 	return s, false
 }
 
-// canMatchEntryID reports whether a request for id can refer to an entry that stores its own ID as
-// value. An empty id matches any entry. So does any id if the value is empty, which means that no
-// client has seen the entry's ID yet.
+// canMatchEntryID reports whether the ID in a request can refer to an entry. The value argument is
+// the entry's ID, or "" if no client has seen that ID yet. The two match if they are equal or
+// either is empty.
 func canMatchEntryID(value, id string) bool { return id == "" || value == "" || value == id }
 
-// applyList reports whether items is a legal listing and returns the resulting state. Entries that
-// are being removed are optional.
-func (s set) applyList(items []Item) (set, bool) {
+// checkAndApplyListing reports whether items is a legal listing and returns the resulting state.
+// Entries that are being removed are optional.
+func (s set) checkAndApplyListing(items []Item) (set, bool) {
 	for _, item := range items {
 		value, exists, _ := s.findEntry(item.Name)
 		if item.Leaving == exists || exists && !canMatchEntryID(value, item.Value) {

@@ -21,7 +21,7 @@ const (
 type shareRow struct {
 	id, name, value string
 	size            int64
-	pendingSizes    []int64 // sizes requested since size was observed, in order
+	pendingSizes    []int64 // target sizes of the resize requests since a client last saw the size, in order
 	epoch           uint64  // lower bound of the share's epoch
 	deleting        bool    // the share is being deleted and may disappear at any time
 	snapshots       []snapshotRow
@@ -88,9 +88,9 @@ func (s slot) sortByName() slot {
 	return s
 }
 
-// observeShareAbsent handles a response that says that share i does not exist, and returns the
-// state without it. The response is legal only if the model has no such share (i < 0) or the share
-// is being deleted.
+// observeShareAbsent applies a "not found" response for the share at index i. It returns the state
+// without that share, and whether the response is legal. It is legal only if the model has no such
+// share (i < 0) or the share is being deleted.
 func (s slot) observeShareAbsent(i int) (slot, bool) {
 	if i < 0 {
 		return s, true
@@ -114,7 +114,7 @@ func (s slot) applyOperation(kind Kind, in Input, out Output, known bool) (slot,
 		}
 		return s.observeShare(out.Items[0])
 	case ListShares:
-		return s.applyList(out.Items)
+		return s.checkAndApplyListing(out.Items)
 	}
 	i := s.indexOf(in.ID, "")
 	if kind == DeleteSnapshot {
@@ -187,8 +187,8 @@ func (s slot) applyRename(i int, name string, known bool) (slot, bool) {
 	return s.withShareUpdated(i, func(r *shareRow) { r.name = name }).sortByName(), true
 }
 
-// observeShare reports whether the model allows the API to return item for a share, and returns the
-// state updated with it.
+// observeShare compares a share that the API returned with the model. It returns the updated model
+// state, and whether the response is legal.
 func (s slot) observeShare(item Item) (slot, bool) {
 	i := s.indexOf(item.ID, "")
 	if i < 0 {
@@ -209,9 +209,9 @@ func (s slot) observeShare(item Item) (slot, bool) {
 	}), true
 }
 
-// applyList reports whether items is a legal listing of all shares in the project, and returns the
-// resulting state.
-func (s slot) applyList(items []Item) (slot, bool) {
+// checkAndApplyListing reports whether items is a legal listing of all shares in the project, and
+// returns the resulting state.
+func (s slot) checkAndApplyListing(items []Item) (slot, bool) {
 	for _, item := range items {
 		var ok bool
 		if s, ok = s.observeShare(item); !ok {
@@ -271,8 +271,8 @@ func (s slot) applyListSnapshots(i int, items []Item) (slot, bool) {
 	return s.withShareUpdated(i, func(r *shareRow) { r.snapshots = seen }), true
 }
 
-// applyRejection reports whether the request may be rejected with the given error, and returns the
-// resulting state.
+// applyRejection checks a rejected request against the model. It returns the resulting state, and
+// whether the error text in refusal is a legal response.
 func (s slot) applyRejection(kind Kind, in Input, refusal string) (slot, bool) {
 	i := s.indexOf(in.ID, in.Name)
 	if in.ID != "" && kind == DeleteSnapshot {

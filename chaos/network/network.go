@@ -44,7 +44,8 @@ type Network struct {
 // namespace names and enables loopback.
 func Prepare(ctx context.Context) (*Network, error) {
 	n := &Network{tools: tool.NewMachine(), cuts: map[*[]Wire]bool{}, losses: map[Wire]int{}, delays: map[[2]netip.Addr]time.Duration{}}
-	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil { // ip stores namespace names here.
+	// The ip tool stores the names of network namespaces under /run.
+	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
 		return nil, fmt.Errorf("network: private /run: %w", err)
 	}
 	return n, n.runCommand(ctx, "ip", "link", "set", "lo", "up")
@@ -106,8 +107,9 @@ func (n *Network) Sources(ctx context.Context, count int) ([]string, error) {
 	return all, nil
 }
 
-// Wrap writes a wrapper script for executable to dir/name and returns its path. The script runs the
-// server command in that server's namespace, and other commands in the current one.
+// Wrap writes a wrapper script for the cairn executable to dir/name and returns its path. The
+// script runs `cairn server` in the network namespace of the server being started. It runs other
+// commands in the current namespace.
 func Wrap(executable, dir, name string) (string, error) {
 	// Use the absolute path of the ip tool, because the server's PATH may contain a fault-injecting
 	// wrapper for it.

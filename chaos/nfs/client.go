@@ -55,7 +55,8 @@ type Client struct {
 	path   []string
 	conn   *compound.Conn // nil while disconnected; the next call connects
 	id     []byte         // client ID assigned by the server
-	// boots counts connections. Each one looks to the server like a rebooted client without state.
+	// boots counts the connections made so far. On each connection, the client presents itself to
+	// the server as freshly rebooted.
 	boots uint64
 	seqID uint32 // sequence ID for OPEN and CLOSE on this connection
 }
@@ -172,7 +173,7 @@ func (c *Client) List(ctx context.Context) (names []string, err error) {
 	return names, err
 }
 
-// opsOnFile returns the lookups that select the named file, followed by op.
+// opsOnFile returns the NFS operations that look up the named file and then apply op to it.
 func (c *Client) opsOnFile(name string, op *compound.Args) []*compound.Args {
 	return append(compound.Walk(append(c.path[:len(c.path):len(c.path)], name)...), op)
 }

@@ -87,8 +87,8 @@ func listPoolObjects(s *local.Server) ([]string, error) {
 }
 
 // expectedPoolObjects returns, by node, the replicas and snapshots that the replicated state
-// expects on disk. The state does not say which replica has a diverged snapshot (unreplicated
-// writes saved after a failover), so one is accepted wherever it is found.
+// expects on disk. A diverged snapshot (unreplicated writes saved after a failover) is accepted on
+// any replica, because the state does not say which replica has it.
 func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, have map[string][]string) map[string][]string {
 	want := map[string][]string{}
 	for _, share := range shares {
@@ -108,8 +108,8 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 	return want
 }
 
-// collectSnapshotCopies adds to f a checksum for every replica's instance of each snapshot that was
-// reported as available.
+// collectSnapshotCopies computes the checksum of each available snapshot on each replica, and adds
+// the checksums to f.Copies.
 func (r *run) collectSnapshotCopies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
 	for _, share := range r.traffic.Shares() {
 		row := findShare(shares, share.ID)
@@ -144,7 +144,8 @@ func (r *run) snapshotDir(replica *cairnv1.Replica, snap *cairnv1.Snapshot) stri
 	return r.world.Cluster.Server(replica.GetNode()).SnapshotDir(replica.GetId(), snap.GetId())
 }
 
-// collectDivergedRecords adds the records in diverged snapshots to f.
+// collectDivergedRecords reads the diverged snapshots, which preserve unreplicated writes after a
+// failover. It adds the checksums of their test records to f.
 func (r *run) collectDivergedRecords(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
 	for i, share := range r.traffic.Shares() {
 		for _, snap := range snapshots {

@@ -210,8 +210,8 @@ func stateFromStatus(s *cairnv1.GetClusterStatusResponse) model.StateAt {
 	return model.StateAt{Node: s.GetAnsweredBy(), Index: s.GetAppliedIndex(), Digest: s.GetDigest(), Diverged: s.GetDiverged()}
 }
 
-// retryUntilConvergenceTimeout calls attempt until it succeeds, which it must on a converged
-// cluster. It starts no new attempt after the convergence timeout.
+// retryUntilConvergenceTimeout calls the attempt function until it succeeds or the convergence
+// timeout has passed. It is for requests that must succeed on a converged cluster.
 func (r *run) retryUntilConvergenceTimeout(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
 	began := r.traffic.Now()
 	return local.Await(ctx, what, func(ctx context.Context) (bool, error) {
@@ -268,8 +268,9 @@ func listShareRepeatedly(ctx context.Context, share string, endpoints []traffic.
 // failoverMessage matches the message of a share.failover event.
 var failoverMessage = regexp.MustCompile(`node (\S+) takes over from node (\S+); up to (\S+) of writes`)
 
-// extractTakeovers returns the changes of active replica found in the events. It takes their epochs
-// from the acknowledged writes, because a promotion that a failover interrupts has no event.
+// extractTakeovers returns the failovers and promotions that the cluster's events report. It takes
+// their epochs from the acknowledged writes, because the events can be incomplete: a promotion has
+// no event if a failover interrupts it.
 func extractTakeovers(streams []model.Stream, shares []*traffic.Share, acks []model.Ack) []model.Takeover {
 	down := map[string]time.Duration{}
 	var all []model.Takeover
@@ -292,7 +293,9 @@ func extractTakeovers(streams []model.Stream, shares []*traffic.Share, acks []mo
 			all = append(all, model.Takeover{Share: name, From: epochAt(acks, name, event.At), Planned: true, At: event.At})
 		case event.Kind == "share.failover" && match != nil:
 			t := model.Takeover{Share: name, At: event.At}
-			t.LeftBehind, _ = time.ParseDuration(match[3]) // If parsing fails, a window of 0 permits no loss.
+			// If the failover's data loss window cannot be parsed, it stays 0 and the check
+			// tolerates no loss.
+			t.LeftBehind, _ = time.ParseDuration(match[3])
 			if at, known := down[match[2]]; known {
 				t.At = at
 			}

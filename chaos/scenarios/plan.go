@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/fault"
 )
 
-// Victim selects the target of a fault: the current leader, the server with the active replica of
-// the share at index Place, or the server at index Place.
+// Victim selects the target server of a fault. Role "leader" selects the current Raft leader. Role
+// "active" selects the server with the active replica of share number Place. An empty Role selects
+// server number Place.
 type Victim struct {
 	Role  string // "leader", "active" or ""
 	Place int

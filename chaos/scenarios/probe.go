@@ -13,7 +13,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// probeTarget is a URL of the share whose access rules were changed.
+// probeTarget is a URL at which the run checks that a share's access rules are enforced.
 type probeTarget struct {
 	name, url string
 	readOnly  bool // writes must fail here regardless of the access rules

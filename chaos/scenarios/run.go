@@ -231,8 +231,8 @@ func (r *run) setUpTraffic(ctx context.Context) error {
 	}
 	switch {
 	case r.External != nil:
-		// These documentation addresses belong to no client, so their rules are changed but not
-		// probed.
+		// For an external cluster, use addresses that are reserved for documentation. No client has
+		// them, so the run changes their access rules but cannot test the resulting access.
 		cfg.Sources = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"}
 	case r.world.Network != nil:
 		var err error
@@ -259,13 +259,13 @@ func (r *run) setUpTraffic(ctx context.Context) error {
 func (r *run) injectPlannedFaults(ctx context.Context) error {
 	for _, step := range r.result.Plan {
 		local.Pause(ctx, step.At-r.traffic.Now())
-		first := r.resolveVictim(ctx, step.Victim, nil)
+		first := r.selectFaultTarget(ctx, step.Victim, nil)
 		var group sync.WaitGroup
 		var errs [2]error
-		group.Go(func() { errs[0] = r.injectAndHeal(ctx, step, first, sleepForStep(step)) })
+		group.Go(func() { errs[0] = r.injectAndHealFault(ctx, step, first, sleepForStep(step)) })
 		if step.With != nil {
 			group.Go(func() {
-				errs[1] = r.injectAndHeal(ctx, *step.With, r.resolveVictim(ctx, step.With.Victim, first), sleepForStep(*step.With))
+				errs[1] = r.injectAndHealFault(ctx, *step.With, r.selectFaultTarget(ctx, step.With.Victim, first), sleepForStep(*step.With))
 			})
 		}
 		group.Wait()
@@ -288,8 +288,9 @@ func sleepForStep(step Step) func(context.Context) {
 	return func(ctx context.Context) { local.Pause(ctx, step.Hold) }
 }
 
-// injectAndHeal injects one fault, calls hold, and heals the fault.
-func (r *run) injectAndHeal(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
+// injectAndHealFault injects one fault and heals it again. In between it calls the hold function,
+// which returns when the fault should end.
+func (r *run) injectAndHealFault(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
 	f := model.Fault{Kind: step.Fault.Name, Target: r.faultTargetName(step.Fault, target), From: r.traffic.Now()}
 	r.logf("%s: %s", f.Target, f.Kind)
 	within, cancel := context.WithTimeout(ctx, healTimeout)
@@ -328,9 +329,10 @@ func (r *run) faultTargetName(f fault.Fault, victim *local.Server) string {
 	return victim.Name
 }
 
-// resolveVictim returns the server that v currently selects, avoiding exclude, which already has a
-// fault. It returns nil for an external cluster.
-func (r *run) resolveVictim(ctx context.Context, v Victim, exclude *local.Server) *local.Server {
+// selectFaultTarget returns the server that the selector v currently designates as a fault's
+// target. It avoids the server in the exclude argument, which already has a fault. It returns nil
+// for an external cluster.
+func (r *run) selectFaultTarget(ctx context.Context, v Victim, exclude *local.Server) *local.Server {
 	if r.world.Cluster == nil {
 		return nil
 	}

@@ -23,9 +23,9 @@ func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) e
 		return nil
 	}
 	step := Step{Fault: lasting[newRandom(r.Seed).IntN(len(lasting))], Seed: r.Seed}
-	target := r.resolveVictim(ctx, Victim{Role: "active"}, nil)
+	target := r.selectFaultTarget(ctx, Victim{Role: "active"}, nil)
 	began := time.Now()
-	return r.injectAndHeal(ctx, step, target, func(ctx context.Context) {
+	return r.injectAndHealFault(ctx, step, target, func(ctx context.Context) {
 		r.visibility.Looked++
 		err := local.Await(ctx, "a health condition", func(ctx context.Context) (bool, error) {
 			c, err := r.findNewHealthCondition(ctx, target.Name, began)
@@ -49,7 +49,8 @@ func (r *run) findNewHealthCondition(ctx context.Context, node string, after tim
 	defer cancel()
 	resp, err := r.world.API.Cluster().GetHealth(ctx, &pb.GetHealthRequest{})
 	for _, c := range resp.GetConditions() {
-		since, _ := time.Parse(time.RFC3339, c.GetSince()) // An unknown start counts as the zero time.
+		// If the condition's start time cannot be parsed, it counts as the zero time.
+		since, _ := time.Parse(time.RFC3339, c.GetSince())
 		// Accept a node-down condition of any age, because the node may not have recovered from an
 		// earlier fault.
 		isNew := since.After(after) || c.GetReason() == string(cairn.ReasonNodeDown)

@@ -35,7 +35,7 @@ func (t *Traffic) addEditor(ctx context.Context, share *Share) error {
 		return err
 	}
 	t.runs = append(t.runs, func(ctx context.Context) {
-		e.runLoop(ctx, e.runRandomOp)
+		e.repeatWithPauses(ctx, e.runRandomOp)
 		if e.token != "" {
 			e.closeDocument()
 		}
@@ -49,9 +49,9 @@ func (e *editor) runRandomOp(ctx context.Context) {
 	case !ok:
 		return
 	case e.token == "":
-		e.openDocument(ctx, endpoint.Client)
+		e.lockNewDocument(ctx, endpoint.Client)
 	case e.withProbability(20):
-		if err := e.save(ctx, endpoint.Client, ""); err == nil {
+		if err := e.saveDocument(ctx, endpoint.Client, ""); err == nil {
 			e.recordLockViolation("another client could save it")
 		}
 	case e.withProbability(5):
@@ -61,7 +61,7 @@ func (e *editor) runRandomOp(ctx context.Context) {
 	default:
 		// A failed save does not prove that the lock is lost, because an earlier save may still be
 		// using the lock. Refresh the lock to find out.
-		if err := e.save(ctx, endpoint.Client, e.token); dav.StatusOf(err) != http.StatusPreconditionFailed {
+		if err := e.saveDocument(ctx, endpoint.Client, e.token); dav.StatusOf(err) != http.StatusPreconditionFailed {
 			return
 		}
 		if err := endpoint.Refresh(ctx, e.lock.Path, e.token, lockTimeout); dav.StatusOf(err) == http.StatusPreconditionFailed {
@@ -70,9 +70,9 @@ func (e *editor) runRandomOp(ctx context.Context) {
 	}
 }
 
-// openDocument locks a file with a new name each time, because an attempt without a response may
-// have left a lock behind.
-func (e *editor) openDocument(ctx context.Context, endpoint *dav.Client) {
+// lockNewDocument takes a WebDAV lock on a file. It uses a new file name each time, because an
+// earlier request that got no response may have left its file locked.
+func (e *editor) lockNewDocument(ctx context.Context, endpoint *dav.Client) {
 	e.documentCount++
 	e.lock = model.Hold{Share: e.share.Name, Path: fmt.Sprintf("document-%d-%d", e.number, e.documentCount), Call: e.Now()}
 	token, err := endpoint.Lock(ctx, e.lock.Path, lockTimeout)
@@ -81,7 +81,7 @@ func (e *editor) openDocument(ctx context.Context, endpoint *dav.Client) {
 	}
 }
 
-func (e *editor) save(ctx context.Context, endpoint *dav.Client, token string) error {
+func (e *editor) saveDocument(ctx context.Context, endpoint *dav.Client, token string) error {
 	content := []byte(fmt.Sprintf("%s at %s\n", e.lock.Path, e.Now()))
 	if token == "" {
 		return endpoint.Put(ctx, e.lock.Path, bytes.NewReader(content), int64(len(content)))

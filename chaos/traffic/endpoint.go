@@ -52,7 +52,8 @@ func (d webdavEndpoint) Put(ctx context.Context, name string, content []byte) (c
 	header, err := d.PutHeader(ctx, name, bytes.NewReader(content), int64(len(content)))
 	if err == nil {
 		committer.Node = header.Get(webdav.Replica)
-		// If parsing fails, the OneWriter check reports epoch 0 as a violation.
+		// An unparsable header leaves the epoch at 0, which validate.OneWriter reports as a
+		// violation.
 		committer.Epoch, _ = strconv.ParseUint(header.Get(webdav.Epoch), 10, 64)
 	}
 	return committer, err

@@ -71,12 +71,13 @@ func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 		return err
 	}
 	k.pause *= 10
-	t.runs = append(t.runs, func(ctx context.Context) { w.runLoop(ctx, w.writeNextRecord) }, func(ctx context.Context) { k.runLoop(ctx, k.runRandomOp) })
+	t.runs = append(t.runs, func(ctx context.Context) { w.repeatWithPauses(ctx, w.writeNextRecord) }, func(ctx context.Context) { k.repeatWithPauses(ctx, k.runRandomOp) })
 	return nil
 }
 
-// createGroupMember creates an unreplicated share and returns its endpoints. With NFS, all members
-// but the first use NFS, so that some NFS writes follow writes that another node acknowledged.
+// createGroupMember creates an unreplicated share for the test group and returns its endpoints. If
+// NFS is enabled, all members but the first use NFS. Some NFS writes then follow writes that
+// another node acknowledged.
 func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Endpoint, err error) {
 	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedShareTypeName(), Zone: zone, Replicas: 1}
 	if t.config.NFS != nil && number > 0 {
@@ -85,7 +86,7 @@ func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, n
 	if share, err = t.createShare(ctx, admin, request); err != nil {
 		return nil, nil, err
 	}
-	if err := t.allowWriter(ctx, admin, share); err != nil {
+	if err := t.grantWriteAccess(ctx, admin, share); err != nil {
 		return nil, nil, err
 	}
 	// Use the nodes' own addresses, because an unreplicated share has no floating service address.

@@ -15,7 +15,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// dataProject returns the project of the shares that receive records.
+// dataProject returns the name of the project (tenant) whose shares receive test data.
 func (t *Traffic) dataProject() string { return t.config.Prefix + "-data" }
 
 // quotaProject returns the project whose limits the clients change. It never contains shares.
@@ -72,7 +72,7 @@ func (t *Traffic) createShares(ctx context.Context, admin *client.Client) error 
 		if err != nil {
 			return err
 		}
-		if err := t.allowWriter(ctx, admin, share); err != nil {
+		if err := t.grantWriteAccess(ctx, admin, share); err != nil {
 			return err
 		}
 		t.shares = append(t.shares, share)
@@ -88,8 +88,8 @@ func (t *Traffic) createShares(ctx context.Context, admin *client.Client) error 
 	return t.createNFSShare(ctx, admin)
 }
 
-// allowWriter grants write access to a share, by password for WebDAV and by address for NFS.
-func (t *Traffic) allowWriter(ctx context.Context, admin *client.Client, share *Share) error {
+// grantWriteAccess grants write access to a share, by password for WebDAV and by address for NFS.
+func (t *Traffic) grantWriteAccess(ctx context.Context, admin *client.Client, share *Share) error {
 	request := &cairnv1.AllowAccessRequest{Target: &cairnv1.AccessTarget{Share: share.ID}, Kind: "user", Who: "writer", Level: "rw"}
 	if share.Protocol == cairn.ProtocolNFS {
 		request.Kind, request.Who = "ip", t.config.NFS.Client
@@ -125,7 +125,7 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 	if err != nil {
 		return err
 	}
-	if err := t.allowWriter(ctx, admin, share); err != nil {
+	if err := t.grantWriteAccess(ctx, admin, share); err != nil {
 		return err
 	}
 	t.shares = append(t.shares, share)

@@ -72,9 +72,9 @@ func (r *Record) addLock(h model.Hold) {
 // operationTimeout limits one operation, including the client library's retries.
 const operationTimeout = 6 * time.Second
 
-// runAndRecord runs one operation and adds it to the history. The output of call is kept only if it
-// succeeds.
-func (r *Record) runAndRecord(ctx context.Context, op model.Operation, call func(ctx context.Context) (model.Output, error)) model.Operation {
+// runAndRecordOperation executes one operation through the call function and adds it to the
+// history. The output is recorded only if the operation succeeds.
+func (r *Record) runAndRecordOperation(ctx context.Context, op model.Operation, call func(ctx context.Context) (model.Output, error)) model.Operation {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	op.Call = r.Now()
@@ -104,14 +104,14 @@ var expectedErrors = []error{
 	cairn.ErrNotSupported,
 }
 
-// carriedOut marks a "not found" error that is not a rejection: the request succeeded, but the
-// resource was deleted before the server could return it. The result is unavailable, so the outcome
-// counts as unknown.
+// carriedOut is the message text of a "not found" error that follows a successful request: the
+// resource was deleted before the server could return it. Such an error is not a rejection. The
+// request's result is unavailable, so its outcome counts as unknown.
 const carriedOut = "the request was carried out"
 
-// classifyError returns the outcome of a failed operation and, for a rejection that changed
-// nothing, the text of its sentinel error. An empty text with a known outcome means an unexpected
-// error.
+// classifyError reports whether the outcome of a failed operation is known. If the server rejected
+// the request without changing anything, it also returns the text of the sentinel error. An empty
+// text with a known outcome means an unexpected error.
 func classifyError(err error) (string, model.Outcome) {
 	for _, ambiguous := range []error{cairn.ErrUnknownOutcome, cairn.ErrTimeout, context.DeadlineExceeded, context.Canceled} {
 		if errors.Is(err, ambiguous) {

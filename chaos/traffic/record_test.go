@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// TestErrorClassification checks that only errors that guarantee no effect count as rejections, and
-// that unexpected errors are recorded.
-func TestErrorClassification(t *testing.T) {
+// TestOnlyDefiniteErrorsCountAsRejections checks that only errors that guarantee no effect count as
+// rejections, and that unexpected errors are recorded.
+func TestOnlyDefiniteErrorsCountAsRejections(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		err     error
@@ -33,7 +33,7 @@ func TestErrorClassification(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := NewRecord()
-			op := r.runAndRecord(t.Context(), model.Operation{Kind: model.Get}, func(context.Context) (model.Output, error) { return model.Output{ID: "x"}, test.err })
+			op := r.runAndRecordOperation(t.Context(), model.Operation{Kind: model.Get}, func(context.Context) (model.Output, error) { return model.Output{ID: "x"}, test.err })
 			if op.Outcome != test.outcome || op.Output.Refusal != test.refusal || (op.Output.ID == "x") != (test.err == nil) || len(r.UnexpectedErrors()) != test.odd {
 				t.Errorf("%+v, unexpected errors %v", op, r.UnexpectedErrors())
 			}
@@ -44,8 +44,8 @@ func TestErrorClassification(t *testing.T) {
 	}
 }
 
-// TestRecordsOnSkipsTornRecords checks that RecordsOn ignores torn records and unrelated data.
-func TestRecordsOnSkipsTornRecords(t *testing.T) {
+// TestVolumeScanSkipsTornRecords checks that RecordsOn ignores torn records and unrelated data.
+func TestVolumeScanSkipsTornRecords(t *testing.T) {
 	disk := make([]byte, 4*blockSize)
 	copy(disk, encodeRecordBlock("record-0", []byte("first")))
 	copy(disk[blockSize:], encodeRecordBlock("record-1", bytes.Repeat([]byte("x"), 4000)))

@@ -11,17 +11,17 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// runLoop calls step repeatedly, with random pauses, until ctx is done.
-func (a *worker) runLoop(ctx context.Context, step func(ctx context.Context)) {
+// repeatWithPauses calls step repeatedly, with random pauses, until ctx is done.
+func (a *worker) repeatWithPauses(ctx context.Context, step func(ctx context.Context)) {
 	for a.sleepBetweenOps(ctx) {
 		step(ctx)
 	}
 }
 
-// runNamedValueOp runs and records one operation on a resource that is modelled as a set of named
+// runKeyValueOp runs and records one operation on a resource that is modelled as a set of named
 // values, such as a project's limits.
-func (a *worker) runNamedValueOp(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
-	return a.runAndRecord(ctx, model.Operation{Client: a.number, Kind: kind, Resource: resource, Input: in}, call)
+func (a *worker) runKeyValueOp(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
+	return a.runAndRecordOperation(ctx, model.Operation{Client: a.number, Kind: kind, Resource: resource, Input: in}, call)
 }
 
 func emptyOutput(err error) (model.Output, error) { return model.Output{}, err }
@@ -34,21 +34,21 @@ func (a *worker) newShareTypeWorkload(prefix string) func(context.Context) {
 		resource := "type/" + in.Name
 		switch dice := a.random.IntN(10); {
 		case dice < 5:
-			a.runNamedValueOp(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.GetType(ctx, &cairnv1.GetTypeRequest{Name: in.Name})
 				return model.Output{Items: []model.Item{{Name: in.Name, Value: resp.GetType().GetSpecs()["chaos:v"]}}}, err
 			})
 		case dice < 8:
 			n++
 			in.Value = fmt.Sprintf("%d-%d", a.number, n)
-			a.runNamedValueOp(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.CreateType(ctx, &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 					Name: in.Name, Format: "files", Specs: map[string]string{"chaos:v": in.Value},
 				}})
 				return emptyOutput(err)
 			})
 		default:
-			a.runNamedValueOp(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteType(ctx, &cairnv1.DeleteTypeRequest{Name: in.Name})
 				return emptyOutput(err)
 			})
@@ -62,7 +62,7 @@ func (a *worker) newQuotaWorkload(project string) func(context.Context) {
 	service, n := a.api.Quotas(), int64(0)
 	return func(ctx context.Context) {
 		if a.withProbability(50) {
-			a.runNamedValueOp(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.GetQuota(ctx, &cairnv1.GetQuotaRequest{Project: project})
 				return model.Output{Items: limitsToItems(resp.GetQuota().GetLimits())}, err
 			})
@@ -74,7 +74,7 @@ func (a *worker) newQuotaWorkload(project string) func(context.Context) {
 		if a.withProbability(50) {
 			in.Name, request.Bytes, request.Shares = "shares", nil, &limit
 		}
-		a.runNamedValueOp(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
+		a.runKeyValueOp(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
 			_, err := service.SetQuota(ctx, request)
 			return emptyOutput(err)
 		})
@@ -102,7 +102,7 @@ func (a *worker) newJoinTokenWorkload(machine string) func(context.Context) {
 		in := model.Input{Name: machine}
 		switch dice := a.random.IntN(10); {
 		case dice < 4:
-			op := a.runNamedValueOp(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			op := a.runKeyValueOp(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.ListNodeTokens(ctx, &cairnv1.ListNodeTokensRequest{})
 				var out model.Output
 				for _, token := range resp.GetTokens() {
@@ -116,13 +116,13 @@ func (a *worker) newJoinTokenWorkload(machine string) func(context.Context) {
 				id = op.Output.Items[0].Value
 			}
 		case dice < 7 || id == "":
-			a.runNamedValueOp(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: machine, TtlSeconds: 24 * 60 * 60})
 				return model.Output{ID: resp.GetId()}, err
 			})
 		default:
 			in.ID = id
-			a.runNamedValueOp(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: in.ID})
 				return emptyOutput(err)
 			})
@@ -132,11 +132,12 @@ func (a *worker) newJoinTokenWorkload(machine string) func(context.Context) {
 
 // newAccessRuleWorkload returns a function that lists a share's access rules. If the changes flag
 // is set, the function also grants and revokes access for the given addresses. Only one client may
-// modify a share's rules, because the server resolves an address to a rule before it builds the
-// command.
+// modify a share's rules, because changes are not atomic: the server looks up the rule for an
+// address before it proposes the Raft command.
 //
-// The allow argument is the operation kind recorded for grants. It is model.Set, or model.Try if a
-// server may run the first release, which rejects a second grant with a different access level.
+// The allow argument is the operation kind recorded for grants, normally model.Set. It is model.Try
+// if a server may run the first release, which rejects a second grant with a different access
+// level.
 func (a *worker) newAccessRuleWorkload(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
 	service, target := a.api.Access(), &cairnv1.AccessTarget{Share: share}
 	return func(ctx context.Context) {
@@ -144,23 +145,23 @@ func (a *worker) newAccessRuleWorkload(share string, sources []string, allow mod
 		dice := a.random.IntN(10)
 		switch {
 		case !changes || dice < 4:
-			a.runNamedValueOp(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
 				resp, err := service.ListAccess(ctx, &cairnv1.ListAccessRequest{Target: target})
 				return model.Output{Items: rulesToItems(resp.GetRules())}, err
 			})
 		case dice < 7:
-			a.runNamedValueOp(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.AllowAccess(ctx, &cairnv1.AllowAccessRequest{Target: target, Kind: "ip", Who: in.Name, Level: in.Value})
 				return emptyOutput(err)
 			})
 		case dice < 9:
-			a.runNamedValueOp(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DenyAccess(ctx, &cairnv1.DenyAccessRequest{Target: target, Kind: "ip", Who: in.Name})
 				return emptyOutput(err)
 			})
 		default:
 			whole := &cairnv1.SetAccessRequest{Target: target, Rules: []*cairnv1.AccessRule{{Kind: "ip", Who: in.Name, Level: in.Value}}}
-			a.runNamedValueOp(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
+			a.runKeyValueOp(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.SetAccess(ctx, whole)
 				return emptyOutput(err)
 			})

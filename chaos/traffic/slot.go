@@ -10,8 +10,8 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// slotClient runs random operations on a slot: a project with two share names that several clients
-// use concurrently. The shares are unreplicated.
+// slotClient is a client that runs random share and snapshot operations in one project (a "slot").
+// Several clients compete for the same two share names there. The shares are unreplicated.
 type slotClient struct {
 	worker
 	project        string
@@ -43,25 +43,25 @@ func (s *slotClient) runRandomOp(ctx context.Context) {
 	case id == "" || dice < 40:
 		s.createShare(ctx, name)
 	case dice < 58:
-		s.runMutation(ctx, model.UpdateShare, model.Input{ID: id, Value: s.nextUniqueValue()}, func(ctx context.Context, in model.Input) error {
+		s.runAndRecordMutation(ctx, model.UpdateShare, model.Input{ID: id, Value: s.nextUniqueValue()}, func(ctx context.Context, in model.Input) error {
 			_, err := s.api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: in.ID, SetMetadata: map[string]string{"v": in.Value}})
 			return err
 		})
 	case dice < 63:
-		s.runMutation(ctx, model.RenameShare, model.Input{ID: id, Name: []string{"a", "b"}[s.random.IntN(2)]}, func(ctx context.Context, in model.Input) error {
+		s.runAndRecordMutation(ctx, model.RenameShare, model.Input{ID: id, Name: []string{"a", "b"}[s.random.IntN(2)]}, func(ctx context.Context, in model.Input) error {
 			_, err := s.api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: in.ID, Name: &in.Name})
 			return err
 		})
 	case dice < 72:
 		shrink := s.withProbability(40)
-		s.runMutation(ctx, model.ResizeShare, model.Input{ID: id, Size: int64(1+s.random.IntN(16)) * mebibyte}, func(ctx context.Context, in model.Input) error {
+		s.runAndRecordMutation(ctx, model.ResizeShare, model.Input{ID: id, Size: int64(1+s.random.IntN(16)) * mebibyte}, func(ctx context.Context, in model.Input) error {
 			_, err := s.api.Shares().ResizeShare(ctx, &cairnv1.ResizeShareRequest{Share: in.ID, Size: in.Size, Shrink: shrink})
 			return err
 		})
 	case dice < 90:
 		s.runSnapshotOp(ctx, id)
 	default:
-		s.runMutation(ctx, model.DeleteShare, model.Input{ID: id}, func(ctx context.Context, in model.Input) error {
+		s.runAndRecordMutation(ctx, model.DeleteShare, model.Input{ID: id}, func(ctx context.Context, in model.Input) error {
 			_, err := s.api.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: in.ID})
 			return err
 		})
@@ -78,9 +78,9 @@ func (s *slotClient) newOperation(kind model.Kind, in model.Input) model.Operati
 	return model.Operation{Client: s.number, Kind: kind, Resource: s.project, Input: in}
 }
 
-// runMutation runs and records an operation that returns no output.
-func (s *slotClient) runMutation(ctx context.Context, kind model.Kind, in model.Input, call func(context.Context, model.Input) error) {
-	op := s.runAndRecord(ctx, s.newOperation(kind, in), func(ctx context.Context) (model.Output, error) { return model.Output{}, call(ctx, in) })
+// runAndRecordMutation runs and records an operation that returns no output.
+func (s *slotClient) runAndRecordMutation(ctx context.Context, kind model.Kind, in model.Input, call func(context.Context, model.Input) error) {
+	op := s.runAndRecordOperation(ctx, s.newOperation(kind, in), func(ctx context.Context) (model.Output, error) { return model.Output{}, call(ctx, in) })
 	if op.Output.Refusal == model.NotFound {
 		for name, id := range s.knownIDs {
 			if id == in.ID {
@@ -92,7 +92,7 @@ func (s *slotClient) runMutation(ctx context.Context, kind model.Kind, in model.
 
 func (s *slotClient) createShare(ctx context.Context, name string) {
 	in := model.Input{Name: name, Value: s.nextUniqueValue(), Size: int64(1+s.random.IntN(16)) * mebibyte}
-	op := s.runAndRecord(ctx, s.newOperation(model.CreateShare, in), func(ctx context.Context) (model.Output, error) {
+	op := s.runAndRecordOperation(ctx, s.newOperation(model.CreateShare, in), func(ctx context.Context) (model.Output, error) {
 		resp, err := s.api.Shares().CreateShare(ctx, &cairnv1.CreateShareRequest{
 			Project: s.project, Name: in.Name, Size: in.Size, Zone: s.zone, Metadata: map[string]string{"v": in.Value},
 		})
@@ -104,7 +104,7 @@ func (s *slotClient) createShare(ctx context.Context, name string) {
 }
 
 func (s *slotClient) getShare(ctx context.Context, name string) {
-	op := s.runAndRecord(ctx, s.newOperation(model.GetShare, model.Input{Name: name}), func(ctx context.Context) (model.Output, error) {
+	op := s.runAndRecordOperation(ctx, s.newOperation(model.GetShare, model.Input{Name: name}), func(ctx context.Context) (model.Output, error) {
 		resp, err := s.api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Project: s.project, Share: name})
 		return model.Output{Items: []model.Item{shareToModelItem(resp.GetShare())}}, err
 	})
@@ -115,7 +115,7 @@ func (s *slotClient) getShare(ctx context.Context, name string) {
 }
 
 func (s *slotClient) listShares(ctx context.Context) {
-	op := s.runAndRecord(ctx, s.newOperation(model.ListShares, model.Input{}), func(ctx context.Context) (model.Output, error) {
+	op := s.runAndRecordOperation(ctx, s.newOperation(model.ListShares, model.Input{}), func(ctx context.Context) (model.Output, error) {
 		resp, err := s.api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: s.project})
 		var out model.Output
 		for _, share := range resp.GetShares() {
@@ -149,17 +149,17 @@ func (s *slotClient) runSnapshotOp(ctx context.Context, share string) {
 	switch dice := s.random.IntN(3); {
 	case dice == 0 && len(known) < 2:
 		in := model.Input{ID: share, Name: []string{"s", "t"}[s.random.IntN(2)]}
-		s.runAndRecord(ctx, s.newOperation(model.CreateSnapshot, in), func(ctx context.Context) (model.Output, error) {
+		s.runAndRecordOperation(ctx, s.newOperation(model.CreateSnapshot, in), func(ctx context.Context) (model.Output, error) {
 			resp, err := s.api.Snapshots().CreateSnapshot(ctx, &cairnv1.CreateSnapshotRequest{Share: in.ID, Name: in.Name})
 			return model.Output{ID: resp.GetSnapshot().GetId()}, err
 		})
 	case dice == 1 && len(known) > 0:
-		s.runMutation(ctx, model.DeleteSnapshot, model.Input{ID: known[s.random.IntN(len(known))].ID}, func(ctx context.Context, in model.Input) error {
+		s.runAndRecordMutation(ctx, model.DeleteSnapshot, model.Input{ID: known[s.random.IntN(len(known))].ID}, func(ctx context.Context, in model.Input) error {
 			_, err := s.api.Snapshots().DeleteSnapshot(ctx, &cairnv1.DeleteSnapshotRequest{Snapshot: in.ID})
 			return err
 		})
 	}
-	op := s.runAndRecord(ctx, s.newOperation(model.ListSnapshots, model.Input{ID: share}), func(ctx context.Context) (model.Output, error) {
+	op := s.runAndRecordOperation(ctx, s.newOperation(model.ListSnapshots, model.Input{ID: share}), func(ctx context.Context) (model.Output, error) {
 		resp, err := s.api.Snapshots().ListSnapshots(ctx, &cairnv1.ListSnapshotsRequest{Share: share})
 		var out model.Output
 		for _, snap := range resp.GetSnapshots() {

@@ -20,8 +20,8 @@ type Config struct {
 	Prefix   string        // prefix of the names of all created resources
 	Seed     uint64
 	Slots    int      // number of projects with unreplicated shares; two clients each
-	Shares   int      // number of shares that receive records; two writers each
-	Replicas int      // number of replicas of those shares; at least 1
+	Shares   int      // number of shares that receive test data; each has two writing clients
+	Replicas int      // number of replicas of each share that receives test data; at least 1
 	Zone     string   // zone of the unreplicated shares; "" for any
 	Guest    string   // node whose disks get wiped; "" if none
 	Sources  []string // local source addresses to use in access rules
@@ -93,17 +93,17 @@ func (t *Traffic) createResourcesAndClients(ctx context.Context) error {
 		}
 	}
 	for i := range 2 {
-		if err := t.addNamedValueWorkloads(i == 0); err != nil {
+		if err := t.addKeyValueWorkloads(i == 0); err != nil {
 			return err
 		}
-		if err := t.addWatcher(ctx, admin); err != nil {
+		if err := t.addEventWatcher(ctx, admin); err != nil {
 			return err
 		}
 	}
 	return t.addWriters(ctx)
 }
 
-func (t *Traffic) addNamedValueWorkloads(first bool) error {
+func (t *Traffic) addKeyValueWorkloads(first bool) error {
 	allow := model.Set
 	if t.config.FirstRelease {
 		allow = model.Try
@@ -121,12 +121,12 @@ func (t *Traffic) addNamedValueWorkloads(first bool) error {
 			return err
 		}
 		step := newWorkload(&a)
-		t.runs = append(t.runs, func(ctx context.Context) { a.runLoop(ctx, step) })
+		t.runs = append(t.runs, func(ctx context.Context) { a.repeatWithPauses(ctx, step) })
 	}
 	return nil
 }
 
-func (t *Traffic) addWatcher(ctx context.Context, admin *client.Client) error {
+func (t *Traffic) addEventWatcher(ctx context.Context, admin *client.Client) error {
 	a, err := t.newWorker()
 	if err != nil {
 		return err
@@ -153,7 +153,7 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 			} else if w.endpoints, err = t.Endpoints(ctx, share); err != nil {
 				return err
 			}
-			t.runs = append(t.runs, func(ctx context.Context) { w.runLoop(ctx, w.writeRecord) })
+			t.runs = append(t.runs, func(ctx context.Context) { w.repeatWithPauses(ctx, w.writeRecord) })
 		}
 		// In the first release, locks do not survive a restart.
 		if share.Protocol == cairn.ProtocolWebDAV && !t.config.FirstRelease {
@@ -167,7 +167,7 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 		}
 		a.pause *= 10
 		k := &shareAdmin{worker: a, share: share, replicas: t.config.Replicas}
-		t.shareAdmins, t.runs = append(t.shareAdmins, k), append(t.runs, func(ctx context.Context) { k.runLoop(ctx, k.runRandomOp) })
+		t.shareAdmins, t.runs = append(t.shareAdmins, k), append(t.runs, func(ctx context.Context) { k.repeatWithPauses(ctx, k.runRandomOp) })
 	}
 	return nil
 }
@@ -208,7 +208,8 @@ func (t *Traffic) Stop() {
 	t.running.Wait()
 }
 
-// Streams waits for the watchers to catch up and returns the events that each received.
+// Streams returns the cluster events that each event-watching client received. It first waits until
+// those clients have caught up.
 func (t *Traffic) Streams(ctx context.Context) ([]model.Stream, error) {
 	var streams []model.Stream
 	for _, w := range t.watchers {
@@ -229,8 +230,8 @@ func (t *Traffic) AccessRuleShareID() string { return t.rules }
 // Sources returns the addresses used in access rules.
 func (t *Traffic) Sources() []string { return t.config.Sources }
 
-// Snapshots returns the names of a share's snapshots that were reported as available and that no
-// client tried to delete.
+// Snapshots returns the names of the snapshots that a share must still have. Each was reported as
+// available, and no client has tried to delete it.
 func (t *Traffic) Snapshots(share *Share) []string {
 	for _, k := range t.shareAdmins {
 		if k.share == share {

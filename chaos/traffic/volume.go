@@ -17,9 +17,9 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Each record occupies the fixed-size block of the volume that its number selects. A block starts
-// with a header: a magic number, the lengths of the name and content, and the content's checksum,
-// which detects torn records.
+// Layout of the test records on a volume. Record number n occupies a fixed-size block at a position
+// derived from n. A block starts with a header: a magic number, the lengths of the name and
+// content, and the content's checksum, which detects torn records.
 const (
 	blockSize     = 8 << 10
 	blockMagic    = 0x43524e31

@@ -32,8 +32,8 @@ func Sum(content []byte) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// writer writes records to a share. It stays with one endpoint for several writes, even if that
-// endpoint no longer serves the share.
+// writer is a client that writes numbered files (records) to a share. It stays with one endpoint
+// for several writes, even if that endpoint no longer serves the share.
 type writer struct {
 	worker
 	share     *Share
@@ -96,7 +96,7 @@ func (k *shareAdmin) runRandomOp(ctx context.Context) {
 // runUncheckedOp runs and records an operation that the linearizability check ignores.
 func (a *worker) runUncheckedOp(ctx context.Context, what string, call func(ctx context.Context) error) model.Operation {
 	op := model.Operation{Client: a.number, Kind: model.Other + model.Kind(what), Resource: what}
-	return a.runAndRecord(ctx, op, func(ctx context.Context) (model.Output, error) { return model.Output{}, call(ctx) })
+	return a.runAndRecordOperation(ctx, op, func(ctx context.Context) (model.Output, error) { return model.Output{}, call(ctx) })
 }
 
 // rotateSnapshots creates a snapshot, waits until it is available, and deletes all but the newest
@@ -131,8 +131,8 @@ func (k *shareAdmin) rotateSnapshots(ctx context.Context) {
 	}
 }
 
-// addOrRemoveReplica adds a replica if the share has too few, and otherwise removes a standby if
-// there are enough.
+// addOrRemoveReplica adds a replica if the share has fewer than configured. Otherwise it removes a
+// standby, provided that at least two replicas remain.
 func (k *shareAdmin) addOrRemoveReplica(ctx context.Context) {
 	k.runUncheckedOp(ctx, "replica", func(ctx context.Context) error {
 		resp, err := k.api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: k.share.ID})

@@ -12,11 +12,12 @@ import (
 )
 
 // OneWriter checks that at most one replica of a share was writable at any time. It relies on the
-// replicas' acknowledgements instead of the cluster's status. Each epoch must have one node, and no
-// write that starts after an acknowledgement may be acknowledged in an older epoch.
+// replicas' acknowledgements instead of the cluster's status. In each epoch, only one node may
+// acknowledge writes. Once a write is acknowledged, no later write may be acknowledged in an older
+// epoch.
 //
-// NFS and NBD acknowledgements carry no epoch. For them, NothingLost detects a write that the old
-// replica acknowledged after a takeover, because the record is missing from the share.
+// NFS and NBD acknowledgements carry no epoch, so NothingLost covers them instead. If the old
+// replica acknowledges such a write after a failover, the record is missing from the share.
 func OneWriter(acks []model.Ack) []Violation {
 	var found []Violation
 	for share, all := range groupByShare(acksWithEpoch(acks)) {
@@ -38,7 +39,8 @@ func OneWriter(acks []model.Ack) []Violation {
 	return sortBySubject(found)
 }
 
-// acksWithEpoch returns the acknowledgements that should identify their node and epoch.
+// acksWithEpoch returns the acknowledgements whose protocol reports a node and epoch, which
+// excludes NFS and NBD.
 func acksWithEpoch(acks []model.Ack) []model.Ack {
 	return slices.DeleteFunc(slices.Clone(acks), func(a model.Ack) bool { return !a.HasEpoch() })
 }
@@ -70,9 +72,9 @@ func findStaleEpochWrites(share string, acks []model.Ack) []Violation {
 const takeoverTolerance = 100 * time.Millisecond
 
 // NothingLost checks that every acknowledged record is in its share at the end, with the correct
-// content. A record may be missing only if it falls in the loss window that a failover reported. It
-// must then be in a diverged snapshot, unless a disk was wiped. A planned promotion permits no
-// loss.
+// content. Each failover reports a period whose writes may be lost. A record from such a period may
+// be missing from the share. It must then be in a diverged snapshot (unreplicated writes saved
+// after the failover), unless a disk was wiped. A planned promotion permits no loss.
 func NothingLost(acks []model.Ack, takeovers []model.Takeover, shares []model.Contents) []Violation {
 	var found []Violation
 	acknowledged := groupByShare(acks)
@@ -81,8 +83,9 @@ func NothingLost(acks []model.Ack, takeovers []model.Takeover, shares []model.Co
 			switch sum, exists := share.Files[ack.Path]; {
 			case exists && sum == ack.Sum:
 			case exists && !(!ack.HasEpoch() && isInLossWindow(ack, takeovers)):
-				// Wrong content is tolerated only for a write without an epoch (NFS or NBD) that a
-				// failover may have lost: the standby may have received the file before its data.
+				// The record has the wrong content, which is a violation. The only exception is an
+				// NFS or NBD write shortly before a failover: the standby may have received the
+				// file but not yet its data.
 				found = append(found, newViolation(share.Share, "record %d (%s) reads %s, and %s was acknowledged %s",
 					ack.Record, ack.Path, sum, ack.Sum, describeAckSource(ack)))
 			case !isInLossWindow(ack, takeovers):
@@ -110,9 +113,9 @@ func describeAckSource(ack model.Ack) string {
 	return fmt.Sprintf("by node %s in epoch %d", ack.Node, ack.Epoch)
 }
 
-// isInLossWindow reports whether a failover's reported loss window covers the write. The old active
-// replica must have acknowledged the write, and the write must have started before the takeover.
-// Without an epoch, only the time can be checked.
+// isInLossWindow reports whether a failover was allowed to lose the write. Each failover reports a
+// period whose writes may be lost. The write must overlap that period, and the old active replica
+// must have acknowledged it. If the write has no epoch, only its time is checked.
 func isInLossWindow(ack model.Ack, takeovers []model.Takeover) bool {
 	return slices.ContainsFunc(takeovers, func(t model.Takeover) bool {
 		before := ack.Call <= t.At+takeoverTolerance && (!ack.HasEpoch() || ack.Epoch <= t.From)
@@ -120,8 +123,9 @@ func isInLossWindow(ack model.Ack, takeovers []model.Takeover) bool {
 	})
 }
 
-// LocksHold checks that a lock excludes other clients even when the share moves, unless the lock
-// falls in a failover's loss window.
+// LocksHold checks that a WebDAV lock excludes other clients even when the share moves. It
+// tolerates the loss of a lock that was taken so shortly before a failover that it may not have
+// been replicated.
 func LocksHold(holds []model.Hold, takeovers []model.Takeover) []Violation {
 	var found []Violation
 	for _, h := range holds {

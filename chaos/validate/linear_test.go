@@ -32,8 +32,8 @@ func buildHistory(lines []testOp) []model.Operation {
 	return all
 }
 
-func rejectedWith(refusal string) model.Output { return model.Output{Refusal: refusal} }
-func outputWith(items ...model.Item) model.Output {
+func newRejectionOutput(refusal string) model.Output { return model.Output{Refusal: refusal} }
+func newOutputWithItems(items ...model.Item) model.Output {
 	return model.Output{Items: items}
 }
 
@@ -53,7 +53,7 @@ var (
 	deleted      = testOp{2, 3, model.DeleteShare, byID, done, false}
 )
 
-func TestLinearizable(t *testing.T) {
+func TestLinearizableRejectsOnlyIllegalHistories(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		history []testOp
@@ -61,90 +61,90 @@ func TestLinearizable(t *testing.T) {
 	}{
 		{"full life cycle", []testOp{
 			create,
-			{2, 3, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{2, 3, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 			{4, 5, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{6, 7, model.ListShares, model.Input{}, outputWith(newShareItem("2", 10, 2)), false},
+			{6, 7, model.ListShares, model.Input{}, newOutputWithItems(newShareItem("2", 10, 2)), false},
 			{8, 9, model.DeleteShare, byID, done, false},
-			{10, 11, model.GetShare, byName, rejectedWith(model.NotFound), false},
+			{10, 11, model.GetShare, byName, newRejectionOutput(model.NotFound), false},
 			{12, 13, model.CreateShare, createInput, model.Output{ID: "B"}, false},
 		}, false},
 		{"stale read", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 		}, true},
 		{"stale read", []testOp{
 			create,
 			{2, 20, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("2", 10, 1)), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 		}, true},
 		{"a read during a write may return either value", []testOp{
 			create,
 			{2, 20, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(newShareItem("2", 10, 1)), false},
 		}, false},
 		{"lost update", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false},
-			{4, 5, model.GetShare, byName, rejectedWith(model.NotFound), false},
+			{4, 5, model.GetShare, byName, newRejectionOutput(model.NotFound), false},
 		}, true},
 		{"an unknown outcome that happened later", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, true},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(newShareItem("2", 10, 1)), false},
 		}, false},
 		{"an unknown outcome cannot happen twice", []testOp{
 			create,
 			{2, 3, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, true},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("2", 10, 1)), false},
 			{6, 7, model.UpdateShare, model.Input{ID: "A", Value: "3"}, done, false},
-			{8, 9, model.GetShare, byName, outputWith(newShareItem("2", 10, 1)), false},
+			{8, 9, model.GetShare, byName, newOutputWithItems(newShareItem("2", 10, 1)), false},
 		}, true},
 		{"an unknown create is seen", []testOp{
 			{0, 1, model.CreateShare, createInput, done, true},
-			{2, 3, model.GetShare, byName, rejectedWith(model.NotFound), false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{2, 3, model.GetShare, byName, newRejectionOutput(model.NotFound), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 		}, false},
 		{"duplicate share name", []testOp{create, {2, 3, model.CreateShare, createInput, model.Output{ID: "B"}, false}}, true},
-		{"unjustified rejection", []testOp{{0, 1, model.CreateShare, createInput, rejectedWith(model.Exists), false}}, true},
+		{"unjustified rejection", []testOp{{0, 1, model.CreateShare, createInput, newRejectionOutput(model.Exists), false}}, true},
 		{"deletion in progress", []testOp{
 			create, deleted,
-			{4, 5, model.CreateShare, createInput, rejectedWith(model.Exists), false},
-			{6, 7, model.UpdateShare, model.Input{ID: "A", Value: "2"}, rejectedWith(model.Precondition), false},
+			{4, 5, model.CreateShare, createInput, newRejectionOutput(model.Exists), false},
+			{6, 7, model.UpdateShare, model.Input{ID: "A", Value: "2"}, newRejectionOutput(model.Precondition), false},
 		}, false},
 		{"listing the snapshots of a share that is being deleted", []testOp{create, deleted, {4, 5, model.ListSnapshots, byID, done, false}}, false},
 		{"update of a share that is being deleted", []testOp{create, deleted, {4, 5, model.UpdateShare, model.Input{ID: "A", Value: "2"}, done, false}}, true},
 		{"a deleted share reappears", []testOp{
 			create, deleted,
-			{4, 5, model.GetShare, byName, rejectedWith(model.NotFound), false},
-			{6, 7, model.GetShare, byName, outputWith(model.Item{Name: "a", ID: "A", Value: "1", Size: 10, Epoch: 1, Leaving: true}), false},
+			{4, 5, model.GetShare, byName, newRejectionOutput(model.NotFound), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(model.Item{Name: "a", ID: "A", Value: "1", Size: 10, Epoch: 1, Leaving: true}), false},
 		}, true},
 		{"a resize becomes visible later", []testOp{
 			create,
 			{2, 3, model.ResizeShare, model.Input{ID: "A", Size: 20}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(newShareItem("1", 20, 1)), false},
 		}, false},
-		{"a size that was never requested", []testOp{create, {2, 3, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false}}, true},
+		{"a size that was never requested", []testOp{create, {2, 3, model.GetShare, byName, newOutputWithItems(newShareItem("1", 20, 1)), false}}, true},
 		{"size reverts", []testOp{
 			create,
 			{2, 3, model.ResizeShare, model.Input{ID: "A", Size: 20}, done, false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 20, 1)), false},
-			{6, 7, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 20, 1)), false},
+			{6, 7, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 		}, true},
 		{"epoch decreases", []testOp{
 			create,
-			{2, 3, model.GetShare, byName, outputWith(newShareItem("1", 10, 2)), false},
-			{4, 5, model.GetShare, byName, outputWith(newShareItem("1", 10, 1)), false},
+			{2, 3, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 2)), false},
+			{4, 5, model.GetShare, byName, newOutputWithItems(newShareItem("1", 10, 1)), false},
 		}, true},
 		{"renamed", []testOp{
 			create,
 			{2, 3, model.RenameShare, model.Input{ID: "A", Name: "b"}, done, false},
-			{4, 5, model.GetShare, byName, rejectedWith(model.NotFound), false},
-			{6, 7, model.GetShare, model.Input{Name: "b"}, outputWith(model.Item{Name: "b", ID: "A", Value: "1", Size: 10}), false},
+			{4, 5, model.GetShare, byName, newRejectionOutput(model.NotFound), false},
+			{6, 7, model.GetShare, model.Input{Name: "b"}, newOutputWithItems(model.Item{Name: "b", ID: "A", Value: "1", Size: 10}), false},
 		}, false},
 		{"renamed to a name that is taken", []testOp{
 			create,
@@ -155,68 +155,68 @@ func TestLinearizable(t *testing.T) {
 		{"a snapshot prevents deleting its share", []testOp{
 			create,
 			{2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false},
-			{4, 5, model.DeleteShare, byID, rejectedWith(model.InUse), false},
+			{4, 5, model.DeleteShare, byID, newRejectionOutput(model.InUse), false},
 			{6, 7, model.DeleteSnapshot, model.Input{ID: "S"}, done, false},
-			{8, 9, model.ListSnapshots, byID, outputWith(model.Item{Name: "s", ID: "S", Leaving: true}), false},
-			{10, 11, model.DeleteSnapshot, model.Input{ID: "S"}, rejectedWith(model.NotFound), false},
+			{8, 9, model.ListSnapshots, byID, newOutputWithItems(model.Item{Name: "s", ID: "S", Leaving: true}), false},
+			{10, 11, model.DeleteSnapshot, model.Input{ID: "S"}, newRejectionOutput(model.NotFound), false},
 			{12, 13, model.DeleteShare, byID, done, false},
 		}, false},
 		{"a share deleted under its snapshot", []testOp{create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.DeleteShare, byID, done, false}}, true},
-		{"rejected as in use without a snapshot", []testOp{create, {2, 3, model.DeleteShare, byID, rejectedWith(model.InUse), false}}, true},
+		{"rejected as in use without a snapshot", []testOp{create, {2, 3, model.DeleteShare, byID, newRejectionOutput(model.InUse), false}}, true},
 		{"a listing omits a snapshot", []testOp{create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.ListSnapshots, byID, done, false}}, true},
 		{"duplicate snapshot name", []testOp{
 			create, {2, 3, model.CreateSnapshot, snap, model.Output{ID: "S"}, false}, {4, 5, model.CreateSnapshot, snap, model.Output{ID: "T"}, false},
 		}, true},
 		{"a set", []testOp{
 			{0, 1, model.Put, model.Input{Name: "k", Value: "1"}, done, false},
-			{2, 3, model.Put, model.Input{Name: "k", Value: "2"}, rejectedWith(model.Exists), false},
+			{2, 3, model.Put, model.Input{Name: "k", Value: "2"}, newRejectionOutput(model.Exists), false},
 			{4, 5, model.Set, model.Input{Name: "k", Value: "2"}, done, false},
-			{6, 7, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "2"}), false},
+			{6, 7, model.Get, model.Input{Name: "k"}, newOutputWithItems(model.Item{Name: "k", Value: "2"}), false},
 			{8, 9, model.Remove, model.Input{Name: "k"}, done, false},
-			{10, 11, model.List, model.Input{}, outputWith(model.Item{Name: "k", Value: "2", Leaving: true}), false},
-			{12, 13, model.Get, model.Input{Name: "k"}, rejectedWith(model.NotFound), false},
+			{10, 11, model.List, model.Input{}, newOutputWithItems(model.Item{Name: "k", Value: "2", Leaving: true}), false},
+			{12, 13, model.Get, model.Input{Name: "k"}, newRejectionOutput(model.NotFound), false},
 			{14, 15, model.Replace, model.Input{Items: []model.Item{{Name: "l", Value: "1"}}}, done, false},
-			{16, 17, model.List, model.Input{}, outputWith(model.Item{Name: "l", Value: "1"}), false},
+			{16, 17, model.List, model.Input{}, newOutputWithItems(model.Item{Name: "l", Value: "1"}), false},
 		}, false},
 		{"servers of two versions", []testOp{
 			{0, 1, model.Try, model.Input{Name: "k", Value: "1"}, done, false},
-			{2, 3, model.Try, model.Input{Name: "k", Value: "2"}, rejectedWith(model.Exists), false},
-			{4, 5, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "1"}), false},
+			{2, 3, model.Try, model.Input{Name: "k", Value: "2"}, newRejectionOutput(model.Exists), false},
+			{4, 5, model.Get, model.Input{Name: "k"}, newOutputWithItems(model.Item{Name: "k", Value: "1"}), false},
 			{6, 7, model.Try, model.Input{Name: "k", Value: "2"}, done, false},
-			{8, 9, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "2"}), false},
+			{8, 9, model.Get, model.Input{Name: "k"}, newOutputWithItems(model.Item{Name: "k", Value: "2"}), false},
 		}, false},
 		{"a rejection that no version returns", []testOp{
 			{0, 1, model.Try, model.Input{Name: "k", Value: "1"}, done, false},
-			{2, 3, model.Try, model.Input{Name: "k", Value: "1"}, rejectedWith(model.Exists), false},
+			{2, 3, model.Try, model.Input{Name: "k", Value: "1"}, newRejectionOutput(model.Exists), false},
 		}, true},
 		{"a value that was never written", []testOp{
 			{0, 1, model.Set, model.Input{Name: "k", Value: "1"}, done, false},
-			{2, 3, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Name: "k", Value: "2"}), false},
+			{2, 3, model.Get, model.Input{Name: "k"}, newOutputWithItems(model.Item{Name: "k", Value: "2"}), false},
 		}, true},
 		{"an old value reappears", []testOp{
 			{0, 1, model.Put, model.Input{Name: "k", Value: "1"}, done, false},
 			{2, 3, model.Remove, model.Input{Name: "k"}, done, false},
-			{4, 5, model.List, model.Input{}, outputWith(model.Item{Name: "k", Value: "1"}), false},
+			{4, 5, model.List, model.Input{}, newOutputWithItems(model.Item{Name: "k", Value: "1"}), false},
 		}, true},
 		{"a token", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, done, true},
-			{2, 3, model.Add, model.Input{Name: "k"}, rejectedWith(model.Exists), false},
-			{4, 5, model.List, model.Input{}, outputWith(model.Item{Name: "k", Value: "T"}), false},
+			{2, 3, model.Add, model.Input{Name: "k"}, newRejectionOutput(model.Exists), false},
+			{4, 5, model.List, model.Input{}, newOutputWithItems(model.Item{Name: "k", Value: "T"}), false},
 			{6, 7, model.Remove, model.Input{Name: "k", ID: "T"}, done, false},
 			{8, 9, model.Add, model.Input{Name: "k"}, model.Output{ID: "U"}, false},
-			{10, 11, model.Remove, model.Input{Name: "k", ID: "T"}, rejectedWith(model.NotFound), false},
+			{10, 11, model.Remove, model.Input{Name: "k", ID: "T"}, newRejectionOutput(model.NotFound), false},
 		}, false},
 		{"a deleted token and a new one with an unobserved ID", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
 			{2, 3, model.Remove, model.Input{Name: "k", ID: "T"}, done, false},
 			{4, 5, model.Add, model.Input{Name: "k"}, done, true},
-			{6, 7, model.Add, model.Input{Name: "k"}, rejectedWith(model.Exists), false},
-			{8, 9, model.Remove, model.Input{Name: "k", ID: "T"}, rejectedWith(model.NotFound), false},
-			{10, 11, model.Add, model.Input{Name: "k"}, rejectedWith(model.Exists), false},
+			{6, 7, model.Add, model.Input{Name: "k"}, newRejectionOutput(model.Exists), false},
+			{8, 9, model.Remove, model.Input{Name: "k", ID: "T"}, newRejectionOutput(model.NotFound), false},
+			{10, 11, model.Add, model.Input{Name: "k"}, newRejectionOutput(model.Exists), false},
 		}, false},
 		{"an existing token is not found", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
-			{2, 3, model.Remove, model.Input{Name: "k", ID: "T"}, rejectedWith(model.NotFound), false},
+			{2, 3, model.Remove, model.Input{Name: "k", ID: "T"}, newRejectionOutput(model.NotFound), false},
 		}, true},
 		{"duplicate token", []testOp{
 			{0, 1, model.Add, model.Input{Name: "k"}, model.Output{ID: "T"}, false},
@@ -250,7 +250,7 @@ func TestLinearizabilityTimeoutIsViolation(t *testing.T) {
 		value := strings.Repeat("x", i+1)
 		lines = append(lines, testOp{0, 1000, model.Set, model.Input{Name: "k", Value: value}, done, false})
 	}
-	lines = append(lines, testOp{0, 1000, model.Get, model.Input{Name: "k"}, outputWith(model.Item{Value: "never"}), false})
+	lines = append(lines, testOp{0, 1000, model.Get, model.Input{Name: "k"}, newOutputWithItems(model.Item{Value: "never"}), false})
 	found := Linearizable(buildHistory(lines), time.Millisecond)
 	if len(found) != 1 || !strings.Contains(found[0].Message, "not decided") {
 		t.Errorf("found %v", found)

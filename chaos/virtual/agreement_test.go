@@ -9,10 +9,11 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// agreement checks two Raft invariants by comparing each node with the first one to report. All
-// nodes must reach the same state at an index, whether from log entries or a snapshot. All entries
-// with the same index and term must be equal, committed or not; otherwise two nodes acted as leader
-// in that term.
+// agreement checks that the nodes agree on Raft's log and state. It compares each node's report
+// with the first report for the same index. Two invariants must hold:
+//   - All nodes reach the same state at an index, whether from log entries or a snapshot.
+//   - Entries with the same index and term are equal, committed or not. Otherwise that term had two
+//     leaders.
 type agreement struct {
 	mu      sync.Mutex
 	states  map[uint64]state

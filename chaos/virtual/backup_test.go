@@ -73,8 +73,9 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 	return cairn.BackupResult{}, nil
 }
 
-// Save implements saver.Copier. It checks that the backup contains all earlier acknowledged writes,
-// unless a failover occurred in between.
+// Save implements saver.Copier by backing up a share to the fake repository. It checks that the
+// backup contains all writes acknowledged before the backup began, unless a failover occurred in
+// between.
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
 	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
@@ -155,7 +156,7 @@ func (p *pool) readSnapshot(id cairn.ReplicaID, snapshot cairn.SnapshotID) (stor
 func (u *users) requestBackups() {
 	for u.sleepRandom(scale * 60 * time.Second) {
 		start := &fsm.StartBackup{Share: u.shares[u.randomInt(len(u.shares))], Task: cairn.TaskID(u.newToken()), Repository: "offsite"}
-		if u.applyWithRetry(start) != nil {
+		if u.applyCommandWithRetry(start) != nil {
 			continue
 		}
 		task := u.awaitOrCancelTask(start.Share, start.Task)
@@ -170,7 +171,7 @@ func (u *users) requestBackups() {
 // first.
 func (u *users) awaitOrCancelTask(share cairn.ShareID, id cairn.TaskID) *cairn.Task {
 	if u.randomInt(5) == 0 && u.sleepRandom(scale*2*time.Second) {
-		_ = u.applyWithRetry(&fsm.StopTask{Share: share, Task: id}) // The task may already have ended.
+		_ = u.applyCommandWithRetry(&fsm.StopTask{Share: share, Task: id}) // The task may already have ended.
 	}
 	for u.sleepRandom(scale * time.Second) {
 		if p := u.randomProcess(); p != nil {
@@ -196,12 +197,12 @@ func (u *users) restoreBackups() {
 		start.Create.Create = fsm.CreateShare{Share: cairn.Share{
 			ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30, Pinned: true,
 		}, Replicas: []fsm.Placement{{ID: firstReplicaID(id), Pool: cairn.MakePoolID(host.self, "tank")}}}
-		if u.applyWithRetry(start) != nil || u.awaitOrCancelTask(id, start.Task).State != cairn.TaskSucceeded {
+		if u.applyCommandWithRetry(start) != nil || u.awaitOrCancelTask(id, start.Task).State != cairn.TaskSucceeded {
 			continue // If the failed restore leaves a partial share, checkBackupsRunAndCleanUp reports it.
 		}
 		for u.sleepRandom(scale * time.Second) {
 			u.mu.Lock()
-			lines, readErr := u.readContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
+			lines, readErr := u.readReplicaContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
 			u.mu.Unlock()
 			if readErr != nil {
 				continue // The share's node is down.
@@ -211,14 +212,14 @@ func (u *users) restoreBackups() {
 			}
 			break
 		}
-		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id, Snapshots: true})
+		_ = u.applyCommandWithRetry(&fsm.DeleteShare{ID: id, Snapshots: true})
 	}
 }
 
 func firstReplicaID(share cairn.ShareID) cairn.ReplicaID { return cairn.ReplicaID(share + "-r1") }
 
-// Restore implements saver.Copier. It appends, so that leftover data from an earlier attempt is
-// detected.
+// Restore implements saver.Copier. It appends the backup to the replica instead of overwriting it,
+// so that the test notices data that an earlier attempt left behind.
 func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, error) {
 	all := b.world.repository.listBackups("")
 	at := slices.IndexFunc(all, func(backup savedBackup) bool { return backup.ID == job.Backup })
@@ -243,9 +244,9 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 	})
 }
 
-// applyWithRetry submits a command to random nodes, with one idempotency token, until it gets a
-// definite result.
-func (u *users) applyWithRetry(c fsm.Command) error {
+// applyCommandWithRetry submits a command to random nodes, with one idempotency token, until it
+// gets a definite result.
+func (u *users) applyCommandWithRetry(c fsm.Command) error {
 	meta := u.newCommandMeta()
 	for meta.Token = u.newToken(); u.sleepRandom(scale * 100 * time.Millisecond); {
 		p := u.randomProcess()

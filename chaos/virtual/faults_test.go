@@ -12,12 +12,12 @@ type nemesis struct {
 	*users
 }
 
-// runRandomAction injects a fault, heals faults, or performs an operator action.
-func (t *nemesis) runRandomAction() {
+// runRandomFaultOrAdminOp injects a fault, heals faults, or performs an operator action.
+func (t *nemesis) runRandomFaultOrAdminOp() {
 	m := t.machines[t.randomInt(len(t.machines))]
 	switch t.randomInt(19) {
 	case 0, 1:
-		t.partition(m)
+		t.partitionMachine(m)
 	case 2, 3, 4:
 		t.healNetworkAndDisks()
 	case 5:
@@ -46,7 +46,7 @@ func (t *nemesis) runRandomAction() {
 	case 13:
 		t.promoteOrTransferLeadership()
 	case 14:
-		t.degradeLink(m)
+		t.delayInboundThenDropOutbound(m)
 	case 15:
 		t.createGroupSnapshot([]cairn.GroupID{allGroup, roundRobinGroup}[t.randomInt(2)])
 	case 16:
@@ -58,8 +58,8 @@ func (t *nemesis) runRandomAction() {
 	}
 }
 
-// partition disconnects a machine from some of the others, in one or both directions.
-func (t *nemesis) partition(m *machine) {
+// partitionMachine disconnects a machine from some of the others, in one or both directions.
+func (t *nemesis) partitionMachine(m *machine) {
 	to, from := t.withProbability(80), t.withProbability(80)
 	var others []string
 	for _, other := range t.machines {
@@ -76,10 +76,10 @@ func (t *nemesis) partition(m *machine) {
 	})
 }
 
-// degradeLink gradually increases the latency of a machine's incoming traffic, slowly enough for
-// Raft to tolerate it. It then drops the machine's outgoing traffic. The machine thus keeps
-// receiving delayed responses to requests that may be a whole lease period old.
-func (t *nemesis) degradeLink(m *machine) {
+// delayInboundThenDropOutbound gradually increases the latency of a machine's incoming traffic,
+// slowly enough for Raft to tolerate it. It then drops the machine's outgoing traffic. The machine
+// thus keeps receiving delayed responses to requests that may be a whole lease period old.
+func (t *nemesis) delayInboundThenDropOutbound(m *machine) {
 	const step, lease = scale * 100 * time.Millisecond, scale * 2 * time.Second
 	maxLatency := t.randomDuration(lease)
 	t.logEvent("decay", "the incoming latency of %s grows to %s, and then its outgoing traffic is dropped", m.name, maxLatency)

@@ -16,9 +16,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// allGroup contains all replicated shares and is used for group promotions. roundRobinGroup
-// contains unreplicated shares that are written in rotation. It never loses a write, so each of its
-// snapshots must contain a gapless prefix of the records.
+// IDs of the two share groups. allGroup contains all replicated shares and is used for group
+// promotions. roundRobinGroup contains unreplicated shares, which receive numbered records in
+// rotation. No failover can lose those records, so a snapshot of roundRobinGroup must have no gap
+// in the numbers.
 const (
 	allGroup        = cairn.GroupID("all")
 	roundRobinGroup = cairn.GroupID("turn")
@@ -27,7 +28,8 @@ const (
 // hourlySchedule is the snapshot schedule of both groups and of the unreplicated share type.
 var hourlySchedule = cairn.Schedule{When: "1h", Keep: "3"}
 
-// barrierStorage gives the snapshot barrier access to a process's replicas.
+// barrierStorage gives package barrier, which pauses writes for a group snapshot, access to a
+// process's replicas.
 type barrierStorage struct{ *replica.Locker }
 
 func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
@@ -69,8 +71,8 @@ func (w *world) createGroups() {
 }
 
 // writeRoundRobin writes numbered lines to the group's members in rotation, each only after the
-// previous one was acknowledged. It writes a burst whenever a member is snapshotted, so that a
-// group snapshot that fails to pause writes contains a gap in the numbers.
+// previous one was acknowledged. It writes a burst whenever a member is snapshotted. If the group
+// snapshot fails to pause writes, the burst leaves a detectable gap in the numbers.
 func (u *users) writeRoundRobin() {
 	for {
 		select {
@@ -209,7 +211,7 @@ func (t *nemesis) checkGroupSnapshotConsistency() {
 
 // readRecordNumbers returns the record numbers in a replica, or in its snapshot if one is given.
 func (t *nemesis) readRecordNumbers(row *cairn.Replica, snapshot cairn.SnapshotID) (found []int64) {
-	data, err := t.readContents(row, snapshot)
+	data, err := t.readReplicaContents(row, snapshot)
 	if err != nil {
 		t.failWithTrace("%s: %v", row.ID, err)
 	}

@@ -81,8 +81,9 @@ func (h *history) recordOperation(register string, o operation) {
 	h.registers[register] = append(h.registers[register], o)
 }
 
-// recordAck records a write to a share at the moment of its acknowledgement. Each node in others
-// also accepted writes at that moment, which is a violation.
+// recordAck records a write to a share at the moment of its acknowledgement. The others argument
+// lists any other nodes that also accept writes to the share at that moment. Each of them is
+// recorded as a violation.
 func (h *history) recordAck(l ackedLine, share cairn.ShareID, others []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -26,7 +26,7 @@ func (p *process) receiveImport(ctx context.Context, id cairn.ReplicaID, wait fu
 // importVolumes imports volumes and abandons every third import. It checks that each available
 // volume is complete.
 func (u *users) importVolumes() {
-	if err := u.applyWithRetry(&fsm.CreateType{Type: cairn.ShareType{Name: "disk", Format: cairn.FormatBlock}}); err != nil && u.ctx.Err() == nil {
+	if err := u.applyCommandWithRetry(&fsm.CreateType{Type: cairn.ShareType{Name: "disk", Format: cairn.FormatBlock}}); err != nil && u.ctx.Err() == nil {
 		u.history.addViolation("type for imports: %v", err)
 	}
 	for n := 1; u.sleepRandom(scale * 30 * time.Second); n++ {
@@ -35,7 +35,7 @@ func (u *users) importVolumes() {
 			continue
 		}
 		task := cairn.TaskID(u.newToken())
-		err := u.applyWithRetry(&fsm.StartImport{
+		err := u.applyCommandWithRetry(&fsm.StartImport{
 			Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 				Share: cairn.Share{
 					ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: "disk", Size: 1 << 30,
@@ -48,25 +48,26 @@ func (u *users) importVolumes() {
 			u.logEvent("import rejected", "import of volume %s on %s: %v", id, host.name, err)
 			continue
 		}
-		state := u.sendImage(id, task, n%3 == 0)
+		state := u.uploadVolumeImage(id, task, n%3 == 0)
 		u.logEvent("import "+string(state), "import of volume %s on %s: %s", id, host.name, state)
 		if state != cairn.TaskSucceeded {
 			continue // The cluster deletes the volume of a failed import.
 		}
 		u.mu.Lock()
-		lines, readErr := u.readContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
+		lines, readErr := u.readReplicaContents(&cairn.Replica{ID: firstReplicaID(id), Node: host.self}, "")
 		u.mu.Unlock()
 		if got := strings.Count(lines, "\n"); readErr == nil && got != transferChunks {
 			u.history.addViolation("volume %s was imported, and has %d of its %d lines", id, got, transferChunks)
 		}
 		// If the deletion fails, checkImportsLeaveNoVolumes reports the remaining volume.
-		_ = u.applyWithRetry(&fsm.DeleteShare{ID: id})
+		_ = u.applyCommandWithRetry(&fsm.DeleteShare{ID: id})
 	}
 }
 
-// sendImage simulates an import client that reconnects without noticing that a restarted server has
-// lost its writes. It returns the task's final state.
-func (u *users) sendImage(id cairn.ShareID, task cairn.TaskID, abandons bool) cairn.TaskState {
+// uploadVolumeImage simulates a client that uploads a disk image into a volume, and returns the
+// import task's final state. If the server restarts, the client reconnects without noticing that
+// its earlier writes are lost.
+func (u *users) uploadVolumeImage(id cairn.ShareID, task cairn.TaskID, abandons bool) cairn.TaskState {
 	var server *process
 	for sent := 0; u.sleepRandom(scale * 3 * time.Second); {
 		p := u.randomProcess()
@@ -90,7 +91,7 @@ func (u *users) sendImage(id cairn.ShareID, task cairn.TaskID, abandons bool) ca
 			sent++
 		}
 		// Ignore the error, because the next iteration reads the task's state again.
-		_ = u.applyWithRetry(&fsm.RenewLease{Task: task, Duration: int64(importLease), Complete: sent == transferChunks})
+		_ = u.applyCommandWithRetry(&fsm.RenewLease{Task: task, Duration: int64(importLease), Complete: sent == transferChunks})
 	}
 	return cairn.TaskRunning
 }

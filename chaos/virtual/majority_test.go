@@ -17,7 +17,8 @@ func (t *nemesis) loseMajorityAndRecover() {
 	for _, m := range t.machines { // Reset the clocks, because skew could prevent a new node from joining.
 		m.skew.Store(0)
 	}
-	// Let the standbys catch up. They lag by one replication interval, which a failover may lose.
+	// Wait for the standbys to catch up. They can be one replication interval behind, and a
+	// failover would lose the writes of that interval.
 	time.Sleep(3 * scale * 10 * time.Second)
 	if !t.waitFor("the cluster is healthy before the loss", scale*time.Minute, func() bool { t.restartFailedProcesses(); t.deleteBlockingDivergedSnapshots(); return t.isHealthy() }) {
 		return
@@ -36,7 +37,7 @@ func (t *nemesis) loseMajorityAndRecover() {
 	t.shares = slices.DeleteFunc(t.shares, func(share cairn.ShareID) bool {
 		return !slices.ContainsFunc(slices.Collect(v.ReplicasOf(share)), func(r *cairn.Replica) bool { return r.Node == survivor.process.self })
 	})
-	// Stop the survivor last, so that it commits nothing that the others lack.
+	// Kill the surviving machine last, so that the other machines cannot commit entries without it.
 	for _, m := range append(lostMachines, survivor) {
 		t.killProcess(m, t.withProbability(50))
 	}

@@ -159,7 +159,7 @@ func (n *network) dial(ctx context.Context, from, address string) (net.Conn, err
 		}
 		switch {
 		case reached:
-			return n.connect(from, p)
+			return n.createConnPair(from, p)
 		case p == nil && !n.isPaused(from):
 			return nil, fmt.Errorf("dial %s: %w", address, syscall.ECONNREFUSED)
 		case waited > dialTimeout:
@@ -174,7 +174,7 @@ func (n *network) isPaused(host string) bool {
 	return n.paused[host]
 }
 
-func (n *network) connect(from string, to *listener) (net.Conn, error) {
+func (n *network) createConnPair(from string, to *listener) (net.Conn, error) {
 	a := &conn{network: n, local: from, remote: to.host, in: newFlow(n, to.host, from)}
 	b := &conn{network: n, local: to.host, remote: from, in: newFlow(n, from, to.host)}
 	a.peer, b.peer = b, a
@@ -231,7 +231,7 @@ func (c *conn) SetReadDeadline(t time.Time) error { c.in.setReadDeadline(t); ret
 type flow struct {
 	network  *network
 	from, to string
-	other    *flow // the other direction
+	other    *flow // flow in the opposite direction of the same connection
 
 	mu           sync.Mutex
 	changed      sync.Cond

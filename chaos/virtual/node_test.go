@@ -83,13 +83,13 @@ type machine struct {
 type process struct {
 	*machine
 	dead              atomic.Bool // the process has crashed, and its actions have no effect
-	failed            atomic.Bool // the process has stopped itself
+	failed            atomic.Bool // whether the process has exited by itself after a failure
 	member            *cluster.Node
 	self              cairn.NodeID
 	pool              *pool
 	guard             *replica.Guard
 	exporter          *exporter
-	volumeExporter    *exporter // exporter for volumes
+	volumeExporter    *exporter
 	actor             *replica.Actor
 	runtime           *actors.Runtime
 	replicationServer *replication.Server
@@ -107,8 +107,8 @@ func (m *machine) dial(ctx context.Context, address string) (net.Conn, error) {
 	return m.world.network.dial(ctx, m.name, address)
 }
 
-// startProcess starts a process, which announces itself as soon as the cluster is reachable. The
-// caller must assign it to m.process.
+// startProcess starts a simulated server process, which registers its node and pool as soon as the
+// cluster is reachable. The caller must assign the result to m.process.
 func (m *machine) startProcess() *process {
 	w, logger := m.world, slog.New(slog.NewTextHandler(&m.log, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	if w.verbose {

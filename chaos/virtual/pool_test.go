@@ -47,8 +47,9 @@ type pool struct {
 
 var errFault = errors.New("input/output error")
 
-// applyWithFaults applies one change. A crash or disk error may occur before or after the change.
-func (p *pool) applyWithFaults(ctx context.Context, change func() error) error {
+// modifyWithRandomFaults calls the change function to modify the pool. A simulated crash or disk
+// error may occur before or after the call.
+func (p *pool) modifyWithRandomFaults(ctx context.Context, change func() error) error {
 	w := p.process.world
 	time.Sleep(w.randomDuration(20 * time.Millisecond))
 	switch {
@@ -74,7 +75,7 @@ func (p *pool) applyWithFaults(ctx context.Context, change func() error) error {
 
 // updateReplica rejects a stale epoch, stores a newer one, and applies f to the replica.
 func (p *pool) updateReplica(ctx context.Context, id cairn.ReplicaID, epoch uint64, f func(*object) error) error {
-	return p.applyWithFaults(ctx, func() error {
+	return p.modifyWithRandomFaults(ctx, func() error {
 		o := p.objects[id]
 		switch {
 		case o == nil:
@@ -128,7 +129,7 @@ func newObject(spec drivers.CreateSpec) *object {
 }
 
 func (p *pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	err := p.applyWithFaults(ctx, func() error {
+	err := p.modifyWithRandomFaults(ctx, func() error {
 		if p.objects[spec.ID] == nil {
 			p.objects[spec.ID] = newObject(spec)
 		}
@@ -257,7 +258,7 @@ func (p *pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 	if err != nil || !complete {
 		return fmt.Errorf("stream of %d bytes: %w: %w", len(stream), cairn.ErrCorrupt, err)
 	}
-	return p.applyWithFaults(ctx, func() error {
+	return p.modifyWithRandomFaults(ctx, func() error {
 		o := p.objects[spec.ID]
 		switch {
 		case o == nil && spec.Base != "":

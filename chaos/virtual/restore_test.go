@@ -23,7 +23,7 @@ type image struct {
 // have replicas of it.
 func (t *nemesis) backUpOrRestoreMachine() {
 	if len(t.roundRobinShares) > 0 {
-		return // A restore would lose the unreplicated shares.
+		return // Skip this fault, because restoring a machine's older image would lose the unreplicated shares.
 	}
 	m := t.machines[t.randomInt(len(t.machines))]
 	for _, other := range t.machines {
@@ -85,9 +85,9 @@ func (m *machine) must(err error) {
 	}
 }
 
-// forgetLostWrites removes from the history the writes that are lost with the given machines'
-// disks: those after the newest replication snapshot on any other machine. A user's snapshot may be
-// newer, but a promotion never starts from one.
+// forgetLostWrites tells the history not to expect writes that exist only on the disks of the lost
+// machines. These are the writes after the newest replication snapshot on any other machine. A
+// user's snapshot may be newer, but a promotion never starts from a user's snapshot.
 func (t *nemesis) forgetLostWrites(lost ...*machine) {
 	v, elsewhere := t.runningMachines()[0].process.member.View(), map[string]bool{}
 	for _, other := range t.machines {

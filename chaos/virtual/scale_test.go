@@ -29,15 +29,15 @@ func TestScale(t *testing.T) {
 		}
 		t.Logf("%d nodes, %d shares with two copies", nodes, shares)
 		zone, others := w.selectZoneWithLeader()
-		w.measurePhase("shares are created", func() { w.createSharesOnAllMachines(others, shares) }, w.isHealthy)
-		w.measurePhase("idle", func() { <-time.After(scale * 5 * time.Second) }, w.isHealthy)
-		w.measurePhase("a zone fails over", func() { w.cutPower(zone) }, w.areAllSharesExported)
-		w.measurePhase("it is back in sync", func() {
+		w.measureLeaderLoad("shares are created", func() { w.createSharesOnAllMachines(others, shares) }, w.isHealthy)
+		w.measureLeaderLoad("idle", func() { <-time.After(scale * 5 * time.Second) }, w.isHealthy)
+		w.measureLeaderLoad("a zone fails over", func() { w.crashMachinesSilently(zone) }, w.areAllSharesExported)
+		w.measureLeaderLoad("it is back in sync", func() {
 			for _, m := range zone {
 				m.process = m.startProcess()
 			}
 		}, w.isHealthy)
-		w.measurePhase("roles are evened out", w.rebalanceRoles, w.isHealthy)
+		w.measureLeaderLoad("roles are evened out", w.rebalanceActiveReplicas, w.isHealthy)
 		for _, m := range zone {
 			if !t.Failed() && w.findLeader().member.View().CountOn(m.process.self, cairn.RoleActive) == 0 {
 				t.Errorf("%s did not regain its share of the active replicas", m.name)
@@ -47,9 +47,9 @@ func TestScale(t *testing.T) {
 	})
 }
 
-// measurePhase calls do, waits until done returns true, and logs the traffic of the leader at that
-// time.
-func (w *world) measurePhase(name string, do func(), done func() bool) {
+// measureLeaderLoad calls the do function and waits until the done function returns true. It then
+// logs the elapsed time and how much traffic the current leader has sent.
+func (w *world) measureLeaderLoad(name string, do func(), done func() bool) {
 	if w.t.Failed() {
 		return
 	}
@@ -93,14 +93,14 @@ func (w *world) createSharesOnAllMachines(others []*machine, shares int) {
 		for standby == active {
 			standby = others[w.randomInt(len(others))]
 		}
-		all = append(all, fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *w.newShare(active, standby)}})
+		all = append(all, fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *w.newCreateShareCommand(active, standby)}})
 	}
 	for batch := range slices.Chunk(all, fsm.MaxBatch) {
 		w.mustApply(&fsm.CreateShares{Shares: batch})
 	}
 }
 
-func (w *world) cutPower(zone []*machine) {
+func (w *world) crashMachinesSilently(zone []*machine) {
 	var dying sync.WaitGroup
 	for _, m := range zone {
 		p := m.process
@@ -117,8 +117,9 @@ func (w *world) areAllSharesExported() bool {
 	})
 }
 
-// rebalanceRoles starts all promotions of the rebalance plan concurrently.
-func (w *world) rebalanceRoles() {
+// rebalanceActiveReplicas spreads the active replicas evenly over the nodes. It starts all the
+// necessary promotions concurrently.
+func (w *world) rebalanceActiveReplicas() {
 	var promotions sync.WaitGroup
 	leader := w.findLeader().member
 	for _, promotion := range placement.BalanceRoles(leader.View()) {

@@ -29,7 +29,7 @@ func (w *world) startUsers() *users {
 		name := fmt.Sprint("register-", i+1)
 		u.running.Go(func() { u.writeRegister(name) })
 		for range 2 {
-			u.running.Go(func() { u.readRegister(name) })
+			u.running.Go(func() { u.readRegisterRepeatedly(name) })
 		}
 	}
 	for _, share := range w.shares {
@@ -73,8 +73,9 @@ func (u *users) randomProcess() *process {
 	return u.machines[u.randomInt(len(u.machines))].process
 }
 
-// writeRegister writes increasing numbers to a register. It retries each write with the same token
-// until a node acknowledges it.
+// writeRegister writes increasing numbers to a register for the linearizability check. The register
+// is a project's quota. Each write is retried with the same idempotency token until a node
+// acknowledges it.
 func (u *users) writeRegister(name string) {
 	for value := int64(1); u.sleepRandom(scale * 4 * time.Second); value++ {
 		o := operation{write: true, value: value, began: time.Now()}
@@ -96,7 +97,7 @@ func (u *users) writeRegister(name string) {
 	}
 }
 
-func (u *users) readRegister(name string) {
+func (u *users) readRegisterRepeatedly(name string) {
 	for u.sleepRandom(scale * 3 * time.Second) {
 		p := u.randomProcess()
 		if p == nil {
@@ -184,9 +185,9 @@ func (u *users) createSnapshot(share cairn.ShareID) {
 	u.logEvent("snapshot", "snapshot %s of %s: %v %v", id, share, err, result.Err)
 }
 
-// readContents returns the data of a replica, or of its snapshot if one is given, directly from the
-// machine's disk.
-func (w *world) readContents(row *cairn.Replica, snapshot cairn.SnapshotID) (string, error) {
+// readReplicaContents returns the data of a replica, or of its snapshot if one is given, directly
+// from the machine's disk.
+func (w *world) readReplicaContents(row *cairn.Replica, snapshot cairn.SnapshotID) (string, error) {
 	for _, m := range w.machines {
 		if m.process == nil || m.process.self != row.Node {
 			continue

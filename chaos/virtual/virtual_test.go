@@ -21,8 +21,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestClusters runs clusters in parallel for a total of CAIRN_VIRTUAL_HOURS virtual hours, with
-// consecutive seeds starting at CAIRN_VIRTUAL_SEED.
+// TestClusters injects random faults into simulated clusters and checks their invariants. The
+// clusters run in parallel, for a total of CAIRN_VIRTUAL_HOURS virtual hours. Their seeds are
+// consecutive and start at CAIRN_VIRTUAL_SEED.
 func TestClusters(t *testing.T) {
 	hours, seed := uintFromEnv(t, "CAIRN_VIRTUAL_HOURS", 4), uintFromEnv(t, "CAIRN_VIRTUAL_SEED", 1)
 	life := min(hours, uintFromEnv(t, "CAIRN_VIRTUAL_LIFE", 20)) // hours per cluster
@@ -107,7 +108,7 @@ func (w *world) runFaultRounds(duration time.Duration) {
 		for range 5 + w.randomInt(20) {
 			time.Sleep(w.randomDuration(scale * 8 * time.Second))
 			t.restartFailedProcesses()
-			t.runRandomAction()
+			t.runRandomFaultOrAdminOp()
 			w.reportViolations()
 			if w.t.Failed() {
 				return
@@ -167,8 +168,9 @@ func (t *nemesis) healFaultsAndCheckInvariants() {
 	}
 }
 
-// deleteBlockingDivergedSnapshots acts as the operator. It saves the content of each diverged
-// snapshot that blocks the resync or removal of a replica, and then deletes the snapshot.
+// deleteBlockingDivergedSnapshots deletes each diverged snapshot (unreplicated writes saved after a
+// failover) that blocks the resync or removal of a replica, as an operator would. It first saves
+// the snapshot's content for the data loss check.
 func (t *nemesis) deleteBlockingDivergedSnapshots() {
 	p := t.findLeader()
 	if p == nil {
@@ -186,7 +188,7 @@ func (t *nemesis) deleteBlockingDivergedSnapshots() {
 				if !v.Snapshot(i.Snapshot).Diverged || v.Snapshot(i.Snapshot).Status == cairn.StatusDeleting {
 					continue
 				}
-				data, err := t.readContents(row, i.Snapshot)
+				data, err := t.readReplicaContents(row, i.Snapshot)
 				if err != nil {
 					continue
 				}
@@ -240,7 +242,7 @@ func (t *nemesis) checkNoLostWrites() {
 		kept := strings.Join(t.deletedDivergedData, "")
 		for row := range v.ReplicasOf(share) {
 			if row.Role == cairn.RoleActive {
-				data, err := t.readContents(row, "")
+				data, err := t.readReplicaContents(row, "")
 				if err != nil {
 					t.failWithTrace("%s: %v", row.ID, err)
 				}
@@ -248,7 +250,7 @@ func (t *nemesis) checkNoLostWrites() {
 			}
 			for i := range v.InstancesOn(row.ID) {
 				if v.Snapshot(i.Snapshot).Diverged {
-					data, err := t.readContents(row, i.Snapshot)
+					data, err := t.readReplicaContents(row, i.Snapshot)
 					if err != nil {
 						t.failWithTrace("%s: %v", row.ID, err)
 					}
@@ -281,7 +283,7 @@ func (t *nemesis) checkSnapshotsMatchOnReplicas() {
 			continue
 		}
 		for i := range v.InstancesOf(snap.ID) {
-			data, err := t.readContents(v.Replica(i.Replica), snap.ID)
+			data, err := t.readReplicaContents(v.Replica(i.Replica), snap.ID)
 			known, had := t.history.snapshotContents[snap.ID]
 			switch {
 			case err != nil:

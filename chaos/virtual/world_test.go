@@ -230,9 +230,9 @@ func (w *world) createShareType() {
 	}})
 }
 
-// newShare allocates a share name and returns the command that creates the share with replicas on
-// the given machines.
-func (w *world) newShare(hosts ...*machine) *fsm.CreateShare {
+// newCreateShareCommand allocates a share name and returns the command that creates the share with
+// replicas on the given machines.
+func (w *world) newCreateShareCommand(hosts ...*machine) *fsm.CreateShare {
 	share := cairn.ShareID(fmt.Sprint("s", len(w.shares)+1))
 	create := &fsm.CreateShare{Share: cairn.Share{
 		ID: share, Project: cairn.DefaultProject, Name: string(share), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "ha", Size: 1 << 30,
@@ -255,7 +255,7 @@ func (w *world) createShares() bool {
 		for _, i := range w.randomPermutation(len(w.machines))[:2+w.randomInt(2)] {
 			hosts = append(hosts, w.machines[i])
 		}
-		w.mustApply(w.newShare(hosts...))
+		w.mustApply(w.newCreateShareCommand(hosts...))
 	}
 	w.createGroups()
 	for _, share := range slices.Concat(w.shares, w.roundRobinShares) {
