@@ -23,18 +23,20 @@ const (
 	recordGone   = "CAIRN.gone"
 	recordCount  = "CAIRN.entries"
 	recordXattrs = "SCHILY.xattr."
-	// recordLeft describes the omitted entries for operators. Older nodes ignore it.
+	// recordLeft is the PAX record that tells operators which entries the sender omitted. Older
+	// nodes ignore it.
 	recordLeft = "CAIRN.left"
-	// recordUp and the next two records exist since version 2. They hold the number of directories
-	// to ascend before the entry, the size of a sparse file, and its data ranges.
+	// These three PAX records exist since format version 2. recordUp is the number of directories
+	// to ascend before the entry. recordSize is the size of a sparse file, and recordData lists its
+	// data ranges.
 	recordUp   = "CAIRN.up"
 	recordSize = "CAIRN.size"
 	recordData = "CAIRN.data"
 	// recordSocket is the PAX record that marks a FIFO entry as standing for a socket. Only the
 	// Exact stream format uses it.
 	recordSocket = "CAIRN.socket"
-	// recordHoles, since version 4, marks a file that is patched from the base's file. It lists the
-	// holes to punch.
+	// recordHoles is the PAX record that lists the holes to punch in a file. Its presence tells the
+	// receiver to patch its existing file. It exists since format version 4.
 	recordHoles = "CAIRN.holes"
 )
 

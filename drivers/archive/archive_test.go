@@ -35,8 +35,9 @@ func mustOpenDir(t *testing.T, path string) *tree.Dir {
 	return dir
 }
 
-// newTree creates a directory that is removed when the test ends, however deep its contents are.
-func newTree(t *testing.T) string {
+// newDeepTempDir creates a directory that is removed when the test ends, however deep its contents
+// are.
+func newDeepTempDir(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "tree")
 	must(t, os.Mkdir(path, 0o755))
@@ -44,17 +45,17 @@ func newTree(t *testing.T) string {
 	return path
 }
 
-// TestFullAndIncrementalStreams reproduces a tree from a full and then an incremental stream, in
-// every version.
-func TestFullAndIncrementalStreams(t *testing.T) {
+// TestFullAndIncrementalStreamsReproduceTree reproduces a tree from a full and then an incremental
+// stream, in every version.
+func TestFullAndIncrementalStreamsReproduceTree(t *testing.T) {
 	for version := 1; version <= archive.Version; version++ {
-		from, to := newTree(t), newTree(t)
+		from, to := newDeepTempDir(t), newDeepTempDir(t)
 		must(t, drivertest.Tree{}.Fill(from, "one"))
-		sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, archive.Label{Tree: "one"}, version)
-		before := newTree(t)
+		transferDiffToDir(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, archive.Label{Tree: "one"}, version)
+		before := newDeepTempDir(t)
 		must(t, drivertest.Tree{}.Fill(before, "one"))
 		must(t, drivertest.Tree{}.Fill(from, "two"))
-		sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from), Base: mustOpenDir(t, before)}, to, archive.Label{Tree: "two", Base: "one"}, version)
+		transferDiffToDir(t, archive.Diff{Tree: mustOpenDir(t, from), Base: mustOpenDir(t, before)}, to, archive.Label{Tree: "two", Base: "one"}, version)
 		want, err := drivertest.Tree{}.Fingerprint(from)
 		must(t, err)
 		if got, err := (drivertest.Tree{}).Fingerprint(to); err != nil || got != want {
@@ -63,7 +64,7 @@ func TestFullAndIncrementalStreams(t *testing.T) {
 	}
 }
 
-func sendAndApply(t *testing.T, d archive.Diff, to string, label archive.Label, version int) {
+func transferDiffToDir(t *testing.T, d archive.Diff, to string, label archive.Label, version int) {
 	t.Helper()
 	var stream bytes.Buffer
 	must(t, d.Write(t.Context(), &stream, label, version))
@@ -79,7 +80,7 @@ func sendAndApply(t *testing.T, d archive.Diff, to string, label archive.Label, 
 func TestLabelMismatchIsRejected(t *testing.T) {
 	var stream bytes.Buffer
 	label := archive.Label{Tree: "two", Base: "one"}
-	must(t, archive.Diff{Tree: mustOpenDir(t, newTree(t))}.Write(t.Context(), &stream, label, archive.Version))
+	must(t, archive.Diff{Tree: mustOpenDir(t, newDeepTempDir(t))}.Write(t.Context(), &stream, label, archive.Version))
 	for _, other := range []archive.Label{{Tree: "two"}, {Tree: "two", Base: "zero"}, {Tree: "one", Base: "one"}} {
 		if _, err := archive.Open(bytes.NewReader(stream.Bytes()), other); !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), `"two"`) {
 			t.Errorf("Open as %+v: %v", other, err)
@@ -93,14 +94,14 @@ func TestLargeFileSendsOnlyChanges(t *testing.T) {
 	const size = 8 << 20
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
-	from, to := newTree(t), newTree(t)
+	from, to := newDeepTempDir(t), newDeepTempDir(t)
 	file := filepath.Join(from, "disk")
 	must(t, os.WriteFile(file, nil, 0o600))
 	must(t, os.Truncate(file, size))
 	label := archive.Label{Tree: "s0"}
-	sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, label, archive.Version)
+	transferDiffToDir(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, label, archive.Version)
 	for round := range 30 {
-		before := newTree(t)
+		before := newDeepTempDir(t)
 		must(t, os.Link(file, filepath.Join(before, "disk")))
 		changed := modifyRandomly(t, random, file)
 		var stream bytes.Buffer

@@ -20,16 +20,18 @@ type diffHandler interface {
 	onDirectory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, same bool) error
 	// onRemoved is called for an entry that exists in the base but not in the tree.
 	onRemoved(at *tree.Path) error
-	// onFile is called for each changed entry that is neither a directory nor a socket. The first
-	// argument is the file's first hard link in walk order. The before argument is the base tree's
-	// directory if that has a regular file of the same name, and otherwise nil.
+	// onFile is called for each changed entry that is neither a directory nor a socket. The
+	// argument named "first" is the path of the file's first hard link in walk order. If the old
+	// tree has a regular file of the same name, "before" is that file's directory; otherwise it is
+	// nil.
 	onFile(n *tree.Node, at, first *tree.Path, before *tree.Dir) error
-	// onSocket is called for every socket, changed or not. A socket is useless without the program
-	// that listens on it.
+	// onSocket is called for every socket, changed or not. Sockets have their own callback because
+	// most stream formats omit them: a socket is useless without the program that listens on it.
 	onSocket(n *tree.Node, at, first *tree.Path, same bool) error
 }
 
-// Diff is a tree and the base that it is compared with.
+// Diff is a pair of directory trees to compare: the new tree (Tree) and an older version (Base)
+// that the receiver already has.
 type Diff struct {
 	Tree *tree.Dir
 	Base *tree.Dir // nil for a full stream
@@ -38,9 +40,10 @@ type Diff struct {
 	Unchanged func(n *tree.Node, before *unix.Stat_t) bool
 }
 
-// UnchangedSince returns a Diff.Unchanged function for two snapshots of one file system, where the
-// base was taken at baseTime. It compares inode numbers, change times and sizes. A file written
-// just before baseTime is not trusted, because a later write could have the same timestamp.
+// UnchangedSince returns a function for Diff.Unchanged that compares inode numbers, change times
+// and sizes. Both trees must be snapshots of one file system, and baseTime is when the older one
+// was taken. A file written just before baseTime counts as possibly changed, because a later write
+// could have the same timestamp.
 func UnchangedSince(baseTime time.Time) func(n *tree.Node, before *unix.Stat_t) bool {
 	baseTime = baseTime.Add(-tree.ClockTick)
 	return func(n *tree.Node, before *unix.Stat_t) bool {
@@ -61,8 +64,9 @@ type comparison struct {
 	missingDepth int          // how many directories on the current path are missing from the base tree
 	current      *tree.Path
 	next         unix.Stat_t
-	// firsts and oldFirsts hold the first path of each hard-linked file in the tree and in the
-	// base. The paths are identical if the same names are linked on both sides.
+	// firsts maps each hard-linked file in the new tree to the first path at which the walk found
+	// it. oldFirsts does the same for the old tree. The two paths are identical if a file's links
+	// have not changed.
 	firsts, oldFirsts map[tree.ID]*tree.Path
 }
 
@@ -90,7 +94,7 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 	}
 	at := c.current.Below(n.Name)
 	first := firstHardLink(c.firsts, &n.Stat, at)
-	same, err := c.isUnchanged(n, at, first)
+	same, err := c.isEntryUnchanged(n, at, first)
 	switch {
 	case err != nil:
 		return false, err
@@ -106,8 +110,8 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 	return false, c.handler.onFile(n, at, first, before)
 }
 
-// baseDirContainingFile returns the base's current directory if it has a regular file with n's
-// name, and otherwise nil.
+// baseDirContainingFile looks for a regular file with n's name at the same place in the old (base)
+// tree. It returns that file's directory, or nil if there is no such file.
 func (c *comparison) baseDirContainingFile(n *tree.Node) (*tree.Dir, error) {
 	if c.base == nil || c.missingDepth > 0 || !tree.IsFile(&n.Stat) {
 		return nil, nil
@@ -130,9 +134,9 @@ func firstHardLink(firsts map[tree.ID]*tree.Path, st *unix.Stat_t, at *tree.Path
 	return at
 }
 
-// isUnchanged reports whether the base certainly has a non-directory entry with the same name,
-// attributes and contents.
-func (c *comparison) isUnchanged(n *tree.Node, at, first *tree.Path) (bool, error) {
+// isEntryUnchanged reports whether a non-directory entry certainly has the same name, attributes
+// and contents in the old tree.
+func (c *comparison) isEntryUnchanged(n *tree.Node, at, first *tree.Path) (bool, error) {
 	if c.base == nil || c.missingDepth > 0 {
 		return false, nil
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Disk is a volume that is not stored as a file. It is sent as a tree that contains a single image
-// file.
+// Disk is a block volume to send, such as a device. It is sent as a directory tree that contains a
+// single image file.
 type Disk struct {
 	Name   string // name of the image file
 	Data   io.ReaderAt
@@ -23,7 +23,7 @@ type Disk struct {
 	Changes []tree.Difference
 }
 
-// Write writes a stream, in the newest version, that turns the base into the volume.
+// Write writes a stream with the volume's changed ranges, in the newest format version.
 func (d Disk) Write(ctx context.Context, w io.Writer, label Label) error {
 	return writeStream(ctx, w, label, Version, func(s *streamWriter) error {
 		if err := s.writeEntry(&tree.Path{}, &tar.Header{Typeflag: tar.TypeDir, Mode: 0o755}, nil); err != nil || d.Size == d.Before && len(d.Changes) == 0 {
@@ -58,7 +58,8 @@ type DiskReader struct {
 	file *tar.Header // entry of the image file; nil if Size is 0
 }
 
-// Disk advances to the data of a volume stream, which must contain only the named file.
+// Disk returns a reader for a stream that contains a block volume. The stream's only file must be
+// the image file with the given name.
 func (r *Reader) Disk(name string) (*DiskReader, error) {
 	top, err := r.nextEntry()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // never accepted as a volume.
 func TestDiskReaderRejectsInvalidStreams(t *testing.T) {
 	createTree := func(names ...string) string {
-		dir := newTree(t)
+		dir := newDeepTempDir(t)
 		for _, name := range names {
 			must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
 			must(t, os.WriteFile(filepath.Join(dir, name), bytes.Repeat([]byte("x"), 5000), 0o600))
@@ -62,7 +62,7 @@ func TestDiskReaderRejectsInvalidStreams(t *testing.T) {
 
 // TestDiskStreamAppliesToFile checks that volume streams create an image file and then update it.
 func TestDiskStreamAppliesToFile(t *testing.T) {
-	to, data := newTree(t), bytes.Repeat([]byte("cairn"), 1<<19)
+	to, data := newDeepTempDir(t), bytes.Repeat([]byte("cairn"), 1<<19)
 	send := func(label archive.Label, before int64, changes ...tree.Difference) {
 		t.Helper()
 		var stream bytes.Buffer

@@ -70,8 +70,8 @@ func (e extents) String() string {
 	return b.String()
 }
 
-// parseExtents parses the output of extents.String and a file size. The ranges must add up to data
-// bytes.
+// parseExtents parses a list of ranges, as formatted by extents.String, and a file size. The total
+// length of the ranges must equal the data argument.
 func parseExtents(text, fileSize string, data int64) (all extents, size int64, err error) {
 	size, err = strconv.ParseInt(fileSize, 10, 64)
 	if err != nil || size < 0 || size > cairn.MaxSize {

@@ -75,8 +75,8 @@ func (r *Reader) nextEntry() (*tar.Header, error) {
 	return nil, nil
 }
 
-// Missing describes, for operators, the sender's entries that the received tree lacks. Both fields
-// are empty if the tree is complete.
+// Missing tells operators which files of the sender's directory tree were not recreated on the
+// receiver. Both fields are empty if the tree is complete.
 type Missing struct {
 	LeftOut string // entries that the sender omitted from the stream
 	Unmade  string // entries that this process lacks the privilege to create
@@ -110,8 +110,8 @@ type extractor struct {
 	top *tree.Dir
 	at  *tree.Cursor
 	// names is the path of the current directory. dirs holds the tar headers of the directories on
-	// that path, outermost first, except for directories entered only to remove something. A
-	// directory gets its attributes when the extractor leaves it.
+	// that path, outermost first. A directory has no header there if it was entered only to remove
+	// an entry. The extractor applies a header's attributes when it leaves the directory.
 	names   []string
 	dirs    []*tar.Header
 	version int
@@ -128,7 +128,7 @@ func (u *extractor) applyAllEntries(r *Reader) error {
 		if h == nil {
 			break
 		}
-		if err := u.applyEntry(h, r.in); err != nil {
+		if err := u.applyTarEntry(h, r.in); err != nil {
 			return fmt.Errorf("stream: %s: %w", tree.Short(h.Name), err)
 		}
 	}
@@ -138,7 +138,7 @@ func (u *extractor) applyAllEntries(r *Reader) error {
 	return u.popDirAndSetAttributes()
 }
 
-func (u *extractor) applyEntry(h *tar.Header, in io.Reader) error {
+func (u *extractor) applyTarEntry(h *tar.Header, in io.Reader) error {
 	removed := h.PAXRecords[recordGone] != ""
 	seek := u.moveToParentByUpCount
 	if u.version == 1 {
@@ -167,7 +167,7 @@ func (u *extractor) applyEntry(h *tar.Header, in io.Reader) error {
 	if err := tree.Remove(u.ctx, u.at.Dir().FD(), name, u.do); err != nil || removed {
 		return err
 	}
-	return u.createEntry(name, h, in)
+	return u.createNonDirEntry(name, h, in)
 }
 
 // moveToParentByUpCount moves the cursor to a tar entry's parent directory, by ascending as many
@@ -201,16 +201,16 @@ func (u *extractor) moveToParentByFullPath(h *tar.Header, removed bool) (string,
 		return "", errors.Join(err, u.ascendTo(0))
 	}
 	last := len(names) - 1
-	return names[last], u.enterPath(names[:last], removed)
+	return names[last], u.moveCursorToDir(names[:last], removed)
 }
 
 func newEntryOrderError() error {
 	return fmt.Errorf("comes before its directory: %w", cairn.ErrCorrupt)
 }
 
-// enterPath moves to a directory that the stream has already listed or, if allowUnlisted is set, to
-// any existing directory.
-func (u *extractor) enterPath(names []string, allowUnlisted bool) error {
+// moveCursorToDir moves to a directory that the stream has already listed or, if allowUnlisted is
+// set, to any existing directory.
+func (u *extractor) moveCursorToDir(names []string, allowUnlisted bool) error {
 	common := 0
 	for common < min(len(names), len(u.names)) && names[common] == u.names[common] {
 		common++
@@ -254,7 +254,8 @@ func (u *extractor) ascendTo(depth int) error {
 	return nil
 }
 
-// popDirAndSetAttributes sets the attributes of the current directory.
+// popDirAndSetAttributes removes the current directory's saved tar header from the stack and
+// applies its attributes to the directory.
 func (u *extractor) popDirAndSetAttributes() error {
 	if len(u.dirs) == 0 {
 		return fmt.Errorf("stream: has no top directory: %w", cairn.ErrCorrupt)
@@ -318,8 +319,8 @@ func (u *extractor) pushDirAndClearXattrs(h *tar.Header) error {
 	})
 }
 
-// createEntry creates a file, link or special file.
-func (u *extractor) createEntry(name string, h *tar.Header, in io.Reader) error {
+// createNonDirEntry creates a file, link or special file.
+func (u *extractor) createNonDirEntry(name string, h *tar.Header, in io.Reader) error {
 	st := headerToStat(h)
 	switch h.Typeflag {
 	case tar.TypeReg:
@@ -474,15 +475,15 @@ func (u *extractor) setAttributes(fd int, h *tar.Header) error {
 		}
 	}
 	st := headerToStat(h)
-	if len(found) == 0 && hasMetadata(fd, &st) {
+	if len(found) == 0 && hasModeOwnerAndMtime(fd, &st) {
 		return nil // Most directories are unchanged. Leaving them untouched avoids a copy-on-write.
 	}
 	return tree.SetAttributes(fd, &st, found)
 }
 
-// hasMetadata reports whether an open file without extended attributes already has the wanted mode,
-// owner and modification time.
-func hasMetadata(fd int, want *unix.Stat_t) bool {
+// hasModeOwnerAndMtime reports whether an open file already has the wanted mode, owner and
+// modification time. It does not compare extended attributes.
+func hasModeOwnerAndMtime(fd int, want *unix.Stat_t) bool {
 	var st unix.Stat_t
 	return unix.Fstat(fd, &st) == nil && st.Mode&0o7777 == want.Mode && st.Uid == want.Uid && st.Gid == want.Gid && st.Mtim == want.Mtim
 }

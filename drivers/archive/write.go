@@ -21,8 +21,8 @@ import (
 // header larger than 1 MiB.
 const maxLinkTarget = 256 << 10
 
-// streamWriter is a diffHandler that writes a stream with every directory and every other entry
-// that differs from the base.
+// streamWriter is a diffHandler that writes a tar stream. The stream contains all directories, but
+// only those other entries that have changed.
 type streamWriter struct {
 	ctx     context.Context
 	w       *tar.Writer
@@ -32,7 +32,7 @@ type streamWriter struct {
 	omitted omissions
 }
 
-// Write writes a stream, in the given version, that turns the base into the tree.
+// Write writes a stream with the changes from d.Base to d.Tree, in the given format version.
 func (d Diff) Write(ctx context.Context, w io.Writer, label Label, version int) error {
 	return writeStream(ctx, w, label, version, func(s *streamWriter) error { return d.compare(ctx, version, s) })
 }
@@ -101,7 +101,7 @@ func (s *streamWriter) onFile(n *tree.Node, at, first *tree.Path, before *tree.D
 			return s.writeEntry(at, h, nil)
 		case s.version == Exact:
 			return fmt.Errorf("%s: a hard link whose first path has %d bytes: %w", tree.Short(at.String()), len(name), cairn.ErrNotSupported)
-		} // If the target's path is too long, other formats send the hard link as a separate file.
+		} // The link target's path is too long, so formats other than Exact send the hard link as a separate file.
 	}
 	var records map[string]string
 	switch n.Stat.Mode & unix.S_IFMT {

@@ -53,8 +53,8 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 		defer release()
 		var r result
 		defer func() {
-			// Pass a panic to the caller, where it fails one reconcile run. In this goroutine it
-			// would crash the process.
+			// Recover a panic and pass it to the caller's goroutine, where it fails only one
+			// reconciliation attempt. In this goroutine it would crash the process.
 			r.panicked = recover()
 			done <- r
 		}()

@@ -7,8 +7,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Claims prevents the removal of snapshots that a send or clone reads without holding the replica's
-// lock. The zero value is ready to use.
+// Claims tracks which snapshots are being read, and prevents their removal. Sends and clones need
+// this because they read a snapshot without holding the replica's lock. The zero value is ready to
+// use.
 type Claims struct {
 	mu     sync.Mutex
 	counts map[string]int // number of readers by snapshot, or -1 during removal
@@ -30,8 +31,8 @@ func (c *Claims) Check(name string) error {
 	return err
 }
 
-// claimSnapshots adds n to the count of each snapshot: 1 to read, -1 to remove, or 0 to only check
-// for conflicts.
+// claimSnapshots claims the named snapshots until release is called. n is 1 for a shared claim to
+// read, -1 for an exclusive claim to remove, or 0 to only check for conflicts.
 func (c *Claims) claimSnapshots(n int, names ...string) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -22,24 +22,24 @@ func Change[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string,
 		var none T
 		return none, cairn.CheckName("replica", "")
 	}
-	return runInstrumented(ctx, c, string(id), id, op, f)
+	return runWithLockAndMetrics(ctx, c, string(id), id, op, f)
 }
 
 // Inspect runs the read-only function f. Only one Inspect runs at a time per ID, so that hung calls
 // do not pile up. The empty ID stands for the pool itself.
 func Inspect[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
-	return runInstrumented(ctx, c, "look "+string(id), id, op, f)
+	return runWithLockAndMetrics(ctx, c, "look "+string(id), id, op, f)
 }
 
 // RunUnlocked runs the read-only function f without a lock, concurrently with any other call. The
 // empty ID stands for the pool itself.
 func RunUnlocked[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
-	return runInstrumented(ctx, c, "", id, op, f)
+	return runWithLockAndMetrics(ctx, c, "", id, op, f)
 }
 
 // Measure runs f, which reads the whole pool and may be slow. Only one Measure runs at a time.
 func Measure[T any](ctx context.Context, c *Calls, f func() (T, error)) (T, error) {
-	return runInstrumented(ctx, c, "measure", "", "measure", f)
+	return runWithLockAndMetrics(ctx, c, "measure", "", "measure", f)
 }
 
 // Send runs f, which writes a stream to w. It takes no lock, because a send can take hours. Nothing
@@ -51,7 +51,7 @@ func Send(ctx context.Context, c *Calls, id cairn.ReplicaID, op string, w io.Wri
 	return err
 }
 
-func runInstrumented[T any](ctx context.Context, c *Calls, key string, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+func runWithLockAndMetrics[T any](ctx context.Context, c *Calls, key string, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
 	var none T
 	subject := "pool " + string(c.Pool)
 	if id != "" {
@@ -91,9 +91,9 @@ func Classify(err error) error {
 	return err
 }
 
-// Undo calls remove to clean up after a call that failed with err, so that a full disk does not
-// stay full. The cleanup is best effort: it does not run after a crash, and the next call for the
-// same ID removes any leftovers.
+// Undo cleans up after a driver call that failed with err, by calling the remove function. This
+// frees the space of partial data, so that a full disk does not stay full. The cleanup is best
+// effort and does not run after a crash. The next call for the same ID removes whatever remains.
 func Undo(ctx context.Context, err error, remove func() error) error {
 	if ctx.Err() != nil {
 		return err // Skip the cleanup, because the caller has stopped waiting.

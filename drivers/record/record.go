@@ -40,7 +40,8 @@ type Record struct {
 	fences  map[cairn.ReplicaID]uint64
 }
 
-// line is the JSON of one line; exactly one field is set.
+// line is the JSON content of one Cairn comment line in the configuration file. Exactly one field
+// is set.
 type line struct {
 	Export *Entry `json:",omitempty"`
 	Fence  *fence `json:",omitempty"`
@@ -56,8 +57,8 @@ func New() *Record {
 	return &Record{entries: make(map[drivers.ExportID]Entry), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
-// Parse extracts a record from a configuration file and ignores all other lines. Corrupt record
-// lines are skipped and described in damage.
+// Parse reads the desired exports from Cairn's comment lines in a configuration file, and ignores
+// all other lines. It skips corrupt comment lines and returns a message for each.
 func Parse(text []byte) (r *Record, damage []string) {
 	r = New()
 	for number, row := range strings.Split(string(text), "\n") {
@@ -159,11 +160,11 @@ func (r *Record) Withdraw(id drivers.ExportID) {
 // Remove deletes the entry of an export.
 func (r *Record) Remove(id drivers.ExportID) { delete(r.entries, id) }
 
-// Fence makes Put reject epochs of the replica that are lower than below. If the replica is
-// exported with such an epoch, Fence withdraws the export and returns true.
+// Fence sets a replica's minimum epoch to the "below" argument, so that Put rejects lower epochs.
+// If the replica is exported with a lower epoch, Fence withdraws the export and returns true.
 //
 // A fence outlives the export, because a delayed request with an old epoch may still arrive. Each
-// fence costs one line per replica.
+// fenced replica adds one line to the configuration file.
 func (r *Record) Fence(replica cairn.ReplicaID, below uint64) (withdrawn bool) {
 	r.fences[replica] = max(r.fences[replica], below)
 	id := drivers.ExportID{Replica: replica}

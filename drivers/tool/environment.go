@@ -12,8 +12,9 @@ func childEnv() []string {
 	return append(filterEnv(os.Environ(), isExcludedVar), "LC_ALL=C", "TZ=UTC")
 }
 
-// toolEnv returns childEnv without CAIRN_ADDR and CAIRN_CONFIG, so that a cairn command run as a
-// child uses the cluster that its caller specifies.
+// toolEnv returns the result of childEnv without CAIRN_ADDR and CAIRN_CONFIG. If the tool is the
+// cairn CLI, those variables could otherwise direct it to a cluster that the caller did not
+// specify.
 func toolEnv() []string {
 	return filterEnv(childEnv(), func(name string) bool { return name == "CAIRN_ADDR" || name == "CAIRN_CONFIG" })
 }

@@ -69,7 +69,7 @@ func TestSignalReachesChild(t *testing.T) {
 	}
 }
 
-func TestKillWithOwnGroup(t *testing.T) {
+func TestKillTerminatesWholeProcessGroup(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	p, err := tool.Start(tool.Spec{
 		Name: "sh", Args: []string{"-c", `sleep 1000 & echo $! > "$0.tmp"; mv "$0.tmp" "$0"; wait`, file}, OwnGroup: true,

@@ -35,7 +35,7 @@ func (m *Machine) Stream(ctx context.Context, c Cmd, stdin io.Reader, stdout io.
 	if err := ctx.Err(); err != nil {
 		return Result{}, notStartedError(c, err)
 	}
-	runtime.LockOSThread() // The kernel kills the tool when its parent thread exits.
+	runtime.LockOSThread() // Keep this thread alive, because the kernel kills the tool when its parent thread exits.
 	defer runtime.UnlockOSThread()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -66,9 +66,9 @@ func (m *Machine) Stream(ctx context.Context, c Cmd, stdin io.Reader, stdout io.
 	return Result{}, fmt.Errorf("%w: %w", streamErr, err)
 }
 
-// streamPipes connects a tool's stdin and stdout to the caller's streams. It does not use the pipes
-// of os/exec, which stops waiting for a slow reader shortly after the tool exits and would lose the
-// last bytes.
+// streamPipes connects a tool's stdin and stdout to the caller's streams. The pipes of os/exec are
+// unsuitable: os/exec stops waiting for a slow reader shortly after the tool exits, which would
+// lose the last bytes.
 type streamPipes struct {
 	in, out               *os.File // this process's pipe ends; nil if the direction is not streamed
 	childEnds             []*os.File
@@ -114,8 +114,8 @@ func enlargePipe(pipe *os.File) {
 	}
 }
 
-// copyBuffered copies with a buffer of copyBytes. It hides ReadFrom and WriteTo, with which files
-// would use their own buffer.
+// copyBuffered is io.Copy with a buffer of size copyBytes. It hides the ReadFrom and WriteTo
+// methods, because os.File implements them with its own buffer.
 func copyBuffered(to io.Writer, from io.Reader) error {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
 	return err
@@ -124,7 +124,7 @@ func copyBuffered(to io.Writer, from io.Reader) error {
 // startCopying starts the goroutines that copy stdin and stdout. Each exits at the end of its
 // stream, or at its next read or write after the tool has exited.
 func (p *streamPipes) startCopying(stdin io.Reader, stdout io.Writer) {
-	closeAll(p.childEnds...) // The tool has inherited these pipe ends.
+	closeAll(p.childEnds...) // Close our copies of the pipe ends that the tool has inherited.
 	if p.in == nil {
 		close(p.inputDone)
 	} else {

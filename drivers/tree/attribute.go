@@ -52,7 +52,8 @@ func IsPreservedXattr(name string) bool {
 // IsPreservedXattr is true.
 func Attributes(fd int) (map[string][]byte, error) { return SomeAttributes(fd, IsPreservedXattr) }
 
-// SomeAttributes returns the extended attributes of fd whose names satisfy wanted.
+// SomeAttributes returns the extended attributes of an open file, filtered by name with the wanted
+// function.
 func SomeAttributes(fd int, wanted func(name string) bool) (map[string][]byte, error) {
 	size, err := unix.Flistxattr(fd, nil)
 	if errors.Is(err, unix.ENOTSUP) || err == nil && size == 0 {

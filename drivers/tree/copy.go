@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// copyWorkers is the number of files copied concurrently. A small file costs a dozen system calls
-// and little bandwidth, so slightly more workers than disks or cores keep both busy.
+// copyWorkers is the number of files copied concurrently. Copying a small file costs a dozen system
+// calls and little bandwidth. Slightly more workers than disks or cores therefore keep the machine
+// busy.
 const copyWorkers = 8
 
 // Copier copies directory trees. It preserves contents, modes, owners (if privileged), times,
@@ -41,7 +42,7 @@ func (c Copier) Copy(ctx context.Context, from, to *Dir) error {
 	})
 	err := group.Wait()
 	for left := range run.files {
-		left.release()
+		left.releaseDirs()
 	}
 	return err
 }
@@ -77,7 +78,7 @@ type fileCopy struct {
 	created  bool
 }
 
-func (f fileCopy) release() {
+func (f fileCopy) releaseDirs() {
 	f.from.Release()
 	f.to.Release()
 }
@@ -123,7 +124,7 @@ func (c *copyOp) Visit(n *Node) (into bool, err error) {
 	case c.files <- job:
 		return false, nil
 	case <-c.ctx.Done():
-		job.release()
+		job.releaseDirs()
 		return false, c.ctx.Err()
 	}
 }
@@ -208,7 +209,7 @@ func (c *copyOp) copyQueuedFiles() error {
 		} else {
 			err = c.releaseDirAndSetAttrsIfLast(f.in, f.to)
 		}
-		f.release()
+		f.releaseDirs()
 		if err != nil {
 			return err
 		}

@@ -29,8 +29,8 @@ func CopyData(ctx context.Context, out, in *os.File, size int64, reflink bool) e
 	}, func() error { return out.Truncate(size) })
 }
 
-// Extents calls data for each data range of a file, in order, and skips holes. If the file has
-// holes, it calls sparse first.
+// Extents calls the data callback for each data range of a file, in order, and skips holes. If the
+// file has holes, it first calls the sparse callback once.
 func Extents(file *os.File, size int64, data func(start, end int64) error, sparse func() error) error {
 	fd := int(file.Fd())
 	var st unix.Stat_t

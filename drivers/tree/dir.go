@@ -31,8 +31,8 @@ type ID struct{ Device, Inode uint64 }
 // IDOf returns the ID of the file that st describes.
 func IDOf(st *unix.Stat_t) ID { return ID{st.Dev, st.Ino} }
 
-// Dir is a reference-counted open directory. It is closed once Release has been called for Open and
-// for each Hold.
+// Dir is a reference-counted open directory. Open and Hold each add a reference, and Release drops
+// one. The last Release closes the directory.
 type Dir struct {
 	fd      int
 	id      ID
@@ -126,7 +126,8 @@ func (d *Dir) Mkdir(name string) error {
 	return nil
 }
 
-// Readlink returns the target of the named symbolic link in the directory at.
+// Readlink returns the target of a symbolic link. The name is relative to the directory descriptor
+// "at".
 func Readlink(at int, name string) (string, error) {
 	for size := 256; ; size *= 2 {
 		target := make([]byte, size)
@@ -140,8 +141,8 @@ func Readlink(at int, name string) (string, error) {
 	}
 }
 
-// OpenFile opens a file in the directory at without following a symbolic link. It uses O_NONBLOCK,
-// so that it does not block if a FIFO has replaced the file.
+// OpenFile opens a file relative to the directory descriptor "at", without following a symbolic
+// link. It uses O_NONBLOCK, so that it does not block if a FIFO has replaced the file.
 func OpenFile(at int, name string, flags int, mode uint32) (*os.File, error) {
 	fd, err := openat(at, name, flags|unix.O_NONBLOCK, mode)
 	if err != nil {

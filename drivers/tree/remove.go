@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Do is a hook that wraps each change to the file system. step names the change, and calling change
-// performs it.
+// Do is a hook that wraps each change to the file system. Its step argument names the change. The
+// hook performs the change by calling the given function.
 type Do func(step string, change func() error) error
 
 // DoUntilCancelled returns a Do that performs changes until ctx is done.
@@ -26,12 +26,13 @@ func DoUntilCancelled(ctx context.Context) Do {
 	}
 }
 
-// DoAlways is a Do that performs every change.
+// DoAlways is a Do hook that performs every file system change unconditionally.
 func DoAlways(_ string, change func() error) error { return change() }
 
-// Remove recursively removes the named entry in the directory at, which may be unix.AT_FDCWD. It
-// succeeds if the entry does not exist, and adds the permissions needed to empty directories. It
-// returns cairn.ErrInUse if another file system is mounted inside the tree.
+// Remove recursively removes a file or directory. The name is relative to the directory descriptor
+// "at", which may be unix.AT_FDCWD. It succeeds if the entry does not exist, and adds the
+// permissions needed to empty directories. It returns cairn.ErrInUse if another file system is
+// mounted inside the tree.
 func Remove(ctx context.Context, at int, name string, do Do) error {
 	st, err := lstatat(at, name)
 	switch {

@@ -6,7 +6,7 @@ import "context"
 // to use.
 type Size struct {
 	Used int64 // total bytes, counting a file with several hard links once
-	Own  int64 // bytes of files without links outside the tree, which removing the tree frees
+	Own  int64 // bytes that removing the tree would free; excludes files with hard links outside the tree
 	// links counts the links seen so far of each file with several hard links.
 	links map[ID]uint64
 }
@@ -33,8 +33,8 @@ func (s *Size) Add(n *Node) error {
 	return nil
 }
 
-// SizeOf returns the Size of the named file or directory tree in the directory at, which may be
-// unix.AT_FDCWD.
+// SizeOf returns the Size of a file or directory tree. The name is relative to the directory
+// descriptor "at", which may be unix.AT_FDCWD.
 func SizeOf(ctx context.Context, at int, name string) (Size, error) {
 	var s Size
 	err := Visit(ctx, at, name, s.Add)

@@ -21,7 +21,8 @@ type Names struct {
 	// all replacements and may be nil.
 	Order func(argv []string, output string) string
 
-	learned map[string]map[string]string // maps a Cell.Form and a value in this run to its placeholder
+	// placeholders assigned so far, keyed by Cell.Form and then by the actual value
+	learned map[string]map[string]string
 }
 
 // Cell marks output[Start:End] as a value that differs between runs.
@@ -98,9 +99,9 @@ func (n *Names) insertFixedPlaceholders(s string) string {
 	return n.applyFixedReplacements(s, func(placeholder, value string) (string, string) { return value, placeholder })
 }
 
-// applyFixedReplacements replaces the placeholders in n.Fixed with their values, or values with
-// placeholders, as the pair function selects. Longer strings go first, because one may contain
-// another.
+// applyFixedReplacements replaces strings in s according to n.Fixed. The pair function selects the
+// direction: from placeholders to values, or from values to placeholders. Longer strings are
+// replaced first, because one may contain another.
 func (n *Names) applyFixedReplacements(s string, pair func(placeholder, value string) (old, new string)) string {
 	var pairs [][2]string
 	for placeholder, value := range n.Fixed {

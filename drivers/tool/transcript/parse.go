@@ -32,14 +32,16 @@ type parser struct {
 	t        *Transcript
 	line     int
 	comments []string // comments waiting for the next command
-	stage    int      // position of the previous line's prefix character in the marks constant
-	// field that received the previous line, whose final newline a "\" line removes; nil if no such
-	// line may follow
+	stage    int      // index in marks of the previous line's prefix, to enforce the order of lines
+	// text points to the stdin, stdout or stderr text that the previous line was appended to. A
+	// following "\" line removes the final newline from that text. It is nil if no "\" line is
+	// allowed here.
 	text    *string
 	streams int
 }
 
-// marks lists the line prefixes of an exchange in their required order.
+// marks lists the line prefixes for a command, its stdin, stdout, stderr and exit code, in their
+// required order.
 const marks = "$<|!?"
 
 func (p *parser) parseLine(line string) error {

@@ -17,8 +17,8 @@ import (
 // next recorded one, or if recorded commands remain at the end. An unexpected command returns an
 // error that is not a tool.ExitError.
 type Player struct {
-	// AnyOrder matches a command with the first unplayed identical command instead of the next one.
-	// It is for callers that run tools concurrently.
+	// AnyOrder lets commands arrive in any order: each is matched with the first identical recorded
+	// command that has not been replayed yet. It is for callers that run tools concurrently.
 	AnyOrder bool
 
 	t         testing.TB
@@ -132,7 +132,7 @@ func Verify(t testing.TB, tr *Transcript, tools Tools, names *Names) {
 	}
 }
 
-// rerunCommand runs one command and stores its result in got.
+// rerunCommand runs a recorded command again and stores the new result in the "got" argument.
 func rerunCommand(ctx context.Context, tools Tools, names *Names, c tool.Cmd, got *Exchange, output int, streams *[][]byte) error {
 	if got.Input.Stream == 0 && output == 0 {
 		result, err := tools.Run(ctx, c)
@@ -142,7 +142,7 @@ func rerunCommand(ctx context.Context, tools Tools, names *Names, c tool.Cmd, go
 	if n := got.Input.Stream; n > len(*streams) {
 		return fmt.Errorf("stream %d was not written", n)
 	} else if n > 0 && len((*streams)[n-1]) > 0 {
-		stdin = bytes.NewReader(got.Input.applyTo((*streams)[n-1]))
+		stdin = bytes.NewReader(got.Input.truncateOrCorrupt((*streams)[n-1]))
 	}
 	if output == 0 {
 		result, err := tools.Stream(ctx, c, stdin, nil)

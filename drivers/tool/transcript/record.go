@@ -25,7 +25,9 @@ type Recorder struct {
 	Names  *Names
 	Header []string
 
-	mu        sync.Mutex // not held while a command runs, because one command may pipe into another
+	// mu guards the fields below. It is not held while a command runs, because one command may pipe
+	// into another.
+	mu        sync.Mutex
 	exchanges []Exchange
 	comments  []string
 	streams   [][]byte
@@ -53,7 +55,7 @@ func (r *Recorder) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdo
 	if stdin != nil {
 		input, err := io.ReadAll(stdin) // Record the whole input, even if the tool reads only a part of it.
 		if err == nil {
-			x.Input, err = r.identifyInput(input)
+			x.Input, err = r.matchStdinToRecordedStream(input)
 		}
 		if err != nil {
 			return tool.Result{}, fmt.Errorf("record %s: %w", c, err)
@@ -76,9 +78,9 @@ func (r *Recorder) newExchange(c tool.Cmd) Exchange {
 	return r.Names.normalizeCommand(c)
 }
 
-// identifyInput finds the recorded stream that input is a copy of: complete, truncated, or with one
-// byte changed.
-func (r *Recorder) identifyInput(input []byte) (Input, error) {
+// matchStdinToRecordedStream finds the recorded output stream that a command received as stdin. The
+// input may be a complete copy, a truncated copy, or a copy with one byte changed.
+func (r *Recorder) matchStdinToRecordedStream(input []byte) (Input, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, s := range r.streams {
@@ -98,8 +100,9 @@ func (r *Recorder) identifyInput(input []byte) (Input, error) {
 	return Input{}, fmt.Errorf("stdin of %d bytes matches no stream in this transcript", len(input))
 }
 
-// applyTo truncates or corrupts a stream as in specifies. It is the inverse of identifyInput.
-func (in Input) applyTo(s []byte) []byte {
+// truncateOrCorrupt returns the stream s, cut off or with one byte changed at the position that
+// Percent specifies. It is the inverse of matchStdinToRecordedStream.
+func (in Input) truncateOrCorrupt(s []byte) []byte {
 	at := len(s) * in.Percent / 100
 	if !in.Damaged {
 		return s[:at]

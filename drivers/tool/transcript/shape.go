@@ -46,9 +46,9 @@ func Shape(argv []string) []string {
 	return shapes
 }
 
-// isOperand reports whether a word names an object, and so varies between commands of the same
-// shape. The path of the program itself is not an operand. Neither is a word of only letters, which
-// could be either a zpool or a subcommand.
+// isOperand reports whether a command argument names an object, such as a dataset or path. The path
+// of the program itself is not an operand. Neither is a word of only letters, which could be either
+// a zpool or a subcommand.
 func isOperand(word string) bool {
 	return !strings.HasPrefix(word, "-") && !strings.Contains(word, "=") && strings.ContainsAny(word, "/@#") || strings.HasPrefix(word, "1-")
 }
@@ -94,9 +94,8 @@ func ReadShapes(t testing.TB, pattern string) Shapes {
 	return s
 }
 
-// Recorded implements Tools by forwarding commands. It fails the test for each command whose
-// pattern (see Shape) occurs in no transcript, because the real tool's response to such a command
-// was never observed.
+// Recorded wraps Tools and checks that each command resembles one in a transcript (see Shape). Any
+// other command fails the test, because the real tool's response to it was never observed.
 type Recorded struct {
 	Tools
 	Shapes Shapes

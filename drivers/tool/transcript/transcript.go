@@ -43,9 +43,9 @@ type Exchange struct {
 	Comments []string // preceding comment lines, without "#"
 	Argv     []string
 	Stdin    string
-	Input    Input // stream read by the command, instead of Stdin
+	Input    Input // binary stream that the command read; replaces the text in Stdin
 	Stdout   string
-	Output   int // number of the stream written instead of Stdout; 0 for none
+	Output   int // number of the binary stream that the command wrote; 0 if its output is in Stdout
 	Stderr   string
 	Code     int
 	Line     int // line number in the parsed text

@@ -19,7 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-func TestParseAndDiffTextFormat(t *testing.T) {
+func TestParseAndDiffGiveExpectedText(t *testing.T) {
 	datadriven.RunTest(t, "testdata/format", func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
 		case "parse":
@@ -209,7 +209,7 @@ func (j *fakeTB) Failed() bool      { return len(j.failures) > 0 }
 func (j *fakeTB) Helper()           {}
 func (j *fakeTB) Cleanup(fn func()) { j.cleanups = append(j.cleanups, fn) }
 
-func (j *fakeTB) cleanUpAndReport() string {
+func (j *fakeTB) cleanUpAndListFailures() string {
 	for _, fn := range j.cleanups {
 		fn()
 	}
@@ -278,7 +278,7 @@ func TestPlayerRejectsUnexpectedCommands(t *testing.T) {
 					t.Errorf("%s: %v is an ExitError, want another error", name, err)
 				}
 			}
-			if got := j.cleanUpAndReport(); got != tt.want || strings.HasPrefix(tt.want, "the ") != failed {
+			if got := j.cleanUpAndListFailures(); got != tt.want || strings.HasPrefix(tt.want, "the ") != failed {
 				t.Errorf("failures: %q, error %t; want %q", got, failed, tt.want)
 			}
 		})

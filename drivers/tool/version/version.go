@@ -26,8 +26,8 @@ type Tool struct {
 	Tested []string
 }
 
-// Ganesha describes the NFS-Ganesha server with the given name or path. As for all tools here, the
-// tested versions are those of Debian 12 and 13.
+// Ganesha returns the Tool that checks the version of an NFS-Ganesha binary, given its name or
+// path. As for all tools in this package, the tested versions are those of Debian 12 and 13.
 func Ganesha(binary string) Tool {
 	return Tool{Name: "NFS-Ganesha", Ask: tool.Cmd{Name: binary, Args: []string{"-v"}}, Tested: []string{"4.3", "6.5"}}
 }
