@@ -65,7 +65,7 @@ func TestRestoreInNewCluster(t *testing.T) {
 	lost := startSMBOnBtrfs(t, repository)
 	var share cairnv1.Share
 	lost.mustRun(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
-	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.clientFor(lost.allowUser("docs", "default", "ann", "rw"))
+	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.clientFor(lost.grantUserAccess("docs", "default", "ann", "rw"))
 	lost.mustSucceed(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.RestrictToOwner(ctx, at, "private")))
 	large := make([]byte, 20<<20)
 	_, _ = rand.Read(large) // rand.Read never fails.
@@ -81,14 +81,14 @@ func TestRestoreInNewCluster(t *testing.T) {
 	if share.GetSize() != 10<<20 {
 		t.Errorf("restored share has size %d, want the original size", share.GetSize())
 	}
-	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.clientFor(fresh.allowUser("docs", "default", "ann", "rw"))
+	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.clientFor(fresh.grantUserAccess("docs", "default", "ann", "rw"))
 	for name, want := range map[string][]byte{"private": []byte("hello"), "large": large} {
 		if got, err := ann.Read(ctx, at, name); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%s: %d bytes of %d, %v", name, len(got), len(want), err)
 		}
 	}
-	_, err = fresh.clientFor(fresh.allowUser("docs", "default", "bob", "rw")).Read(ctx, at, "private")
-	fresh.expectDenied("another user reads the private file", err)
+	_, err = fresh.clientFor(fresh.grantUserAccess("docs", "default", "bob", "rw")).Read(ctx, at, "private")
+	fresh.expectAccessDenied("another user reads the private file", err)
 }
 
 // TestRejectImpossibleSchedules checks that the cluster immediately rejects a schedule that can

@@ -14,9 +14,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestKillDuringBackupAndRestore kills the CLI and then the server while restic runs. Both tasks
-// must finish without intervention and leave one backup, no repository lock, and complete data.
-func TestKillDuringBackupAndRestore(t *testing.T) {
+// TestBackupAndRestoreFinishAfterKill kills the CLI and then the server while restic runs. Both
+// tasks must finish without intervention and leave one backup, no repository lock, and complete
+// data.
+func TestBackupAndRestoreFinishAfterKill(t *testing.T) {
 	t.Parallel()
 	c, repository := newCluster(t), newRepository(t)
 	server, err := c.Prepare()

@@ -14,10 +14,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFailoverDrill runs a failover drill, which tests a temporary clone of the standby. It then
-// kills the standby's server during one drill, and the active replica's server during another. No
-// clone may be left behind, and the next drill must succeed.
-func TestFailoverDrill(t *testing.T) {
+// TestFailoverDrillLeavesNoClones runs a failover drill, which tests a temporary clone of the
+// standby. It then kills the standby's server during one drill, and the active replica's server
+// during another. No clone may be left behind, and the next drill must succeed.
+func TestFailoverDrillLeavesNoClones(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	s := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "1GiB", 2)
@@ -35,7 +35,7 @@ func TestFailoverDrill(t *testing.T) {
 	for _, victim := range []*local.Server{standby, active} {
 		ended := make(chan cliResult, 1)
 		go func() {
-			ended <- s.runCLIAt([]*local.Server{s.findThirdServer(active, standby)}, "drill", "docs", "--timeout", "20s")
+			ended <- s.runCLIAt([]*local.Server{s.findServerOtherThan(active, standby)}, "drill", "docs", "--timeout", "20s")
 		}()
 		s.waitUntil(20*time.Second, "a clone", func(context.Context) (bool, error) { return len(s.listFailoverDrillClones(standby)) > 0, nil })
 		s.mustSucceed(victim.Kill())

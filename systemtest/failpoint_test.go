@@ -40,10 +40,10 @@ type scenario interface {
 }
 
 // TestFailpoints sends SIGKILL at each selected failpoint in four scenarios: cluster
-// initialization, a join, a single server, and one of three servers. After each kill, all
-// acknowledged changes must be present, the cluster must converge, pool objects and state rows must
-// match one to one, and all servers must have the same state. The test fails if no scenario reaches
-// some failpoint.
+// initialization, a join, a single server, and one of three servers. After each kill, the cluster
+// must converge and keep all acknowledged changes. The pools' contents must match the replicated
+// state, which must be equal on all servers. Every failpoint must be reached by at least one
+// scenario.
 func TestFailpoints(t *testing.T) {
 	kills := os.Getenv(failpointKills)
 	if kills == "" {
@@ -102,8 +102,9 @@ func loadFailpoints(t *testing.T) *failpointSet {
 	return p
 }
 
-// selectFailpoints chooses the failpoints at which one scenario kills a server. If the kills
-// argument is a number, each of the four scenarios gets a quarter of it.
+// selectFailpoints chooses the failpoints at which one scenario kills a server. The kills argument
+// is "all", a substring of failpoint names, or a total count. A count is divided evenly among the
+// four scenarios.
 func (p *failpointSet) selectFailpoints(random *rand.Rand, kills string, reached []string) []string {
 	random.Shuffle(len(reached), func(i, j int) { reached[i], reached[j] = reached[j], reached[i] })
 	if n, err := strconv.Atoi(kills); err == nil {
@@ -185,8 +186,9 @@ func (p *failpointSet) testKillAtFailpoint(t *testing.T, h scenario, name string
 	}
 }
 
-// suspendFailpointsIf disarms the failpoint and ignores reached failpoints until release is called.
-// It does nothing if shouldSuspend is false.
+// suspendFailpointsIf disables failpoints until the returned function is called: no process is
+// killed, and the failpoints reached meanwhile do not count. It does nothing if shouldSuspend is
+// false.
 func (p *failpointSet) suspendFailpointsIf(shouldSuspend bool) (release func() error, err error) {
 	armed, reached := filepath.Join(p.dir, failpoint.Armed), filepath.Join(p.dir, failpoint.Reached)
 	if !shouldSuspend {
@@ -315,8 +317,8 @@ func (b *bootstrapScenario) ensureStarted(s *local.Server) error {
 	return b.c.AwaitUp(b.t.Context(), s)
 }
 
-// retryAfterKill calls the do function, and calls it once more if a process was killed during the
-// first attempt. An operator must need nothing but this retry to recover.
+// retryAfterKill calls the do function, and calls it once more if a failpoint killed a process
+// during the first attempt. The retry must succeed without any manual repair.
 func (b *bootstrapScenario) retryAfterKill(do func() error) error {
 	before := b.points.killedPID()
 	err := do()

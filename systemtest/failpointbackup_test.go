@@ -16,7 +16,7 @@ const backupFileName = "letter"
 // exerciseBackups backs up a share, deletes it, and restores the backup as a new share.
 func (l *workloadScenario) exerciseBackups(ctx context.Context) error {
 	name, restored := l.uniqueName("saved"), l.uniqueName("restored")
-	created, err := l.createLoopbackWritableShare(ctx, name)
+	created, err := l.createShareWithLocalAccess(ctx, name)
 	if err != nil {
 		return err
 	}

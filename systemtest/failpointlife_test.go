@@ -100,8 +100,8 @@ func (l *workloadScenario) runCommands(ctx context.Context, commands ...string) 
 	return nil
 }
 
-// createLoopbackWritableShare creates a share that all loopback clients may write, and returns it.
-func (l *workloadScenario) createLoopbackWritableShare(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
+// createShareWithLocalAccess creates a share and grants write access to all clients on 127.0.0.0/8.
+func (l *workloadScenario) createShareWithLocalAccess(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
 	var created cairnv1.Share
 	if err := l.runCommand(ctx, &created, append([]string{"share", "create", name, "--size", "16MiB"}, args...)...); err != nil {
 		return nil, err
@@ -154,7 +154,7 @@ func (l *workloadScenario) exerciseFiles(ctx context.Context) error {
 		return err
 	}
 	l.files[name] = content
-	created, err := l.createLoopbackWritableShare(ctx, l.uniqueName("files"))
+	created, err := l.createShareWithLocalAccess(ctx, l.uniqueName("files"))
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (l *workloadScenario) exerciseVolumes(ctx context.Context) error {
 // exerciseShares resizes, snapshots, clones and reverts a share.
 func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 	name, clone := l.uniqueName("share"), l.uniqueName("clone")
-	created, err := l.createLoopbackWritableShare(ctx, name)
+	created, err := l.createShareWithLocalAccess(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 	if err := l.runCommands(ctx, "share extend "+name+" 32MiB", "share shrink "+name+" 16MiB", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
-	if _, err := l.createLoopbackWritableShare(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
+	if _, err := l.createShareWithLocalAccess(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
 		return err
 	}
 	if err := l.runCommands(ctx, "share revert "+name+" s --yes"); err != nil {
@@ -309,7 +309,7 @@ func createUnmanagedDir(dir string) error {
 // replica.
 func (l *workloadScenario) exerciseReplication(ctx context.Context) error {
 	s := &replicatedShare{cluster: l.cluster, name: l.uniqueName("copied")}
-	created, err := l.createLoopbackWritableShare(ctx, s.name, "--type", "copies", "--replicas", "2")
+	created, err := l.createShareWithLocalAccess(ctx, s.name, "--type", "copies", "--replicas", "2")
 	if err != nil {
 		return err
 	}
@@ -391,8 +391,8 @@ func (l *workloadScenario) verifyRecovery() {
 	l.verifyAndDeleteTestShares()
 }
 
-// verifyAndDeleteTestShares compares the existing shares with the acknowledged ones, and deletes
-// the shares that an interrupted workload left behind.
+// verifyAndDeleteTestShares checks that every acknowledged creation or deletion of a share took
+// effect. It then deletes the shares that an interrupted workload left behind.
 func (l *workloadScenario) verifyAndDeleteTestShares() {
 	l.t.Helper()
 	ctx := l.t.Context()

@@ -112,9 +112,10 @@ func (c *cluster) verifyWriteOrder(members []share) int64 {
 	return newest
 }
 
-// TestGroupPromotion promotes all members of a group together while a client writes, and checks
-// that no write is lost. It also checks that a new schedule takes a group snapshot immediately.
-func TestGroupPromotion(t *testing.T) {
+// TestGroupPromotionLosesNoWrites promotes all members of a group together while a client writes,
+// and checks that no write is lost. It also checks that a new schedule takes a group snapshot
+// immediately.
+func TestGroupPromotionLosesNoWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	members := []share{c.createShare("docs", "1GiB"), c.createShare("media", "1GiB")}
@@ -147,9 +148,10 @@ func TestGroupPromotion(t *testing.T) {
 	})
 }
 
-// TestGroupFailover kills the node that serves all members of a group. The members must resume from
-// the same group snapshot, and newer writes must be preserved as diverged snapshots.
-func TestGroupFailover(t *testing.T) {
+// TestGroupFailsOverToCommonSnapshot kills the node that serves all members of a group. The members
+// must resume from the same group snapshot, and newer writes must be preserved as diverged
+// snapshots.
+func TestGroupFailsOverToCommonSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.mustRun(nil, "type", "create", "ha", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "snapshot_support=true", "--spec", "cairn:replication_interval=500ms")

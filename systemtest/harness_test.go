@@ -33,11 +33,12 @@ func TestMain(m *testing.M) {
 	if testing.Short() || isInNamespace() {
 		os.Exit(m.Run())
 	}
-	os.Exit(buildBinaryAndRun(m.Run))
+	os.Exit(buildBinaryAndRunTests(m.Run))
 }
 
-// buildBinaryAndRun builds cairn, puts it in PATH, and returns the exit code of run.
-func buildBinaryAndRun(run func() int) int {
+// buildBinaryAndRunTests builds cairn and puts it in PATH. It then calls the run function, which
+// runs the tests, and returns its exit code.
+func buildBinaryAndRunTests(run func() int) int {
 	dir, err := os.MkdirTemp("", "cairn-systemtest-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -34,8 +34,8 @@ func (c *cluster) awaitStatusOutput(project string, words ...string) (code int) 
 	return code
 }
 
-// expectOutput runs a command and checks that it prints all the words.
-func (c *cluster) expectOutput(args []string, words ...string) {
+// expectCLIOutput runs a command and checks that it prints all the words.
+func (c *cluster) expectCLIOutput(args []string, words ...string) {
 	c.t.Helper()
 	o := c.runCLI(args...)
 	for _, word := range words {
@@ -71,14 +71,14 @@ func TestHealthReportsBackgroundFailures(t *testing.T) {
 	if code := c.awaitStatusOutput("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
 		t.Errorf("at risk: exit code %d", code)
 	}
-	c.expectOutput([]string{"why", "share/docs"}, "is available, but is at risk: backup fails")
-	c.expectOutput([]string{"share", "list"}, "at_risk")
-	c.expectOutput([]string{"events", "share/docs"}, "backup fails on node")
+	c.expectCLIOutput([]string{"why", "share/docs"}, "is available, but is at risk: backup fails")
+	c.expectCLIOutput([]string{"share", "list"}, "at_risk")
+	c.expectCLIOutput([]string{"events", "share/docs"}, "backup fails on node")
 
 	c.mustSucceed(os.Rename(repository+".unplugged", repository))
 	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor again")
 	c.awaitStatusOutput("default", "is healthy")
-	c.expectOutput([]string{"events", "share/docs"}, "backup no longer fails")
+	c.expectCLIOutput([]string{"events", "share/docs"}, "backup no longer fails")
 
 	if code := c.awaitStatusOutput("web", "is degraded", "share/other", "scheduled snapshot", "quota"); code != 1 {
 		t.Errorf("degraded: exit code %d", code)
@@ -133,7 +133,7 @@ func TestHealthReportsStalledReplication(t *testing.T) {
 		fillFileSystem(t, ballast, 12<<20)
 		s.writeFile("small", "one more")
 		c.awaitStatusOutput("default", "is at risk", "replication fails on node "+active.Name, "space")
-		c.expectOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
+		c.expectCLIOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
 		c.mustSucceed(os.Remove(ballast))
 		c.awaitStatusOutput("default", "is healthy")
 

@@ -91,9 +91,9 @@ func (h *volumeHost) startImageTransfer(temp string, args ...string) (cli *exec.
 	return cli, qemu
 }
 
-// TestKillDuringImportAndExport kills the server or the CLI during an image transfer. The tasks
-// must end without intervention and leave no volume, attachment, file or process behind.
-func TestKillDuringImportAndExport(t *testing.T) {
+// TestKilledImageTransferLeavesNothingBehind kills the server or the CLI during an image transfer.
+// The tasks must end without intervention and leave no volume, attachment, file or process behind.
+func TestKilledImageTransferLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	h, temp := startNBDCluster(t), t.TempDir()
 	image := filepath.Join(h.dir, "disk.raw")

@@ -89,12 +89,12 @@ func (l *loadGenerator) stopAndWait() map[string]string {
 func (l *loadGenerator) runShareLifecycle(name string, random *rand.Rand) {
 	mebibytes := func() int64 { return int64(1+random.IntN(8)) << 20 }
 	shares, snapshots := l.api.Shares(), l.api.Snapshots()
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		_, err := shares.CreateShare(ctx, &cairnv1.CreateShareRequest{Name: name, Size: mebibytes()})
 		return err
 	})
 	for range random.IntN(4) {
-		l.runOperation(func(ctx context.Context) error {
+		l.runAndCountAPICall(func(ctx context.Context) error {
 			var err error
 			switch target := (&cairnv1.AccessTarget{Share: name}); random.IntN(4) {
 			case 0:
@@ -112,11 +112,11 @@ func (l *loadGenerator) runShareLifecycle(name string, random *rand.Rand) {
 	if random.IntN(8) == 0 {
 		return // Skip the deletion for one share in eight.
 	}
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		_, err := snapshots.DeleteSnapshot(ctx, &cairnv1.DeleteSnapshotRequest{Share: name, Snapshot: "s"})
 		return err
 	})
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		_, err := shares.DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: name})
 		return err
 	})
@@ -127,23 +127,23 @@ func (l *loadGenerator) runShareLifecycle(name string, random *rand.Rand) {
 func (l *loadGenerator) snapshotAndCloneBusyShare(n int, random *rand.Rand) {
 	snapshot, clone := fmt.Sprintf("snapshot-%d", n), fmt.Sprintf("clone-%d", n)
 	var id string
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		response, err := l.api.Snapshots().CreateSnapshot(ctx, &cairnv1.CreateSnapshotRequest{Share: l.docs.GetId(), Name: snapshot})
 		id = response.GetSnapshot().GetId()
 		return err
 	})
 	sleepContext(l.c.t.Context(), time.Duration(random.IntN(300))*time.Millisecond)
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		_, err := l.api.Shares().CreateShare(ctx, &cairnv1.CreateShareRequest{Name: clone, SourceSnapshot: id})
 		return err
 	})
 	sleepContext(l.c.t.Context(), time.Duration(random.IntN(300))*time.Millisecond)
-	l.runOperation(func(ctx context.Context) error {
+	l.runAndCountAPICall(func(ctx context.Context) error {
 		_, err := l.api.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: clone})
 		return err
 	})
 	if random.IntN(8) > 0 {
-		l.runOperation(func(ctx context.Context) error {
+		l.runAndCountAPICall(func(ctx context.Context) error {
 			_, err := l.api.Snapshots().DeleteSnapshot(ctx, &cairnv1.DeleteSnapshotRequest{Snapshot: id})
 			return err
 		})
@@ -171,19 +171,19 @@ var expectedErrors = []error{
 	cairn.ErrNotFound, cairn.ErrExists, cairn.ErrBusy, cairn.ErrPrecondition, cairn.ErrInUse, cairn.ErrInvalid,
 }
 
-// runOperation runs one API call with a timeout and records its result.
-func (l *loadGenerator) runOperation(do func(ctx context.Context) error) {
+// runAndCountAPICall runs one API call with a timeout and records its result.
+func (l *loadGenerator) runAndCountAPICall(do func(ctx context.Context) error) {
 	ctx, cancel := context.WithTimeout(l.c.t.Context(), 20*time.Second)
 	defer cancel()
 	err := do(ctx)
-	l.recordResult(err)
+	l.countOperationResult(err)
 	select {
 	case l.progress <- struct{}{}:
 	default:
 	}
 }
 
-func (l *loadGenerator) recordResult(err error) {
+func (l *loadGenerator) countOperationResult(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {

@@ -40,7 +40,8 @@ func (c *cluster) writeCounterAt(ctx context.Context, s *local.Server, share str
 	return err
 }
 
-// readCounter reads the last value of writeCounter linearizably through the given server.
+// readCounter returns the number that writeCounter last stored in the share's metadata. It performs
+// a linearizable read through the given server.
 func (c *cluster) readCounter(ctx context.Context, s *local.Server, share string) (int, error) {
 	api, err := c.API(s)
 	if err != nil {
@@ -121,9 +122,9 @@ func (c *cluster) pickVoter(among []*local.Server) *local.Server {
 	return nil
 }
 
-// TestWholeClusterRestart kills and restarts all servers, as in a power outage. Every committed
-// change and every acknowledged file must survive.
-func TestWholeClusterRestart(t *testing.T) {
+// TestDataSurvivesWholeClusterRestart kills and restarts all servers, as in a power outage. Every
+// committed change and every acknowledged file must survive.
+func TestDataSurvivesWholeClusterRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	docs := c.createShare("docs", "1GiB")
@@ -200,9 +201,9 @@ func TestRemovedNodeExits(t *testing.T) {
 	t.Logf("%s replaced the removed node", replacement.Name)
 }
 
-// TestRollingRestart restarts the servers one at a time while a client writes. The client may see
-// delays but no errors.
-func TestRollingRestart(t *testing.T) {
+// TestRollingRestartCausesNoClientErrors restarts the servers one at a time while a client writes.
+// The client may see delays but no errors.
+func TestRollingRestartCausesNoClientErrors(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")

@@ -22,9 +22,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/monitor"
 )
 
-// TestMetricsEndpoint checks that /metrics follows the Prometheus conventions, includes the metrics
-// that operators monitor, and reveals share names only to authorized clients.
-func TestMetricsEndpoint(t *testing.T) {
+// TestMetricsFollowPrometheusConventions checks that /metrics follows the Prometheus conventions,
+// includes the metrics that operators monitor, and reveals share names only to authorized clients.
+func TestMetricsFollowPrometheusConventions(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	_, err := c.Prepare()

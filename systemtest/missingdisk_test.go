@@ -12,11 +12,11 @@ import (
 	"time"
 )
 
-// TestStartWithMissingDisk starts a server without one of its disks, and checks that it serves the
-// other pool. The missing pool returns when its disk does, or when an operator confirms a
-// replacement after a warning about data loss. The test also reloads the configuration of the
+// TestServerStartsDespiteMissingDisk starts a server without one of its disks, and checks that it
+// serves the other pool. The missing pool returns when its disk does, or when an operator confirms
+// a replacement after a warning about data loss. The test also reloads the configuration of the
 // running server.
-func TestStartWithMissingDisk(t *testing.T) {
+func TestServerStartsDespiteMissingDisk(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	s := c.Servers()[0]

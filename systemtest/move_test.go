@@ -106,9 +106,9 @@ func TestMoveBetweenPoolsOfOneNode(t *testing.T) {
 	c.runCLI("share", "move", "docs").expectFailure(t, 5, "cannot move")
 }
 
-// TestRebalanceSpreadsActivesAfterDrain drains a node, undoes the drain, and checks that a
+// TestRebalanceRefillsNodeAfterDrainIsUndone drains a node, undoes the drain, and checks that a
 // rebalance spreads the active replicas evenly again.
-func TestRebalanceSpreadsActivesAfterDrain(t *testing.T) {
+func TestRebalanceRefillsNodeAfterDrainIsUndone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr")
@@ -130,12 +130,12 @@ func TestRebalanceSpreadsActivesAfterDrain(t *testing.T) {
 	}
 }
 
-// TestRebalanceOutlivesTheLeader checks that a rebalance finishes after the CLI has exited and the
-// leader that started it has died.
-func TestRebalanceOutlivesTheLeader(t *testing.T) {
+// TestRebalanceFinishesAfterLeaderDies checks that a rebalance finishes after the CLI has exited
+// and the leader that started it has died.
+func TestRebalanceFinishesAfterLeaderDies(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	// The leader gets no share, so killing it does not fail a move.
+	// Keep shares off the leader's node, so that killing the leader does not fail a move.
 	leader := c.leaderServer()
 	others := slices.DeleteFunc(slices.Clone(c.Servers()), func(s *local.Server) bool { return s == leader })
 	empty := others[1].Name + "/data"
@@ -196,8 +196,8 @@ func TestDrainMovesUnreplicatedShares(t *testing.T) {
 	})
 	c.mustSucceed(c.Server("n1").Kill())
 	out := c.runCLI("share", "list", "-H").stdout
-	// No share may still be on n1. Replicas there that only await deletion follow a comma in the
-	// output, so the pattern with a leading space does not match them.
+	// No share may still be active on n1. The pattern starts with a space so that it does not match
+	// replicas on n1 that only await deletion: the output lists those after a comma.
 	if strings.Count(out, "default") != 5 || strings.Contains(out, " n1/data") || strings.Contains(out, "node_down") {
 		t.Errorf("unexpected share list after n1 was stopped: %s", out)
 	}

@@ -177,8 +177,8 @@ func (s *nfsShare) testChaosNFSClient(root string) {
 	s.mustSucceed(client.Put(s.t.Context(), "after", []byte("on a connection of its own, since the last one ended with the error")))
 }
 
-// testRootSquash changes the share's squash metadata while it is exported, and checks that files
-// which a client's root user writes get the given owner.
+// testRootSquash enables NFS user squashing on a share while it is exported. Files written by the
+// client's root user must then get the given UID and GID.
 func (s *nfsShare) testRootSquash(local, first string, uid, gid uint32) {
 	s.t.Helper()
 	// Let the squashed user write to the share's top directory, which belongs to root.

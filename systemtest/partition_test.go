@@ -143,8 +143,8 @@ func (c *staleClient) writeLoop(ctx context.Context) {
 		case <-c.stop:
 			return
 		case <-time.After(20 * time.Millisecond):
-			// The test is not in awaitAttempts. The timeout avoids a busy loop while connections
-			// are refused.
+			// No goroutine is receiving from c.tried, so continue. The delay avoids a busy loop
+			// while connections are refused.
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestAllPortsAreEncrypted(t *testing.T) {
 		switch {
 		case canHandshakeTLS(address):
 			kinds["TLS"]++
-		case isNBDRequiringTLS(address):
+		case isTLSOnlyNBDServer(address):
 			kinds["NBD"]++
 		case c.isGossipJoinRejected(address):
 			kinds["gossip"]++
@@ -58,9 +58,9 @@ func canHandshakeTLS(address string) bool {
 	return conn.Close() == nil
 }
 
-// isNBDRequiringTLS requests the export list in plaintext, and reports whether the peer is an NBD
+// isTLSOnlyNBDServer requests the export list in plaintext, and reports whether the peer is an NBD
 // server that demands TLS.
-func isNBDRequiringTLS(address string) bool {
+func isTLSOnlyNBDServer(address string) bool {
 	conn, err := net.DialTimeout("tcp", address, 5*time.Second)
 	if err != nil {
 		return false

@@ -141,8 +141,8 @@ func (s *replicatedShare) expectFile(name, content string) {
 }
 
 // awaitNoReplicationLag waits until the in-sync standbys have all data that was written before the
-// call. Their reported byte lag may be outdated, so the time at which they were last fully synced
-// must also be after the start of the call.
+// call. A reported lag of zero bytes may be outdated. Each standby must therefore also report a
+// full sync that is more recent than the start of the call.
 func (s *replicatedShare) awaitNoReplicationLag() {
 	s.t.Helper()
 	startedAt := time.Now()
@@ -198,10 +198,10 @@ func (d lockedDocument) saveWithLock(content string) {
 	d.expectFile("document", content)
 }
 
-// TestPromoteAndFailover moves the active role by promotions and by kill -9 of its node. Synced
-// data must survive, the old node preserves unsynced data and rejoins automatically, and a client's
-// WebDAV lock stays valid.
-func TestPromoteAndFailover(t *testing.T) {
+// TestSyncedDataSurvivesPromotionAndFailover moves the active role by promotions and by kill -9 of
+// its node. Synced data must survive, the old node preserves unsynced data and rejoins
+// automatically, and a client's WebDAV lock stays valid.
+func TestSyncedDataSurvivesPromotionAndFailover(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	s := c.createReplicatedShare("docs", 3)

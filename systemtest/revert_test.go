@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// TestReadRightAfterRevert checks that the share is exported with the snapshot's content as soon as
-// `share revert` returns, so that a script can read it immediately.
-func TestReadRightAfterRevert(t *testing.T) {
+// TestShareIsReadableRightAfterRevert checks that the share is exported with the snapshot's content
+// as soon as `share revert` returns, so that a script can read it immediately.
+func TestShareIsReadableRightAfterRevert(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	docs := c.createShare("docs", "1GiB")

@@ -10,18 +10,23 @@ const (
 	administrator // a user with the admin or operator role
 )
 
-// commandCase is one command line of TestCommandsEnforceRoles. In the line, $DIR is a scratch
-// directory, $PROJECT is the project, $STANDBY is the node of the standby of share "ha", and $KEY
-// is a transfer key from another project.
+// commandCase is one command line of TestCommandsEnforceRoles. The line may contain these
+// variables:
+//   - $DIR: a scratch directory
+//   - $PROJECT: the project
+//   - $STANDBY: the node that hosts the standby of share "ha"
+//   - $KEY: a key for accepting a share or volume from another project
 type commandCase struct {
 	role minRole
 	line string
-	// code is the exit code for a user who may run the command. It is not 0 where success needs
-	// something that the test's cluster does not have.
+	// code is the expected exit code for a user who may run the command. It is nonzero if the
+	// command cannot succeed on the test cluster.
 	code int
-	// denied is the exit code for a user who may not run the command, if it is not 1.
+	// denied is the expected exit code for a user who may not run the command. Zero stands for the
+	// default, 1.
 	denied int
-	// eventually retries the command until it succeeds, for commands that need a node to catch up.
+	// eventually makes the test retry the command until it succeeds. It is for commands that need a
+	// node to catch up.
 	eventually bool
 }
 
@@ -32,8 +37,9 @@ func localCommands() []string {
 	}
 }
 
-// commandCases returns the cases in execution order, so a line may use objects that earlier lines
-// created. Lines for members must not depend on lines for administrators.
+// commandCases returns the command lines of the role test in execution order. A command may use
+// objects that earlier commands created. A project member's command must not depend on an
+// administrator's command.
 func commandCases() []commandCase {
 	return []commandCase{
 		{role: projectMember, line: "share create docs --size 16MiB"},
@@ -80,7 +86,8 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "task list"},
 		{role: projectReader, line: "task show docs"},
 		{role: projectReader, line: "task wait docs"},
-		{role: projectMember, line: "task cancel docs", code: exitPrecondition}, // No task is running.
+		// The command fails because no task is running.
+		{role: projectMember, line: "task cancel docs", code: exitPrecondition},
 		{role: projectReader, line: "events share/docs"},
 		{role: projectReader, line: "history share/docs"},
 		{role: projectReader, line: "why share/docs"},

@@ -76,9 +76,9 @@ type roleUser struct {
 	isOutsider bool
 }
 
-// TestCommandsEnforceRoles runs every command as a reader and a member of one project, and with
-// --project in another project. The default project stays empty, so a command that fails to pass on
-// its project finds nothing.
+// TestCommandsEnforceRoles checks which users may run each CLI command. It runs every command as a
+// reader and as a member of one project, and again with --project in another project. The default
+// project stays empty, so a command that ignores the project finds nothing.
 func TestCommandsEnforceRoles(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -108,14 +108,14 @@ func TestCommandsEnforceRoles(t *testing.T) {
 			{name: "administrator", config: create("root2", "--role", "admin"), roles: []minRole{projectReader, projectMember, clusterReader, administrator}},
 		},
 	} {
-		t.Run(project, func(t *testing.T) { c.forSubtest(t).runCommandCases(project, project == "shop", users) })
+		t.Run(project, func(t *testing.T) { c.forSubtest(t).checkRolesForAllCommands(project, project == "shop", users) })
 	}
 	if o := c.runCLI("share", "list", "-o", "name"); o.code != 0 || o.stdout != "" {
 		t.Errorf("the default project has shares: %s%s", o.stdout, o.stderr)
 	}
 }
 
-func (c *cluster) runCommandCases(project string, withFlag bool, users []roleUser) {
+func (c *cluster) checkRolesForAllCommands(project string, withFlag bool, users []roleUser) {
 	helps, values := collectCommandHelp(c.t), map[string]string{"DIR": c.t.TempDir(), "PROJECT": project}
 	for _, tc := range commandCases() {
 		if strings.Contains(tc.line, "$STANDBY") {

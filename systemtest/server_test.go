@@ -41,9 +41,9 @@ func occupyPort(t *testing.T, address string) {
 	t.Cleanup(func() { _ = listener.Close() })
 }
 
-// TestServerStartupErrors checks that a misconfigured server prints a one-line error and exits
-// without changing anything.
-func TestServerStartupErrors(t *testing.T) {
+// TestMisconfiguredServerExitsWithError checks that a misconfigured server prints a one-line error
+// and exits without changing anything.
+func TestMisconfiguredServerExitsWithError(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	first := c.Servers()[0]
@@ -100,7 +100,7 @@ func TestServerStartupErrors(t *testing.T) {
 	if after := c.awaitSameState(); after.Digest != before.Digest {
 		t.Errorf("the state has changed: digest %s, was %s", after.Digest, before.Digest)
 	}
-	t.Run("port in use", func(t *testing.T) { testPortInUse(t, c.forSubtest(t), first) })
+	t.Run("port in use", func(t *testing.T) { testBusyPortPreventsStart(t, c.forSubtest(t), first) })
 	t.Run("data directory of another node", func(t *testing.T) {
 		file := writeModifiedConfig(t, first, `"n1"`, `"n7"`)
 		c.runLocalCommand("", "server", "--config", file).expectFailure(t, exitPrecondition, first.DataDir(), "n1", "n7")
@@ -110,9 +110,9 @@ func TestServerStartupErrors(t *testing.T) {
 	c.mustSucceed(c.AwaitUp(t.Context(), first))
 }
 
-// testPortInUse stops the server, occupies one of its ports, and checks that the server fails to
-// start.
-func testPortInUse(t *testing.T, c *cluster, s *local.Server) {
+// testBusyPortPreventsStart stops the server, occupies one of its ports, and checks that the server
+// fails to start.
+func testBusyPortPreventsStart(t *testing.T, c *cluster, s *local.Server) {
 	c.mustSucceed(s.Stop(t.Context()))
 	for what, address := range map[string]string{"API": s.Address(), "WebDAV": s.HTTPAddress()} {
 		t.Run(what, func(t *testing.T) {

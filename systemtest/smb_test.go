@@ -47,9 +47,9 @@ func (s *smbCluster) createSMBShare(name, project string) cairn.ExportLocation {
 	return cairn.ExportLocation{URL: created.GetLocations()[0].GetUrl()}
 }
 
-// allowUser grants a user access to a share. It returns the user's new credentials, or nil if the
-// user already has a password.
-func (s *smbCluster) allowUser(share, project, user, level string) *cairnv1.NewPassword {
+// grantUserAccess grants a user access to a share. It returns the user's new credentials, or nil if
+// the user already has a password.
+func (s *smbCluster) grantUserAccess(share, project, user, level string) *cairnv1.NewPassword {
 	s.t.Helper()
 	var allowed cairnv1.AllowAccessResponse
 	s.mustRun(&allowed, "access", "allow", share, "user", user, level, "--project", project)
@@ -62,7 +62,7 @@ func (s *smbCluster) clientFor(user *cairnv1.NewPassword) *smbtest.Client {
 	return client
 }
 
-func (s *smbCluster) expectDenied(what string, err error) {
+func (s *smbCluster) expectAccessDenied(what string, err error) {
 	s.t.Helper()
 	if !errors.Is(err, cairn.ErrDenied) && !errors.Is(err, cairn.ErrUnauthenticated) && !errors.Is(err, cairn.ErrNotFound) {
 		s.t.Errorf("%s: %v; want the server to reject it", what, err)
@@ -75,25 +75,25 @@ func TestShareOverSMB(t *testing.T) {
 	t.Parallel()
 	s, ctx := startSMBCluster(t), t.Context()
 	docs, media, web := s.createSMBShare("docs", "default"), s.createSMBShare("media", "default"), s.createSMBShare("docs", "web")
-	login := s.allowUser("docs", "default", "alice", "rw")
-	if again := s.allowUser("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {
+	login := s.grantUserAccess("docs", "default", "alice", "rw")
+	if again := s.grantUserAccess("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {
 		t.Errorf("alice's login is %q; password for her second share = %v, want none", login.GetWho(), again)
 	}
-	other := s.allowUser("docs", "web", "alice", "rw")
+	other := s.grantUserAccess("docs", "web", "alice", "rw")
 	if other.GetWho() != "web+alice" || other.GetPassword() == login.GetPassword() {
 		t.Errorf("login of alice in another project = %q; same password: %t", other.GetWho(), other.GetPassword() == login.GetPassword())
 	}
-	alice, bob := s.clientFor(login), s.clientFor(s.allowUser("docs", "default", "bob", "rw"))
+	alice, bob := s.clientFor(login), s.clientFor(s.grantUserAccess("docs", "default", "bob", "rw"))
 	s.mustSucceed(alice.Write(ctx, docs, "plan", []byte("hers")))
-	s.expectDenied("a write with an ro rule", alice.Write(ctx, media, "plan", nil))
-	s.expectDenied("a user of another project", s.clientFor(other).Write(ctx, docs, "plan", nil))
+	s.expectAccessDenied("a write with an ro rule", alice.Write(ctx, media, "plan", nil))
+	s.expectAccessDenied("a user of another project", s.clientFor(other).Write(ctx, docs, "plan", nil))
 	s.mustSucceed(s.clientFor(other).Write(ctx, web, "plan", []byte("of web")))
 
 	_, err := bob.Read(ctx, docs, "plan")
 	s.mustSucceed(err)
 	s.mustSucceed(alice.RestrictToOwner(ctx, docs, "plan"))
 	_, err = bob.Read(ctx, docs, "plan")
-	s.expectDenied("a file whose access list names another user", err)
+	s.expectAccessDenied("a file whose access list names another user", err)
 
 	host := s.Servers()[0]
 	s.mustSucceed(host.Kill())
@@ -104,11 +104,11 @@ func TestShareOverSMB(t *testing.T) {
 		return string(got) == "hers", err
 	})
 	_, err = bob.Read(ctx, docs, "plan")
-	s.expectDenied("a file whose access list names another user, after a restart", err)
+	s.expectAccessDenied("a file whose access list names another user, after a restart", err)
 
 	s.mustRun(nil, "access", "deny", "docs", "user", "alice")
 	_, err = alice.Read(ctx, docs, "plan")
-	s.expectDenied("a read after the rule was deleted", err)
+	s.expectAccessDenied("a read after the rule was deleted", err)
 	s.mustRun(nil, "share", "delete", "docs", "--yes")
 	s.mustRun(nil, "share", "delete", "media", "--yes")
 	s.mustRun(nil, "share", "delete", "docs", "--project", "web", "--yes")

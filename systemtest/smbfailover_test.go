@@ -73,7 +73,7 @@ func startSMBFailoverFixture(t *testing.T, n *networkCluster) *smbFailoverFixtur
 	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
 	shares := &smbCluster{n.cluster}
 	s := &smbFailoverFixture{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
-	s.client, s.other = shares.clientFor(shares.allowUser("docs", "default", "alice", "rw")), shares.clientFor(shares.allowUser("docs", "default", "bob", "rw"))
+	s.client, s.other = shares.clientFor(shares.grantUserAccess("docs", "default", "alice", "rw")), shares.clientFor(shares.grantUserAccess("docs", "default", "bob", "rw"))
 	s.awaitReplicasInSync(2)
 	return s
 }

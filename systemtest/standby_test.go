@@ -19,10 +19,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// TestReadableStandby reads from standbys while a client writes to the active replica, across a
-// promotion, a failover and a replica removal. Reads must be consistent with one sync point, sync
-// points must only advance, and only the active replica may accept writes.
-func TestReadableStandby(t *testing.T) {
+// TestStandbyServesConsistentReads reads from standbys while a client writes to the active replica,
+// across a promotion, a failover and a replica removal. Reads must be consistent with one sync
+// point, sync points must only advance, and only the active replica may accept writes.
+func TestStandbyServesConsistentReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	s := c.createShareWithReplicationType("readable", "auto", "300ms", "docs", "1GiB", 3)
@@ -99,7 +99,8 @@ func TestUnreadableStandbyKeepsReplicating(t *testing.T) {
 	s.mustSucceed(server.Start())
 	s.awaitWhyOutput("available, but a standby has a problem", "clients cannot read this standby now", "not a directory")
 	for _, point := range points {
-		// The standby may have deleted all but the newest sync point by now.
+		// Ignore ENOENT, because the standby may have deleted all but its newest replication
+		// snapshot by now.
 		if err := exchange(point); !errors.Is(err, unix.ENOENT) {
 			s.mustSucceed(err)
 		}
@@ -177,7 +178,7 @@ func (at *standbyClient) readNumberFromFile(ctx context.Context, name string) (n
 }
 
 // readBothFilesAtOneSyncPoint reads the files "first" and "second", and retries until both come
-// from the same sync point.
+// from the same sync point (replication snapshot).
 func (at *standbyClient) readBothFilesAtOneSyncPoint(ctx context.Context) (first, second int, point string, err error) {
 	for {
 		first, before, err := at.readNumberFromFile(ctx, "first")
@@ -191,9 +192,10 @@ func (at *standbyClient) readBothFilesAtOneSyncPoint(ctx context.Context) (first
 	}
 }
 
-// expectConsistentRead reads the files "first" and "second" from a standby. They are written in
-// that order, so their numbers must be equal or "first" must be one ahead. It returns their sync
-// point (replication snapshot), which must not precede the newest argument.
+// expectConsistentRead checks that a standby serves a consistent view, and returns the sync point
+// (replication snapshot) that it served. A client writes a counter to the file "first" and then to
+// "second", so "first" must be equal or one ahead. The sync point must not be older than the one in
+// the "newest" argument.
 func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string) string {
 	s.t.Helper()
 	var first, second int

@@ -51,7 +51,7 @@ func TestStandbyCatchesUpAfterFullDisk(t *testing.T) {
 		}
 		s.awaitReplicaState(small, "out_of_sync", "space")
 		s.mustRun(nil, "snapshot", "create", "docs", "while-full")
-		s.awaitReplicaState(s.findThirdServer(active, small), "in_sync", "")
+		s.awaitReplicaState(s.findServerOtherThan(active, small), "in_sync", "")
 		if s.activeServer() != active {
 			t.Errorf("the share has moved to %s", s.activeServer().Name)
 		}
@@ -73,8 +73,8 @@ func TestStandbyCatchesUpAfterFullDisk(t *testing.T) {
 	})
 }
 
-// findThirdServer returns a server that is neither a nor b.
-func (s *replicatedShare) findThirdServer(a, b *local.Server) *local.Server {
+// findServerOtherThan returns a server that is neither a nor b.
+func (s *replicatedShare) findServerOtherThan(a, b *local.Server) *local.Server {
 	for _, other := range s.Servers() {
 		if other != a && other != b {
 			return other

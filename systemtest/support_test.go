@@ -121,8 +121,8 @@ func (s *secretTracker) addConfigSecrets(server *local.Server) (overISCSI bool) 
 	return overISCSI
 }
 
-// createClusterSecrets makes the cluster generate secrets, and types other secrets into free-text
-// fields.
+// createClusterSecrets makes the cluster generate secrets, such as passwords and tokens. It also
+// stores secrets in free-text fields, as a careless user might.
 func (s *secretTracker) createClusterSecrets(overISCSI bool) {
 	s.t.Helper()
 	s.createShare("docs", "1GiB")

@@ -31,9 +31,9 @@ func TestTransferShareToProject(t *testing.T) {
 	c.runCLI("share", "accept", offer.GetKey()).expectFailure(t, 1, "key")
 }
 
-// TestTransferSnapshotCloneToProject gives another project only the content of a snapshot, by
+// TestCloneCanBeGivenToAnotherProject gives another project only the content of a snapshot, by
 // transferring a share or volume created from it. The source can be deleted afterwards.
-func TestTransferSnapshotCloneToProject(t *testing.T) {
+func TestCloneCanBeGivenToAnotherProject(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	docs := c.createShare("docs", "1GiB")

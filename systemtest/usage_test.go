@@ -12,10 +12,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestUsageReporting checks that every node reports the used bytes of a share, a volume and a
-// snapshot, whichever node hosts them. Usage on a dead node must be reported as unknown, not as
-// zero.
-func TestUsageReporting(t *testing.T) {
+// TestEveryNodeReportsUsedBytes checks that every node reports the used bytes of a share, a volume
+// and a snapshot, whichever node hosts them. Usage on a dead node must be reported as unknown, not
+// as zero.
+func TestEveryNodeReportsUsedBytes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	const written = 3 << 20

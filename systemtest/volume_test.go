@@ -138,10 +138,10 @@ func (h *volumeHost) testRawImageRoundTrip(name string, size int) {
 	}
 }
 
-// TestVolumeDurabilityAndAccess checks that flushed data survives kill -9 and that a snapshot
-// preserves every byte. Only the attached host may access the volume, and only until it is
+// TestVolumeKeepsFlushedDataAndRestrictsAccess checks that flushed data survives kill -9 and that a
+// snapshot preserves every byte. Only the attached host may access the volume, and only until it is
 // detached.
-func TestVolumeDurabilityAndAccess(t *testing.T) {
+func TestVolumeKeepsFlushedDataAndRestrictsAccess(t *testing.T) {
 	t.Parallel()
 	h := startNBDCluster(t)
 	h.mustRun(nil, "volume", "create", "db", "--size", "8MiB")

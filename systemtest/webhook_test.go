@@ -15,9 +15,9 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 )
 
-// TestWebhookDelivery checks that a webhook receives signed events, even across receiver errors and
-// server restarts.
-func TestWebhookDelivery(t *testing.T) {
+// TestWebhookGetsEventsDespiteFailures checks that a webhook receives signed events, even across
+// receiver errors and server restarts.
+func TestWebhookGetsEventsDespiteFailures(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	server := c.Servers()[0]

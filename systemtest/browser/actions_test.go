@@ -26,9 +26,9 @@ func (s *consoleFixture) pressTabUntilFocused(name string) {
 	s.t.Fatalf("Tab does not reach %q on a page with this text:\n%s", name, s.innerText("body"))
 }
 
-// submitAction opens an action's dialog with the keyboard, fills in the fields, performs a dry run,
-// and submits the dialog. The dialog must show the equivalent CLI command.
-func (s *consoleFixture) submitAction(title, command, dryRunText string, fields ...fieldInput) {
+// fillAndSubmitDialog opens an action's dialog with the keyboard, fills in the fields, performs a
+// dry run, and submits the dialog. The dialog must show the equivalent CLI command.
+func (s *consoleFixture) fillAndSubmitDialog(title, command, dryRunText string, fields ...fieldInput) {
 	s.t.Helper()
 	s.awaitText("body", "Log out")
 	s.runActions(chromedp.WaitVisible(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))))
@@ -60,39 +60,39 @@ func (s *consoleFixture) testConsoleActions() {
 
 	s.goToPage("cluster") // Leaving the page clears the previous search filter.
 	s.goToPage("shares")
-	s.submitAction("Create a share", "cairn share create made --size 1GiB", "n1/data", fieldInput{"name", "made"}, fieldInput{"amount", "1"})
+	s.fillAndSubmitDialog("Create a share", "cairn share create made --size 1GiB", "n1/data", fieldInput{"name", "made"}, fieldInput{"amount", "1"})
 	awaitDialogClosed()
 	s.awaitText("tbody", "made")
 
 	s.goToPage("share/" + s.docs)
-	s.submitAction("Take a snapshot of share/docs", "cairn snapshot create docs tuesday", "", fieldInput{"name", "tuesday"})
+	s.fillAndSubmitDialog("Take a snapshot of share/docs", "cairn snapshot create docs tuesday", "", fieldInput{"name", "tuesday"})
 	awaitDialogClosed()
 	s.awaitText("main", "tuesday")
 
-	s.submitAction("Allow access to share/docs", "cairn access allow docs user bob rw", "", fieldInput{"kind", "u"}, fieldInput{"who", "bob"})
+	s.fillAndSubmitDialog("Allow access to share/docs", "cairn access allow docs user bob rw", "", fieldInput{"kind", "u"}, fieldInput{"who", "bob"})
 	s.awaitText("dialog", "The password of bob")
 	s.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
 	awaitDialogClosed()
-	s.submitAction("Deny user bob access to share/docs", "cairn access deny docs user bob", "")
+	s.fillAndSubmitDialog("Deny user bob access to share/docs", "cairn access deny docs user bob", "")
 	awaitDialogClosed()
 	s.runActions(chromedp.WaitNotPresent(chromedp.CSS(`button[aria-label="Deny user bob access to share/docs"]`)))
 
 	for _, node := range []string{standby, s.serving.Name} { // Promote the standby, and then the original node.
-		s.submitAction("Promote the replica of share/docs on "+node, "cairn share promote docs --to "+node, "")
+		s.fillAndSubmitDialog("Promote the replica of share/docs on "+node, "cairn share promote docs --to "+node, "")
 		awaitDialogClosed()
 		s.runActions(chromedp.WaitNotPresent(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", "Promote the replica of share/docs on "+node))))
 	}
 
-	s.submitAction("Revert share/docs to tuesday", "cairn share revert docs tuesday", "")
+	s.fillAndSubmitDialog("Revert share/docs to tuesday", "cairn share revert docs tuesday", "")
 	// The console asks for confirmation before it reverts.
 	s.awaitText("dialog", "will lose all changes since snapshot tuesday")
 	s.runActions(chromedp.Click(chromedp.CSS(`dialog [name="sure"]`)), chromedp.Click(chromedp.CSS("dialog button.main")))
 	awaitDialogClosed()
 
 	s.goToPage("node/" + s.node.Name)
-	s.submitAction("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
+	s.fillAndSubmitDialog("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
 	awaitDialogClosed()
-	s.submitAction("Stop draining node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
+	s.fillAndSubmitDialog("Stop draining node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
 	awaitDialogClosed()
 	s.testMoveWithManualCutOver()
 }
@@ -103,7 +103,7 @@ func (s *consoleFixture) testMoveWithManualCutOver() {
 	s.t.Helper()
 	s.runCLI("share", "create", "films", "--size", "1GiB")
 	s.goToPage("share/" + s.getShare("default", "films").GetId())
-	s.submitAction("Move share/films to another pool", "cairn share move films --cut-over manual", "It would go to", fieldInput{"hold", " "})
-	s.submitAction("Cut over share/films to its new replica", "cairn share move films --cut-over", "")
+	s.fillAndSubmitDialog("Move share/films to another pool", "cairn share move films --cut-over manual", "It would go to", fieldInput{"hold", " "})
+	s.fillAndSubmitDialog("Cut over share/films to its new replica", "cairn share move films --cut-over", "")
 	s.awaitText("main", "has moved from pool")
 }
