@@ -8,8 +8,8 @@ import (
 )
 
 // TestMain lets the test binary act as the cairn binary. The patches in chaos/bugs add deliberate
-// bugs to the sources that the test is compiled from, so servers must run from this binary to
-// contain those bugs.
+// bugs to the sources when the test is compiled. Servers contain those bugs only if they run from
+// the test binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") {
 		main()
