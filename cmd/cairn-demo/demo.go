@@ -37,7 +37,7 @@ type demo struct {
 	source    tree
 	files     *dav.Client // WebDAV client of the share, logged in as alice
 	original  manifest    // checksums of the uploaded files
-	current   manifest    // checksums that the share must have at this point
+	current   manifest    // expected checksums of the share's files after the steps so far
 	bytes     int64       // total bytes uploaded
 	failover  local.Failover
 	takeover  *takeover // failover scenario that runs concurrently with other steps
@@ -65,10 +65,10 @@ func (d *demo) steps() []step {
 		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restartServerAndVerifyFiles},
 		{"revert the share to the snapshot; meanwhile create and write a replicated share, see step 11", d.revertShare},
 		{"download every file and compare every byte with what was uploaded", d.verifyRevertedFiles},
-		{"read the snapshot itself, mounted read-only", d.verifySnapshot},
+		{"read the snapshot itself, mounted read-only", d.verifySnapshotIsIntactAndReadOnly},
 		{"in parallel: kill -9 the server of the replicated share; a standby takes over, and the lost writes are recovered", d.waitAndPrintFailoverResult},
-		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.snapshotGroup},
-		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.revertVolume},
+		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.demonstrateGroupSnapshot},
+		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.demonstrateVolumeRevert},
 		{"back up a share outside the cluster, delete it, restore it, and compare every byte", d.backUpAndRestore},
 		{"delete everything: nothing is left in any pool", d.deleteEverything},
 	}

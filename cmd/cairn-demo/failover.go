@@ -36,8 +36,8 @@ func (d *demo) killLeader(ctx context.Context) (string, error) {
 }
 
 // moveLeadershipOffShareServer transfers Raft leadership away from the server that hosts the share.
-// The share has one replica and would be unavailable without its server, but this step tests only
-// metadata failover.
+// The demo is about to kill the leader to test only metadata failover, and the share's single
+// replica must stay available.
 func (d *demo) moveLeadershipOffShareServer(ctx context.Context) error {
 	host, err := d.findShareServer(ctx)
 	if err != nil {

@@ -12,17 +12,18 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ledgers names two shares to which one writer alternately writes numbered records. The writer
-// starts a record only after the previous one was acknowledged.
+// ledgers holds the names of the two shares in the group snapshot step. One writer sends numbered
+// records to them in turn, and waits for each acknowledgement before it writes the next record.
 var ledgers = []string{"debit", "credit"}
 
 // recordsPerPhase is how many records are written before and after the snapshot.
 const recordsPerPhase = 50
 
-// snapshotGroup takes a group snapshot of the two shares in ledgers while numbered records are
-// written to them, and moves one share to another server. It then checks that shares created from
-// the snapshot have no gap in their records.
-func (d *demo) snapshotGroup(ctx context.Context) (string, error) {
+// demonstrateGroupSnapshot shows that a snapshot of two shares is consistent across both. While a
+// client writes numbered records to the shares, it snapshots them as a group and moves one to
+// another server. It then creates shares from the snapshot and checks that their records have no
+// gap.
+func (d *demo) demonstrateGroupSnapshot(ctx context.Context) (string, error) {
 	var files []*dav.Client
 	defer func() {
 		for _, f := range files {
@@ -51,7 +52,7 @@ func (d *demo) snapshotGroup(ctx context.Context) (string, error) {
 	if err := d.runCLI(ctx, nil, "group", "create", "copy", "--from-snapshot", "books/noon"); err != nil {
 		return "", err
 	}
-	count, err := d.countRecords(ctx)
+	count, err := d.countRecordsInGroupSnapshot(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -94,8 +95,8 @@ func (d *demo) snapshotAndMoveWhileWriting(ctx context.Context, files []*dav.Cli
 	enough := make(chan struct{}, 1)
 	go func() {
 		for n := 0; ; n++ {
-			text := recordText(n)
-			if err := files[n%len(files)].Put(ctx, recordName(n), strings.NewReader(text), int64(len(text))); err != nil {
+			text := contentOfRecord(n)
+			if err := files[n%len(files)].Put(ctx, fileNameOfRecord(n), strings.NewReader(text), int64(len(text))); err != nil {
 				wrote <- err
 				return
 			}
@@ -134,9 +135,9 @@ func (d *demo) snapshotAndMoveWhileWriting(ctx context.Context, files []*dav.Cli
 	return minRecords, maxRecords, time.Duration(snapshot.GetHeldUs()) * time.Microsecond, await()
 }
 
-// countRecords counts the numbered records in the two shares that were created from the group
-// snapshot. It returns an error if the sequence has a gap.
-func (d *demo) countRecords(ctx context.Context) (count int, err error) {
+// countRecordsInGroupSnapshot counts the numbered records in the two shares that were created from
+// the group snapshot. It returns an error if the sequence has a gap.
+func (d *demo) countRecordsInGroupSnapshot(ctx context.Context) (count int, err error) {
 	found := make(map[string]bool)
 	for _, name := range ledgers {
 		files, err := d.grantAccessAndDialShare(ctx, "copy-"+name)
@@ -152,11 +153,11 @@ func (d *demo) countRecords(ctx context.Context) (count int, err error) {
 			found[record] = true
 		}
 	}
-	for found[recordName(count)] {
+	for found[fileNameOfRecord(count)] {
 		count++
 	}
 	if count != len(found) {
-		return 0, errors.New("mismatch: a record is missing that was acknowledged before a later one was written: " + recordName(count))
+		return 0, errors.New("mismatch: a record is missing that was acknowledged before a later one was written: " + fileNameOfRecord(count))
 	}
 	return count, nil
 }

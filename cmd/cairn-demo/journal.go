@@ -12,8 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// journal writes numbered records to a share in sequence, always through the same URL, and records
-// when each was acknowledged. It retries a record until it is acknowledged.
+// journal is a test client that writes numbered records (small files) to a share, one after another
+// and always through the same URL. It retries each write until it is acknowledged, and stores the
+// time of the acknowledgement.
 type journal struct {
 	files *dav.Client
 
@@ -25,7 +26,8 @@ type journal struct {
 	done chan struct{}
 }
 
-// startRecordWriter starts a writer that runs until stopAndWait is called.
+// startRecordWriter starts writing numbered records (small files) to a share. Call stopAndWait to
+// stop it.
 func startRecordWriter(ctx context.Context, files *dav.Client) *journal {
 	ctx, stop := context.WithCancel(ctx)
 	j := &journal{files: files, nextAck: make(chan struct{}), stop: stop, done: make(chan struct{})}
@@ -40,15 +42,15 @@ func (j *journal) stopAndWait() []time.Time {
 	return j.acks
 }
 
-func recordName(n int) string { return fmt.Sprintf("record-%06d", n) }
+func fileNameOfRecord(n int) string { return fmt.Sprintf("record-%06d", n) }
 
-func recordText(n int) string { return fmt.Sprintf("this is record %d\n", n) }
+func contentOfRecord(n int) string { return fmt.Sprintf("this is record %d\n", n) }
 
 func (j *journal) writeRecords(ctx context.Context) {
 	defer close(j.done)
 	for n := 0; ctx.Err() == nil; {
-		text := recordText(n)
-		if err := j.files.Put(ctx, recordName(n), strings.NewReader(text), int64(len(text))); err != nil {
+		text := contentOfRecord(n)
+		if err := j.files.Put(ctx, fileNameOfRecord(n), strings.NewReader(text), int64(len(text))); err != nil {
 			local.Pause(ctx, 10*time.Millisecond)
 			continue
 		}
@@ -65,8 +67,8 @@ func (j *journal) recordAck() {
 	j.nextAck = make(chan struct{})
 }
 
-// waitForAcks waits until count records have been acknowledged after the given time, and returns
-// the time of the first.
+// waitForAcks waits for count writes to be acknowledged after the given time. It returns the time
+// of the first such acknowledgement.
 func (j *journal) waitForAcks(ctx context.Context, count int, after time.Time) (first time.Time, err error) {
 	for {
 		j.mu.Lock()

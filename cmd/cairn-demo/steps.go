@@ -71,7 +71,8 @@ func (d *demo) createShare(ctx context.Context) (string, error) {
 		cairn.FormatSize(share.GetSize()), firstReplicaPool(&share), len(access.GetPassword().GetPassword())), nil
 }
 
-// errOrUnexpectedSuccess returns err, or an error stating that the request succeeded if err is nil.
+// errOrUnexpectedSuccess describes the outcome of a request that was expected to fail. It returns
+// err if it is not nil, and otherwise the error "the request succeeded".
 func errOrUnexpectedSuccess(err error) error {
 	if err == nil {
 		return errors.New("the request succeeded")
@@ -163,7 +164,7 @@ func (d *demo) verifyDamagedFiles(ctx context.Context) (string, error) {
 }
 
 // revertShare reverts the main share to its snapshot. It also starts the failover scenario in the
-// background, and lets the scenario kill a server once the main share is exported again.
+// background. That scenario waits for the revert to finish before it kills a server.
 func (d *demo) revertShare(ctx context.Context) (string, error) {
 	host, err := d.findShareServer(ctx)
 	if err != nil {
@@ -207,7 +208,7 @@ func (d *demo) verifyOriginalFiles(ctx context.Context, files *dav.Client) (stri
 	return fmt.Sprintf("%d files, %d directories, %s, all the same\nsha256 of all: %s", len(got), len(dirs), cairn.FormatSize(bytes), got.digest()), nil
 }
 
-func (d *demo) verifySnapshot(ctx context.Context) (string, error) {
+func (d *demo) verifySnapshotIsIntactAndReadOnly(ctx context.Context) (string, error) {
 	var access cairnv1.AllowAccessResponse
 	if err := d.runCLI(ctx, &access, "snapshot", "allow", shareName, snapshotName, "user", userName); err != nil {
 		return "", err
@@ -258,7 +259,7 @@ func (d *demo) restartServerAndVerifyFiles(ctx context.Context) (string, error) 
 }
 
 func (d *demo) waitAndPrintFailoverResult(context.Context) (string, error) {
-	done, err := d.takeover.wait()
+	done, err := d.takeover.waitForScenarioOutput()
 	if done != "" {
 		d.printf("%s", "      "+done)
 	}
@@ -274,7 +275,7 @@ func (d *demo) deleteEverything(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	d.takeover.out = d.out // The scenario has finished, so it can print directly instead of buffering.
+	d.takeover.out = d.out // The failover scenario has finished, so it can print directly instead of buffering.
 	if err := d.takeover.deleteShare(ctx); err != nil {
 		return "", err
 	}

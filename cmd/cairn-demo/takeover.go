@@ -28,8 +28,8 @@ const (
 	// and after it.
 	recordsBefore = 100
 	recordsAfter  = 50
-	// minTakeoverDelay is how long after the kill a failover is still impossible, because the
-	// killed server's lease has not expired yet.
+	// minTakeoverDelay is the shortest possible time between killing a server and the failover,
+	// which must wait for the server's lease to expire.
 	minTakeoverDelay = time.Second
 	// minLag is the standby's minimum lag at the kill. The demonstration deliberately picks a
 	// moment at which writes will be lost.
@@ -44,7 +44,7 @@ type takeover struct {
 	stage
 	output   bytes.Buffer    // buffered output, printed when the scenario has finished
 	survivor *local.Server   // server of the main share, which must not be killed
-	ready    <-chan struct{} // closed when a server may be killed
+	ready    <-chan struct{} // closed when the scenario is allowed to kill a server
 
 	password string
 	victim   *local.Server
@@ -60,8 +60,8 @@ type takeover struct {
 	done chan struct{}
 }
 
-// startFailoverScenario runs the failover scenario in the background. Call takeover.wait to get its
-// output.
+// startFailoverScenario runs the failover scenario in the background. Call waitForScenarioOutput to
+// get its output.
 func startFailoverScenario(ctx context.Context, cluster *local.Cluster, survivor *local.Server, ready <-chan struct{}) *takeover {
 	t := &takeover{survivor: survivor, ready: ready, done: make(chan struct{})}
 	t.stage = stage{&t.output, cluster}
@@ -72,14 +72,14 @@ func startFailoverScenario(ctx context.Context, cluster *local.Cluster, survivor
 	return t
 }
 
-// wait waits for the scenario to finish and returns its output.
-func (t *takeover) wait() (string, error) {
+// waitForScenarioOutput waits for the scenario to finish and returns its output.
+func (t *takeover) waitForScenarioOutput() (string, error) {
 	<-t.done
 	return strings.TrimSpace(t.output.String()), t.err
 }
 
 func (t *takeover) runFailoverScenario(ctx context.Context) error {
-	for _, part := range []func(context.Context) error{t.createShare, t.chooseServerToKill, t.killActiveServer, t.checkLostWrites, t.restartKilledServer, t.verifyDivergedSnapshot} {
+	for _, part := range []func(context.Context) error{t.createShare, t.chooseServerToKill, t.killActiveServer, t.checkLostWrites, t.restartKilledServer, t.verifySnapshotHasLostWrites} {
 		if err := part(ctx); err != nil {
 			return err
 		}
@@ -106,9 +106,9 @@ func (t *takeover) createShare(ctx context.Context) error {
 	return t.waitForReplicasInSync(ctx)
 }
 
-// chooseServerToKill selects the server that holds the active replica. If that server also hosts
-// the demo's main share, the standby is promoted first. If it is the Raft leader, leadership is
-// transferred, because an earlier step already kills a leader.
+// chooseServerToKill selects the server that holds the active replica. The server of the demo's
+// main share must survive, so the active replica is first switched away from it if necessary. Raft
+// leadership is also moved off the chosen server, because an earlier step already kills a leader.
 func (t *takeover) chooseServerToKill(ctx context.Context) error {
 	share, err := t.getShare(ctx)
 	if err != nil {
@@ -169,7 +169,7 @@ func (t *takeover) killActiveServer(ctx context.Context) error {
 	return nil
 }
 
-// checkLostWrites checks that every record that the failover lost was written within the time
+// checkLostWrites checks the writes that the failover lost. All of them must lie within the time
 // window that the failover event reported.
 func (t *takeover) checkLostWrites(ctx context.Context) error {
 	down, err := t.readLossWindowFromEvents(ctx)
@@ -181,7 +181,7 @@ func (t *takeover) checkLostWrites(ctx context.Context) error {
 		return err
 	}
 	defer files.Close()
-	survived, err := readRecords(ctx, files)
+	survived, err := readRecordNumbers(ctx, files)
 	if err != nil {
 		return err
 	}
@@ -201,8 +201,8 @@ func (t *takeover) checkLostWrites(ctx context.Context) error {
 // lossWindowPattern extracts the window of lost writes from the message of a failover event.
 var lossWindowPattern = regexp.MustCompile(`up to (\S+) of writes stay behind`)
 
-// readLossWindowFromEvents sets t.window to the period of possibly lost writes that the failover
-// event reports. It returns the end of that period: the time at which the killed server was
+// readLossWindowFromEvents reads from the failover event how long a period of writes may have been
+// lost, and stores it in t.window. It returns the end of that period, when the killed server was
 // declared down.
 func (t *takeover) readLossWindowFromEvents(ctx context.Context) (down time.Time, err error) {
 	api, err := t.apiClient()
@@ -233,8 +233,9 @@ func (t *takeover) readLossWindowFromEvents(ctx context.Context) (down time.Time
 	return down, errors.New("no failover event was found")
 }
 
-// readRecords reads all records in the share. A record with unexpected content is an error.
-func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
+// readRecordNumbers reads the numbered test files (records) in the share and returns the set of
+// their numbers. A record with unexpected content is an error.
+func readRecordNumbers(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	list, err := files.List(ctx)
 	if err != nil {
 		return nil, err
@@ -242,14 +243,14 @@ func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	records := map[int]bool{}
 	for name := range list.Files {
 		var n int
-		if _, err := fmt.Sscanf(name, "record-%06d", &n); err != nil || recordName(n) != name {
+		if _, err := fmt.Sscanf(name, "record-%06d", &n); err != nil || fileNameOfRecord(n) != name {
 			return nil, fmt.Errorf("mismatch: %q is not a record", name)
 		}
 		got, _, err := downloadFile(ctx, files, name)
 		if err != nil {
 			return nil, err
 		}
-		if got != checksumOf(recordText(n)) {
+		if got != checksumOf(contentOfRecord(n)) {
 			return nil, fmt.Errorf("mismatch: %q has another content", name)
 		}
 		records[n] = true
@@ -287,9 +288,9 @@ func (t *takeover) restartKilledServer(ctx context.Context) error {
 	return nil
 }
 
-// verifyDivergedSnapshot checks that the snapshot of the killed server's unreplicated writes
+// verifySnapshotHasLostWrites checks that the snapshot of the killed server's unreplicated writes
 // contains every lost record.
-func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
+func (t *takeover) verifySnapshotHasLostWrites(ctx context.Context) error {
 	if t.diverged == "" {
 		return nil
 	}
@@ -310,7 +311,7 @@ func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
 		return err
 	}
 	defer files.Close()
-	kept, err := readRecords(ctx, files)
+	kept, err := readRecordNumbers(ctx, files)
 	if err != nil {
 		return err
 	}
@@ -323,7 +324,8 @@ func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
 	return nil
 }
 
-// deleteShare deletes the replicated share and its diverged snapshot.
+// deleteShare deletes the replicated share, and the snapshot that saved the killed server's
+// unreplicated writes.
 func (t *takeover) deleteShare(ctx context.Context) error {
 	if t.diverged != "" {
 		if err := t.runCLI(ctx, nil, "snapshot", "delete", replicatedShare, t.diverged); err != nil {

@@ -27,9 +27,9 @@ const (
 	requestSize = 1 << 20
 )
 
-// revertVolume writes, snapshots, overwrites and reverts a volume, then compares every byte. The
-// volume is reattached after the revert and gets a new URL.
-func (d *demo) revertVolume(ctx context.Context) (string, error) {
+// demonstrateVolumeRevert writes, snapshots, overwrites and reverts a volume, then compares every
+// byte. The volume is reattached after the revert and gets a new URL.
+func (d *demo) demonstrateVolumeRevert(ctx context.Context) (string, error) {
 	copyDisk, client := d.copyWithLibnbd, copier
 	if _, err := tool.Find(copier); errors.Is(err, cairn.ErrNotSupported) {
 		copyDisk, client = d.copyWithBuiltinNBDClient, "Cairn's own NBD client ("+copier+" is not installed)"
@@ -69,7 +69,7 @@ func (d *demo) revertVolume(ctx context.Context) (string, error) {
 	if err := copyDisk(ctx, url, back); err != nil {
 		return "", err
 	}
-	sum, err := compareFiles(original, back)
+	sum, err := checksumIfFilesEqual(original, back)
 	if err != nil {
 		return "", err
 	}
@@ -160,7 +160,7 @@ func (d *demo) copyWithBuiltinNBDClient(ctx context.Context, from, to string) er
 	return os.WriteFile(to, data, 0o600)
 }
 
-func compareFiles(a, b string) (sum [sha256.Size]byte, err error) {
+func checksumIfFilesEqual(a, b string) (sum [sha256.Size]byte, err error) {
 	x, err := os.ReadFile(a)
 	if err != nil {
 		return sum, err
