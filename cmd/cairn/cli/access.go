@@ -81,7 +81,7 @@ func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, 
 	rule := resp.GetRule()
 	// Print the password even if waiting fails, because no other response contains it.
 	r.printIfDryRun("give %s %s %s access to %s", kind, rule.GetWho(), level, formatAccessRuleTarget(target))
-	rules, waitErr := r.waitForRules(ctx, target, nil, in, resp)
+	rules, waitErr := r.waitForAccessRulesApplied(ctx, target, nil, in, resp)
 	rule = findUpdatedItem(rule, rules)
 	resp.Rule = rule
 	if r.flags.change.dryRun {
@@ -93,7 +93,7 @@ func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, 
 	} else if rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
 		r.notef("user %s keeps its password", cmp.Or(rule.GetLogin(), rule.GetWho()))
 	}
-	res := ruleView.rowResult(rule)
+	res := ruleView.newRowResult(rule)
 	res.messages[0] = resp
 	return errors.Join(r.printRulesAndPasswords(res, passwords), waitErr)
 }
@@ -176,7 +176,7 @@ change its level, use cairn access allow.` + passwordHelp,
 			}
 			var rules []*pb.AccessRule
 			for _, text := range args[1:] {
-				rule, err := parseRule(text)
+				rule, err := parseAccessRule(text)
 				if err != nil {
 					return err
 				}
@@ -189,8 +189,8 @@ change its level, use cairn access allow.` + passwordHelp,
 	return cmd
 }
 
-// parseRule parses KIND:WHO:LEVEL. WHO may contain colons.
-func parseRule(text string) (*pb.AccessRule, error) {
+// parseAccessRule parses KIND:WHO:LEVEL. WHO may contain colons.
+func parseAccessRule(text string) (*pb.AccessRule, error) {
 	first, last := strings.Index(text, ":"), strings.LastIndex(text, ":")
 	if first < 0 || first == last {
 		return nil, usagef("rule %q: want KIND:WHO:LEVEL, such as ip:10.0.0.0/8:rw", text)
@@ -209,11 +209,11 @@ func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []
 		return err
 	}
 	r.printIfDryRun("replace the access rules of %s%s", formatAccessRuleTarget(target), lost)
-	current, waitErr := r.waitForRules(ctx, target, resp.GetRules(), in, resp)
+	current, waitErr := r.waitForAccessRulesApplied(ctx, target, resp.GetRules(), in, resp)
 	if r.flags.change.dryRun {
 		resp.Passwords = nil // A dry run's passwords are never valid.
 	}
-	res := ruleView.listResult(current, "no rules: no client has access to "+formatAccessRuleTarget(target))
+	res := ruleView.newListResult(current, "no rules: no client has access to "+formatAccessRuleTarget(target))
 	if len(resp.GetPasswords()) > 0 {
 		resp.Rules = current
 		res.messages, res.isList = []proto.Message{resp}, false
@@ -222,7 +222,7 @@ func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []
 }
 
 // confirmRevokedAccess asks for confirmation if the new rules would revoke the access of any
-// client. It returns a suffix for the dry-run message that lists those clients.
+// client. It returns a list of those clients as text to append to the dry-run message.
 func (r *runner) confirmRevokedAccess(ctx context.Context, target *pb.AccessTarget, rules []*pb.AccessRule) (dryRunSuffix string, err error) {
 	if !r.willPrompt() && !r.flags.change.dryRun {
 		return "", nil
@@ -273,13 +273,13 @@ func listAccess(ctx context.Context, r *runner, target *pb.AccessTarget) error {
 	if err != nil {
 		return err
 	}
-	return r.print(ruleView.listResult(resp.GetRules(), "no rules: no client has access to "+formatAccessRuleTarget(target)))
+	return r.print(ruleView.newListResult(resp.GetRules(), "no rules: no client has access to "+formatAccessRuleTarget(target)))
 }
 
-// waitForRules waits for an access change to take effect and returns the target's updated rules. If
-// the command does not wait or cannot fetch the rules, it returns the rules that the caller passed
-// in.
-func (r *runner) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
+// waitForAccessRulesApplied waits for an access change to take effect and returns the target's
+// updated rules. If the command does not wait or cannot fetch the rules, it returns the rules that
+// the caller passed in.
+func (r *runner) waitForAccessRulesApplied(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
 	waitErr := r.waitForOperation(ctx, formatAccessRuleTarget(target), request, response)
 	if failed := (*client.TaskError)(nil); !r.shouldWait() || waitErr != nil && !errors.As(waitErr, &failed) {
 		return known, waitErr

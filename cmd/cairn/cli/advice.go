@@ -48,10 +48,10 @@ var causeAdvice = map[cairn.Cause]string{
 
 var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
 
-// adviceFor returns the suggested remedy for err. It returns "" if there is none, or if the error
-// lacks a value for one of the remedy's placeholders: an incomplete command could act on the wrong
-// object.
-func adviceFor(err error) string {
+// remedyForError returns the suggested remedy for err, usually a command, or "" if there is none.
+// It also returns "" if err lacks a value that the command needs, because an incomplete command
+// could act on the wrong object.
+func remedyForError(err error) string {
 	cause, args := cairn.CauseOf(err)
 	isComplete := true
 	advice := placeholder.ReplaceAllStringFunc(causeAdvice[cause], func(name string) string {

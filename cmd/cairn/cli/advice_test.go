@@ -32,7 +32,7 @@ func TestSuggestedCommandsAreValid(t *testing.T) {
 			for _, name := range cairn.Causes()[cause] {
 				values = append(values, cmp.Or(samples[name], "x"))
 			}
-			advice := adviceFor(cause.Wrap(cairn.ErrBusy, values...))
+			advice := remedyForError(cause.Wrap(cairn.ErrBusy, values...))
 			if advice == "" {
 				t.Errorf("%s: the advice uses an argument that the cause lacks", cause)
 			}

@@ -39,7 +39,7 @@ resources. It deletes types only with --project '*'.`,
 		example: `
 echo 'shares: [{name: docs, size: 10G}]' | cairn apply -f -
 cairn apply -f web.yaml --prune`,
-		run: func(ctx context.Context, r *runner, _ []string) error { return r.applyFiles(ctx, f) },
+		run: func(ctx context.Context, r *runner, _ []string) error { return r.applyManifestFiles(ctx, f) },
 	})
 	f.register(cmd, "also delete resources that the file does not declare")
 	cmd.Flags().BoolVar(&f.options.Snapshots, "snapshots", false, "with --prune: also delete shares, volumes and groups that have snapshots")
@@ -152,7 +152,7 @@ func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o man
 	return manifest.Compare(want, manifest.FromListing(listing), o)
 }
 
-func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
+func (r *runner) applyManifestFiles(ctx context.Context, f manifestFlags) error {
 	if f.options.Snapshots && !f.options.Prune {
 		return usagef("apply: --snapshots needs --prune")
 	}
@@ -174,7 +174,7 @@ func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 	}
 	for _, c := range plan.Changes {
 		if _, err := r.sendManifestChange(ctx, c, true); err != nil && !c.MayBeResolvedByEarlierChange(err) {
-			return wrapChangeError(c, err)
+			return addManifestLineToError(c, err)
 		}
 	}
 	r.reportUndeclaredResources(plan)
@@ -223,9 +223,10 @@ func (r *runner) reportUndeclaredResources(plan *manifest.Plan) {
 	}
 }
 
-// wrapChangeError annotates err with the manifest line of the failed change.
-func wrapChangeError(c manifest.Change, err error) error {
-	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) { // These errors do not name the object.
+// addManifestLineToError annotates err with the manifest line of the failed change.
+func addManifestLineToError(c manifest.Change, err error) error {
+	// Add the object's name, which these two kinds of error do not include.
+	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) {
 		err = fmt.Errorf("%s: %w", c.Ref, err)
 	}
 	return c.Wrap(err)

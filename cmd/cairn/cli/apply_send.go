@@ -18,8 +18,9 @@ type sentChange struct {
 	response proto.Message
 }
 
-// applyManifestChanges sends all changes of a stage before it waits for any, so that their tasks
-// overlap. --wait=false skips only the wait after the last stage.
+// applyManifestChanges applies a plan's changes stage by stage. It sends all changes of a stage
+// before it waits for any, so that their tasks run concurrently. --wait=false skips only the wait
+// after the last stage.
 func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Change) error {
 	waitsAtEnd := r.flags.change.wait
 	var sent []sentChange
@@ -29,7 +30,7 @@ func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Ch
 			err = r.printAppliedManifestChange(c, response)
 		}
 		if err != nil {
-			return r.reportPartialApply(i, changes, wrapChangeError(c, err))
+			return r.reportPartialApply(i, changes, addManifestLineToError(c, err))
 		}
 		// Do not wait for a new replica: copying may take hours, and no later change depends on it.
 		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy {

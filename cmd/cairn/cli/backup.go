@@ -70,10 +70,10 @@ backup is complete. If it is interrupted, the backup continues; cairn task cance
 			}
 			backup := resp.GetBackup()
 			if backup == nil {
-				return r.print(taskView(map[string]string{resp.GetTask().GetShare(): in.GetShare()}).rowResult(resp.GetTask()))
+				return r.print(newTaskTableView(map[string]string{resp.GetTask().GetShare(): in.GetShare()}).newRowResult(resp.GetTask()))
 			}
 			r.notef("%s of data, %s of it new, in %s", cairn.FormatSize(backup.GetBytes()), cairn.FormatSize(backup.GetStored()), backup.GetRepository())
-			return r.print(backupView.rowResult(backup))
+			return r.print(backupView.newRowResult(backup))
 		},
 	})
 	cmd.Flags().StringVar(&in.Repository, "to", "", "restic repository `REPO` to back up to")
@@ -94,7 +94,7 @@ func (a *App) newBackupListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(backupView.listResult(found, r.withProjectSuffix("no backups in "+args[0])))
+			return r.print(backupView.newListResult(found, r.appendProjectName("no backups in "+args[0])))
 		},
 	})
 }

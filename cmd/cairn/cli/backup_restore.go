@@ -59,16 +59,16 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 	resp, err := r.RestoreBackup(ctx, in)
 	switch {
 	case errors.Is(err, cairn.ErrExists):
-		return &messageError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as", n.ref(name)), cairn.ErrExists}
+		return &messageError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as", n.withKindPrefix(name)), cairn.ErrExists}
 	case errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "name or ID is missing"):
 		// Servers of an earlier release ignore the Name field and then report it as missing.
 		return &messageError{"backup restore: a node runs an earlier release; finish the upgrade, or use the client of that release", cairn.ErrUpgrade}
 	case err != nil:
 		return err
 	case !r.shouldWait():
-		return r.print(shareView.rowResult(resp.GetShare()))
+		return r.print(shareView.newRowResult(resp.GetShare()))
 	}
-	task, err := r.waitForTask(ctx, n.ref(name), resp.GetTask())
+	task, err := r.waitForTask(ctx, n.withKindPrefix(name), resp.GetTask())
 	if err != nil {
 		return err
 	}
@@ -77,5 +77,5 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 	if err != nil {
 		return err
 	}
-	return r.print(shareView.rowResult(restored.GetShare()))
+	return r.print(shareView.newRowResult(restored.GetShare()))
 }

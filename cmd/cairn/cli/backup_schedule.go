@@ -51,7 +51,7 @@ the existing ones. A schedule deletes only backups that it created. Without WHEN
 				return r.print(newMessageResult(shareNameToRef(in.GetShare()), shareNameToRef(in.GetShare())+" is no longer backed up by a schedule", resp))
 			}
 			r.printIfDryRun("back up %s", shareNameToRef(in.GetShare()))
-			return r.print(backupPlanView.rowResult(resp.GetPlan()))
+			return r.print(backupPlanView.newRowResult(resp.GetPlan()))
 		},
 	})
 	cmd.Flags().StringVar(&keep, "keep", "", "retention rule, such as 14x1d,8x1w, or the number of backups to keep")
@@ -71,5 +71,5 @@ func (r *runner) printBackupSchedules(ctx context.Context, args []string) error 
 			found = append(found, plan)
 		}
 	}
-	return r.print(backupPlanView.listResult(found, r.withProjectSuffix("no backup schedules")))
+	return r.print(backupPlanView.newListResult(found, r.appendProjectName("no backup schedules")))
 }

@@ -66,7 +66,7 @@ transfer and drain are possible.
 Exit code 0 means that every check passed.
 
 Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
-		Args: checkArgs(nil), ValidArgsFunction: cobra.NoFileCompletions,
+		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f.existing = f.existing || f.addr != ""
 			if !cmd.Flags().Changed("seed") {
@@ -192,8 +192,8 @@ func (a *App) runChaos(ctx context.Context, f chaosFlags) (err error) {
 	return errors.Join(err, a.reportChaosResult(f, result, err != nil))
 }
 
-// useExistingCluster points cfg at the cluster of the client configuration. It disables faults
-// unless --faults names some.
+// useExistingCluster configures the chaos test to run against the cluster in the user's client
+// configuration. It disables fault injection unless --faults is set.
 func (a *App) useExistingCluster(f chaosFlags, cfg *scenarios.Config) error {
 	client, err := a.loadClientConfig(&flags{})
 	if err != nil {
@@ -270,7 +270,7 @@ func (a *App) reportChaosResult(f chaosFlags, result scenarios.Result, unfinishe
 	}
 	violations := result.Violations()
 	if f.report != "" {
-		if err := writeReport(f.report, run); err != nil {
+		if err := writeChaosReport(f.report, run); err != nil {
 			return err
 		}
 		if violations > 0 || unfinished {
@@ -285,7 +285,7 @@ func (a *App) reportChaosResult(f chaosFlags, result scenarios.Result, unfinishe
 	return nil
 }
 
-func writeReport(dir string, run report.Run) (err error) {
+func writeChaosReport(dir string, run report.Run) (err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("report: %w", err)
 	}

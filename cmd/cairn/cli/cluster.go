@@ -57,7 +57,7 @@ func (a *App) newClusterStatusCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res := clusterView.detailResult(resp)
+			res := clusterView.newDetailResult(resp)
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)

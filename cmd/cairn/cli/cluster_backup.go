@@ -120,8 +120,8 @@ func (a *App) pruneClusterBackups(dir, name string, keep int) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
-		// Strip the cluster name before parsing the time. In a time layout, the "1" of a cluster
-		// named "dc1" would mean the month, and so match the backups of "dc2".
+		// Strip the cluster name instead of including it in the time layout. In a layout, Go would
+		// read the "1" of "dc1" as the month, so the backups of cluster "dc2" would match too.
 		at, own := strings.CutPrefix(e.Name(), name+"-")
 		_, err := time.Parse(backupTime+backupSuffix, at)
 		return !own || err != nil

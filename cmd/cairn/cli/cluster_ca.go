@@ -42,7 +42,7 @@ one last.
 			if err != nil {
 				return err
 			}
-			res := authorityView.listResult(resp.GetAuthorities(), "")
+			res := authorityView.newListResult(resp.GetAuthorities(), "")
 			res.isList, res.messages = false, []proto.Message{resp}
 			table := res.text
 			res.text = func(out *bytes.Buffer, p printer) {

@@ -85,10 +85,10 @@ func describeDataLostWithNodes(view *fsm.View, lost []*cairn.Node) []string {
 		}
 	}
 	if len(unrecoverable) > 0 {
-		lines = append(lines, "lost, because no other node has a replica: "+formatShareCount(unrecoverable))
+		lines = append(lines, "lost, because no other node has a replica: "+formatShareCountAndNames(unrecoverable))
 	}
 	if len(withStandby) > 0 {
-		lines = append(lines, "continue from their newest standby, by failover or with cairn share promote NAME --force: "+formatShareCount(withStandby))
+		lines = append(lines, "continue from their newest standby, by failover or with cairn share promote NAME --force: "+formatShareCountAndNames(withStandby))
 	}
 	return lines
 }

@@ -37,7 +37,7 @@ func (a *App) newCommand(s commandSpec) *cobra.Command {
 	f := &flags{}
 	cmd := &cobra.Command{
 		Use: usageLine(s.use, s.args), Short: s.short, Long: s.long, Example: indentExample(s.example),
-		Args: checkArgs(s.args),
+		Args: newArgsValidator(s.args),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.connectAndRun(cmd.Context(), f, cmd.Flags().Changed("timeout"), s, args)
 		},
@@ -51,8 +51,8 @@ func (a *App) newCommand(s commandSpec) *cobra.Command {
 }
 
 // connectAndRun connects to the cluster and runs the command. An explicit --timeout limits the
-// whole command. If the command waits for a task, the default timeout limits only that wait, since
-// the client itself gives up on an unresponsive cluster much sooner.
+// whole command. For a command that waits for a task, the default timeout covers only the wait. Its
+// other calls need no deadline, because the client soon gives up on an unresponsive cluster.
 func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, s commandSpec, args []string) error {
 	if f.timeout < 0 {
 		return usagef("--timeout %s: must be more than 0", f.timeout)
@@ -66,11 +66,12 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 	if err != nil {
 		return err
 	}
-	return firstError(s.run(ctx, r, args), r.close())
+	return commandOrCloseError(s.run(ctx, r, args), r.close())
 }
 
-// firstError returns err if it is set, and otherwise the error from closing the connection.
-func firstError(err, closeErr error) error {
+// commandOrCloseError returns err if it is set, and otherwise the error from closing the
+// connection.
+func commandOrCloseError(err, closeErr error) error {
 	if err != nil {
 		return err
 	}
@@ -129,8 +130,9 @@ func commandName(cmd *cobra.Command) string {
 	return strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
 }
 
-// handleFlagError is cobra's callback for flags that cannot be parsed. On a parent command with
-// arguments, the real mistake is an unknown subcommand, so handleFlagError reports that instead.
+// handleFlagError is cobra's callback for flags that cannot be parsed. If the command has
+// subcommands and was given an argument, it reports an unknown subcommand instead, because that is
+// the real mistake.
 func handleFlagError(cmd *cobra.Command, err error) error {
 	if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
 		return unknownCommandError(cmd, cmd.Flags().Arg(0))
@@ -149,9 +151,9 @@ func usageLine(use string, args []arg) string {
 	return use
 }
 
-// checkArgs returns a validator that rejects missing, extra and empty arguments. An empty argument
-// usually comes from an unset shell variable.
-func checkArgs(want []arg) cobra.PositionalArgs {
+// newArgsValidator returns a validator that rejects missing, extra and empty arguments. An empty
+// argument usually comes from an unset shell variable.
+func newArgsValidator(want []arg) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		path, synopsis := commandName(cmd), usageLine(cmd.CommandPath(), want)
 		repeats := len(want) > 0 && want[len(want)-1].isVariadic()

@@ -53,7 +53,7 @@ func (a *App) fetchCompletions(cmd *cobra.Command, complete completer, args []st
 		return nil
 	}
 	all, err := complete(ctx, r, args)
-	if firstError(err, r.close()) != nil {
+	if commandOrCloseError(err, r.close()) != nil {
 		return nil
 	}
 	var matches []cobra.Completion

@@ -57,16 +57,16 @@ func TestShellCompletion(t *testing.T) {
 	}
 }
 
-// TestCompletionWithoutCluster checks that completion prints no candidates and no error when there
-// is no cluster.
-func TestCompletionWithoutCluster(t *testing.T) {
+// TestCompletionIsSilentWithoutCluster checks that completion prints no candidates and no error
+// when there is no cluster.
+func TestCompletionIsSilentWithoutCluster(t *testing.T) {
 	o := runCLI(t.Context(), invocation{args: []string{"__complete", "share", "show", ""}})
 	if o.code != exitOK || o.stdout != ":4\n" {
 		t.Errorf("exit code %d: %q", o.code, o.stdout)
 	}
 }
 
-func TestCompletionScripts(t *testing.T) {
+func TestCompletionScriptIsPrintedForEachShell(t *testing.T) {
 	for shell, want := range map[string]string{"bash": "__start_cairn", "zsh": "#compdef cairn", "fish": "complete -c cairn"} {
 		o := runCLI(t.Context(), invocation{args: []string{"completion", shell}})
 		if o.code != exitOK || !strings.Contains(o.stdout, want) || o.stderr != "" {

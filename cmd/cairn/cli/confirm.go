@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// confirm prompts before a destructive action, unless --yes or --dry-run is set. Without a terminal
-// it fails if needsYes is true, and otherwise proceeds. Commands set needsYes when they destroy
-// more than the object that they name.
+// confirm asks the user to confirm a destructive action, unless --yes or --dry-run is set. If there
+// is no terminal to ask on, it returns an error when needsYes is true, and nil otherwise. Commands
+// set needsYes if they also destroy objects other than the one the user named.
 func (r *runner) confirm(ctx context.Context, needsYes bool, format string, args ...any) error {
 	if r.flags.change.yes || r.flags.change.dryRun {
 		return nil

@@ -152,7 +152,8 @@ func (r *runner) print(res result) error {
 	return p.print(r.Stdout, r.Stderr, res)
 }
 
-// printIfDryRun prints "would ..." if --dry-run is set, and reports whether it is set.
+// printIfDryRun prints what the command would do, but only if --dry-run is set. It reports whether
+// --dry-run is set.
 func (r *runner) printIfDryRun(format string, args ...any) bool {
 	if r.flags.change.dryRun {
 		r.notef("would %s", fmt.Sprintf(format, args...))
@@ -160,8 +161,8 @@ func (r *runner) printIfDryRun(format string, args ...any) bool {
 	return r.flags.change.dryRun
 }
 
-// withProjectSuffix appends the current project to an empty-list message such as "no shares".
-func (r *runner) withProjectSuffix(message string) string {
+// appendProjectName appends the current project to an empty-list message such as "no shares".
+func (r *runner) appendProjectName(message string) string {
 	switch project := r.config.Project; project {
 	case "", "*":
 		return message

@@ -18,7 +18,7 @@ func TestConfigPrecedence(t *testing.T) {
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		writeConfig(t, path, client.Config{Addresses: []string{project + ":7450"}, Project: project})
+		writeClientConfig(t, path, client.Config{Addresses: []string{project + ":7450"}, Project: project})
 		return path
 	}
 	file(".config/cairn/config.toml", "of-home")
@@ -48,15 +48,16 @@ func TestConfigPrecedence(t *testing.T) {
 	}
 }
 
-// TestInvalidClientConfig checks that a configuration error prints one line and exits with code 2.
-func TestInvalidClientConfig(t *testing.T) {
+// TestInvalidClientConfigIsUsageError checks that a configuration error prints one line and exits
+// with code 2.
+func TestInvalidClientConfigIsUsageError(t *testing.T) {
 	dir := t.TempDir()
 	bad := filepath.Join(dir, "bad.toml")
 	if err := os.WriteFile(bad, []byte("addresses = [\"a:1\"]\nadresses = 3\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	good := filepath.Join(dir, "good.toml")
-	writeConfig(t, good, client.Config{Addresses: []string{"a:1"}})
+	writeClientConfig(t, good, client.Config{Addresses: []string{"a:1"}})
 	for _, c := range []struct {
 		name string
 		env  map[string]string

@@ -67,7 +67,7 @@ standby is then marked corrupt and can be promoted only with --force, until cair
 			if err != nil {
 				return err
 			}
-			if err := r.print(drillView.rowResult(resp)); err != nil {
+			if err := r.print(drillView.newRowResult(resp)); err != nil {
 				return err
 			}
 			if !resp.GetIdentical() {

@@ -27,8 +27,8 @@ const (
 )
 
 // errorClasses maps each sentinel error to an exit code and default advice. The first matching
-// entry applies. ErrUnknownOutcome maps to exitTimeout, because exitUnavailable promises that
-// nothing changed.
+// entry applies. ErrUnknownOutcome maps to exitTimeout rather than exitUnavailable, because the
+// latter tells scripts that nothing changed.
 var errorClasses = []struct {
 	err    error
 	code   int
@@ -77,7 +77,7 @@ func formatError(err error) string {
 	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
 		text = strings.TrimSpace(rest) // Drop the ErrInvalid suffix: the message already says what is invalid.
 	}
-	if advice := adviceFor(err); advice != "" {
+	if advice := remedyForError(err); advice != "" {
 		return "cairn: " + text + "; " + advice
 	}
 	if strings.Contains(text, "; ") {

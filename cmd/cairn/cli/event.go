@@ -12,8 +12,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// eventView sets minimum column widths, because streamed rows are printed before later rows are
-// known.
+// eventView defines the table of events. Its columns have minimum widths, because streamed rows are
+// printed before later rows are known.
 var eventView = view[*pb.Event]{
 	ref: func(e *pb.Event) string { return "event/" + formatInt(e.GetSeq()) },
 	columns: []Column[*pb.Event]{
@@ -116,8 +116,8 @@ func (l *eventPrinter) printExistingEvents(ctx context.Context, since string) er
 		if !l.hasPrinted && l.lastSeq != 0 && l.lastSeq < page.GetCompleteAfter() {
 			l.notef("warning: some events between %d and %d are no longer retained", l.lastSeq, page.GetCompleteAfter()+1)
 		}
-		// Use the resource ID that the server returned in later requests, because it survives a
-		// rename.
+		// In later requests, identify the resource by the ID from this response, which stays valid
+		// after a rename.
 		l.resource = page.GetResource()
 		events := page.GetEvents()
 		if err := l.printNewEvents(events...); err != nil {
@@ -135,7 +135,7 @@ func (l *eventPrinter) printNoteIfNoEvents() error {
 	if l.hasPrinted || l.flags.output.style == "json" {
 		return nil
 	}
-	return l.print(eventView.listResult(nil, l.withProjectSuffix("no events")))
+	return l.print(eventView.newListResult(nil, l.appendProjectName("no events")))
 }
 
 // printNewEvents prints the events that have not been printed yet.
@@ -154,7 +154,7 @@ func (l *eventPrinter) printNewEvents(events ...*pb.Event) error {
 	if l.flags.output.style == "json" {
 		return l.printJSONLines(fresh)
 	}
-	err := l.print(eventView.listResult(fresh, ""))
+	err := l.print(eventView.newListResult(fresh, ""))
 	l.flags.output.noHeaders = true // Print the header only once.
 	return err
 }

@@ -47,7 +47,8 @@ func (l *eventPrinter) followEvents(ctx context.Context) error {
 func (l *eventPrinter) streamEvents(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	// Older nodes filter only by ID, which omits the events of snapshots and replicas.
+	// Send the bare ID too, because older nodes ignore the Resource filter. Those nodes omit the
+	// events of the resource's snapshots and replicas.
 	_, id, _ := strings.Cut(l.resource, "/")
 	stream, err := l.FollowEvents(ctx, &pb.FollowEventsRequest{After: l.lastSeq, Resource: l.resource, Id: id})
 	if err != nil {

@@ -137,7 +137,8 @@ func (r *runner) listOwnQuotas(ctx context.Context) ([]*pb.Quota, error) {
 	return quotas, nil
 }
 
-// concurrentReads is the number of per-share requests in flight, which hides their round trips.
+// concurrentReads limits how many per-share requests run in parallel. Running them in parallel
+// hides network latency.
 const concurrentReads = 16
 
 // listRulesByShare returns the access rules of the file shares, keyed by share ID.

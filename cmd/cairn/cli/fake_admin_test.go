@@ -81,7 +81,7 @@ func (srv *fakeServer) PlanRebalance(_ context.Context, in *pb.PlanRebalanceRequ
 // StartRebalance returns a running task, which WaitTask later reports as succeeded.
 func (srv *fakeServer) StartRebalance(ctx context.Context, in *pb.StartRebalanceRequest) (*pb.StartRebalanceResponse, error) {
 	plan, err := srv.PlanRebalance(ctx, &pb.PlanRebalanceRequest{Roles: in.GetRoles()})
-	task := &pb.Task{Id: newMediaShare().GetTask().GetId(), Kind: "rebalance", State: "running", Etag: "0"}
+	task := &pb.Task{Id: newDegradedTestShare().GetTask().GetId(), Kind: "rebalance", State: "running", Etag: "0"}
 	return &pb.StartRebalanceResponse{Shifts: plan.GetShifts(), Task: task}, err
 }
 
@@ -258,7 +258,7 @@ func (srv *fakeServer) ListQuotas(context.Context, *pb.ListQuotasRequest) (*pb.L
 // ListTasks returns two pages of one task each.
 func (srv *fakeServer) ListTasks(_ context.Context, in *pb.ListTasksRequest) (*pb.ListTasksResponse, error) {
 	if in.GetPageToken() == "" {
-		return &pb.ListTasksResponse{Tasks: []*pb.Task{newMediaShare().GetTask()}, NextPageToken: "more"}, nil
+		return &pb.ListTasksResponse{Tasks: []*pb.Task{newDegradedTestShare().GetTask()}, NextPageToken: "more"}, nil
 	}
 	return &pb.ListTasksResponse{Tasks: []*pb.Task{{
 		Id: taskID + "9", Share: docsID, Kind: "revert", State: "succeeded", Snapshot: beforeID, StartedAt: timestampAgo(time.Hour), EndedAt: timestampAgo(time.Hour - 1500*time.Millisecond),
@@ -266,12 +266,12 @@ func (srv *fakeServer) ListTasks(_ context.Context, in *pb.ListTasksRequest) (*p
 }
 
 func (srv *fakeServer) GetTask(context.Context, *pb.GetTaskRequest) (*pb.GetTaskResponse, error) {
-	return &pb.GetTaskResponse{Task: newMediaShare().GetTask()}, nil
+	return &pb.GetTaskResponse{Task: newDegradedTestShare().GetTask()}, nil
 }
 
 // WaitTask reports progress on the first call and success on the next.
 func (srv *fakeServer) WaitTask(_ context.Context, in *pb.WaitTaskRequest) (*pb.WaitTaskResponse, error) {
-	task := newMediaShare().GetTask()
+	task := newDegradedTestShare().GetTask()
 	task.Fault, task.Step, task.Received, task.Total, task.Etag = nil, "copying", 1<<20, 1<<30, "1"
 	if in.GetEtag() != "" {
 		task = &pb.Task{Id: task.GetId(), Share: task.GetShare(), Kind: task.GetKind(), State: "succeeded", Warnings: []string{"a file was skipped"}}
@@ -280,7 +280,7 @@ func (srv *fakeServer) WaitTask(_ context.Context, in *pb.WaitTaskRequest) (*pb.
 }
 
 func (srv *fakeServer) CancelTask(context.Context, *pb.CancelTaskRequest) (*pb.CancelTaskResponse, error) {
-	task := newMediaShare().GetTask()
+	task := newDegradedTestShare().GetTask()
 	task.State, task.EndedAt = "cancelled", timestampAgo(0)
 	return &pb.CancelTaskResponse{Task: task}, nil
 }

@@ -53,9 +53,9 @@ func (srv *fakeServer) RestoreBackup(_ context.Context, in *pb.RestoreBackupRequ
 		if _, err := srv.findShare(in.GetName()); err == nil {
 			return nil, errs.ToStatus(fmt.Errorf("share/%s: %w", in.GetName(), cairn.ErrExists))
 		}
-		share := newDocsShare()
+		share := newHealthyTestShare()
 		if in.GetBackup().GetProtocol() == "nbd" {
-			share = newDBVolume()
+			share = newTestVolume()
 		}
 		share.Id, share.Name, share.CreatedAt = mediaID+"9", in.GetName(), timestampAgo(0)
 		srv.shares = append(srv.shares, share)

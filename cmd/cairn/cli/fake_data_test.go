@@ -26,7 +26,7 @@ const (
 
 func newTestState() fakeState {
 	return fakeState{
-		shares: []*pb.Share{newDocsShare(), newMediaShare(), newDBVolume()},
+		shares: []*pb.Share{newHealthyTestShare(), newDegradedTestShare(), newTestVolume()},
 		snapshots: []*pb.Snapshot{{
 			Id: beforeID, Share: docsID, ShareName: "docs", Project: "default", Name: "before", Description: "before\nthe move",
 			Size: 1 << 30, Status: "available", Metadata: map[string]string{"by": "ann"}, CreatedAt: timestampAgo(90 * time.Minute),
@@ -63,7 +63,7 @@ func newTestState() fakeState {
 	}
 }
 
-func newDocsShare() *pb.Share {
+func newHealthyTestShare() *pb.Share {
 	return &pb.Share{
 		Id: docsID, Project: "default", Name: "docs", Description: "the team's documents", Format: "files", Protocol: "webdav", Type: "default",
 		Size: 1 << 30, Status: "available", ManilaStatus: "available", Health: "healthy", Metadata: map[string]string{"owner": "ann", "site": "ber"},
@@ -76,7 +76,7 @@ func newDocsShare() *pb.Share {
 	}
 }
 
-func newMediaShare() *pb.Share {
+func newDegradedTestShare() *pb.Share {
 	noSpace := &pb.Fault{Code: "no_space", Message: "pool n1/data is full:\n0 bytes are left", At: timestampAgo(time.Minute)}
 	return &pb.Share{
 		Id: mediaID, Project: "default", Name: "media", Format: "files", Protocol: "webdav", Type: "fast",

@@ -12,9 +12,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newShopGroup returns the test group "shop", whose members are the share "docs" and the volume
-// "db".
-func newShopGroup() *pb.Group {
+// newTestShareGroup returns the test group "shop", whose members are the share "docs" and the
+// volume "db".
+func newTestShareGroup() *pb.Group {
 	return &pb.Group{
 		Id: "01990000-0000-7000-8000-000000000010", Project: "default", Name: "shop", Description: "web shop", Metadata: map[string]string{"owner": "ann"},
 		CreatedAt: timestampAgo(3 * time.Hour),
@@ -23,7 +23,7 @@ func newShopGroup() *pb.Group {
 }
 
 func (srv *fakeServer) findGroup(name string) (*pb.Group, error) {
-	return findByNameOrID([]*pb.Group{newShopGroup()}, "group", name, (*pb.Group).GetName)
+	return findByNameOrID([]*pb.Group{newTestShareGroup()}, "group", name, (*pb.Group).GetName)
 }
 
 func (srv *fakeServer) CreateGroup(_ context.Context, in *pb.CreateGroupRequest) (*pb.CreateGroupResponse, error) {
@@ -43,7 +43,7 @@ func (srv *fakeServer) ListGroups(_ context.Context, in *pb.ListGroupsRequest) (
 	if in.GetProject() == "empty" {
 		return &pb.ListGroupsResponse{}, nil
 	}
-	return &pb.ListGroupsResponse{Groups: []*pb.Group{newShopGroup()}}, nil
+	return &pb.ListGroupsResponse{Groups: []*pb.Group{newTestShareGroup()}}, nil
 }
 
 func (srv *fakeServer) UpdateGroup(_ context.Context, in *pb.UpdateGroupRequest) (*pb.UpdateGroupResponse, error) {
@@ -76,8 +76,8 @@ func (srv *fakeServer) DeleteGroup(_ context.Context, in *pb.DeleteGroupRequest)
 	return &pb.DeleteGroupResponse{Id: group.GetId(), Members: []string{docsID}}, nil
 }
 
-// newShopSnapshot returns the available group snapshot "before".
-func newShopSnapshot() *pb.GroupSnapshot {
+// newTestGroupSnapshot returns a test group snapshot named "before", in the available state.
+func newTestGroupSnapshot() *pb.GroupSnapshot {
 	return &pb.GroupSnapshot{
 		Id: "01990000-0000-7000-8000-000000000011", GroupName: "shop", Project: "default", Name: "before", Status: "available", HeldUs: 12345, CreatedAt: timestampAgo(90 * time.Minute),
 		Members: []*pb.GroupSnapshotMember{{Snapshot: beforeID, Name: "share/docs", Status: "available"}, {Name: "volume/db", Status: "available"}},
@@ -96,13 +96,13 @@ func (srv *fakeServer) findGroupSnapshot(group, name string) (*pb.GroupSnapshot,
 	if _, err := srv.findGroup(cmp.Or(group, "shop")); err != nil {
 		return nil, err
 	}
-	return findByNameOrID([]*pb.GroupSnapshot{newShopSnapshot(), newFailedGroupSnapshot()}, "snapshot", name, (*pb.GroupSnapshot).GetId)
+	return findByNameOrID([]*pb.GroupSnapshot{newTestGroupSnapshot(), newFailedGroupSnapshot()}, "snapshot", name, (*pb.GroupSnapshot).GetId)
 }
 
 func (srv *fakeServer) CreateGroupSnapshot(_ context.Context, in *pb.CreateGroupSnapshotRequest) (*pb.CreateGroupSnapshotResponse, error) {
 	snap, err := srv.findGroupSnapshot(in.GetGroup(), in.GetName())
 	if err != nil {
-		snap, err = newShopSnapshot(), nil
+		snap, err = newTestGroupSnapshot(), nil
 		snap.Name = in.GetName()
 	}
 	snap.Status, snap.Fault = "creating", nil
@@ -118,12 +118,13 @@ func (srv *fakeServer) ListGroupSnapshots(_ context.Context, in *pb.ListGroupSna
 	if in.GetProject() == "empty" {
 		return &pb.ListGroupSnapshotsResponse{}, nil
 	}
-	return &pb.ListGroupSnapshotsResponse{Snapshots: []*pb.GroupSnapshot{newShopSnapshot(), newFailedGroupSnapshot()}}, nil
+	return &pb.ListGroupSnapshotsResponse{Snapshots: []*pb.GroupSnapshot{newTestGroupSnapshot(), newFailedGroupSnapshot()}}, nil
 }
 
 func (srv *fakeServer) DeleteGroupSnapshot(_ context.Context, in *pb.DeleteGroupSnapshotRequest) (*pb.DeleteGroupSnapshotResponse, error) {
 	snap, err := srv.findGroupSnapshot(in.GetGroup(), in.GetSnapshot())
-	// No snapshot has the ID mediaID, so the client sees the member snapshot as already deleted.
+	// Return an ID that no snapshot has, so that the client sees the member's snapshot as already
+	// deleted.
 	return &pb.DeleteGroupSnapshotResponse{Id: snap.GetId(), Snapshots: []string{mediaID}}, err
 }
 
@@ -133,7 +134,7 @@ func (srv *fakeServer) RevertGroup(ctx context.Context, in *pb.RevertGroupReques
 		return nil, err
 	}
 	_, err := srv.RevertShare(ctx, &pb.RevertShareRequest{Mutation: in.GetMutation(), Share: "docs"})
-	group := newShopGroup()
+	group := newTestShareGroup()
 	group.Members = group.Members[:1]
 	return &pb.RevertGroupResponse{Group: group}, err
 }

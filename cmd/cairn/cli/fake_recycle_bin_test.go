@@ -11,7 +11,7 @@ import (
 
 // newDeletedShare returns a deleted share that can still be restored.
 func newDeletedShare() *pb.Share {
-	share := newDocsShare()
+	share := newHealthyTestShare()
 	share.Id, share.Name, share.Status, share.ManilaStatus = webID, "old", "deleted", "deleted"
 	share.DeletedAt, share.RestorableUntil = timestampAgo(5*time.Minute), timestampAgo(-6*24*time.Hour)
 	return share

@@ -9,8 +9,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// addNightlySnapshots adds three daily snapshots and an older diverged snapshot to the share
-// "docs".
+// addNightlySnapshots adds three daily snapshots to the share "docs". It also adds an older
+// snapshot that is marked as diverged, meaning that it holds writes lost in a failover.
 func (srv *fakeServer) addNightlySnapshots() {
 	srv.snapshots = append(srv.snapshots, &pb.Snapshot{
 		Id: "01990000-0000-7000-8000-000000000109", ShareName: "docs", Name: "diverged", Status: "available", Diverged: true, CreatedAt: timestampAgo(9 * 24 * time.Hour),

@@ -67,7 +67,7 @@ type fakeServer struct {
 	events         []*pb.Event
 	streamFailures int       // number of event streams that fail after their first event
 	isStuck        bool      // if set, queued state changes are never applied
-	repeatsEvent   bool      // if set, event streams start one event too early
+	repeatsEvent   bool      // if set, event streams first resend the last event that the client has seen
 	fault          *pb.Fault // if set, tasks fail with this fault
 	fakeState
 }
@@ -104,7 +104,7 @@ func newFakeServer(t *testing.T) *fakeServer {
 	t.Cleanup(server.Stop)
 	srv.address = listener.Addr().String()
 	srv.config = filepath.Join(t.TempDir(), "client.toml")
-	writeConfig(t, srv.config, srv.newClientConfig(t, ca, caKey))
+	writeClientConfig(t, srv.config, srv.newClientConfig(t, ca, caKey))
 	return srv
 }
 
@@ -139,7 +139,7 @@ func (srv *fakeServer) newClientConfig(t *testing.T, ca *x509.Certificate, caKey
 	}
 }
 
-func writeConfig(t *testing.T, path string, cfg client.Config) {
+func writeClientConfig(t *testing.T, path string, cfg client.Config) {
 	t.Helper()
 	if err := os.WriteFile(path, cfg.TOML(), 0o600); err != nil {
 		t.Fatal(err)

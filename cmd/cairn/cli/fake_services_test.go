@@ -106,9 +106,9 @@ func (srv *fakeServer) CreateShare(_ context.Context, in *pb.CreateShareRequest)
 		if old, err := srv.findShare(kind + in.GetName()); err == nil {
 			return &pb.CreateShareResponse{Share: old, Existed: true, Event: srv.lastEventSeq()}, nil
 		}
-		share := newDocsShare()
+		share := newHealthyTestShare()
 		if kind != "" {
-			share = newDBVolume()
+			share = newTestVolume()
 		}
 		share.Id, share.Name, share.Size, share.Description = mediaID+"9", in.GetName(), in.GetSize(), in.GetDescription()
 		share.Status, share.ManilaStatus, share.Metadata, share.CreatedAt = "creating", "creating", in.GetMetadata(), timestampAgo(0)
@@ -129,13 +129,13 @@ func (srv *fakeServer) DeleteShare(_ context.Context, in *pb.DeleteShareRequest)
 	return withLock(srv, func() (*pb.DeleteShareResponse, error) {
 		share, err := srv.findShare(in.GetShare())
 		if err == nil && !in.GetMutation().GetDryRun() {
-			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteByID(share.GetId()) })
+			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteResourceByID(share.GetId()) })
 		}
 		return &pb.DeleteShareResponse{Id: share.GetId(), Event: srv.lastEventSeq()}, err
 	})
 }
 
-func (srv *fakeServer) deleteByID(id string) {
+func (srv *fakeServer) deleteResourceByID(id string) {
 	srv.shares = slices.DeleteFunc(srv.shares, func(s *pb.Share) bool { return s.GetId() == id })
 	srv.snapshots = slices.DeleteFunc(srv.snapshots, func(s *pb.Snapshot) bool { return s.GetId() == id })
 	srv.rules = slices.DeleteFunc(srv.rules, func(r *pb.AccessRule) bool { return r.GetId() == id })
@@ -311,7 +311,7 @@ func (srv *fakeServer) DeleteSnapshot(_ context.Context, in *pb.DeleteSnapshotRe
 	return withLock(srv, func() (*pb.DeleteSnapshotResponse, error) {
 		snap, err := findByNameOrID(srv.snapshots, "snapshot", in.GetSnapshot(), (*pb.Snapshot).GetId)
 		if err == nil && !in.GetMutation().GetDryRun() {
-			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteByID(snap.GetId()) })
+			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteResourceByID(snap.GetId()) })
 		}
 		return &pb.DeleteSnapshotResponse{Id: snap.GetId(), Event: srv.lastEventSeq()}, err
 	})
@@ -386,7 +386,7 @@ func (srv *fakeServer) ResetPassword(_ context.Context, in *pb.ResetPasswordRequ
 func (srv *fakeServer) DenyAccess(_ context.Context, in *pb.DenyAccessRequest) (*pb.DenyAccessResponse, error) {
 	return withLock(srv, func() (*pb.DenyAccessResponse, error) {
 		if !in.GetMutation().GetDryRun() {
-			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteByID(aliceID) })
+			srv.pendingSteps = append(srv.pendingSteps, func() { srv.deleteResourceByID(aliceID) })
 		}
 		return &pb.DenyAccessResponse{Id: aliceID, Event: srv.lastEventSeq()}, nil
 	})
@@ -462,9 +462,9 @@ func (srv *fakeServer) FollowEvents(in *pb.FollowEventsRequest, stream grpc.Serv
 	}
 }
 
-// waitForEvent waits for the event that follows the given sequence number. The second result
-// reports whether the stream must fail after this event, which happens only if the event is new to
-// the client.
+// waitForEvent waits for the event after the given sequence number. The second result tells the
+// caller to simulate a stream failure after sending the event. It is never true for a repeated
+// event.
 func (srv *fakeServer) waitForEvent(ctx context.Context, at uint64, fresh bool) (event *pb.Event, breaks bool) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newDBVolume returns the test volume "db", which is not attached.
-func newDBVolume() *pb.Share {
+// newTestVolume returns the test volume "db", which is not attached.
+func newTestVolume() *pb.Share {
 	return &pb.Share{
 		Id: dbID, Project: "default", Name: "db", Format: "block", Protocol: "nbd", Type: "volume", Size: 2 << 30, Status: "available", ManilaStatus: "available",
 		Locations: []*pb.ExportLocation{{Url: "nbds://10.0.0.1:10809/" + dbID, Preferred: true}},

@@ -19,7 +19,7 @@ const (
 	withOutput featureSet = 1 << iota
 	// withStale adds --stale, which allows possibly outdated reads.
 	withStale
-	// withProject adds --project, for commands whose names are scoped to a project.
+	// withProject adds --project, for commands on resources that belong to a project.
 	withProject
 	// withDryRun adds --dry-run, for commands that change state.
 	withDryRun

@@ -8,9 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// TestConfigurationFiles checks that the generated configuration reference and example file are up
-// to date. -rewrite regenerates them.
-func TestConfigurationFiles(t *testing.T) {
+// TestGeneratedConfigurationDocsAreUpToDate checks that the generated configuration reference and
+// example file are up to date. -rewrite regenerates them.
+func TestGeneratedConfigurationDocsAreUpToDate(t *testing.T) {
 	for file, want := range map[string]string{
 		"../../../docs/configuration.md":      node.ConfigurationPage(),
 		"../../../deploy/packages/cairn.toml": node.ExampleConfiguration(),

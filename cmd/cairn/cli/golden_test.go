@@ -15,8 +15,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestGolden compares the output, requests and exit code of commands with golden files. Each
-// command runs against a new fakeServer:
+// TestCommandsMatchGoldenFiles compares the output, requests and exit code of commands with golden
+// files. Each command runs against a new fakeServer:
 //
 //	cairn [tty=(stdin,stdout,stderr)] [stdin=y] [fail=Method:sentinel] [held=docs] [nightly] [stuck] [iscsi=NAME]
 //	share list
@@ -27,7 +27,7 @@ import (
 //	? exit code, unless 0
 //
 // Run with -rewrite to accept the current output.
-func TestGolden(t *testing.T) {
+func TestCommandsMatchGoldenFiles(t *testing.T) {
 	datadriven.Walk(t, "testdata/golden", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			srv := newFakeServer(t)

@@ -82,7 +82,7 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 			if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 				return err
 			}
-			return r.print(groupView.rowResult(resp.GetGroup()))
+			return r.print(groupView.newRowResult(resp.GetGroup()))
 		},
 	})
 	cmd.Flags().StringArrayVar(&in.Members, "member", nil, "`SHARE` to add, or volume/NAME; may be repeated")
@@ -102,7 +102,7 @@ func (a *App) newGroupListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(groupView.listResult(groups, r.withProjectSuffix("no groups")))
+			return r.print(groupView.newListResult(groups, r.appendProjectName("no groups")))
 		},
 	})
 }
@@ -134,7 +134,7 @@ func (a *App) newGroupShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res := groupView.detailResult(resp.GetGroup())
+			res := groupView.newDetailResult(resp.GetGroup())
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
@@ -232,7 +232,7 @@ func updateGroup(ctx context.Context, r *runner, action string, in *pb.UpdateGro
 		return err
 	}
 	r.printIfDryRun("change %s: %s", groupRef(in.GetGroup()), action)
-	return r.print(groupView.rowResult(resp.GetGroup()))
+	return r.print(groupView.newRowResult(resp.GetGroup()))
 }
 
 func (a *App) newGroupDeleteCmd() *cobra.Command {

@@ -111,7 +111,7 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 				}
 				snap = current.GetSnapshot()
 			}
-			return r.print(groupSnapshotView.rowResult(snap))
+			return r.print(groupSnapshotView.newRowResult(snap))
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the time, such as 20260131-120000)")
@@ -124,7 +124,7 @@ func (a *App) newGroupSnapshotListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", args: []arg{{"[GROUP]", completeGroups}}, short: "List the snapshots of a group, or of all groups", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in, none := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}, r.withProjectSuffix("no group snapshots")
+			in, none := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}, r.appendProjectName("no group snapshots")
 			if len(args) > 0 {
 				in.Group = trimKindPrefix(cairn.KindGroup, args[0])
 				none = "no snapshots of group " + in.Group
@@ -133,7 +133,7 @@ func (a *App) newGroupSnapshotListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(groupSnapshotView.listResult(found, none))
+			return r.print(groupSnapshotView.newListResult(found, none))
 		},
 	})
 }
@@ -163,7 +163,7 @@ func (a *App) newGroupSnapshotShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(groupSnapshotView.detailResult(resp.GetSnapshot()))
+			return r.print(groupSnapshotView.newDetailResult(resp.GetSnapshot()))
 		},
 	})
 }
@@ -214,7 +214,7 @@ attached volume, none is. ` + groupSnapshotHelp,
 					return err
 				}
 			}
-			res := groupView.rowResult(reverted)
+			res := groupView.newRowResult(reverted)
 			res.text = func(out *bytes.Buffer, _ printer) {
 				fmt.Fprintf(out, "%s %s\n", groupRef(reverted.GetName()), r.taskOutcomeText("is reverted to snapshot "+name, "is being reverted to snapshot "+name))
 			}

@@ -65,7 +65,7 @@ RESOURCE is share/NAME, volume/NAME, pool/NODE/POOL, or node/NAME for all pools 
 			if err != nil {
 				return err
 			}
-			return r.print(historyView.listResult(resp.GetSeries(), "no samples yet, or the nodes that have them do not respond"))
+			return r.print(historyView.newListResult(resp.GetSeries(), "no samples yet, or the nodes that have them do not respond"))
 		},
 	})
 }

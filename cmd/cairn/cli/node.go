@@ -58,7 +58,7 @@ func (a *App) newNodeListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(nodeView.listResult(resp.GetNodes(), "no nodes"))
+			return r.print(nodeView.newListResult(resp.GetNodes(), "no nodes"))
 		},
 	})
 }
@@ -71,7 +71,7 @@ func (a *App) newNodeShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res := nodeView.detailResult(resp.GetNode())
+			res := nodeView.newDetailResult(resp.GetNode())
 			res.messages = []proto.Message{resp}
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
@@ -107,13 +107,13 @@ again, but moves nothing back.`,
 			} else {
 				r.printIfDryRun("move everything that node/%s serves to other nodes, and place no new replicas there", resp.GetNode().GetName())
 				if shares := resp.GetShares(); len(shares) > 0 {
-					r.notef("node/%s still holds %s", resp.GetNode().GetName(), formatShareCount(shares))
+					r.notef("node/%s still holds %s", resp.GetNode().GetName(), formatShareCountAndNames(shares))
 				}
 				for _, why := range resp.GetStaying() {
 					r.notef("%s", why)
 				}
 			}
-			if err := r.print(nodeView.rowResult(resp.GetNode())); err != nil || len(resp.GetStaying()) == 0 {
+			if err := r.print(nodeView.newRowResult(resp.GetNode())); err != nil || len(resp.GetStaying()) == 0 {
 				return err
 			}
 			return preconditionf("node/%s: cannot be drained completely; the shares above stay there until their problems are fixed", resp.GetNode().GetName())
@@ -127,8 +127,8 @@ func (r *runner) drainNode(ctx context.Context, node string, undo bool) (*pb.Dra
 	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.newMutationOptions(), Node: node, Undo: undo})
 }
 
-// formatShareCount formats share names with their count, as in "2 shares: docs, media".
-func formatShareCount(names []string) string {
+// formatShareCountAndNames formats share names with their count, as in "2 shares: docs, media".
+func formatShareCountAndNames(names []string) string {
 	if len(names) == 1 {
 		return "1 share: " + names[0]
 	}
@@ -156,9 +156,9 @@ To empty a node without interrupting clients:
 	})
 }
 
-// leaveCluster removes an empty node from the cluster. It first checks with a dry run that the node
-// is empty. It then drains the node, so that no replica can be placed between the final check and
-// the removal. If a replica arrived before the drain, it undoes the drain.
+// leaveCluster removes an empty node from the cluster. It first checks that the node has no
+// replicas. It then drains the node, which blocks new replicas, and checks again. If a replica
+// arrived between the two checks, it undoes the drain and fails.
 func leaveCluster(ctx context.Context, r *runner, name string) error {
 	preview, err := r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: &pb.Mutation{DryRun: true}, Node: name})
 	if err != nil {
@@ -183,7 +183,7 @@ func leaveCluster(ctx context.Context, r *runner, name string) error {
 // nodeNotEmptyError returns the error for a node that cannot leave because it still has replicas.
 func nodeNotEmptyError(resp *pb.DrainNodeResponse) error {
 	name := resp.GetNode().GetName()
-	return fmt.Errorf("node/%s: holds %s: %w; how to empty a node: cairn node leave --help", name, formatShareCount(resp.GetShares()), cairn.ErrInUse)
+	return fmt.Errorf("node/%s: holds %s: %w; how to empty a node: cairn node leave --help", name, formatShareCountAndNames(resp.GetShares()), cairn.ErrInUse)
 }
 
 func (a *App) newNodeRemoveCmd() *cobra.Command {
@@ -220,7 +220,7 @@ func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool) error
 	ref := nodeView.ref(node)
 	lost := ""
 	if shares := resp.GetLostShares(); len(shares) > 0 {
-		lost = ", with the only replica of " + formatShareCount(shares)
+		lost = ", with the only replica of " + formatShareCountAndNames(shares)
 	}
 	r.printIfDryRun("remove %s%s", ref, lost)
 	if lost != "" && !r.flags.change.dryRun {

@@ -87,7 +87,7 @@ func (a *App) newNodeTokenListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(tokenView.listResult(resp.GetTokens(), "no unused tokens"))
+			return r.print(tokenView.newListResult(resp.GetTokens(), "no unused tokens"))
 		},
 	})
 }

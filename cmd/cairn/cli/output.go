@@ -23,12 +23,13 @@ type Column[T any] struct {
 	Min int
 	// Cell renders one item. Several values are separated by line breaks.
 	Cell func(formatter, T) string
-	// listOnly hides the column when a command prints the resource that it just changed, because
-	// the value may not be final yet.
+	// listOnly omits the column from the output of commands that change a resource, because its
+	// value may not be final yet.
 	listOnly bool
 }
 
-// view declares how to display one message type. The same code renders all views.
+// view defines how the CLI displays one API message type: its table columns and its resource
+// reference.
 type view[T proto.Message] struct {
 	// ref returns the item's reference as other commands accept it, such as "share/docs".
 	ref     func(T) string
@@ -48,9 +49,9 @@ type result struct {
 	emptyNote string
 }
 
-// listResult returns a result that shows items as a table. If there are no items, emptyNote is
+// newListResult returns a result that shows items as a table. If there are no items, emptyNote is
 // printed on stderr.
-func (v view[T]) listResult(items []T, emptyNote string) result {
+func (v view[T]) newListResult(items []T, emptyNote string) result {
 	res := result{isList: true, emptyNote: emptyNote}
 	for _, item := range items {
 		res.refs = append(res.refs, v.ref(item))
@@ -60,9 +61,9 @@ func (v view[T]) listResult(items []T, emptyNote string) result {
 	return res
 }
 
-// rowResult returns a result that shows one item as a table row. Commands print it after changing
-// the item.
-func (v view[T]) rowResult(item T) result {
+// newRowResult returns command output that shows one item as a table row. Commands print it after
+// changing the item.
+func (v view[T]) newRowResult(item T) result {
 	v.columns = slices.DeleteFunc(slices.Clone(v.columns), func(c Column[T]) bool { return c.listOnly })
 	return result{
 		refs: []string{v.ref(item)}, messages: []proto.Message{item},
@@ -70,15 +71,16 @@ func (v view[T]) rowResult(item T) result {
 	}
 }
 
-// detailResult returns a result that shows all fields of one item.
-func (v view[T]) detailResult(item T) result {
+// newDetailResult returns a result that shows all fields of one item.
+func (v view[T]) newDetailResult(item T) result {
 	return result{
 		refs: []string{v.ref(item)}, messages: []proto.Message{item},
 		text: func(out *bytes.Buffer, p printer) { v.writeDetail(out, p, item) },
 	}
 }
 
-// newMessageResult returns a result that prints line as text, or message as JSON or YAML.
+// newMessageResult returns command output that consists of the given line in text mode, and of the
+// given proto message in JSON or YAML mode.
 func newMessageResult(ref, line string, message proto.Message) result {
 	return result{
 		refs: []string{ref}, messages: []proto.Message{message},

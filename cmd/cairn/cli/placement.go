@@ -53,7 +53,7 @@ is the one that would be chosen. -o wide shows how each score is calculated.`,
 			if err != nil {
 				return err
 			}
-			res := verdictView.listResult(resp.GetVerdicts(), "no pools")
+			res := verdictView.newListResult(resp.GetVerdicts(), "no pools")
 			res.messages, res.isList = []proto.Message{resp}, false
 			if err := r.print(res); err != nil {
 				return err
@@ -84,10 +84,12 @@ func (a *App) addAffinityFlags(cmd *cobra.Command, near, apartFrom *[]string) {
 }
 
 var lossView = view[*pb.LostReplica]{
-	ref: func(r *pb.LostReplica) string { return string(kindOfFormat(r.GetFormat()).kind) + "/" + r.GetShare() },
+	ref: func(r *pb.LostReplica) string {
+		return string(shareKindForStorageFormat(r.GetFormat()).kind) + "/" + r.GetShare()
+	},
 	columns: []Column[*pb.LostReplica]{
 		{Header: "SHARE", Cell: func(_ formatter, r *pb.LostReplica) string {
-			return string(kindOfFormat(r.GetFormat()).kind) + "/" + r.GetShare()
+			return string(shareKindForStorageFormat(r.GetFormat()).kind) + "/" + r.GetShare()
 		}},
 		{Header: "LOSES", Cell: func(_ formatter, r *pb.LostReplica) string { return r.GetPool() }},
 		{Header: "SERVED BY", Cell: func(_ formatter, r *pb.LostReplica) string { return cmp.Or(r.GetActive(), "none: its data is lost") }},
@@ -99,7 +101,7 @@ var lossView = view[*pb.LostReplica]{
 	},
 }
 
-func kindOfFormat(format string) shareKind {
+func shareKindForStorageFormat(format string) shareKind {
 	if format == string(cairn.FormatBlock) {
 		return volumes
 	}
@@ -125,7 +127,7 @@ automatically, and which pool has space for a new replica. Nothing is changed.`,
 			if len(resp.GetReplicas()) == 0 {
 				r.notef("no share has a replica there")
 			}
-			res := lossView.listResult(resp.GetReplicas(), "")
+			res := lossView.newListResult(resp.GetReplicas(), "")
 			res.messages, res.isList = []proto.Message{resp}, false
 			return r.print(res)
 		},

@@ -80,7 +80,7 @@ limit for it: the pool's size minus the reserve, times the over-subscription rat
 			if err != nil {
 				return err
 			}
-			return r.print(poolView.listResult(resp.GetPools(), "no pools"))
+			return r.print(poolView.newListResult(resp.GetPools(), "no pools"))
 		},
 	})
 	cmd.Flags().BoolVar(&unmanaged, "unmanaged", false, "list unmanaged objects on all pools instead, as cairn pool objects does for one pool")
@@ -95,7 +95,7 @@ func (a *App) newPoolShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(poolView.detailResult(resp.GetPool()))
+			return r.print(poolView.newDetailResult(resp.GetPool()))
 		},
 	})
 }
@@ -129,7 +129,7 @@ func freezePool(ctx context.Context, r *runner, pool string, thaw bool) error {
 		verb = "thaw"
 	}
 	r.printIfDryRun("%s %s", verb, poolRef(resp.GetPool()))
-	return r.print(poolView.rowResult(resp.GetPool()))
+	return r.print(poolView.newRowResult(resp.GetPool()))
 }
 
 func (a *App) newPoolReplaceCmd() *cobra.Command {
@@ -153,14 +153,14 @@ missing, you do not need this: the pool is used again when the disk is back.`,
 			}
 			if r.flags.change.dryRun {
 				r.printIfDryRun("replace the disk of pool/%s: %s", name, text)
-				return r.print(poolView.rowResult(preview.GetPool()))
+				return r.print(poolView.newRowResult(preview.GetPool()))
 			}
 			resp, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: r.newMutationOptions(), Pool: name})
 			if err != nil {
 				return err
 			}
 			r.notef("pool/%s has a new disk: %s", name, describeReplicasOnLostDisk(resp))
-			return r.print(poolView.rowResult(resp.GetPool()))
+			return r.print(poolView.newRowResult(resp.GetPool()))
 		},
 	})
 }

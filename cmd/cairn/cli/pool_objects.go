@@ -11,8 +11,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// objectKind returns the kind of resource that an unmanaged pool object can be imported as.
-func objectKind(o *pb.PoolObject) string {
+// importableResourceKind returns "share", "volume" or "snapshot": the resource that an unmanaged
+// pool object would become if it were imported.
+func importableResourceKind(o *pb.PoolObject) string {
 	switch {
 	case o.GetShare() != "":
 		return string(cairn.KindSnapshot)
@@ -22,8 +23,9 @@ func objectKind(o *pb.PoolObject) string {
 	return string(cairn.KindShare)
 }
 
-// poolObjectView returns the view of unmanaged pool objects, with the command that imports each.
-// The POOL column is shown by default only if isMultiPool is set.
+// poolObjectView returns the table definition for pool data that Cairn does not manage. Each row
+// shows the command that imports the object. The POOL column is shown by default only if
+// isMultiPool is set.
 func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.PoolObject] {
 	return view[*pb.PoolObject]{
 		ref: func(o *pb.PoolObject) string { return o.GetName() },
@@ -32,9 +34,9 @@ func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.Poo
 			{Header: "OBJECT", Cell: func(_ formatter, o *pb.PoolObject) string { return o.GetName() }},
 			{Header: "KIND", Cell: func(_ formatter, o *pb.PoolObject) string {
 				if o.GetOrphan() != nil {
-					return objectKind(o) + " (orphan)"
+					return importableResourceKind(o) + " (orphan)"
 				}
-				return objectKind(o)
+				return importableResourceKind(o)
 			}},
 			{Header: "SIZE", Cell: func(f formatter, o *pb.PoolObject) string {
 				if o.GetSize() < 0 {
@@ -85,14 +87,14 @@ func importCommandForObject(o *pb.PoolObject) string {
 	}
 	size := formatInt(o.GetSize()) + "B"
 	switch {
-	case objectKind(o) == string(cairn.KindVolume):
+	case importableResourceKind(o) == string(cairn.KindVolume):
 		if text := cairn.FormatSize(o.GetSize()); !strings.Contains(text, ".") {
 			size = text
 		}
 	default:
 		size = cairn.FormatSize((o.GetSize()/(1<<30) + 1) << 30)
 	}
-	return "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + object + " --size " + size
+	return "cairn " + importableResourceKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + object + " --size " + size
 }
 
 // validNameForPoolObject derives a valid Cairn name from an object's name, changing as little as
@@ -123,7 +125,7 @@ access rules. cairn pool delete-object deletes it.`,
 			if err != nil {
 				return err
 			}
-			return r.print(poolObjectView(r, false, nil).listResult(all, "no unmanaged objects in "+pool))
+			return r.print(poolObjectView(r, false, nil).newListResult(all, "no unmanaged objects in "+pool))
 		},
 	})
 }

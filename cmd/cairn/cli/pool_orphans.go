@@ -22,7 +22,7 @@ func importCommandForOrphan(o *pb.PoolObject) string {
 	if !known {
 		name = "found-" + id[strings.LastIndex(id, "-")+1:] // Use the random part of the ID as the name's suffix.
 	}
-	command := "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + id
+	command := "cairn " + importableResourceKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + id
 	if known {
 		command += " --project " + project
 	}
@@ -33,8 +33,8 @@ func importCommandForOrphan(o *pb.PoolObject) string {
 // same former share.
 type orphanSet []*pb.PoolObject
 
-// findNewerReplicaOfSameShare returns another replica of the same share that should be imported
-// instead of o, or nil if o is the best.
+// findNewerReplicaOfSameShare searches the orphaned replicas for the newest copy of the same share
+// as o. It returns nil if o itself is the newest.
 func (c orphanSet) findNewerReplicaOfSameShare(o *pb.PoolObject) *pb.PoolObject {
 	best := o
 	for _, other := range c {
@@ -87,7 +87,7 @@ func (r *runner) printUnmanagedObjects(ctx context.Context) error {
 			failedPools, firstErr = append(failedPools, pool.GetName()), cmp.Or(firstErr, err)
 		}
 	}
-	if err := r.print(poolObjectView(r, true, all).listResult(all, "no unmanaged objects")); err != nil || firstErr == nil {
+	if err := r.print(poolObjectView(r, true, all).newListResult(all, "no unmanaged objects")); err != nil || firstErr == nil {
 		return err
 	}
 	return fmt.Errorf("not listed: %s: %w", summarizeNames(failedPools), firstErr)
@@ -136,7 +136,7 @@ func describeOrphan(r *runner, o *pb.PoolObject) string {
 		text += fmt.Sprintf(", snapshots: %d", n)
 	}
 	if was := orphan.GetFormerShare(); was != "" {
-		text += ", was " + objectKind(o) + " " + was
+		text += ", was " + importableResourceKind(o) + " " + was
 	}
 	if of := orphan.GetCopyOf(); of != "" {
 		return text + "), an old copy of " + of

@@ -74,8 +74,8 @@ func (f formatter) formatVolumeQuota(used int64, limit *int64, render func(int64
 	return render(used) + "/" + sharedLimit
 }
 
-// formatMetadataQuota is like formatQuota for the number or the size of a project's metadata
-// records. It returns "" for older servers, which do not report them.
+// formatMetadataQuota formats the count or size of a project's metadata records against its limit,
+// as in "3/10". It returns "" for older servers, which do not report these values.
 func (f formatter) formatMetadataQuota(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
 	if q.GetFootprintLimits() == nil {
 		return ""
@@ -91,8 +91,8 @@ func volumeLimits(q *pb.Quota) *pb.VolumeLimits {
 	return &pb.VolumeLimits{}
 }
 
-// sharedLimit is the text shown in place of a volume quota limit when volumes count against the
-// limit for shares.
+// sharedLimit is displayed as the volume quota when volumes have no limit of their own and count
+// against the quota for shares.
 const sharedLimit = "shared"
 
 func (a *App) newQuotaCmd() *cobra.Command {
@@ -112,7 +112,7 @@ func (a *App) newQuotaShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(quotaView.detailResult(resp.GetQuota()))
+			return r.print(quotaView.newDetailResult(resp.GetQuota()))
 		},
 	})
 }
@@ -125,7 +125,7 @@ func (a *App) newQuotaListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(quotaView.listResult(resp.GetQuotas(), "no project has limits or shares"))
+			return r.print(quotaView.newListResult(resp.GetQuotas(), "no project has limits or shares"))
 		},
 	})
 }
@@ -159,24 +159,24 @@ cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 				return err
 			}
 			r.printIfDryRun("change %s", quotaRef(resp.GetQuota()))
-			return r.print(quotaView.rowResult(resp.GetQuota()))
+			return r.print(quotaView.newRowResult(resp.GetQuota()))
 		},
 	})
 	cmd.Flags().Var(&limitFlag{&in.Shares, parseCount}, "shares", "number of shares, or unlimited")
-	cmd.Flags().Var(&limitFlag{&in.Bytes, parseLimit}, "size", "total size of shares, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.Bytes, parseQuotaSizeLimit}, "size", "total size of shares, or unlimited")
 	cmd.Flags().Var(&limitFlag{&in.Snapshots, parseCount}, "snapshots", "number of snapshots, or unlimited")
-	cmd.Flags().Var(&limitFlag{&in.SnapshotBytes, parseLimit}, "snapshot-size", "total size of snapshots, each counted at its share's size, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.SnapshotBytes, parseQuotaSizeLimit}, "snapshot-size", "total size of snapshots, each counted at its share's size, or unlimited")
 	cmd.Flags().Var(&limitFlag{&in.Volumes, withUnsetKeyword(sharedLimit, parseCount)}, "volumes", "number of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limitFlag{&in.VolumeBytes, withUnsetKeyword(sharedLimit, parseLimit)}, "volume-size", "total size of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.VolumeBytes, withUnsetKeyword(sharedLimit, parseQuotaSizeLimit)}, "volume-size", "total size of volumes, unlimited, or shared")
 	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshots, withUnsetKeyword(sharedLimit, parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshotBytes, withUnsetKeyword(sharedLimit, parseLimit)}, "volume-snapshot-size", "total size of volume snapshots, each counted at its volume's size, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshotBytes, withUnsetKeyword(sharedLimit, parseQuotaSizeLimit)}, "volume-snapshot-size", "total size of volume snapshots, each counted at its volume's size, unlimited, or shared")
 	cmd.Flags().Var(&limitFlag{&in.Records, withUnsetKeyword("default", parseCount)}, "records", "number of records, unlimited, or default")
-	cmd.Flags().Var(&limitFlag{&in.MetadataBytes, withUnsetKeyword("default", parseLimit)}, "metadata", "total size of the records' names, descriptions and metadata, unlimited, or default")
+	cmd.Flags().Var(&limitFlag{&in.MetadataBytes, withUnsetKeyword("default", parseQuotaSizeLimit)}, "metadata", "total size of the records' names, descriptions and metadata, unlimited, or default")
 	return cmd
 }
 
-// withUnsetKeyword extends parse to accept a keyword that removes the limit. Requests encode the
-// removal as -2.
+// withUnsetKeyword wraps a parser of quota limits so that it also accepts the given keyword, which
+// means "remove the limit". The keyword parses as -2, the API's value for an unset limit.
 func withUnsetKeyword(word string, parse func(string) (int64, error)) func(string) (int64, error) {
 	return func(text string) (int64, error) {
 		if text == word {
@@ -186,7 +186,8 @@ func withUnsetKeyword(word string, parse func(string) (int64, error)) func(strin
 	}
 }
 
-// limitFlag is a flag value for a quota limit. Its field stays nil unless the flag is set.
+// limitFlag is a flag value for a quota limit. It writes the parsed limit to a field of the
+// request, which stays nil unless the flag is given.
 type limitFlag struct {
 	field **int64
 	parse func(string) (int64, error)
@@ -206,7 +207,7 @@ func (l *limitFlag) Set(text string) error {
 	if text != "unlimited" && strings.Trim(text, "0") != "" {
 		var err error
 		if n, err = l.parse(text); err != nil {
-			return trimInvalidSuffix(err)
+			return trimErrInvalidSuffix(err)
 		}
 	} else if text != "unlimited" {
 		n = 0 // Zero is an invalid size but a valid limit.

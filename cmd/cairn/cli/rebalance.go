@@ -13,10 +13,12 @@ import (
 )
 
 var shiftView = view[*pb.Shift]{
-	ref: func(s *pb.Shift) string { return string(kindOfFormat(s.GetFormat()).kind) + "/" + s.GetShare() },
+	ref: func(s *pb.Shift) string {
+		return string(shareKindForStorageFormat(s.GetFormat()).kind) + "/" + s.GetShare()
+	},
 	columns: []Column[*pb.Shift]{
 		{Header: "SHARE", Cell: func(_ formatter, s *pb.Shift) string {
-			return string(kindOfFormat(s.GetFormat()).kind) + "/" + s.GetShare()
+			return string(shareKindForStorageFormat(s.GetFormat()).kind) + "/" + s.GetShare()
 		}},
 		{Header: "SIZE", Cell: func(f formatter, s *pb.Shift) string { return f.formatSize(s.GetSize()) }},
 		{Header: "FROM", Cell: func(_ formatter, s *pb.Shift) string { return s.GetFrom() }},
@@ -47,7 +49,7 @@ for it again. 'cairn task cancel' stops it; a move that has started continues.`,
 			if len(shifts) == 0 && task == nil {
 				r.notef("%s", alreadyBalancedMessage(in.GetRoles()))
 			}
-			res := shiftView.listResult(shifts, "")
+			res := shiftView.newListResult(shifts, "")
 			res.messages, res.isList = []proto.Message{&pb.PlanRebalanceResponse{Shifts: shifts}}, false
 			if err := r.print(res); err != nil {
 				return err

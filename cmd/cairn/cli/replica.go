@@ -76,7 +76,7 @@ everything, including snapshots. Types that were created without replication_typ
 				}
 				replica = findUpdatedItem(replica, current.GetShare().GetReplicas())
 			}
-			return r.print(syncView.rowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
+			return r.print(syncView.newRowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
 		},
 	})
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
@@ -135,7 +135,7 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 			case err != nil:
 				return err
 			case diverged:
-				return r.print(snapshotView.listResult(resp.GetDiverged(), "no diverged snapshots of share "+share))
+				return r.print(snapshotView.newListResult(resp.GetDiverged(), "no diverged snapshots of share "+share))
 			}
 			if resp.GetWaits() != "" {
 				r.notef("%s waits: %s", shareNameToRef(share), resp.GetWaits())
@@ -143,7 +143,7 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 			if n := len(resp.GetDiverged()); n > 0 {
 				r.notef("%s: diverged snapshots: %d; see: %s", shareNameToRef(share), n, r.suggestCommand("cairn replica list %s --diverged", share))
 			}
-			return r.print(syncView.listResult(resp.GetReplicas(), "no replicas"))
+			return r.print(syncView.newListResult(resp.GetReplicas(), "no replicas"))
 		},
 	})
 	cmd.Flags().BoolVar(&diverged, "diverged", false, "list snapshots with data that only a formerly active replica has")
@@ -207,7 +207,7 @@ will not be back soon. The old replica keeps what was written since the last syn
 			if err != nil {
 				return err
 			}
-			return r.print(shareView.rowResult(share))
+			return r.print(shareView.newRowResult(share))
 		},
 	})
 	cmd.Flags().StringVar(&to, "to", "", "replica to promote, by its `NODE` or ID")

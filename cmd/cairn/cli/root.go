@@ -92,7 +92,7 @@ func (a *App) newCompletionCmd() *cobra.Command {
   bash:  source <(cairn completion bash)
   zsh:   source <(cairn completion zsh)
   fish:  cairn completion fish | source`,
-		Args: checkArgs([]arg{{name: "SHELL"}}), ValidArgs: shells,
+		Args: newArgsValidator([]arg{{name: "SHELL"}}), ValidArgs: shells,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch args[0] {
 			case "bash":
@@ -110,7 +110,7 @@ func (a *App) newCompletionCmd() *cobra.Command {
 func (a *App) newVersionCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version of this program", Long: "Print the version of this program.",
-		Args: checkArgs(nil), ValidArgsFunction: cobra.NoFileCompletions,
+		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			_, err := fmt.Fprintln(a.Stdout, versionLine())
 			return err

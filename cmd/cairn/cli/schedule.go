@@ -80,7 +80,7 @@ cairn schedule set type/default 1d --keep 7`,
 				return err
 			}
 			r.printIfDryRun("set the schedule of %s", resp.GetSchedule().GetTarget())
-			return r.print(scheduleView.rowResult(resp.GetSchedule()))
+			return r.print(scheduleView.newRowResult(resp.GetSchedule()))
 		},
 	})
 	cmd.Flags().StringVar(&in.Keep, "keep", "", "retention rule, such as 24x1h,14x1d,8x1w, or the number of snapshots to keep")
@@ -92,7 +92,7 @@ func (a *App) newScheduleListCmd() *cobra.Command {
 		use: "list", args: []arg{{"[SHARE|group/GROUP]", completeAnyShare}}, short: "List schedules, or the one of a share or group", features: withOutput | withProject | withStale,
 		long: "List the schedules of types and of the project's shares and groups, or the one that applies to a share or group. Name a volume as volume/NAME.",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in, none := &pb.ListSchedulesRequest{Read: r.readOptions()}, r.withProjectSuffix("no schedules")
+			in, none := &pb.ListSchedulesRequest{Read: r.readOptions()}, r.appendProjectName("no schedules")
 			if len(args) > 0 {
 				in.Share = trimKindPrefix(cairn.KindShare, args[0])
 				none = "no schedule for " + args[0]
@@ -101,7 +101,7 @@ func (a *App) newScheduleListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(scheduleView.listResult(all, none))
+			return r.print(scheduleView.newListResult(all, none))
 		},
 	})
 }
@@ -176,15 +176,16 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 				}
 				r.printIfDryRun("delete %s", snapshotRef(snap))
 			}
-			return r.print(snapshotView.listResult(expired, "every snapshot of "+share+" is kept"))
+			return r.print(snapshotView.newListResult(expired, "every snapshot of "+share+" is kept"))
 		},
 	})
 	cmd.Flags().StringVar(&keep, "keep", "", "retention rule, such as 24x1h,14x1d,8x1w, or the number of snapshots to keep")
 	return cmd
 }
 
-// checkRetentionRules rejects retention rules that would delete snapshots that the user probably
-// means to keep.
+// checkRetentionRules rejects likely mistakes in snapshot retention rules: minutes written instead
+// of months, or periods that do not fit the share's schedule. Such rules could delete snapshots
+// unintentionally.
 func (r *runner) checkRetentionRules(ctx context.Context, share string, keep schedule.Keep) error {
 	if err := keep.CheckMinutesNotMeantAsMonths(); err != nil {
 		return err

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// secretFile writes a key file atomically with mode 0600, and replaces an existing file only with
-// force. Callers open it before they generate the key, so that an unwritable path cannot lose a
-// key.
+// secretFile writes a key file atomically with mode 0600. It replaces an existing file only if its
+// force field is set. Callers open it before they generate the key, so that they detect an
+// unwritable path before a key can be lost.
 type secretFile struct {
 	path  string
 	force bool

@@ -27,11 +27,11 @@ func (a *App) newLocalCommand(cmd *cobra.Command, args []arg, run func(ctx conte
 }
 
 // newLocalCommandWithPath is like newLocalCommand, but also passes the configuration file's path to
-// run.
+// the run callback.
 func (a *App) newLocalCommandWithPath(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, path string, args []string) error) *cobra.Command {
 	var path string
 	cmd.Use = usageLine(cmd.Use, args)
-	cmd.Args = checkArgs(args)
+	cmd.Args = newArgsValidator(args)
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if path == "" {
@@ -172,9 +172,10 @@ start the node with cairn server.`,
 	return cmd
 }
 
-// checkAlreadyInitialized reports whether this `cairn cluster init` repeats an identical one that
-// wrote the output file but was killed before it reported success. If this machine already belongs
-// to a cluster for another reason, memberErr names that cluster.
+// checkAlreadyInitialized detects a repeated `cairn cluster init`. isRetry is true if an identical
+// earlier run already created the cluster and wrote the output file; that run may have been killed
+// before it reported success. If this machine belongs to a cluster for another reason, memberErr
+// names that cluster.
 func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int) (isRetry bool, memberErr error) {
 	if joined, err := node.Joined(cfg); err != nil || !joined {
 		return false, err
@@ -196,7 +197,7 @@ func (a *App) newDevCmd() *cobra.Command {
 		Long: `Run a real cluster on this machine: server processes with their own directories and ports on the loopback address. When it is
 ready, stdout has two lines for your shell: export CAIRN_CONFIG=… and export CAIRN_ADDR=…. The cluster stops with this
 command. The next start uses the same data directory again.`,
-		Args: checkArgs(nil), ValidArgsFunction: cobra.NoFileCompletions,
+		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dataDir == "" {
 				return usagef("dev: --data-dir is missing; give a directory for the cluster, such as --data-dir ~/.cairn-dev")

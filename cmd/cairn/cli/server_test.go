@@ -10,10 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// TestClusterInit checks that the administrator's configuration is written beside the data
-// directory with mode 0600, and that stdout contains only its path. An existing file must be
-// detected before the cluster is created.
-func TestClusterInit(t *testing.T) {
+// TestClusterInitWritesAdminConfig checks that `cairn cluster init` writes the administrator's
+// configuration beside the data directory with mode 0600, and prints only its path. If that file
+// already exists, the command must fail before it creates the cluster.
+func TestClusterInitWritesAdminConfig(t *testing.T) {
 	dir := t.TempDir()
 	config := filepath.Join(dir, "cairn.toml")
 	text := fmt.Sprintf("name = \"n1\"\ndata_dir = %q\n", filepath.Join(dir, "data"))
@@ -37,8 +37,8 @@ func TestClusterInit(t *testing.T) {
 	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
 		t.Fatalf("exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
-	// Simulate the retry of a killed cluster init, which may have left a partial key file, or
-	// finished without reporting success.
+	// Simulate the retry of a killed `cairn cluster init`. The killed run may have left a partial
+	// key file, or may have finished without reporting success.
 	left := filepath.Join(dir, ".cairn-admin.toml.tmp")
 	if err := os.WriteFile(left, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
@@ -75,9 +75,9 @@ func TestJoinRejectsInvalidToken(t *testing.T) {
 	}
 }
 
-// TestServerCheck checks that server --check prints one line per configuration error and exits with
-// code 1 for any error.
-func TestServerCheck(t *testing.T) {
+// TestServerCheckPrintsEachConfigError checks that server --check prints one line per configuration
+// error and exits with code 1 for any error.
+func TestServerCheckPrintsEachConfigError(t *testing.T) {
 	dir := t.TempDir()
 	for config, want := range map[string]string{
 		"data_dir = \"DIR/data\"\nlisten = \"127.0.0.1:0\"\ngossip = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n": "FILE is good\n",

@@ -136,13 +136,13 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 		if in.SourceShare = trimKindPrefix(n.kind, in.GetSourceShare()); strings.Contains(in.GetSourceShare(), "/") {
 			return usagef("--from %s: want the name of a %s; for a snapshot use --from-snapshot %[1]s", in.GetSourceShare(), n.kind)
 		}
-		in.SourceShare = n.ref(in.GetSourceShare())
+		in.SourceShare = n.withKindPrefix(in.GetSourceShare())
 	}
 	if in.GetSize() == 0 && in.GetSourceSnapshot() == "" && in.GetSourceShare() == "" {
 		return usagef("%s %s: --size is missing; give one, such as --size 10GiB", n.kind, in.GetName())
 	}
 	if in.GetSourceSnapshot() != "" {
-		source, err := r.fetchSnapshot(ctx, n.qualifySnapshot(in.GetSourceSnapshot()))
+		source, err := r.fetchSnapshot(ctx, n.addVolumePrefixToSnapshot(in.GetSourceSnapshot()))
 		if err != nil {
 			return err
 		}
@@ -160,7 +160,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))
 	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
-		return r.print(shareView.rowResult(share))
+		return r.print(shareView.newRowResult(share))
 	}
 	if share, err = r.waitForShare(ctx, in, resp); err != nil {
 		return err
@@ -168,7 +168,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	if why := share.GetMove().GetReason(); why != "" {
 		r.notef("%s: created in another pool, because the first one failed: %s", shareRef(share), why)
 	}
-	return r.print(shareView.rowResult(share))
+	return r.print(shareView.newRowResult(share))
 }
 
 func (a *App) newShareListCmd(n shareKind) *cobra.Command {
@@ -187,7 +187,7 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(shareView.listResult(shares, r.withProjectSuffix(n.adaptHelpText("no shares"))))
+			return r.print(shareView.newListResult(shares, r.appendProjectName(n.adaptHelpText("no shares"))))
 		},
 	})
 	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptHelpText("list deleted shares that cairn share restore can bring back"))
@@ -222,7 +222,7 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res := shareView.detailResult(resp.GetShare())
+			res := shareView.newDetailResult(resp.GetShare())
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
@@ -234,9 +234,9 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 	})
 }
 
-// taskOutcomeText returns the word that reports the outcome of a command that starts a task. It is
-// the finished argument if the command waited, the pending argument if not, or "unchanged (dry
-// run)".
+// taskOutcomeText chooses the status text for a command that starts a task. For a dry run it
+// returns "unchanged (dry run)". Otherwise it returns its first argument if the command waited for
+// the task, and its second if not.
 func (r *runner) taskOutcomeText(finished, pending string) string {
 	switch {
 	case r.flags.change.dryRun:

@@ -36,7 +36,7 @@ func (a *App) newShareShrinkCmd() *cobra.Command {
 
 func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) error {
 	name := trimKindPrefix(cairn.KindShare, args[0])
-	bytes, err := r.resolveSize(ctx, name, args[1], shrink)
+	bytes, err := r.resolveResizeTarget(ctx, name, args[1], shrink)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) err
 			return err
 		}
 	}
-	return r.print(shareView.rowResult(share))
+	return r.print(shareView.newRowResult(share))
 }
 
 func (a *App) newShareRevertCmd(n shareKind) *cobra.Command {
@@ -77,7 +77,7 @@ terminal, pass --yes. Clients cannot use the share meanwhile.`,
 					return err
 				}
 			}
-			return r.print(shareView.rowResult(share))
+			return r.print(shareView.newRowResult(share))
 		},
 	})
 }
@@ -118,7 +118,7 @@ type must have failover=auto. Give the address with its prefix length; each node
 			}
 			share := resp.GetShare()
 			r.printIfDryRun("serve %s at %s", shareRef(share), args[1])
-			return r.print(shareView.rowResult(share))
+			return r.print(shareView.newRowResult(share))
 		},
 	})
 }
@@ -178,7 +178,7 @@ func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool 
 			return err
 		}
 	}
-	return r.print(shareView.rowResult(share))
+	return r.print(shareView.newRowResult(share))
 }
 
 func (a *App) newShareUnmanageCmd(n shareKind) *cobra.Command {

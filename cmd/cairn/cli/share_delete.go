@@ -88,7 +88,7 @@ address again.`,
 					return err
 				}
 			}
-			return r.print(shareView.rowResult(share))
+			return r.print(shareView.newRowResult(share))
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "as", "", "new `NAME`, if the old one is taken")
@@ -105,5 +105,5 @@ func (r *runner) printDeletedShares(ctx context.Context, n shareKind) error {
 	if err != nil {
 		return err
 	}
-	return r.print(deletedView.listResult(shares, r.withProjectSuffix(fmt.Sprintf("no deleted %ss", n.kind))))
+	return r.print(deletedView.newListResult(shares, r.appendProjectName(fmt.Sprintf("no deleted %ss", n.kind))))
 }

@@ -16,8 +16,9 @@ import (
 type shareKind struct {
 	kind   cairn.Kind
 	format cairn.Format
-	// requestFormat is the format to send in a create request. It is empty for file shares, because
-	// the server derives their format from the share type, as the first release did.
+	// requestFormat is the storage format (files or block) to send in a create request. It is empty
+	// for file shares, because the server derives their format from the share type, as the first
+	// release did.
 	requestFormat cairn.Format
 	defaultType   string
 	// serviceAddressProtocols names the protocols that support a service address, for help texts.
@@ -40,7 +41,7 @@ func (n shareKind) newCommand(a *App, s commandSpec) *cobra.Command {
 		s.args = slices.Clone(s.args)
 		s.args[0] = volumeArg
 		s.run = func(ctx context.Context, r *runner, args []string) error {
-			return run(ctx, r, append([]string{n.ref(args[0])}, args[1:]...))
+			return run(ctx, r, append([]string{n.withKindPrefix(args[0])}, args[1:]...))
 		}
 	}
 	return a.newCommand(s)
@@ -62,7 +63,8 @@ func (n shareKind) addProtocolFlag(cmd *cobra.Command, protocol *string) {
 	mustRegisterCompletion(cmd, "proto", cobra.FixedCompletions(all, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// nameCompleter returns the completer for names of this kind.
+// nameCompleter returns the shell completion function for share names or volume names, depending on
+// n.
 func (n shareKind) nameCompleter() completer {
 	if n == volumes {
 		return completeVolumes
@@ -70,16 +72,16 @@ func (n shareKind) nameCompleter() completer {
 	return completeShares
 }
 
-// ref returns "KIND/NAME" for a name given with or without the kind prefix.
-func (n shareKind) ref(typed string) string {
+// withKindPrefix returns "KIND/NAME" for a name given with or without the kind prefix.
+func (n shareKind) withKindPrefix(typed string) string {
 	return string(n.kind) + "/" + trimKindPrefix(n.kind, typed)
 }
 
-// qualifySnapshot turns "db/before" into "volume/db/before" for volumes. It returns other names
-// unchanged.
-func (n shareKind) qualifySnapshot(typed string) string {
+// addVolumePrefixToSnapshot prefixes the path of a volume's snapshot with "volume/", so that
+// "db/before" becomes "volume/db/before". It returns other names unchanged.
+func (n shareKind) addVolumePrefixToSnapshot(typed string) string {
 	if path := trimKindPrefix(cairn.KindSnapshot, typed); n == volumes && strings.Count(path, "/") == 1 {
-		return n.ref(path)
+		return n.withKindPrefix(path)
 	}
 	return typed
 }
@@ -92,7 +94,7 @@ func kindOfShare(s *pb.Share) shareKind {
 	return fileShares
 }
 
-func shareRef(s *pb.Share) string { return kindOfShare(s).ref(s.GetName()) }
+func shareRef(s *pb.Share) string { return kindOfShare(s).withKindPrefix(s.GetName()) }
 
 // shareNameToRef converts a name as used in requests ("docs" or "volume/db") to a KIND/NAME
 // reference for messages.
@@ -100,5 +102,5 @@ func shareNameToRef(name string) string {
 	if strings.HasPrefix(name, string(cairn.KindVolume)+"/") {
 		return name
 	}
-	return fileShares.ref(name)
+	return fileShares.withKindPrefix(name)
 }

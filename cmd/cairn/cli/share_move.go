@@ -27,7 +27,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindShare, args[0])
-			if when.isNow() {
+			if when.isImmediateCutOver() {
 				if in.Pool != "" || in.Replica != "" {
 					return usagef("--cut-over: continues a move that has started, so it cannot be used with --to or --from")
 				}
@@ -50,9 +50,9 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 			}
 			if share.GetMove().GetStep() == stepAwaitingCutOver {
 				r.notef("the new replica is in sync; to let it take over: cairn %s move %s --cut-over (with --dry-run: how long clients will wait)",
-					kindOfFormat(share.GetFormat()).kind, share.GetName())
+					shareKindForStorageFormat(share.GetFormat()).kind, share.GetName())
 			}
-			return r.print(shareView.rowResult(share))
+			return r.print(shareView.newRowResult(share))
 		},
 	})
 	cmd.Flags().StringVar(&in.Pool, "to", "", "destination pool, as `NODE/POOL`")
@@ -83,7 +83,7 @@ func (r *runner) cutOverShare(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	return r.print(shareView.rowResult(share))
+	return r.print(shareView.newRowResult(share))
 }
 
 // stepAwaitingCutOver is the task step of a move that is waiting for a manual cut-over.
@@ -98,7 +98,7 @@ const (
 	cutOverNow    = "now"
 )
 
-func (c *cutOverFlag) isNow() bool { return c.value == cutOverNow }
+func (c *cutOverFlag) isImmediateCutOver() bool { return c.value == cutOverNow }
 
 func (c *cutOverFlag) register(cmd *cobra.Command) {
 	c.value = "auto"

@@ -75,10 +75,11 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 		return err
 	}
 	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)
-	return r.print(shareView.rowResult(resp.GetShare()))
+	return r.print(shareView.newRowResult(resp.GetShare()))
 }
 
-// retypeShare changes a share's type, or starts the move that the new type requires.
+// retypeShare changes a share's type. If the new type requires another pool, it starts a move of
+// the share to that pool.
 func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShareRequest) error {
 	in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, name)
 	resp, err := r.RetypeShare(ctx, in)
@@ -93,5 +94,5 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	default:
 		r.notef("%s moves to %s and then gets type %s (%s); see: %s", shareRef(share), resp.GetPool(), in.GetType(), resp.GetWhy(), r.suggestCommand("cairn task show %s", trimKindPrefix(cairn.KindShare, shareRef(share))))
 	}
-	return r.print(shareView.rowResult(share))
+	return r.print(shareView.newRowResult(share))
 }

@@ -64,7 +64,7 @@ prints the passwords of users who are new to the project.`,
 			}
 			r.printIfDryRun("take over %s", shareRef(resp.GetShare()))
 			waitErr := r.waitForOperation(ctx, shareRef(resp.GetShare()), in, resp)
-			res := shareView.rowResult(resp.GetShare())
+			res := shareView.newRowResult(resp.GetShare())
 			if len(resp.GetPasswords()) > 0 {
 				res.messages[0] = resp
 			}

@@ -38,7 +38,7 @@ func (r *runner) printShareUsage(ctx context.Context, n shareKind) error {
 		return float64(s.GetUsage().GetBytes()) / float64(s.GetSize())
 	}
 	slices.SortStableFunc(shares, func(a, b *pb.Share) int { return cmp.Compare(usedFraction(b), usedFraction(a)) })
-	return r.print(usageView.listResult(shares, r.withProjectSuffix(n.adaptHelpText("no shares"))))
+	return r.print(usageView.newListResult(shares, r.appendProjectName(n.adaptHelpText("no shares"))))
 }
 
 func formatPercentFull(_ formatter, s *pb.Share) string {

@@ -24,7 +24,7 @@ func (s *sizeFlag) Type() string { return "SIZE" }
 func (s *sizeFlag) Set(text string) error {
 	n, err := parseSize(text)
 	*s = sizeFlag(n)
-	return trimInvalidSuffix(err)
+	return trimErrInvalidSuffix(err)
 }
 
 // minUnitlessSize is the smallest size accepted without a unit. A smaller number suggests a
@@ -44,27 +44,27 @@ func parseSize(text string) (int64, error) {
 	return 0, usagef("size %q: has no unit; want one, such as 10GiB", text)
 }
 
-// parseLimit parses the size of a quota limit. It rejects a leading "+", because a new limit
-// replaces the old one.
-func parseLimit(text string) (int64, error) {
+// parseQuotaSizeLimit parses the size of a quota limit. It rejects a leading "+", because a new
+// limit replaces the old one.
+func parseQuotaSizeLimit(text string) (int64, error) {
 	if strings.HasPrefix(text, "+") {
 		return 0, usagef("size %q: want the whole limit, such as 10GiB", text)
 	}
 	return parseSize(text)
 }
 
-// trimInvalidSuffix removes the text of cairn.ErrInvalid from an error that will be embedded in
+// trimErrInvalidSuffix removes the text of cairn.ErrInvalid from an error that will be embedded in
 // another message.
-func trimInvalidSuffix(err error) error {
+func trimErrInvalidSuffix(err error) error {
 	if err == nil {
 		return nil
 	}
 	return usagef("%s", strings.TrimSuffix(err.Error(), ": "+cairn.ErrInvalid.Error()))
 }
 
-// resolveSize parses the target size of a resize. When extending, "+2GiB" means the current size
-// plus 2GiB.
-func (r *runner) resolveSize(ctx context.Context, share, text string, shrink bool) (int64, error) {
+// resolveResizeTarget parses the target size of a resize. When extending, "+2GiB" means the current
+// size plus 2GiB.
+func (r *runner) resolveResizeTarget(ctx context.Context, share, text string, shrink bool) (int64, error) {
 	more, relative := strings.CutPrefix(text, "+")
 	if !relative {
 		return parseSize(text)

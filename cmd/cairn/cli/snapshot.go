@@ -92,7 +92,7 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 					return err
 				}
 			}
-			return r.print(snapshotView.rowResult(snap))
+			return r.print(snapshotView.newRowResult(snap))
 		},
 	})
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
@@ -114,7 +114,7 @@ func (a *App) newSnapshotListCmd() *cobra.Command {
 		long: "List the snapshots of a share, oldest first, or of all shares of the project. Name a volume as volume/NAME.",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.ListSnapshotsRequest{Read: r.readOptions()}
-			none := r.withProjectSuffix("no snapshots")
+			none := r.appendProjectName("no snapshots")
 			if len(args) > 0 {
 				in.Share = trimKindPrefix(cairn.KindShare, args[0])
 				none = "no snapshots of share " + in.Share
@@ -123,7 +123,7 @@ func (a *App) newSnapshotListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(snapshotView.listResult(snapshots, none))
+			return r.print(snapshotView.newListResult(snapshots, none))
 		},
 	})
 }
@@ -153,7 +153,7 @@ func (a *App) newSnapshotShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(snapshotView.detailResult(resp.GetSnapshot()))
+			return r.print(snapshotView.newDetailResult(resp.GetSnapshot()))
 		},
 	})
 }

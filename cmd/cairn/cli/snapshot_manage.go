@@ -40,7 +40,7 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 					return err
 				}
 			}
-			return r.print(snapshotView.rowResult(snap))
+			return r.print(snapshotView.newRowResult(snap))
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the object's name)")

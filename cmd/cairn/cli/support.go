@@ -37,7 +37,7 @@ file.
 
 It contains names and addresses, but no passwords, keys or tokens, no descriptions, metadata or labels, and no data.
 README.txt in the archive lists what is missing, for example because the cluster did not respond.`,
-		Args: checkArgs(nil), ValidArgsFunction: cobra.NoFileCompletions,
+		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.writeBundle(cmd.Context(), in) },
 	}
 	set := cmd.Flags()
@@ -106,8 +106,8 @@ func collectVersions(context.Context) ([]byte, error) {
 	return fmt.Appendf(nil, "%s\n%s %s %s\n", versionLine(), text(kernel.Sysname[:]), text(kernel.Release[:]), text(kernel.Version[:])), err
 }
 
-// disclosableChecks lists name prefixes of the doctor checks whose texts go into a bundle. Other
-// checks may quote values that Config.RedactedString omits.
+// disclosableChecks selects, by name prefix, the `cairn doctor` checks whose results may go into a
+// support bundle. The results of other checks may quote secret configuration values.
 var disclosableChecks = []string{"data directory", "tool ", "pool ", "NFS server", "port ", "open files", "space for state", "clock", "module "}
 
 // localSupportBundleParts returns the parts of a support bundle that describe this machine.

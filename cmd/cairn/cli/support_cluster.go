@@ -25,10 +25,10 @@ func (r *runner) clusterSupportBundleParts() []support.Part {
 			}
 			return support.RedactedJSONLines([]*pb.GetClusterStatusResponse{status})
 		}},
-		{Name: "nodes.json", About: "nodes", Get: newListCollector(r.listNodesInScope)},
-		{Name: "pools.json", About: "pools", Get: newListCollector(r.listPoolsInScope)},
-		{Name: "shares.json", About: "shares and volumes with their replicas", Get: newListCollector(r.listSharesInScope)},
-		{Name: "events.json", About: "recent events", Get: newListCollector(r.listEventsInScope)},
+		{Name: "nodes.json", About: "nodes", Get: newBundlePartFromList(r.listNodesInScope)},
+		{Name: "pools.json", About: "pools", Get: newBundlePartFromList(r.listPoolsInScope)},
+		{Name: "shares.json", About: "shares and volumes with their replicas", Get: newBundlePartFromList(r.listSharesInScope)},
+		{Name: "events.json", About: "recent events", Get: newBundlePartFromList(r.listEventsInScope)},
 		{Name: "why.txt", About: "output of cairn why for each unhealthy resource", Get: r.explainUnhealthyResources},
 	}
 }
@@ -45,9 +45,9 @@ const everyProject = "*"
 // one.
 const consistentReadTimeout = 10 * time.Second
 
-// newListCollector returns a function that calls the list function and formats its items as a file
-// of a support bundle.
-func newListCollector[M proto.Message](list func(context.Context, listScope) ([]M, error)) func(context.Context) ([]byte, error) {
+// newBundlePartFromList returns a function that produces one file of a support bundle. The function
+// lists resources with the given callback and encodes them as redacted JSON lines.
+func newBundlePartFromList[M proto.Message](list func(context.Context, listScope) ([]M, error)) func(context.Context) ([]byte, error) {
 	return func(ctx context.Context) ([]byte, error) {
 		items, problem := listWithStaleFallback(ctx, list)
 		lines, err := support.RedactedJSONLines(items)
@@ -55,9 +55,9 @@ func newListCollector[M proto.Message](list func(context.Context, listScope) ([]
 	}
 }
 
-// listWithStaleFallback lists everything that the user may see, with a consistent read. If that
-// fails, for example without a quorum, it returns a node's stale state together with an error that
-// says so.
+// listWithStaleFallback lists the resources visible to the user, with a consistent read. If that
+// read fails, for example without a quorum, it retries with a stale read. It then returns the items
+// together with an error that warns that they may be outdated.
 func listWithStaleFallback[M proto.Message](ctx context.Context, list func(context.Context, listScope) ([]M, error)) ([]M, error) {
 	bounded, cancel := context.WithTimeout(ctx, consistentReadTimeout)
 	defer cancel()
@@ -72,8 +72,8 @@ func listWithStaleFallback[M proto.Message](ctx context.Context, list func(conte
 	return items, fmt.Errorf("may be outdated, because only the node's local state could be read: %w", consistentErr)
 }
 
-// listInPermittedProjects calls the list function for all projects. If that is denied, it calls it
-// for the user's own project.
+// listInPermittedProjects lists resources across all projects. If the user lacks permission for
+// that, it lists only the user's own project.
 func listInPermittedProjects[M proto.Message](ctx context.Context, read *pb.Read, list func(context.Context, listScope) ([]M, error)) ([]M, error) {
 	items, err := list(ctx, listScope{everyProject, read})
 	if errors.Is(err, cairn.ErrDenied) {
@@ -118,7 +118,8 @@ func (r *runner) listEventsInScope(ctx context.Context, e listScope) ([]*pb.Even
 	}
 }
 
-// unhealthyResource identifies a resource for the Why RPC, and holds its display name.
+// unhealthyResource names a resource whose problems a support bundle explains. It holds the
+// reference to send in the Why RPC and the name to display.
 type unhealthyResource struct{ resource, name string }
 
 // maxExplained limits how many unhealthy resources a support bundle explains.
@@ -146,7 +147,7 @@ func (r *runner) explainUnhealthyResources(ctx context.Context) ([]byte, error) 
 			return nil
 		})
 	}
-	_ = calls.Wait() // Errors are collected in failures.
+	_ = calls.Wait() // The goroutines store their errors in the failures slice and always return nil.
 	var out bytes.Buffer
 	for i := range all {
 		out.Write(texts[i].Bytes())

@@ -16,9 +16,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// taskView returns the table definition for tasks. It looks up the current name of a task's share
-// in the names map, and falls back to the name or ID that the task recorded.
-func taskView(names map[string]string) view[*pb.Task] {
+// newTaskTableView returns the table definition for tasks. It looks up the current name of a task's
+// share in the names map, and falls back to the name or ID that the task recorded.
+func newTaskTableView(names map[string]string) view[*pb.Task] {
 	return view[*pb.Task]{
 		ref: taskRef,
 		columns: []Column[*pb.Task]{
@@ -118,7 +118,7 @@ that has ended in the last 24 hours.`,
 			for _, share := range shares {
 				names[share.GetId()] = share.GetName()
 			}
-			return r.print(taskView(names).listResult(tasks, r.withProjectSuffix("no tasks")))
+			return r.print(newTaskTableView(names).newListResult(tasks, r.appendProjectName("no tasks")))
 		},
 	})
 	cmd.Flags().BoolVar(&in.Running, "running", false, "only running tasks")
@@ -173,7 +173,7 @@ func (a *App) newTaskShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(taskView(map[string]string{resp.GetTask().GetShare(): share}).detailResult(resp.GetTask()))
+			return r.print(newTaskTableView(map[string]string{resp.GetTask().GetShare(): share}).newDetailResult(resp.GetTask()))
 		},
 	})
 }
@@ -206,9 +206,9 @@ With a share, wait for all of its running tasks; if none is running, report the 
 				r.printWarnings(tasks[i].GetWarnings())
 			}
 			if id != "" {
-				return r.print(taskView(names).rowResult(tasks[0]))
+				return r.print(newTaskTableView(names).newRowResult(tasks[0]))
 			}
-			return r.print(taskView(names).listResult(tasks, "no tasks of "+shareNameToRef(share)))
+			return r.print(newTaskTableView(names).newListResult(tasks, "no tasks of "+shareNameToRef(share)))
 		},
 	})
 }
@@ -257,7 +257,7 @@ rebalance can be cancelled, a revert only while it waits for its nodes.`,
 				ref = taskRef(resp.GetTask())
 			}
 			r.printIfDryRun("cancel the %s of %s", resp.GetTask().GetKind(), ref)
-			return r.print(taskView(map[string]string{resp.GetTask().GetShare(): share}).rowResult(resp.GetTask()))
+			return r.print(newTaskTableView(map[string]string{resp.GetTask().GetShare(): share}).newRowResult(resp.GetTask()))
 		},
 	})
 }

@@ -58,7 +58,7 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 				return err
 			}
 			r.printIfDryRun("create %s", typeRef(resp.GetType()))
-			return r.print(typeView.rowResult(resp.GetType()))
+			return r.print(typeView.newRowResult(resp.GetType()))
 		},
 	})
 	cmd.Flags().Var(&specs, "spec", "extra spec; may be repeated")
@@ -76,7 +76,7 @@ func (a *App) newTypeListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(typeView.listResult(resp.GetTypes(), "no share types"))
+			return r.print(typeView.newListResult(resp.GetTypes(), "no share types"))
 		},
 	})
 }
@@ -89,7 +89,7 @@ func (a *App) newTypeShowCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(typeView.detailResult(resp.GetType()))
+			return r.print(typeView.newDetailResult(resp.GetType()))
 		},
 	})
 }

@@ -110,7 +110,7 @@ func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
 		}
 		r.notef("give %s only to %s: anyone who has the file can set CAIRN_CONFIG to it and act as that user", u.out, u.name)
 	}
-	return r.print(userView.rowResult(resp.GetUser()))
+	return r.print(userView.newRowResult(resp.GetUser()))
 }
 
 func (a *App) newUserListCmd() *cobra.Command {
@@ -121,7 +121,7 @@ func (a *App) newUserListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(userView.listResult(resp.GetUsers(), "no users"))
+			return r.print(userView.newListResult(resp.GetUsers(), "no users"))
 		},
 	})
 }

@@ -74,7 +74,7 @@ func (a *App) newUserRolesCmd() *cobra.Command {
 				}
 				all = append(all, page.GetGrants()...)
 				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-					return r.print(grantView.listResult(all, "no roles"))
+					return r.print(grantView.newListResult(all, "no roles"))
 				}
 			}
 		},

@@ -116,7 +116,7 @@ func (a *App) newUserTokenListCmd() *cobra.Command {
 				}
 				all = append(all, page.GetTokens()...)
 				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-					return r.print(apiTokenView.listResult(all, "no API tokens"))
+					return r.print(apiTokenView.newListResult(all, "no API tokens"))
 				}
 			}
 		},

@@ -105,8 +105,8 @@ func readInitiatorName() (string, error) {
 	return "", fmt.Errorf("%s: has no line that begins with InitiatorName=", file)
 }
 
-// resolveInitiator returns the given iSCSI initiator name. If none is given and the volume needs
-// one, it returns this machine's.
+// resolveInitiator returns the iSCSI initiator name for an attachment. An explicit name takes
+// precedence. Otherwise, for an iSCSI volume, it returns this machine's initiator name.
 func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string, error) {
 	if explicit != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
 		return explicit, nil
@@ -157,7 +157,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if readOnly {
 				level = cairn.AccessRO
 			}
-			found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: volumes.ref(args[0])})
+			found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: volumes.withKindPrefix(args[0])})
 			if err != nil {
 				return err
 			}
@@ -177,14 +177,14 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 
 func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool) error {
 	attachment, err := r.attachAndWait(ctx, in)
-	ref := volumes.ref(in.GetVolume())
+	ref := volumes.withKindPrefix(in.GetVolume())
 	switch {
 	case err != nil:
 		return err
 	case r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
-		return r.print(attachmentView.rowResult(attachment))
+		return r.print(attachmentView.newRowResult(attachment))
 	}
-	res, url := attachmentView.rowResult(attachment), attachmentURL(attachment)
+	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
 			return err
@@ -206,7 +206,7 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 	if err != nil {
 		return nil, err
 	}
-	attachment, ref := resp.GetAttachment(), volumes.ref(in.GetVolume())
+	attachment, ref := resp.GetAttachment(), volumes.withKindPrefix(in.GetVolume())
 	err = r.waitForOperation(ctx, ref, in, resp)
 	if failed := (*client.TaskError)(nil); errors.As(err, &failed) && failed.Task.GetFault().GetCode() == string(cairn.FaultExport) {
 		err = preconditionf("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.suggestCommand("cairn why %s", ref))
@@ -248,7 +248,7 @@ cairn volume detach db --host web1`,
 }
 
 func detachVolume(ctx context.Context, r *runner, volume, host string, here bool) error {
-	ref := volumes.ref(volume)
+	ref := volumes.withKindPrefix(volume)
 	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: ref})
 	if err != nil {
 		return err
@@ -286,7 +286,7 @@ func (a *App) newVolumeAttachmentsCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(attachmentView.listResult(resp.GetAttachments(), volumes.ref(name)+" is not attached to any host"))
+			return r.print(attachmentView.newListResult(resp.GetAttachments(), volumes.withKindPrefix(name)+" is not attached to any host"))
 		},
 	})
 }

@@ -15,17 +15,18 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// diskTimeout bounds a handshake with an NBD server, and tailTimeout the write of a partial sector.
+// diskTimeout limits the handshake with an NBD server. tailTimeout limits the write of an image's
+// last, partial sector.
 const (
 	diskTimeout = 10 * time.Second
-	// long, because the server may have to flush gigabytes before it acknowledges the write
+	// This timeout is long because the server may flush gigabytes before it acknowledges the write.
 	tailTimeout = 30 * time.Minute
 )
 
 // attachedDisk is a volume that is attached temporarily for an import or export.
 type attachedDisk struct {
 	diskimage.Disk
-	url string // for NBD; empty for iSCSI
+	url string // NBD URL of the volume; empty for iSCSI
 	ca  *x509.CertPool
 }
 
@@ -39,8 +40,8 @@ func (r *runner) runVolumeImportOrExport(ctx context.Context, ref string, task *
 		}
 		disk := attachedDisk{url: attachmentURL(attachment), ca: x509.NewCertPool()}
 		disk.ca.AppendCertsFromPEM(r.config.CA)
-		// Give qemu-img a local tunnel that handles TLS. For its own TLS, qemu-img needs the CA in
-		// a directory, which would be left behind if this command were killed.
+		// Connect qemu-img through a local tunnel that handles TLS. To use TLS itself, qemu-img
+		// would need the CA in a temporary directory, which a killed command would leave behind.
 		tunnel, err := client.OpenTunnel(ctx, at.GetTargetPortal(), disk.ca, diskTimeout)
 		if err != nil {
 			return err

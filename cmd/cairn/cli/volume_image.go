@@ -76,7 +76,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if err != nil {
 		return err
 	}
-	err = r.runVolumeImportOrExport(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
+	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
 		return disk.writeImage(ctx, image, in.GetSize())
 	})
 	if err != nil {
@@ -86,7 +86,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if err != nil {
 		return err
 	}
-	return r.print(shareView.rowResult(found.GetShare()))
+	return r.print(shareView.newRowResult(found.GetShare()))
 }
 
 func (r *runner) openImage(ctx context.Context, file string, options diskimage.Options) (*diskimage.Image, error) {
@@ -116,7 +116,7 @@ Without --format, the extension of FILE selects the format: .raw, .img or .iso (
 			if cmd.Flags().Changed("format") {
 				declared = format
 			}
-			return exportVolume(ctx, r, volumes.ref(args[0]), args[1], declared)
+			return exportVolume(ctx, r, volumes.withKindPrefix(args[0]), args[1], declared)
 		},
 	})
 	cmd.Flags().Var(&enumFlag{&format, diskimage.Formats()}, "format", "`FORMAT` of the image: "+strings.Join(diskimage.Formats(), ", "))

@@ -22,7 +22,8 @@ import (
 // to the cluster.
 const diskCommand = "disk"
 
-// checkLocalAttach verifies that --here can work on this machine, before any request is sent.
+// checkLocalAttach checks that a volume can be attached to this machine with --here. The user must
+// be root and must not also pass --host.
 func checkLocalAttach(hostFlag string) error {
 	switch {
 	case hostFlag != "":

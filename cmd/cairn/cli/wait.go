@@ -157,8 +157,8 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	return string(kind) + ": " + why
 }
 
-// annotateWaitError adds the task's last state and a follow-up command to a timeout or
-// interruption. It returns other errors unchanged.
+// annotateWaitError extends a timeout or interruption error with the task's last state and a
+// command to run next. It returns other errors unchanged.
 func annotateWaitError(ref, last, nextCommand string, err error) error {
 	switch {
 	case err == nil:

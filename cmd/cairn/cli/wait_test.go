@@ -141,9 +141,9 @@ func TestProgressIsSilentWithoutTerminal(t *testing.T) {
 	}
 }
 
-// TestProgressOnTerminal checks that progress appears if stderr is a terminal, and is erased at the
-// end.
-func TestProgressOnTerminal(t *testing.T) {
+// TestProgressIsShownAndErasedOnTerminal checks that progress appears if stderr is a terminal, and
+// is erased at the end.
+func TestProgressIsShownAndErasedOnTerminal(t *testing.T) {
 	o := newFakeServer(t).runCommand(t.Context(), invocation{args: []string{"share", "create", "new", "--size", "1GiB", "-o", "name"}, terminals: "stderr"})
 	if o.code != exitOK || o.stdout != "share/new\n" {
 		t.Fatalf("exit code %d: %q, %q", o.code, o.stdout, o.stderr)
@@ -226,8 +226,8 @@ func TestInterruptedPromptSendsNothing(t *testing.T) {
 	}
 }
 
-// TestRejectedNodeLeaveUndoesDrain checks that the node stays and the drain is undone if a share
-// arrives between the dry run and the drain.
+// TestRejectedNodeLeaveUndoesDrain simulates a share that lands on a node after `cairn node leave`
+// has found the node empty. The command must undo its drain and keep the node in the cluster.
 func TestRejectedNodeLeaveUndoesDrain(t *testing.T) {
 	srv := newFakeServer(t)
 	srv.queueStateChanges(func() { srv.sharesOnNode = []string{"default/late"} })
