@@ -22,7 +22,7 @@ import (
 // Config describes a development cluster.
 type Config struct {
 	Nodes      int       // number of nodes, 1 to MaxNodes
-	DataDir    string    // created if missing; an existing cluster in it is restarted
+	DataDir    string    // directory of the cluster, created if missing; an existing cluster in it is restarted
 	Executable string    // path of the cairn binary
 	Out        io.Writer // receives two shell export lines when the cluster is ready
 	Progress   io.Writer // receives a line for every step
@@ -53,7 +53,7 @@ func Run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	fmt.Fprintf(cfg.Out, "export CAIRN_CONFIG=%s\nexport CAIRN_ADDR=%s\n", shellQuote(cluster.admin), strings.Join(cluster.addresses(), ","))
-	return cluster.wait(ctx)
+	return cluster.waitForCancelOrExit(ctx)
 }
 
 // cluster holds the members and their processes.
@@ -61,11 +61,11 @@ type cluster struct {
 	config    Config
 	admin     string // path of the administrator's client configuration
 	members   []member
-	processes []*tool.Process // indexed like members; nil if the member was not started
+	processes []*tool.Process // server processes, in the order of members; nil if the member was not started
 }
 
-// start starts all existing members before it waits for any of them, because one alone may have no
-// quorum. It then joins the remaining members.
+// start starts the cluster's servers. It launches all existing members before it waits for any of
+// them, because one alone may have no quorum. It then joins the remaining members.
 func (c *cluster) start(ctx context.Context) error {
 	var err error
 	if c.members, err = prepareMembers(c.config); err != nil {
@@ -86,7 +86,7 @@ func (c *cluster) start(ctx context.Context) error {
 	}
 	for i, m := range c.members {
 		if c.processes[i] == nil {
-			if err := c.join(ctx, m); err != nil {
+			if err := c.joinMember(ctx, m); err != nil {
 				return fmt.Errorf("node %s: %w", m.name, err)
 			}
 			if err := c.startServer(i); err != nil {
@@ -119,8 +119,8 @@ func (c *cluster) initClusterIfNew(first member) error {
 	return c.writeClientFiles(first)
 }
 
-// join creates a join token and adds the member to the cluster.
-func (c *cluster) join(ctx context.Context, m member) error {
+// joinMember creates a join token and adds the member to the cluster.
+func (c *cluster) joinMember(ctx context.Context, m member) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	api, err := c.dial()
@@ -210,9 +210,9 @@ func (c *cluster) addresses() []string {
 	return all
 }
 
-// wait returns when ctx is cancelled, which is the normal way to stop the cluster, or when all
-// servers have exited.
-func (c *cluster) wait(ctx context.Context) error {
+// waitForCancelOrExit returns when ctx is cancelled, which is the normal way to stop the cluster,
+// or when all servers have exited.
+func (c *cluster) waitForCancelOrExit(ctx context.Context) error {
 	ended := make(chan int, len(c.processes))
 	for i, process := range c.processes {
 		go func() {
@@ -231,8 +231,8 @@ func (c *cluster) wait(ctx context.Context) error {
 	return fmt.Errorf("every server has exited: %w", cairn.ErrUnavailable)
 }
 
-// stop stops all servers concurrently. Stopping them in sequence would lose quorum halfway and then
-// wait for it.
+// stop stops all servers concurrently. If they stopped in sequence, the last ones would wait for a
+// quorum that no longer exists.
 func (c *cluster) stop() {
 	var stopping sync.WaitGroup
 	for i, process := range c.processes {

@@ -40,7 +40,7 @@ func prepareMembers(cfg Config) ([]member, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 		if _, err := os.Stat(m.configFile); os.IsNotExist(err) {
-			if err := writeConfig(m.configFile, dir, name, cfg.PoolSize, i); err != nil {
+			if err := writeServerConfig(m.configFile, dir, name, cfg.PoolSize, i); err != nil {
 				return nil, err
 			}
 		} else if err != nil {
@@ -79,8 +79,8 @@ func findFreePorts(member int) (ports [4]int, err error) {
 	return ports, nil
 }
 
-// writeConfig writes a configuration with free ports. Later runs reuse these ports.
-func writeConfig(file, dir, name, poolSize string, number int) error {
+// writeServerConfig writes a configuration with free ports. Later runs reuse these ports.
+func writeServerConfig(file, dir, name, poolSize string, number int) error {
 	ports, err := findFreePorts(number)
 	if err != nil {
 		return err
@@ -139,8 +139,9 @@ func nodeUpCondition(name string) func(context.Context, *client.Client) (bool, e
 	}
 }
 
-// healthyCondition returns a condition that queries the node's own /healthz. The node's record in
-// the replicated state is not enough: it may still list the pools and protocols of an earlier run.
+// healthyCondition returns a check for waitUntil that queries the node's own /healthz. The node's
+// record in the replicated state is not enough: it may still list the pools and protocols of an
+// earlier run.
 func (c *cluster) healthyCondition(m member) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, _ *client.Client) (bool, error) {
 		cfg, err := client.LoadConfig(c.admin)
