@@ -21,7 +21,7 @@ import (
 func Machine(config node.Config) []Check {
 	checks := []Check{
 		{"open files", func(context.Context) Finding { return checkOpenFileLimit(config.DataDir) }},
-		{"space for state", func(context.Context) Finding { return checkStateSpace(config.DataDir) }},
+		{"space for state", func(context.Context) Finding { return checkFreeSpaceForRaftState(config.DataDir) }},
 		{"clock", func(context.Context) Finding { return checkClockSync() }},
 	}
 	for _, name := range node.Modules(config) {
@@ -83,10 +83,11 @@ func checkOpenFileLimit(dataDir string) Finding {
 	return problemFinding("/proc/%s/limits does not show the limit of open files", process)
 }
 
-// minStateSpace is the space that the Raft log and two snapshots of a large state need.
+// minStateSpace is the free disk space needed for the Raft log and two Raft snapshots of a large
+// cluster.
 const minStateSpace = 2 << 30
 
-func checkStateSpace(dataDir string) Finding {
+func checkFreeSpaceForRaftState(dataDir string) Finding {
 	var space unix.Statfs_t
 	dir := dataDir
 	for errors.Is(unix.Statfs(dir, &space), unix.ENOENT) && dir != "/" { // The data directory may not exist yet.

@@ -82,11 +82,12 @@ func checkLargePackets(ctx context.Context, one Node, roots *x509.CertPool) Find
 	} else if err != nil {
 		return problemFinding("%s at %s: %v", one.Name, one.HTTP, err)
 	}
-	return compareMTU(one, conn.(*tls.Conn).NetConn().(*net.TCPConn))
+	return compareLocalAndPeerMTU(one, conn.(*tls.Conn).NetConn().(*net.TCPConn))
 }
 
-// compareMTU compares the packet size that the peer accepts with the MTU of the local interface.
-func compareMTU(one Node, conn *net.TCPConn) Finding {
+// compareLocalAndPeerMTU compares the packet size that the peer accepts with the MTU of the local
+// interface.
+func compareLocalAndPeerMTU(one Node, conn *net.TCPConn) Finding {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return problemFinding("%s: %v", one.Name, err)

@@ -35,7 +35,8 @@ func optionalChecks(config node.Config) (checks []Check) {
 	return checks
 }
 
-// checkAdvertiseHost resolves the host, as gossip does when the server starts.
+// checkAdvertiseHost checks that the advertised host name resolves. The gossip layer needs to
+// resolve it when the server starts.
 func checkAdvertiseHost(ctx context.Context, host string) Finding {
 	addresses, err := net.DefaultResolver.LookupHost(ctx, host)
 	if err != nil {
@@ -51,7 +52,9 @@ func checkDistinctPoolPaths(pools []node.PoolConfig) Finding {
 			continue
 		}
 		path, err := filepath.EvalSymlinks(pool.Path)
-		if err != nil { // checkPool reports this error, unless the server will create the directory.
+		// Fall back to the unresolved path. checkPool reports the error, unless the server will
+		// create the directory.
+		if err != nil {
 			path = filepath.Clean(pool.Path)
 		}
 		if owner, taken := owners[path]; taken {

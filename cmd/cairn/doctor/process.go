@@ -24,8 +24,9 @@ func bindAddress(ctx context.Context, a address) (io.Closer, error) {
 	return l.Listen(ctx, a.network, a.address)
 }
 
-// isBoundByServer reports whether the server of this data directory or one of its children listens
-// on the port. Checking TCP is enough, because the server binds each of its UDP ports over TCP too.
+// isBoundByServer reports whether the Cairn server that uses dataDir, or one of its child
+// processes, listens on the port. Checking TCP is enough, because the server binds each of its UDP
+// ports over TCP too.
 func isBoundByServer(a address, dataDir string) bool {
 	_, text, _ := net.SplitHostPort(a.address)
 	number, err := net.LookupPort(a.network, text)

@@ -35,7 +35,7 @@ func Server(config node.Config) []Check {
 		checks = append(checks, Check{"pool " + pool.Name, func(ctx context.Context) Finding { return checkPool(ctx, config, pool) }})
 	}
 	if config.ISCSI != nil && config.ISCSI.Server == node.ISCSITgt {
-		checks = append(checks, Check{"tool tgtd", func(context.Context) Finding { return checkInstalled("tgtd", "tgt") }})
+		checks = append(checks, Check{"tool tgtd", func(context.Context) Finding { return checkProgramInstalled("tgtd", "tgt") }})
 	}
 	if config.NFS != nil && config.NFS.Server == node.NFSKernel {
 		checks = append(checks, Check{"NFS server", checkNFSServer})
@@ -113,8 +113,9 @@ func checkToolVersion(ctx context.Context, one version.Tool) Finding {
 	return okFinding("%s", found)
 }
 
-// checkInstalled checks that a program without a version query is installed.
-func checkInstalled(name, pkg string) Finding {
+// checkProgramInstalled checks that a program is installed. It is for programs that cannot report
+// their version.
+func checkProgramInstalled(name, pkg string) Finding {
 	path, err := tool.Find(name)
 	if err != nil {
 		return problemFinding("%s; install the package %s", errorTextWithoutSentinel(err), pkg)
@@ -228,7 +229,7 @@ func portChecks(config node.Config) (checks []Check) {
 					return problemFinding("%s %q: is also the port of %s; choose another one", one.key, one.address, other.key)
 				}
 			}
-			return checkPort(ctx, one, config.DataDir)
+			return checkPortAvailable(ctx, one, config.DataDir)
 		}})
 	}
 	return checks
@@ -238,16 +239,16 @@ func portChecks(config node.Config) (checks []Check) {
 func (a address) conflictsWith(b address) bool {
 	x, errX := net.ResolveTCPAddr("tcp", a.address)
 	y, errY := net.ResolveTCPAddr("tcp", b.address)
-	if errX != nil || errY != nil { // checkPort reports the error when it binds the address.
+	if errX != nil || errY != nil { // checkPortAvailable reports the error when it binds the address.
 		return false
 	}
 	isWildcard := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
 	return a.network == b.network && x.Port == y.Port && x.Port != 0 && (x.IP.Equal(y.IP) || isWildcard(x.IP) || isWildcard(y.IP))
 }
 
-// checkPort briefly binds an address to check that it is free. The address may also be in use by
-// the server of this data directory.
-func checkPort(ctx context.Context, a address, dataDir string) Finding {
+// checkPortAvailable briefly binds an address to check that it is free. The check also passes if
+// the Cairn server that uses dataDir has bound the address.
+func checkPortAvailable(ctx context.Context, a address, dataDir string) Finding {
 	closer, err := bindAddress(ctx, a)
 	switch {
 	case errors.Is(err, unix.EADDRINUSE) && isBoundByServer(a, dataDir):
