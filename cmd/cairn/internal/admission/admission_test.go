@@ -237,7 +237,7 @@ func TestDecodingIsBounded(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err := newCodec(encoding.GetCodecV2("proto")).Unmarshal(mem.BufferSlice{mem.SliceBuffer(test.data)}, &pb.CreateSharesRequest{})
+		err := newLimitingCodec(encoding.GetCodecV2("proto")).Unmarshal(mem.BufferSlice{mem.SliceBuffer(test.data)}, &pb.CreateSharesRequest{})
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, test.want) || allocated > 16<<20 {
 			t.Errorf("%s: allocated %d MiB: %v, want %v", name, allocated>>20, err, test.want)

@@ -37,22 +37,22 @@ const (
 )
 
 // LimitAPIListener limits the connections of the gRPC port. Its server must be set up with
-// APICredentials and APIOptions.
+// WrapAPICredentials and APIServerOptions.
 func LimitAPIListener(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 
-// APICredentials wraps transport credentials so that they identify connections from users, whose
-// calls are limited. Connections from nodes are not limited.
+// WrapAPICredentials wraps transport credentials so that the handshake tells users' connections
+// from nodes' connections. Only the calls of users are limited.
 func APICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return &userCredentials{TransportCredentials: inner, users: make(map[string]*user)}
 }
 
-// APIOptions returns gRPC server options that limit the calls on the user connections that
-// APICredentials identified. The options must precede other interceptors.
+// APIServerOptions returns gRPC server options that enforce the limits on users' calls. The server
+// must also use WrapAPICredentials. Pass these options before any other interceptors.
 func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.ForceServerCodecV2(newCodec(inner)),
+		grpc.ForceServerCodecV2(newLimitingCodec(inner)),
 		grpc.MaxHeaderListSize(maxMetadataBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(admitCall),
@@ -81,7 +81,8 @@ func (c *userCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.A
 	if err != nil || !isTLS {
 		return conn, info, err
 	}
-	// A certificate that names neither a user nor a node is limited too, and rejected later.
+	// Exempt only nodes from the limits. A certificate that names neither a user nor a node is
+	// rejected later.
 	subject, err := identity.PeerOf(secure.ConnectionState())
 	limited := unwrapLimitedConn(conn)
 	if limited == nil || err == nil && subject.Kind == identity.SubjectNode {
@@ -128,7 +129,7 @@ func (c *userConn) Read(p []byte) (int, error) {
 // userCall is the context value of a user's call.
 type userCall struct {
 	conn  *userConn
-	timer *time.Timer // cancels the call; runs while a request is being received
+	timer *time.Timer // cancels the call if receiving a request takes too long
 }
 
 type userCallKey struct{}
@@ -154,8 +155,8 @@ func admitCall(ctx context.Context, _ *tap.Info) (context.Context, error) {
 	return context.WithValue(ctx, userCallKey{}, userCall{address.conn, timer}), nil
 }
 
-// limitUnaryCall stops the receive timer of a user's call, and wraps the response so that the codec
-// counts it against the user's budget of unsent bytes.
+// limitUnaryCall is an interceptor that stops the receive timeout of a user's call. It also wraps
+// the response, so that the codec counts it against the user's limit of unsent response bytes.
 func limitUnaryCall(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	call, ok := ctx.Value(userCallKey{}).(userCall)
 	if !ok {

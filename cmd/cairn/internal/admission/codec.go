@@ -12,19 +12,22 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxFields bounds the values in a request of the public API. An empty message takes two bytes on
-// the wire and hundreds once decoded, so the size limit alone does not bound memory.
+// maxFields limits the number of field values in a request of the public API. The size limit alone
+// does not bound memory: an empty message takes two bytes on the wire, but hundreds once decoded.
 const maxFields = 16384
 
-// newCodec returns a codec that rejects public API requests with too many values before inner
-// decodes them. The codec also accounts for responses that users have not read.
-func newCodec(inner encoding.CodecV2) encoding.CodecV2 {
+// newLimitingCodec wraps a gRPC codec. The wrapper rejects public API requests with more than
+// maxFields values before decoding them. It also tracks the size of responses that users have not
+// read.
+func newLimitingCodec(inner encoding.CodecV2) encoding.CodecV2 {
 	return codec{inner, make([]byte, 0, 2<<10)}
 }
 
 type codec struct {
 	encoding.CodecV2
-	empty []byte // backs sentMarker's empty buffer; gRPC returns a buffer to its pool only if it has enough capacity
+	// empty is the memory behind the zero-length buffer of each sentMarker. It needs spare
+	// capacity, because gRPC does not return small buffers to their pool.
+	empty []byte
 }
 
 // Unmarshal implements encoding.CodecV2.

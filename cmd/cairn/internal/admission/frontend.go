@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// FrontEnds applies the limits of the API port to calls from the console and the JSON API, which it
-// counts separately from gRPC calls. Pass only the names of authenticated users to its methods.
+// FrontEnds limits calls from the web console and the JSON API. It uses the same limits as the gRPC
+// port, but separate counters. Pass only the names of authenticated users to its methods.
 type FrontEnds struct {
 	mu    sync.Mutex
 	calls int
@@ -55,7 +55,8 @@ func (f *FrontEnds) AcquireCallSlot(name string) (release func(), err error) {
 	}, nil
 }
 
-// AdmitRequest rejects a message that is too large, and waits while the user sends too fast.
+// AdmitRequest rejects a request that is too large, and delays one that exceeds the user's rate
+// limit.
 func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto.Message) error {
 	size := proto.Size(request)
 	if size > maxRequestBytes {

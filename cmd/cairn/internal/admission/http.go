@@ -17,20 +17,21 @@ const (
 	// maxHeaderBytes leaves space for a long path, the same path in a Destination header, and a
 	// certificate.
 	maxHeaderBytes = 64 << 10
-	// stallTimeout applies to a request's body and response unless its handler sets deadlines.
+	// stallTimeout limits reading a request's body and writing its response, unless the handler
+	// sets its own deadlines.
 	stallTimeout = 2 * time.Minute
 )
 
 // LimitHTTPListener limits the connections of the HTTP port. Its server must be set up with
-// LimitHTTP.
+// LimitHTTPRequests.
 func LimitHTTPListener(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: 2048, PerClient: 1024})
 }
 
 type connKey struct{}
 
-// LimitHTTP makes a TLS server count its requests against the limits of its port. clientOf returns
-// the client to charge for a request, or "" for a request that is always served.
+// LimitHTTPRequests makes an HTTPS server enforce the request limits of its listener. The clientOf
+// function returns the client that a request counts against, or "" to exempt the request.
 func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 	next := server.Handler
 	server.MaxHeaderBytes = maxHeaderBytes
@@ -38,8 +39,9 @@ func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 		return context.WithValue(ctx, connKey{}, unwrapLimitedConn(conn))
 	}
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Set deadlines, because after the handler returns net/http drains the body and flushes the
-		// response without any. Setting a deadline fails only if the connection is already closed.
+		// After the handler returns, net/http drains the body and flushes the response with no
+		// timeout, so set deadlines for both. Setting a deadline fails only if the connection is
+		// already closed.
 		control := http.NewResponseController(w)
 		limitBody := func() {
 			if r.ContentLength != 0 {
@@ -66,7 +68,8 @@ func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 	})
 }
 
-// WithWriteTimeout disconnects clients that do not read the response of next.
+// WithWriteTimeout wraps a handler so that clients that do not read the response in time are
+// disconnected.
 func WithWriteTimeout(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Setting the deadline fails only if the connection is already closed.

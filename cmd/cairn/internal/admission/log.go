@@ -65,10 +65,10 @@ func (h limitedHandler) Handle(ctx context.Context, record slog.Record) error {
 	if record.Level >= slog.LevelError {
 		limit = maxErrorValueBytes
 	}
-	short := slog.NewRecord(record.Time, record.Level, truncate(record.Message, limit), record.PC)
+	short := slog.NewRecord(record.Time, record.Level, truncateMiddle(record.Message, limit), record.PC)
 	record.Attrs(func(a slog.Attr) bool {
 		if text := a.Value.Resolve().String(); len(text) > limit {
-			a.Value = slog.StringValue(truncate(text, limit))
+			a.Value = slog.StringValue(truncateMiddle(text, limit))
 		}
 		short.AddAttrs(a)
 		return true
@@ -86,9 +86,9 @@ func (h limitedHandler) WithGroup(name string) slog.Handler {
 	return limitedHandler{h.Handler.WithGroup(name), h.budget}
 }
 
-// truncate shortens text by removing its middle. It keeps the end, because an error's cause comes
-// last.
-func truncate(text string, limit int) string {
+// truncateMiddle shortens text by removing its middle. It keeps the end, because an error's cause
+// comes last.
+func truncateMiddle(text string, limit int) string {
 	if len(text) <= limit {
 		return text
 	}

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// A call ends when its response is queued. If the client does not read, the responses stay in
-// memory although no call is in progress, so they have a budget of their own.
+// These constants limit the memory of responses that a client has not read. The limit on concurrent
+// calls does not cover them, because a call ends as soon as its response is queued.
 const (
 	maxUnsentBytes = 128 << 20 // limit of unsent response bytes per user
 	memoryPerCall  = 4 << 10   // bytes that gRPC retains per call besides the response
@@ -35,8 +35,8 @@ func (u *unsentBudget) add(bytes int64) bool {
 	return u.userTotal.Add(bytes) <= maxUnsentBytes
 }
 
-// close returns all of the connection's bytes to the budget, because gRPC does not free the buffers
-// of a failed connection.
+// close subtracts the connection's unsent bytes from its user's total. gRPC never frees the buffers
+// of a failed connection, so they would otherwise count forever.
 func (u *unsentBudget) close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -50,8 +50,8 @@ type userResponse struct {
 	conn    *userConn
 }
 
-// Marshal implements encoding.CodecV2. It disconnects a user who exceeds the budget, because
-// returning an error would wrongly report that the call failed.
+// Marshal implements encoding.CodecV2. If the user has too many unsent response bytes, it closes
+// the connection. Returning an error instead would wrongly report that the call failed.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	response, ok := v.(userResponse)
 	if !ok {
