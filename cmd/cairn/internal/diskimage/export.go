@@ -64,8 +64,8 @@ func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	if err != nil {
 		return fmt.Errorf("image %s: %w", e.Path, err)
 	}
-	// This descriptor was opened before qemu-img's, so Sync also reports write errors that qemu-img
-	// ignored.
+	// Sync the file. It was opened here before qemu-img opened it, so Sync also reports write
+	// errors that qemu-img ignored.
 	if err := file.Sync(); err != nil {
 		return userErrorf(cairn.ErrPrecondition, "image %s: cannot be stored: %v; check the disk and its free space", e.Path, errors.Unwrap(err))
 	}

@@ -139,7 +139,9 @@ func formatFromName(name string) string {
 	return ""
 }
 
-// chooseImportFormat reconciles the signature of a file with its name and the declared format.
+// chooseImportFormat chooses the format of an image to import. It considers the format detected
+// from the content, the file name's extension and the format that the user declared. It returns an
+// error if they conflict.
 func chooseImportFormat(detected, name, declared string) (string, error) {
 	named := formatFromName(name)
 	switch {
@@ -154,7 +156,7 @@ func chooseImportFormat(detected, name, declared string) (string, error) {
 	case !slices.Contains(Formats(), detected):
 		return "", invalidf("has format %s; want one of %s; if it is a raw disk, pass --format raw", detected, strings.Join(Formats(), ", "))
 	case named == Raw:
-		return "", errImageOrRawDisk(detected)
+		return "", newAmbiguousFormatError(detected)
 	}
 	return detected, nil
 }

@@ -57,7 +57,7 @@ func Open(ctx context.Context, path string, options Options) (*Image, error) {
 	return image.closeOnError(image.unpackAndInspect(ctx, options))
 }
 
-// Read is like Open, but reads a stream, which it copies to a temporary file.
+// OpenStream is like Open, but reads a stream, which it copies to a temporary file.
 func Read(ctx context.Context, in io.Reader, options Options) (*Image, error) {
 	image := &Image{label: "on standard input"}
 	return image.closeOnError(image.unpackToTempFile(ctx, in, "", options))
@@ -163,8 +163,9 @@ func (i *Image) querySize(ctx context.Context) error {
 	return nil
 }
 
-// checkGuessedFormat accepts a format that was guessed from the content only if the image fills the
-// file. If data follows the image, the file may be a raw disk on which a guest stored an image.
+// checkGuessedFormat verifies an image format that was guessed from the file's content. It accepts
+// the guess only if the image fills the file. If more data follows, the file may be a raw disk on
+// which a guest stored an image.
 func (i *Image) checkGuessedFormat(ctx context.Context, file *layout) error {
 	end := file.end
 	// Ask qemu-img where the image ends, because qcow2 snapshots and bitmaps may follow the data.
@@ -181,7 +182,7 @@ func (i *Image) checkGuessedFormat(ctx context.Context, file *layout) error {
 		end = max(end, report.End)
 	}
 	if file.size-end > maxPadding || file.isFixedVHD {
-		return errImageOrRawDisk(i.Format)
+		return newAmbiguousFormatError(i.Format)
 	}
 	return nil
 }
@@ -229,6 +230,6 @@ func errNeedsBackingFile() error {
 	return invalidf("needs a parent image (backing file); merge them into one image first")
 }
 
-func errImageOrRawDisk(format string) error {
+func newAmbiguousFormatError(format string) error {
 	return invalidf("is either a %s image or a raw disk that contains one; pass --format %[1]s or --format raw", format)
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestImportFormats checks that each kind of image is imported exactly, and rejected if it is
-// truncated.
-func TestImportFormats(t *testing.T) {
+// TestImportOfEachImageFormat checks that each kind of image is imported exactly, and rejected if
+// it is truncated.
+func TestImportOfEachImageFormat(t *testing.T) {
 	f := newFixture(t)
 	for _, args := range []string{
 		"qcow2", "qcow2 -c", "qcow2 -c -o compression_type=zstd", "qcow2 -o compat=0.10",
@@ -121,7 +121,7 @@ func TestInvalidImagesAreRejected(t *testing.T) {
 	vdi[0x4c] = 4
 	vhdx := f.convertDisk("vhdx -o block_size=1M")
 	item := bytes.Index(vhdx, []byte(vhdxParameters))
-	vhdx[item&^0xffff+int(le32(vhdx, item+16))+4] |= 2
+	vhdx[item&^0xffff+int(littleEndian32At(vhdx, item+16))+4] |= 2
 	partitioned := make([]byte, 1<<20)
 	partitioned[450], partitioned[510], partitioned[511] = 0x83, 0x55, 0xaa
 	gpt := bytes.Clone(partitioned)
@@ -135,7 +135,7 @@ func TestInvalidImagesAreRejected(t *testing.T) {
 		nested = f.runCommand("gzip", nested)
 	}
 	repeated := bytes.Clone(qcow)
-	l1 := int(be64(repeated, 40))
+	l1 := int(bigEndian64At(repeated, 40))
 	binary.BigEndian.PutUint32(repeated[36:], 1000)
 	copy(repeated[l1:], bytes.Repeat(repeated[l1:l1+8], 1000))
 	listed := tarMember{"vm.ovf", []byte(`<Envelope xmlns:ovf="o"><References><File ovf:href="a.vmdk"/><File ovf:href="b.vmdk"/></References></Envelope>`)}
@@ -173,9 +173,9 @@ func TestInvalidImagesAreRejected(t *testing.T) {
 	f.expectRejection("disk", qcow, Options{Format: VMDK}, "check --format")
 }
 
-// TestRawDiskIsNotMistakenForImageOnIt checks that a raw disk is never mistaken for an image that
-// its guest stored on it.
-func TestRawDiskIsNotMistakenForImageOnIt(t *testing.T) {
+// TestRawDiskContainingImageIsNotMisdetected checks that a raw disk is never mistaken for an image
+// that its guest stored on it.
+func TestRawDiskContainingImageIsNotMisdetected(t *testing.T) {
 	f := newFixture(t)
 	for kind, inner := range map[string][]byte{
 		"qcow2": f.convertDisk("qcow2"), "vmdk": f.convertDisk("vmdk"), "vdi": f.convertDisk("vdi"), "vpc": f.convertDisk("vpc"),

@@ -11,8 +11,9 @@ import (
 // images of any usual geometry are lower.
 const maxTable = 512 << 20
 
-// layout follows the tables of an image to verify that everything they reference is in the file.
-// It leaves all other validation to qemu-img. After the first error, reads return zeros.
+// layout checks that a disk image is complete. It follows the image's allocation tables and
+// verifies that every referenced range is in the file. It leaves all other validation to qemu-img.
+// After the first error, reads return zeros.
 type layout struct {
 	file io.ReaderAt
 	size int64
@@ -46,11 +47,11 @@ func (l *layout) recordError(err error) {
 	}
 }
 
-func (l *layout) failTruncated() {
+func (l *layout) recordTruncationError() {
 	l.recordError(invalidf("is incomplete: a part of the image lies beyond the end of the file (%d bytes); download or copy it again", l.size))
 }
 
-func (l *layout) failDamaged(part string) {
+func (l *layout) recordCorruptionError(part string) {
 	l.recordError(invalidf("is damaged: its %s is invalid; download or copy it again", part))
 }
 
@@ -58,7 +59,7 @@ func (l *layout) failDamaged(part string) {
 // lies beyond the end.
 func (l *layout) requireRangeInFile(offset, length uint64) {
 	if offset > uint64(l.size) || length > uint64(l.size)-offset {
-		l.failTruncated()
+		l.recordTruncationError()
 		return
 	}
 	l.end = max(l.end, int64(offset+length))
@@ -75,13 +76,14 @@ func (l *layout) read(offset, length uint64) []byte {
 	return data
 }
 
-// readTable reads a range whose length comes from the image itself. It returns nil after an error.
+// readTable reads a metadata table of the image. It checks the length first, because the image
+// itself supplies it. It returns nil after an error.
 func (l *layout) readTable(offset, length uint64) []byte {
 	l.requireRangeInFile(offset, length)
 	// Valid tables do not overlap, so their total size is at most the file size. Without this
 	// limit, a small image could make the check reread one table for hours.
 	if l.tableBytes += length; length > maxTable || l.tableBytes > uint64(l.size) {
-		l.failDamaged("table size")
+		l.recordCorruptionError("table size")
 	}
 	if l.err != nil {
 		return nil
@@ -89,11 +91,11 @@ func (l *layout) readTable(offset, length uint64) []byte {
 	return l.read(offset, length)
 }
 
-func be32(b []byte, at int) uint64 { return uint64(binary.BigEndian.Uint32(b[at:])) }
-func be64(b []byte, at int) uint64 { return binary.BigEndian.Uint64(b[at:]) }
-func le16(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint16(b[at:])) }
-func le32(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint32(b[at:])) }
-func le64(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
+func bigEndian32At(b []byte, at int) uint64    { return uint64(binary.BigEndian.Uint32(b[at:])) }
+func bigEndian64At(b []byte, at int) uint64    { return binary.BigEndian.Uint64(b[at:]) }
+func littleEndian16At(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint16(b[at:])) }
+func littleEndian32At(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint32(b[at:])) }
+func littleEndian64At(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
 
 // checkPartitionsFitDisk rejects a raw disk that ends before its partitions do. A raw disk has no
 // other record of its length.
@@ -112,12 +114,12 @@ func checkPartitionsFitDisk(l *layout) error {
 			return nil // These bytes are boot code, not a partition table.
 		}
 		if kind := start[entry+4]; kind != 0 && kind != gptProtective {
-			end = max(end, (le32(start, entry+8)+le32(start, entry+12))*SectorSize)
+			end = max(end, (littleEndian32At(start, entry+8)+littleEndian32At(start, entry+12))*SectorSize)
 		}
 	}
 	for _, sector := range []int{512, 4096} {
 		if len(start) >= sector+40 && bytes.HasPrefix(start[sector:], []byte(gptMagic)) {
-			backup := min(le64(start, sector+32), math.MaxInt64/4096)
+			backup := min(littleEndian64At(start, sector+32), math.MaxInt64/4096)
 			end = max(end, (backup+1)*uint64(sector))
 		}
 	}

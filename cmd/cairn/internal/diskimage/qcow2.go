@@ -26,34 +26,34 @@ type qcow2 struct {
 
 func (l *layout) checkQCOW2() {
 	header := l.read(0, 104)
-	q := qcow2{layout: l, clusterBits: be32(header, 20), diskSize: be64(header, 24)}
-	if be32(header, 4) >= 3 {
-		q.features = be64(header, 72)
+	q := qcow2{layout: l, clusterBits: bigEndian32At(header, 20), diskSize: bigEndian64At(header, 24)}
+	if bigEndian32At(header, 4) >= 3 {
+		q.features = bigEndian64At(header, 72)
 	}
 	switch {
-	case be64(header, 8) != 0:
+	case bigEndian64At(header, 8) != 0:
 		l.recordError(errNeedsBackingFile())
 	case q.features&qcowDataFile != 0:
 		l.recordError(invalidf("needs an external data file; convert it to a single file with qemu-img convert first"))
-	case be32(header, 32) != 0:
+	case bigEndian32At(header, 32) != 0:
 		l.recordError(invalidf("is encrypted; decrypt it with qemu-img convert first"))
 	case q.clusterBits < 9 || q.clusterBits > 21:
-		l.failDamaged("cluster size")
+		l.recordCorruptionError("cluster size")
 	}
 	if l.err != nil {
 		return
 	}
 	q.cluster = 1 << q.clusterBits
-	refcounts := l.readTable(be64(header, 48), be32(header, 56)*q.cluster)
+	refcounts := l.readTable(bigEndian64At(header, 48), bigEndian32At(header, 56)*q.cluster)
 	for at := 0; at < len(refcounts); at += 8 {
-		if block := be64(refcounts, at) & qcowOffset; block != 0 {
+		if block := bigEndian64At(refcounts, at) & qcowOffset; block != 0 {
 			l.requireRangeInFile(block, q.cluster)
 		}
 	}
-	l1 := l.readTable(be64(header, 40), be32(header, 36)*8)
+	l1 := l.readTable(bigEndian64At(header, 40), bigEndian32At(header, 36)*8)
 	for i := 0; i < len(l1)/8 && l.err == nil; i++ {
 		// Skip unaligned L2 tables, which qemu-img itself rejects.
-		if l2 := be64(l1, 8*i) & qcowOffset; l2 != 0 && l2%q.cluster == 0 {
+		if l2 := bigEndian64At(l1, 8*i) & qcowOffset; l2 != 0 && l2%q.cluster == 0 {
 			q.checkL2Table(uint64(i), l.readTable(l2, q.cluster))
 		}
 	}
@@ -66,7 +66,7 @@ func (q qcow2) checkL2Table(index uint64, table []byte) {
 	}
 	entries := len(table) / width
 	for i := 0; i < entries && q.err == nil; i++ {
-		entry, guest := be64(table, i*width), (index*uint64(entries)+uint64(i))*q.cluster
+		entry, guest := bigEndian64At(table, i*width), (index*uint64(entries)+uint64(i))*q.cluster
 		if guest >= q.diskSize {
 			return
 		}
@@ -74,7 +74,7 @@ func (q qcow2) checkL2Table(index uint64, table []byte) {
 		// With extended L2 entries, the file needs to hold the cluster only up to its last
 		// allocated subcluster (of 32).
 		if width == 16 {
-			used = min(used, uint64(bits.Len64(be32(table, i*width+12)))*q.cluster/32)
+			used = min(used, uint64(bits.Len64(bigEndian32At(table, i*width+12)))*q.cluster/32)
 		}
 		switch {
 		case entry&qcowCompressed != 0:
@@ -108,7 +108,7 @@ func (q qcow2) checkCompressedCluster(entry uint64) {
 		content = decoder
 	}
 	if _, err := io.CopyN(io.Discard, content, int64(q.cluster)); err != nil {
-		q.failTruncated()
+		q.recordTruncationError()
 	}
 	q.end = q.size
 }

@@ -57,12 +57,12 @@ func detectCompressionOrArchive(head []byte, name string, options Options) (stri
 	case options.Format == Raw && isRawName:
 		return "", nil
 	case options.Format == Raw || options.Format == "" && named == Raw:
-		return "", errArchiveOrRawDisk(found)
+		return "", newAmbiguousArchiveError(found)
 	}
 	return found, nil
 }
 
-func errArchiveOrRawDisk(packing string) error {
+func newAmbiguousArchiveError(packing string) error {
 	return invalidf("is either a %s file or a raw disk that contains one; pass --unpack always, or --format raw --unpack never", packing)
 }
 
@@ -71,12 +71,13 @@ func errArchiveOrRawDisk(packing string) error {
 func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string, options Options) error {
 	spooled, err := newPartialFile(cmp.Or(options.TempDir, os.TempDir()), "image")
 	if err != nil {
-		return errTempFile(err)
+		return wrapTempFileError(err)
 	}
 	i.file = spooled.file
-	// Unlink the open file. With O_TMPFILE there is no directory, and this does nothing.
+	// Remove the temporary directory, which unlinks the open file. A file created with O_TMPFILE
+	// has no directory, so the call then does nothing.
 	if err := os.RemoveAll(spooled.dir); err != nil {
-		return errTempFile(err)
+		return wrapTempFileError(err)
 	}
 	if i.path, err = descriptorPath(i.file); err != nil {
 		return fmt.Errorf("temporary copy: %w", err)
@@ -98,7 +99,7 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 	return i.detectFormatAndSize(ctx, u.name, options.Format)
 }
 
-func errTempFile(err error) error {
+func wrapTempFileError(err error) error {
 	return userErrorf(cairn.ErrPrecondition, "cannot write a temporary copy: %v; set TMPDIR to a directory with enough free space", err)
 }
 
@@ -109,8 +110,8 @@ type unpacker struct {
 	name    string // file name of the image inside the layers
 }
 
-// unpack removes the layers recursively and writes the image to u.out. It reads in to its end, so
-// that the checksums of all layers are verified.
+// unpack recursively removes compression and archive layers, and writes the image to u.out. It
+// reads the whole input, so that the checksums of all layers are verified.
 func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth int) error {
 	source := bufio.NewReaderSize(in, 1<<20)
 	head, err := source.Peek(headSize)
@@ -177,13 +178,13 @@ func decompress(ctx context.Context, packing string, in io.Reader, isGuess bool,
 		return use(bzip2.NewReader(in))
 	}
 	last := &lastByte{}
-	if err := runXZ(ctx, io.TeeReader(in, last), use); err != nil {
+	if err := decompressXZ(ctx, io.TeeReader(in, last), use); err != nil {
 		return err
 	}
 	// Reject trailing zeros as ambiguous: xz ignores them, but the input may be a raw disk that
 	// starts with an xz file.
 	if isGuess && last.value == 0 {
-		return errArchiveOrRawDisk(packXZ)
+		return newAmbiguousArchiveError(packXZ)
 	}
 	return nil
 }
@@ -197,9 +198,9 @@ func (l *lastByte) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func runXZ(ctx context.Context, in io.Reader, use func(io.Reader) error) error {
+func decompressXZ(ctx context.Context, in io.Reader, use func(io.Reader) error) error {
 	content, out := io.Pipe()
-	defer content.Close() // Closing the pipe stops xz if use fails.
+	defer content.Close() // Closing the pipe stops xz if the callback fails.
 	go func() {
 		_, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "xz", Args: []string{"--decompress", "--stdout"}}, in, out)
 		var exit *tool.ExitError
@@ -249,7 +250,7 @@ func (u *unpacker) extractArchive(ctx context.Context, in io.Reader, isGuess boo
 	case err != nil:
 		return err
 	case isGuess && padding > maxPadding:
-		return errArchiveOrRawDisk(packTar)
+		return newAmbiguousArchiveError(packTar)
 	case disk == "":
 		return invalidf("is an archive without a disk image; extract the disk first, or, if it is a raw disk, pass --format raw --unpack never")
 	}
@@ -310,13 +311,13 @@ func (u *unpacker) copySparse(in io.Reader) error {
 		}
 		if !bytes.Equal(block[:n], zeros[:n]) {
 			if _, err := u.out.WriteAt(block[:n], size); err != nil {
-				return errTempFile(err)
+				return wrapTempFileError(err)
 			}
 		}
 		if size += int64(n); err == io.EOF {
 			// Sync reports write errors that the file system deferred.
 			if err := errors.Join(u.out.Truncate(size), u.out.Sync()); err != nil {
-				return errTempFile(err)
+				return wrapTempFileError(err)
 			}
 			return nil
 		}

@@ -8,23 +8,23 @@ func (l *layout) checkVHD() {
 	const magic, fixed, differencing = "conectix", 2, 4
 	footer := l.read(uint64(max(l.size-SectorSize, 0)), SectorSize)
 	if !bytes.HasPrefix(footer, []byte(magic)) {
-		l.failTruncated()
+		l.recordTruncationError()
 		return
 	}
-	switch be32(footer, 60) {
+	switch bigEndian32At(footer, 60) {
 	case differencing: // Reject an image with a parent: QEMU would read the parent's blocks as zeros.
 		l.recordError(errNeedsBackingFile())
 	case fixed:
 		l.isFixedVHD = true
-		l.requireRangeInFile(SectorSize, be64(footer, 48))
-		// Reject a fixed VHD whose data starts with another VHD: QEMU would use that VHD's footer
-		// instead of this one's.
+		l.requireRangeInFile(SectorSize, bigEndian64At(footer, 48))
+		// Reject a fixed VHD whose disk content is itself a VHD image. QEMU would mistake the
+		// metadata of the nested image for that of the outer one.
 		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) {
 			l.recordError(invalidf("is a fixed VHD that contains another VHD; remove its last 512 bytes and pass --format raw"))
 		}
 	default:
 		if !bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) {
-			l.failDamaged("header")
+			l.recordCorruptionError("header")
 		}
 	}
 }
@@ -42,24 +42,24 @@ func (l *layout) checkVHDX() {
 	const tableSize, maxEntries, hasParent = 64 << 10, 2047, 2
 	// Treat a partial last sector as truncation, which QEMU would hide by rounding the length up.
 	if l.size%SectorSize != 0 {
-		l.failTruncated()
+		l.recordTruncationError()
 	}
 	var bat []byte
 	var blockSize uint64
 	regions := l.read(192<<10, tableSize)
-	for i := range int(min(le32(regions, 8), maxEntries)) {
+	for i := range int(min(littleEndian32At(regions, 8), maxEntries)) {
 		region := regions[16+32*i:]
-		offset, length := le64(region, 16), le32(region, 24)
+		offset, length := littleEndian64At(region, 16), littleEndian32At(region, 24)
 		l.requireRangeInFile(offset, length)
 		switch string(region[:16]) {
 		case vhdxBAT:
 			bat = l.readTable(offset, length)
 		case vhdxMetadata:
 			items := l.read(offset, tableSize)
-			for j := range int(min(le16(items, 10), maxEntries)) {
+			for j := range int(min(littleEndian16At(items, 10), maxEntries)) {
 				if item := items[32+32*j:]; string(item[:16]) == vhdxParameters {
-					parameters := l.read(offset+le32(item, 16), 8)
-					if blockSize = le32(parameters, 0); le32(parameters, 4)&hasParent != 0 {
+					parameters := l.read(offset+littleEndian32At(item, 16), 8)
+					if blockSize = littleEndian32At(parameters, 0); littleEndian32At(parameters, 4)&hasParent != 0 {
 						l.recordError(errNeedsBackingFile())
 					}
 				}
@@ -67,7 +67,7 @@ func (l *layout) checkVHDX() {
 		}
 	}
 	for at := 0; at+8 <= len(bat); at += 8 {
-		if block := le64(bat, at) &^ (1<<20 - 1); block != 0 {
+		if block := littleEndian64At(bat, at) &^ (1<<20 - 1); block != 0 {
 			l.end = max(l.end, int64(min(block+blockSize, uint64(l.size))))
 		}
 	}

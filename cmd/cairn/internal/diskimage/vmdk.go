@@ -24,46 +24,46 @@ func (l *layout) checkVMDK() {
 		l.recordError(errMultiFileVMDK())
 	}
 	header := l.read(0, SectorSize)
-	if le64(header, 12) == 0 {
+	if littleEndian64At(header, 12) == 0 {
 		l.recordError(errMultiFileVMDK())
 	}
-	l.checkDescriptor(l.readTable(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
-	if l.err == nil && le64(header, 56) == vmdkInFooter {
+	l.checkVMDKDescriptor(l.readTable(littleEndian64At(header, 28)*SectorSize, min(littleEndian64At(header, 36), 2048)*SectorSize))
+	if l.err == nil && littleEndian64At(header, 56) == vmdkInFooter {
 		header = l.read(uint64(l.size)-2*SectorSize, 2*SectorSize)
 		if !bytes.HasPrefix(header, []byte(vmdkMagic)) {
-			l.failTruncated()
+			l.recordTruncationError()
 		}
 	}
-	capacity, grain, entries := le64(header, 12), le64(header, 20), le32(header, 44)
+	capacity, grain, entries := littleEndian64At(header, 12), littleEndian64At(header, 20), littleEndian32At(header, 44)
 	if grain == 0 || grain > 1<<21 || entries == 0 || entries > 512 || capacity > 1<<54 {
-		l.failDamaged("header")
+		l.recordCorruptionError("header")
 	}
 	if l.err != nil {
 		return
 	}
-	l.requireRangeInFile(0, le64(header, 64)*SectorSize)
+	l.requireRangeInFile(0, littleEndian64At(header, 64)*SectorSize)
 	var last, lastLength uint64 // sector and length of the last grain in the file
-	directory := l.readTable(le64(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
+	directory := l.readTable(littleEndian64At(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
 	for i := 0; i < len(directory)/4 && l.err == nil; i++ {
-		if le32(directory, 4*i) == 0 {
+		if littleEndian32At(directory, 4*i) == 0 {
 			continue
 		}
-		table := l.readTable(le32(directory, 4*i)*SectorSize, entries*4)
+		table := l.readTable(littleEndian32At(directory, 4*i)*SectorSize, entries*4)
 		for j := range len(table) / 4 {
 			guest := (uint64(i)*entries + uint64(j)) * grain
 			// The value 1 marks a grain of zeros.
-			if sector := le32(table, 4*j); sector > max(last, 1) && guest < capacity {
+			if sector := littleEndian32At(table, 4*j); sector > max(last, 1) && guest < capacity {
 				last, lastLength = sector, min(grain, capacity-guest)*SectorSize
 			}
 		}
 	}
-	if last != 0 && le32(header, 8)&vmdkHasMarker != 0 {
-		lastLength = 12 + le32(l.read(last*SectorSize, 12), 8)
+	if last != 0 && littleEndian32At(header, 8)&vmdkHasMarker != 0 {
+		lastLength = 12 + littleEndian32At(l.read(last*SectorSize, 12), 8)
 	}
 	l.requireRangeInFile(last*SectorSize, lastLength)
 }
 
-func (l *layout) checkDescriptor(descriptor []byte) {
+func (l *layout) checkVMDKDescriptor(descriptor []byte) {
 	value := func(key string) string {
 		if match := regexp.MustCompile(`(?m)^\s*` + key + `\s*=\s*"?(\w+)`).FindSubmatch(descriptor); match != nil {
 			return strings.ToLower(string(match[1]))
@@ -85,11 +85,11 @@ func setVMDKExtentFileName(file *os.File, from, to string) error {
 	if err != nil || len(header) < SectorSize {
 		return cmp.Or(err, io.ErrUnexpectedEOF)
 	}
-	offset, old := int64(le64(header, 28))*SectorSize, make([]byte, min(le64(header, 36), 2048)*SectorSize)
+	offset, old := int64(littleEndian64At(header, 28))*SectorSize, make([]byte, min(littleEndian64At(header, 36), 2048)*SectorSize)
 	if _, err := file.ReadAt(old, offset); err != nil {
 		return err
 	}
-	descriptor := make([]byte, len(old)) // The text is padded with zeros.
+	descriptor := make([]byte, len(old)) // The descriptor's text is padded with zeros to its original length.
 	copy(descriptor, bytes.Replace(old, []byte(`SPARSE "`+from+`"`), []byte(`SPARSE "`+to+`"`), 1))
 	_, err = file.WriteAt(descriptor, offset)
 	return err
