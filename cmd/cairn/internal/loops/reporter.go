@@ -37,8 +37,9 @@ type Cluster interface {
 	LeaseValid() bool
 }
 
-// Reporter keeps the node's loop failures in the replicated state equal to those in its Tracker. It
-// compares both on every tick, so a lost command or a restart needs no other recovery.
+// Reporter copies the failures of the node's background loops from its Tracker to the replicated
+// state. It compares the two on every tick, so it recovers by itself from a lost command or a
+// restart.
 type Reporter struct {
 	Node    cairn.NodeID
 	Tracker *Tracker
@@ -65,15 +66,16 @@ func (r *Reporter) Run(ctx context.Context) {
 		}
 		view, now := r.Cluster.View(), time.Now()
 		if now.Sub(pruned) >= pruneInterval {
-			r.Tracker.removeIf(func(id cairn.LoopID) bool { return r.resourceDependingOnLoop(view, id) == "" })
+			r.Tracker.removeLoopsIf(func(id cairn.LoopID) bool { return r.resourceDependingOnLoop(view, id) == "" })
 			pruned = now
 		}
 		err := r.reportFailuresAndRecoveries(ctx, view, now)
 		if err != nil && !warned && ctx.Err() == nil {
 			r.Logger.Warn("cannot report failing background loops; retrying", "error", err)
 		}
-		// Back off after an error. If this node cannot apply the Raft log, its commands are
-		// committed but appear to fail, so each retry adds another log entry.
+		// Back off after an error, to avoid flooding the Raft log. If this node cannot apply the
+		// log, its commands appear to fail although they are committed, so each retry adds an
+		// entry.
 		if warned = err != nil; warned {
 			tick.Reset(resendInterval / 2)
 		} else {
@@ -128,7 +130,7 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 		}
 		owner := r.resourceDependingOnLoop(view, id)
 		if owner == "" {
-			r.Tracker.remove(id)
+			r.Tracker.removeLoop(id)
 			continue
 		}
 		if old := view.LoopFailure(r.Node, id); old != nil && old.Message == message || isAlreadyReportedAsFault(view, id, owner, message) {
@@ -156,10 +158,11 @@ func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
 // fail.
 func (r *Reporter) recoveredLoops(view *fsm.View, now time.Time) (ids []cairn.LoopID) {
 	for row := range view.LoopFailuresOn(r.Node) {
-		s, known := r.Tracker.get(row.ID)
+		s, known := r.Tracker.getLoopState(row.ID)
 		_, message := s.currentFailure(now)
 		succeeded := message == "" && !s.lastSuccess.IsZero()
-		// The loop no longer exists, such as a removed webhook.
+		// A loop that has not run since the restart is assumed to be gone, for example because its
+		// webhook was removed.
 		stopped := !known && now.Sub(r.started) > r.scaleTimeout(startTimeout)
 		if succeeded || stopped || r.resourceDependingOnLoop(view, row.ID) == "" {
 			ids = append(ids, row.ID)
@@ -195,8 +198,8 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 }
 
 // isAlreadyReportedAsFault reports whether the replicated state already shows this loop failure as
-// a fault of the affected pool or share. Such failures are not reported again, so that one missing
-// disk does not cause an event for each of its shares.
+// a fault of the affected pool or share. The caller skips such failures. Otherwise one missing disk
+// would cause an event for each of its shares.
 func isAlreadyReportedAsFault(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 	if pool := view.Pool(cairn.PoolID(owner)); pool != nil {
 		return !pool.Fault.Healthy()

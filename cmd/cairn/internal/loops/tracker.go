@@ -44,7 +44,7 @@ func (s loopState) currentFailure(now time.Time) (since time.Time, message strin
 	return time.Time{}, ""
 }
 
-func (t *Tracker) update(id cairn.LoopID, change func(*loopState)) {
+func (t *Tracker) updateLoopState(id cairn.LoopID, change func(*loopState)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.loops == nil {
@@ -58,7 +58,7 @@ func (t *Tracker) update(id cairn.LoopID, change func(*loopState)) {
 // RecordResult records the result of one run of a background loop.
 func (t *Tracker) RecordResult(id cairn.LoopID, err error) {
 	now := time.Now()
-	t.update(id, func(s *loopState) {
+	t.updateLoopState(id, func(s *loopState) {
 		s.started = time.Time{}
 		if err == nil {
 			s.lastSuccess, s.failingSince, s.lastError = now, time.Time{}, ""
@@ -75,11 +75,12 @@ func (t *Tracker) RecordResult(id cairn.LoopID, err error) {
 // elapsed. Call the returned function with the run's result.
 func (t *Tracker) BeginRun(id cairn.LoopID, limit time.Duration) (done func(error)) {
 	now := time.Now()
-	t.update(id, func(s *loopState) { s.started, s.limit = now, limit })
+	t.updateLoopState(id, func(s *loopState) { s.started, s.limit = now, limit })
 	return func(err error) { t.RecordResult(id, err) }
 }
 
-// Poll runs check at an interval until the context is cancelled, and records its results.
+// RunPeriodicCheck calls the check function at the given interval until ctx is cancelled. It
+// records each result as a run of the loop.
 func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Duration, check func(context.Context) error) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -96,8 +97,8 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 	}
 }
 
-// WrapActor returns an actor that records each of actor's Reconcile calls as a run of the loop. The
-// limit function returns how long a run for the given ID may take.
+// WrapActor wraps an actor so that the tracker records each Reconcile call as a run of the given
+// loop. The limit function returns how long a run for the given ID may take.
 func (t *Tracker) WrapActor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
 	return &trackedActor{t, loop, limit, actor}
 }
@@ -162,27 +163,27 @@ func (t *Tracker) failingLoops(now time.Time) map[cairn.LoopID]loopState {
 	return found
 }
 
-func (t *Tracker) get(id cairn.LoopID) (loopState, bool) {
+func (t *Tracker) getLoopState(id cairn.LoopID) (loopState, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s, ok := t.loops[id]
 	return s, ok
 }
 
-// removeIf removes the loops for which isObsolete returns true. It calls isObsolete without holding
-// the lock.
-func (t *Tracker) removeIf(isObsolete func(cairn.LoopID) bool) {
+// removeLoopsIf removes the loops for which isObsolete returns true. It calls isObsolete without
+// holding the lock.
+func (t *Tracker) removeLoopsIf(isObsolete func(cairn.LoopID) bool) {
 	t.mu.Lock()
 	all := maps.Clone(t.loops)
 	t.mu.Unlock()
 	for id := range all {
 		if isObsolete(id) {
-			t.remove(id)
+			t.removeLoop(id)
 		}
 	}
 }
 
-func (t *Tracker) remove(id cairn.LoopID) {
+func (t *Tracker) removeLoop(id cairn.LoopID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.loops, id)
