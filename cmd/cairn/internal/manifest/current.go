@@ -53,7 +53,7 @@ func FromListing(l Listing) *Manifest {
 		s := shareFromPB(live, l.Rules[live.GetId()])
 		// Skip shares that are being deleted. Also skip block-format shares with a file protocol:
 		// only Cairn's first release could create them.
-		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(formatForKind(s.kind)) {
+		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(storageFormatForKind(s.kind)) {
 			continue
 		}
 		p, key := m.getOrAddProject(live.GetProject()), [2]string{live.GetProject(), s.ref()}
@@ -118,7 +118,7 @@ func nonDefaultQuotaLimits(q *pb.Quota) map[string]int64 {
 	}
 	found := map[string]int64{}
 	for _, l := range quotaLimits() {
-		if n := *l.field(set); n != nil && l.defaultToUnset(*n) != l.initialValue() {
+		if n := *l.field(set); n != nil && l.unsetIfDefault(*n) != l.valueWithoutQuota() {
 			found[l.key] = *n
 		}
 	}

@@ -248,9 +248,9 @@ func (d *decoder) decodeObject(n *yaml.Node, what string, fields map[string]fiel
 	return found
 }
 
-// nonEmptyField decodes text that must not be empty. An empty value usually means that a template
-// variable was not set.
-func (d *decoder) nonEmptyField(into *string) field {
+// nonEmptyTextDecoder returns a decoder for text that must not be empty. An empty value usually
+// means that a template variable was not set.
+func (d *decoder) nonEmptyTextDecoder(into *string) field {
 	return func(n *yaml.Node) {
 		if *into = d.decodeText(n); *into == "" {
 			d.failf(d.positionOf(n), "the value is empty; write one, or remove the key")
@@ -258,14 +258,14 @@ func (d *decoder) nonEmptyField(into *string) field {
 	}
 }
 
-func (d *decoder) nameField(what string, into *string) field {
+func (d *decoder) resourceNameDecoder(what string, into *string) field {
 	return func(n *yaml.Node) {
 		*into = d.decodeText(n)
 		d.recordError(d.positionOf(n), cairn.CheckName(what, *into))
 	}
 }
 
-func (d *decoder) enumField(into *string, legal ...string) field {
+func (d *decoder) enumDecoder(into *string, legal ...string) field {
 	return func(n *yaml.Node) {
 		if *into = strings.ToLower(d.decodeText(n)); !slices.Contains(legal, *into) {
 			d.failf(d.positionOf(n), "%.60q: want %s", *into, strings.Join(legal, " or "))
@@ -273,11 +273,11 @@ func (d *decoder) enumField(into *string, legal ...string) field {
 	}
 }
 
-func (d *decoder) optionalTextField(into **string) field {
+func (d *decoder) optionalTextDecoder(into **string) field {
 	return func(n *yaml.Node) { *into = new(d.decodeText(n)) }
 }
 
-func (d *decoder) boolField(into **bool) field {
+func (d *decoder) boolDecoder(into **bool) field {
 	return func(n *yaml.Node) {
 		switch text := d.decodeText(n); strings.ToLower(text) {
 		case "true", "yes", "on":
@@ -290,7 +290,7 @@ func (d *decoder) boolField(into **bool) field {
 	}
 }
 
-func (d *decoder) stringMapField(into *map[string]string) field {
+func (d *decoder) stringMapDecoder(into *map[string]string) field {
 	return func(n *yaml.Node) {
 		*into = map[string]string{}
 		for _, p := range d.mappingEntries(n, 0) {

@@ -53,7 +53,7 @@ func (t *shareType) toYAML() *yaml.Node {
 }
 
 // toYAML converts the project to a YAML mapping. It includes empty lists, because `cairn apply
-// --prune` deletes undeclared objects only of the kinds that have a list.
+// --prune` skips any kind of resource whose list is absent.
 func (p *project) toYAML() mapping {
 	m, quota := newMapping(), newMapping()
 	m.addString("project", p.name)
@@ -180,8 +180,8 @@ var (
 	yaml11Boolean = regexp.MustCompile(`^(?i:y|n|yes|no|on|off)$`)
 )
 
-// stringNode returns a YAML string node, quoted unless the text is simple. The encoder also quotes
-// text that it would read as another type.
+// stringNode returns a YAML string node, quoted unless the text is simple. The YAML encoder
+// additionally quotes text that would parse as a non-string, such as a number.
 func stringNode(text string) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text}
 	if !plainText.MatchString(text) || yaml11Boolean.MatchString(text) {

@@ -10,7 +10,7 @@ import (
 )
 
 func (p *projectPlanner) planGroups() {
-	destinations := map[string]string{} // the declared group of each member
+	destinations := map[string]string{} // maps each member share to the group that the manifest declares for it
 	for _, g := range p.want.groups {
 		for _, m := range g.members {
 			destinations[m.ref] = g.name
@@ -65,8 +65,8 @@ func (p *projectPlanner) planMemberRemovals(want, have *group, destinations map[
 	return stay
 }
 
-// planGroup plans the changes to a declared group. staysIn maps shares that will not leave their
-// current group to the group's name.
+// planGroup plans the changes to a declared group. The staysIn parameter has an entry for each
+// share that remains in its current group; the value is that group's name.
 func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string) {
 	s := p.newObjectPlanner(want.ref(), want.ref())
 	var joining []string

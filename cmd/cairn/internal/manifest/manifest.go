@@ -68,8 +68,8 @@ type project struct {
 	quota  quota
 	shares []*share // file shares and volumes
 	groups []*group
-	// lists has the file position of each list (shares, volumes, groups) that the project declares.
-	// Undeclared objects are deleted only for these kinds.
+	// lists holds the file position of each list (shares, volumes, groups) in the project's
+	// declaration. Pruning deletes undeclared objects of a kind only if that kind has a list.
 	lists map[cairn.Kind]Position
 	// hidesBackups is set if the caller may not read backup schedules.
 	hidesBackups bool
@@ -127,19 +127,20 @@ func (r rule) clientKey() string { return r.kind + " " + r.who }
 // scheduleSpec is a schedule of snapshots or backups.
 type scheduleSpec struct{ when, keep, repository string }
 
-// unsetLimit is the API's value for a quota limit that is not set, which files write as "shared" or
-// "default".
+// unsetLimit is the API's value for a quota limit that is not set. Manifest files write it as
+// "shared" or "default".
 const unsetLimit = -2
 
-// limit describes one key of a quota.
+// limit describes one kind of quota limit, such as the number of shares.
 type limit struct {
 	key    string
 	isSize bool
-	// unset is the keyword for unsetLimit in files, or "" if the limit cannot be unset.
+	// unset is the keyword by which a manifest leaves this limit unset, or "" if the limit cannot
+	// be unset.
 	unset string
 	// shared is the key of another quota limit, which applies while this limit is unset.
 	shared string
-	// defaultValue applies while this limit is unset and has no shared limit.
+	// defaultValue applies if this limit is unset and does not fall back to another limit.
 	defaultValue int64
 	field        func(*pb.SetQuotaRequest) **int64
 }
@@ -160,17 +161,17 @@ func quotaLimits() []limit {
 	}
 }
 
-// initialValue returns the value of the limit in a project without a quota.
-func (l limit) initialValue() int64 {
+// valueWithoutQuota returns the value of the limit in a project without a quota.
+func (l limit) valueWithoutQuota() int64 {
 	if l.unset != "" {
 		return unsetLimit
 	}
 	return cairn.Unlimited
 }
 
-// defaultToUnset maps the limit's default value to unsetLimit, because the API does not distinguish
-// the two.
-func (l limit) defaultToUnset(n int64) int64 {
+// unsetIfDefault returns unsetLimit if n is the quota limit's default value, and n otherwise. The
+// API does not distinguish a default limit from an unset one.
+func (l limit) unsetIfDefault(n int64) int64 {
 	if l.defaultValue != 0 && n == l.defaultValue {
 		return unsetLimit
 	}

@@ -63,9 +63,10 @@ func planFromManifestText(text string, l Listing, o Options) (*Plan, error) {
 	return Compare(want, FromListing(l), o)
 }
 
-// TestGolden runs the data-driven commands "export" and "plan [prune] [types] [member]". The output
-// shows each change's stage and line, and "?" if its dry run may fail.
-func TestGolden(t *testing.T) {
+// TestExportAndPlanMatchGoldenFiles runs the data-driven commands "export" and "plan [prune]
+// [types] [member]". The output shows each change's stage and line, and "?" if its dry run may
+// fail.
+func TestExportAndPlanMatchGoldenFiles(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			l := testListing()
@@ -133,7 +134,7 @@ func TestExportThenApplyChangesNothing(t *testing.T) {
 	})
 }
 
-func TestEncodingAndSpellingVariants(t *testing.T) {
+func TestEncodingAndSpellingDoNotChangePlan(t *testing.T) {
 	l := testListing()
 	l.Shares[0].Description = "Größe 日本"
 	text := exportYAML(t, l)

@@ -73,7 +73,7 @@ func (p *parser) parseDocument(root *yaml.Node) {
 			p.manifest.typesAt = p.positionOf(n)
 			p.decodeList(n, p.parseShareType)
 		},
-		"project": p.nameField("project", &part.name),
+		"project": p.resourceNameDecoder("project", &part.name),
 		"quota":   func(n *yaml.Node) { part.quota = p.parseQuota(n) },
 		"shares":  shares(cairn.KindShare),
 		"volumes": shares(cairn.KindVolume),
@@ -120,13 +120,14 @@ func (p *parser) mergeProject(doc source, part *project) {
 func (p *parser) parseShareType(n *yaml.Node) {
 	t := &shareType{}
 	t.source = p.decodeObject(n, "type", map[string]field{
-		"name":        p.nameField("type", &t.name),
-		"format":      p.enumField(&t.format, string(cairn.FormatFiles), string(cairn.FormatBlock)),
-		"description": p.optionalTextField(&t.description),
-		"specs":       p.stringMapField(&t.specs),
-		"snapshots":   p.snapshotScheduleField(&t.snapshots, false),
+		"name":        p.resourceNameDecoder("type", &t.name),
+		"format":      p.enumDecoder(&t.format, string(cairn.FormatFiles), string(cairn.FormatBlock)),
+		"description": p.optionalTextDecoder(&t.description),
+		"specs":       p.stringMapDecoder(&t.specs),
+		"snapshots":   p.snapshotScheduleDecoder(&t.snapshots, false),
 	}, "name")
-	// Each project's export repeats all types, so identical duplicates are allowed.
+	// Allow identical duplicates of a share type, because the export of each project repeats all
+	// types.
 	if slices.ContainsFunc(p.manifest.types, t.equal) {
 		return
 	}
@@ -147,7 +148,7 @@ func (t *shareType) equal(other *shareType) bool {
 func (p *parser) parseQuota(n *yaml.Node) quota {
 	q, fields := quota{limits: map[string]int64{}}, map[string]field{}
 	for _, l := range quotaLimits() {
-		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.defaultToUnset(p.parseLimit(n, l)) }
+		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.unsetIfDefault(p.parseLimit(n, l)) }
 	}
 	q.source = p.decodeObject(n, "quota", fields)
 	return q
@@ -170,7 +171,7 @@ func (p *parser) parseLimit(n *yaml.Node, l limit) int64 {
 	}
 }
 
-func formatForKind(kind cairn.Kind) cairn.Format {
+func storageFormatForKind(kind cairn.Kind) cairn.Format {
 	if kind == cairn.KindVolume {
 		return cairn.FormatBlock
 	}
@@ -180,28 +181,28 @@ func formatForKind(kind cairn.Kind) cairn.Format {
 func (p *parser) parseShare(n *yaml.Node, kind cairn.Kind) *share {
 	s := &share{kind: kind}
 	var protocols []string
-	for _, protocol := range cairn.Protocols(formatForKind(kind)) {
+	for _, protocol := range cairn.Protocols(storageFormatForKind(kind)) {
 		protocols = append(protocols, string(protocol))
 	}
 	fields := map[string]field{
-		"name":            p.nameField(string(kind), &s.name),
+		"name":            p.resourceNameDecoder(string(kind), &s.name),
 		"size":            func(n *yaml.Node) { s.size = p.decodeSize(n) },
-		"type":            p.nameField("type", &s.typeName),
-		"protocol":        p.enumField(&s.protocol, protocols...),
+		"type":            p.resourceNameDecoder("type", &s.typeName),
+		"protocol":        p.enumDecoder(&s.protocol, protocols...),
 		"replicas":        func(n *yaml.Node) { s.replicas = p.parseReplicaCount(n) },
-		"zone":            p.nonEmptyField(&s.zone),
+		"zone":            p.nonEmptyTextDecoder(&s.zone),
 		"service_address": func(n *yaml.Node) { s.address = new(p.parseServiceAddress(n)) },
-		"description":     p.optionalTextField(&s.description),
-		"metadata":        p.stringMapField(&s.metadata),
-		"protected":       p.boolField(&s.protected),
-		"snapshots":       p.snapshotScheduleField(&s.snapshots, true),
+		"description":     p.optionalTextDecoder(&s.description),
+		"metadata":        p.stringMapDecoder(&s.metadata),
+		"protected":       p.boolDecoder(&s.protected),
+		"snapshots":       p.snapshotScheduleDecoder(&s.snapshots, true),
 		"backups": func(n *yaml.Node) {
 			b := &s.backups
-			p.decodeObject(n, "backups", map[string]field{"when": p.nonEmptyField(&b.when), "keep": p.nonEmptyField(&b.keep), "to": p.nameField("repository", &b.repository)}, "when", "keep", "to")
+			p.decodeObject(n, "backups", map[string]field{"when": p.nonEmptyTextDecoder(&b.when), "keep": p.nonEmptyTextDecoder(&b.keep), "to": p.resourceNameDecoder("repository", &b.repository)}, "when", "keep", "to")
 		},
 	}
 	if kind == cairn.KindVolume {
-		fields["bootable"] = p.boolField(&s.bootable)
+		fields["bootable"] = p.boolDecoder(&s.bootable)
 	} else {
 		fields["rules"] = func(n *yaml.Node) { s.rules = p.parseRules(n) }
 	}
@@ -231,9 +232,9 @@ func (p *parser) parseServiceAddress(n *yaml.Node) string {
 	return prefix.String()
 }
 
-func (p *parser) snapshotScheduleField(into *scheduleSpec, allowsNever bool) field {
+func (p *parser) snapshotScheduleDecoder(into *scheduleSpec, allowsNever bool) field {
 	return func(n *yaml.Node) {
-		found := p.decodeObject(n, "snapshots", map[string]field{"when": p.nonEmptyField(&into.when), "keep": p.nonEmptyField(&into.keep)}, "when")
+		found := p.decodeObject(n, "snapshots", map[string]field{"when": p.nonEmptyTextDecoder(&into.when), "keep": p.nonEmptyTextDecoder(&into.keep)}, "when")
 		switch isNever := into.when == cairn.Never; {
 		case isNever && !allowsNever:
 			p.failf(found.keyPosition("when"), "snapshots: never only exempts a share or volume from its type's schedule; remove the key")
@@ -250,9 +251,9 @@ func (p *parser) parseRules(n *yaml.Node) (rules []rule) {
 	p.decodeList(n, func(n *yaml.Node) {
 		var r rule
 		found := p.decodeObject(n, "rule", map[string]field{
-			"kind":  p.enumField(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert)),
-			"who":   p.nonEmptyField(&r.who),
-			"level": p.enumField(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
+			"kind":  p.enumDecoder(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert)),
+			"who":   p.nonEmptyTextDecoder(&r.who),
+			"level": p.enumDecoder(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
 		}, "kind", "who", "level")
 		switch r.Position = found.Position; cairn.AccessKind(r.kind) {
 		case cairn.AccessUser:
@@ -275,11 +276,11 @@ func (p *parser) parseRules(n *yaml.Node) (rules []rule) {
 func (p *parser) parseGroup(n *yaml.Node) *group {
 	g := &group{}
 	g.source = p.decodeObject(n, "group", map[string]field{
-		"name":        p.nameField("group", &g.name),
-		"description": p.optionalTextField(&g.description),
-		"metadata":    p.stringMapField(&g.metadata),
-		"failover":    p.enumField(&g.failover, failoverNewest, string(cairn.GroupFailoverSnapshot)),
-		"snapshots":   p.snapshotScheduleField(&g.snapshots, false),
+		"name":        p.resourceNameDecoder("group", &g.name),
+		"description": p.optionalTextDecoder(&g.description),
+		"metadata":    p.stringMapDecoder(&g.metadata),
+		"failover":    p.enumDecoder(&g.failover, failoverNewest, string(cairn.GroupFailoverSnapshot)),
+		"snapshots":   p.snapshotScheduleDecoder(&g.snapshots, false),
 		"members": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) {
 				g.members = append(g.members, member{p.positionOf(n), addDefaultKindPrefix(p.decodeText(n))})

@@ -19,7 +19,8 @@ import (
 // Stage orders changes. The tasks of one stage must finish before the next stage starts.
 type Stage int
 
-// Deletions come late, so that a failed apply leaves extra objects rather than missing ones.
+// These are the stages of a plan, in order. Deletions come late, so that a failed apply leaves
+// extra objects rather than missing ones.
 const (
 	stagePrepare  Stage = iota // create share types and raise quota limits
 	stageCreate                // create shares, change their types, and remove members from groups
@@ -58,7 +59,7 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s: %s", c.Action, c.Object(), c.What)
 }
 
-// Object returns the name of the changed object, with its project if it has one.
+// ObjectName returns the name of the changed object, with its project if it has one.
 func (c Change) Object() string {
 	if c.Project == "" {
 		return c.Ref
@@ -127,10 +128,11 @@ type objectPlanner struct {
 	// target identifies the object in requests. It is the ID if the object exists, so that a
 	// request cannot affect another object that has taken the name.
 	target string
-	// isPending is set if the object, or something that it needs, is still to be created or changed
-	// by an earlier change or a running task.
+	// isPending is set if the object or one of its dependencies is not ready yet. An earlier change
+	// in the plan, or a running task, must first create or modify it.
 	isPending bool
-	// needsQuota is set if the plan first raises a quota limit of the project.
+	// needsQuota is set if an earlier change in the plan raises a quota limit of the object's
+	// project.
 	needsQuota bool
 }
 
@@ -145,8 +147,8 @@ func (s *objectPlanner) addChange(at Position, stage Stage, action Action, reque
 	s.Changes = append(s.Changes, c)
 }
 
-// shouldPrune reports whether to delete an undeclared object. If not, it counts the object as
-// retained.
+// shouldPrune reports whether to delete an object that the manifest does not declare. If the answer
+// is no, it increments p.Retained.
 func (p *planner) shouldPrune() bool {
 	if !p.Prune {
 		p.Retained++
@@ -163,7 +165,7 @@ func (p *planner) planTypes(want, have *Manifest) {
 	if !p.Types || want.typesAt.Line == 0 {
 		return
 	}
-	declared, used := indexBy(want.types, name), usedTypes(have)
+	declared, used := indexBy(want.types, name), shareTypesInUse(have)
 	for _, t := range have.types {
 		if declared[t.name] == nil && t.name != cairn.DefaultType && t.name != cairn.VolumeType && p.shouldPrune() {
 			s := &objectPlanner{planner: p, ref: "type/" + t.name, isPending: used[t.name]}
@@ -173,7 +175,7 @@ func (p *planner) planTypes(want, have *Manifest) {
 	}
 }
 
-func usedTypes(m *Manifest) map[string]bool {
+func shareTypesInUse(m *Manifest) map[string]bool {
 	used := map[string]bool{}
 	for _, p := range m.projects {
 		for _, s := range p.shares {
@@ -212,7 +214,8 @@ func (p *planner) planType(want, have *shareType) {
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
 }
 
-// firstDifferingTypeKey returns the key in which a type differs from the existing one, or "".
+// firstDifferingTypeKey compares a declared share type with the existing one. It returns the first
+// YAML key whose value differs, or "".
 func firstDifferingTypeKey(want, have *shareType) string {
 	switch {
 	case have == nil:
@@ -279,15 +282,15 @@ func (p *planner) planQuota(name string, want, have quota) bool {
 	maps.Copy(next, have.limits)
 	maps.Copy(next, want.limits)
 	for _, l := range quotaLimits() {
-		from, to := l.valueIn(have.limits), l.valueIn(next)
+		from, to := l.valueInQuota(have.limits), l.valueInQuota(next)
 		if from == to {
 			continue
 		}
 		stage := stagePrepare
 		if l.effectiveValue(next) < l.effectiveValue(have.limits) && (from != unsetLimit || l.shared == "" || l.effectiveValue(have.limits) == math.MaxInt64) {
-			// Defer a lower limit to the last stage, unless it is a volume limit that is set for
-			// the first time. Setting that limit frees quota, because volumes then stop counting
-			// against the share limit.
+			// Lower a limit only in the last stage. The exception is a project's first separate
+			// limit for volumes. Setting it frees quota, because volumes then stop counting against
+			// the limit for shares.
 			stage = stageFinish
 		}
 		*l.field(requests[stage]) = &to
@@ -299,17 +302,17 @@ func (p *planner) planQuota(name string, want, have quota) bool {
 	return len(texts[stagePrepare]) > 0
 }
 
-func (l limit) valueIn(quota map[string]int64) int64 {
+func (l limit) valueInQuota(quota map[string]int64) int64 {
 	if n, ok := quota[l.key]; ok {
 		return n
 	}
-	return l.initialValue()
+	return l.valueWithoutQuota()
 }
 
 // effectiveValue returns the number that this limit enforces: math.MaxInt64 if it is unlimited, and
 // the fallback limit or the default if it is unset.
 func (l limit) effectiveValue(quota map[string]int64) int64 {
-	switch n := l.valueIn(quota); {
+	switch n := l.valueInQuota(quota); {
 	case n == cairn.Unlimited:
 		return math.MaxInt64
 	case n != unsetLimit:

@@ -96,9 +96,9 @@ func (p *projectPlanner) planShare(want, have *share) {
 	}
 }
 
-// isShareBusy reports whether a share is unavailable or has a running task. A move to another pool
-// counts only if the share's type differs from typeName, because the move may then be changing the
-// type.
+// isShareBusy reports whether a share is unavailable or has a running task. A running move to
+// another pool counts only if the share does not have the declared type (typeName) yet. Such a move
+// may be in the process of changing the type.
 func isShareBusy(live *pb.Share, typeName string) bool {
 	isRetyped := isRunning(live.GetMove()) && typeName != "" && typeName != live.GetType()
 	return live.GetStatus() != string(cairn.StatusAvailable) || isRunning(live.GetTask()) || isRetyped
@@ -119,22 +119,22 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 	}
 	s.isPending = p.pendingTypes[have.typeName]
 	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
-		Project: s.project, Name: have.name, Format: string(formatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
+		Project: s.project, Name: have.name, Format: string(storageFormatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
 		Replicas: int32(have.replicas), Zone: want.zone, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
 	}, "create (%s, type %s)", formatExactSize(have.size), have.typeName)
 	s.isPending = true
 	return have
 }
 
-// validateShareDeclaration rejects changes to a share that the API cannot make. It also finds
-// errors that a dry run would miss because the share or its type does not exist yet.
+// validateShareDeclaration rejects declared changes to a share that the API cannot make. It also
+// checks new shares and shares of new types, which a dry run on the server cannot validate.
 func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
 	t := p.types[typeName]
 	switch {
 	case t == nil:
 		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
-	case t.format != string(formatForKind(want.kind)):
-		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
+	case t.format != string(storageFormatForKind(want.kind)):
+		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, storageFormatForKind(want.kind)))
 	case want.protocol != "" && want.protocol != have.protocol:
 		p.recordError(want.keyPosition("protocol").preconditionf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
