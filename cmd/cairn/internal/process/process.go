@@ -33,7 +33,8 @@ func NormalizeEnvironment() {
 	} else if os.Getenv("TMPDIR") != "" {
 		_ = os.Setenv("TMPDIR", dir)
 	}
-	// Clear only the owner's bits. The inherited umask still controls access by group and others.
+	// Remove the owner's bits from the umask. The inherited umask still controls access by group
+	// and others.
 	syscall.Umask(syscall.Umask(0o077) &^ 0o700)
 }
 

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	fmt.Print(string(out))
 }
 
-func TestInheritedSettings(t *testing.T) {
+func TestInheritedEnvironmentIsNormalized(t *testing.T) {
 	account, err := user.Current()
 	if err != nil {
 		t.Skip("this user has no account:", err)
