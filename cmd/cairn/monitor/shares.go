@@ -54,11 +54,11 @@ func (s *Shares) Describe(out chan<- *prometheus.Desc) {
 type reading struct {
 	share *cairn.Share
 	pool  string
-	value float64 // negative if unknown
+	value float64 // measured value; negative if unknown
 }
 
-// topReadings returns the maxShares readings with the highest rank, or all readings if there are
-// fewer.
+// topReadings limits a list of share measurements to maxShares entries. It keeps those that the
+// rank function scores highest.
 func topReadings(all []reading, rank func(reading) float64) []reading {
 	if len(all) > maxShares {
 		slices.SortFunc(all, func(a, b reading) int { return cmp.Compare(rank(b), rank(a)) })
@@ -86,8 +86,8 @@ func (s *Shares) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// shareLabels returns the project and resource labels of a share, in the form that cairn why
-// accepts.
+// shareLabels returns the Prometheus label values for a share: its project and its KIND/NAME
+// reference. `cairn why` accepts both as they are.
 func shareLabels(share *cairn.Share) []string {
 	return []string{string(share.Project), share.Ref().String()}
 }
