@@ -38,9 +38,9 @@ func (n *Node) publishNodeOnEveryChange(ctx context.Context) error {
 	}
 }
 
-// republishNodeWhenFenceUsable waits until an exporter's packet filter, which blocks clients when
-// the node's lease expires, becomes usable. It then has the node's pools published to the cluster
-// again. It does nothing if the filter is already usable.
+// republishNodeWhenFenceUsable waits until an exporter's fence is usable, and then requests that
+// the node's pools be published to the cluster again. The fence is a packet filter that blocks
+// clients when the node's lease expires. If it is already usable, the function does nothing.
 func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.FencedExporter) {
 	if gate.SupportError() == nil {
 		return
@@ -52,9 +52,9 @@ func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.Fen
 	}
 }
 
-// waitForMissingPools waits for pools that were unavailable at startup. It passes each pool that
-// appears to the replica actor, and has the node's pools published to the cluster again, which then
-// wakes the actors.
+// waitForMissingPools waits for pools that were unavailable at startup. When a pool appears, it
+// passes the pool to the replica actor and requests that the node's pools be published to the
+// cluster again. Publishing then wakes the actors.
 func (n *Node) waitForMissingPools(ctx context.Context) {
 	n.pools.AwaitMissingDisks(ctx, func(p *pools.Pool) {
 		n.logger.Info("pool is available again", "pool", p.Config.Name)

@@ -35,10 +35,10 @@ func waitUntilPoolsPublished(ctx context.Context, member announcer) bool {
 	return true
 }
 
-// retryAfterPoolsPublished returns an interceptor for a server that has just started. Until the
-// server publishes its pools, the cluster knows only its previous configuration, so a request may
-// find no suitable pool. The interceptor waits for the publication and retries such a request. This
-// is safe because a rejected request changed nothing.
+// retryAfterPoolsPublished returns an interceptor that retries requests that arrive too soon after
+// startup. Until the server publishes its pools to the cluster, a request may fail for lack of a
+// suitable pool. The interceptor then waits for the publication and retries once. The retry is safe
+// because the rejected request changed nothing.
 func retryAfterPoolsPublished(member announcer) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if member.Announced() || !strings.HasPrefix(info.FullMethod, "/cairn.v1.") {

@@ -9,9 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/audit"
 )
 
-// TestAuditWebDAV checks that a rejected request is audited without its password or file name, and
-// that a password challenge is not audited.
-func TestAuditWebDAV(t *testing.T) {
+// TestRejectedWebDAVRequestsAreAudited checks that a rejected request is audited without its
+// password or file name, and that a password challenge is not audited.
+func TestRejectedWebDAVRequestsAreAudited(t *testing.T) {
 	for _, test := range []struct {
 		name, password string
 		status         int

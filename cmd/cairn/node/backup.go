@@ -36,8 +36,9 @@ func (c *BackupConfig) validate(name string) error {
 	return cairn.CheckName("backup", name)
 }
 
-// newBackupService connects the node's repositories to its share actor, and returns the service for
-// the API and for other nodes.
+// newBackupService creates the backup service, which handles requests from the API and from other
+// nodes. It also registers workers with the share actor, which write backups to the configured
+// repositories.
 func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *backup.Service {
 	id := n.member.Identity()
 	store := &backup.Store{

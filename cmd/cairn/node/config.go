@@ -150,7 +150,8 @@ func parseAndValidate(data []byte) (Config, []error) {
 		return Config{}, problems // The decoder stopped at the error, so the configuration is incomplete.
 	}
 	results := config.validate()
-	// validateForStartup checks combinations of sections, so each section must be valid first.
+	// Run validateForStartup only if every section is valid, because it checks combinations of
+	// sections.
 	if errors.Join(results...) == nil {
 		results = config.validateForStartup()
 	}
@@ -226,12 +227,12 @@ func (c *Config) checkPools() (results []error) {
 
 func (c *Config) checkAddresses() error {
 	for _, one := range []struct{ key, address string }{{"listen", c.Listen}, {"gossip", c.Gossip}, {"http", c.HTTP}} {
-		if err := checkAddress(one.key, one.address); err != nil {
+		if err := checkHostPort(one.key, one.address); err != nil {
 			return wrapWithConfigKey(one.key, err)
 		}
 	}
 	for _, seed := range c.Seeds {
-		if err := checkAddress("seeds", seed); err != nil {
+		if err := checkHostPort("seeds", seed); err != nil {
 			return wrapWithConfigKey("seeds", err)
 		}
 	}
@@ -241,7 +242,7 @@ func (c *Config) checkAddresses() error {
 	return nil
 }
 
-func checkAddress(key, address string) error {
+func checkHostPort(key, address string) error {
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		return fmt.Errorf("%s %q: want host:port, such as 10.0.0.1:7450: %w", key, address, cairn.ErrInvalid)
 	}
@@ -260,7 +261,7 @@ func (p *PoolConfig) validate() error {
 	if p.OverSubscriptionPercent == 0 {
 		p.OverSubscriptionPercent = 100
 	}
-	if err := p.checkDriver(); err != nil {
+	if err := p.checkDriverSettings(); err != nil {
 		return err
 	}
 	switch {
@@ -275,7 +276,7 @@ func (p *PoolConfig) validate() error {
 	return nil
 }
 
-func (p *PoolConfig) checkDriver() error {
+func (p *PoolConfig) checkDriverSettings() error {
 	onPath := p.Driver == DriverDir || p.Driver == DriverBtrfs
 	switch known := slices.Sorted(maps.Keys(Drivers())); {
 	case !slices.Contains(known, p.Driver):
@@ -291,12 +292,12 @@ func (p *PoolConfig) checkDriver() error {
 	case p.Driver == DriverZFS && (p.Path != "" || p.MaxSize != ""):
 		return fmt.Errorf("pool %q: path and max_size are not for driver zfs; set a quota on the dataset instead: %w", p.Name, cairn.ErrInvalid)
 	case p.Driver == DriverLVM:
-		return p.checkLVM()
+		return p.checkLVMSettings()
 	}
 	return nil
 }
 
-func (p *PoolConfig) checkLVM() error {
+func (p *PoolConfig) checkLVMSettings() error {
 	switch {
 	case p.LVM == nil || p.LVM.VolumeGroup == "":
 		return fmt.Errorf("pool %q: pool.lvm.volume_group is missing, such as \"data\": %w", p.Name, cairn.ErrInvalid)
@@ -352,8 +353,8 @@ func (c *Config) advertisedAddress(address string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// httpURL returns the URL of the HTTP port. It uses the configured host, which the certificate
-// contains, and takes only the port from the bound address.
+// httpURL returns the URL of the HTTP port. The host comes from the configuration, so that it
+// matches the certificate. The port number comes from the listener's bound address.
 func (c *Config) httpURL(bound net.Addr) string {
 	host, _, _ := net.SplitHostPort(c.advertisedAddress(c.HTTP))
 	_, port, _ := net.SplitHostPort(bound.String())

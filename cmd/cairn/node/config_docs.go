@@ -41,18 +41,18 @@ func ConfigurationPage() string {
 				initial = "required"
 			}
 			name := "`" + k.name + "`"
-			if slices.Contains(reloadable, s.path(k)) {
+			if slices.Contains(reloadable, s.dottedKeyName(k)) {
 				name += " ↻"
 			}
-			fmt.Fprintf(&page, "| %s | %s | %s | %s |\n", name, s.describeType(k), initial, k.description)
+			fmt.Fprintf(&page, "| %s | %s | %s | %s |\n", name, s.describeValueType(k), initial, k.description)
 		}
 	}
 	return page.String()
 }
 
-// describeType returns the type of a key's value with an example, for the documentation table.
-func (s section) describeType(k key) string {
-	kind := expectedFormat(strings.Split(s.path(k), "."))
+// describeValueType returns the type of a key's value with an example, for the documentation table.
+func (s section) describeValueType(k key) string {
+	kind := describeExpectedValue(strings.Split(s.dottedKeyName(k), "."))
 	for _, quotes := range []string{" in quotes", ", without quotes", " without quotes"} {
 		kind = strings.TrimSuffix(kind, quotes)
 	}

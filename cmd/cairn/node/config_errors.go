@@ -37,16 +37,17 @@ func wrapWithConfigKey(key string, err error) error {
 	return &keyError{key: key, err: err}
 }
 
-// expectedFormatWithExample describes the value that a key accepts and adds an example.
-func expectedFormatWithExample(path []string) string {
-	want := expectedFormat(path)
+// describeExpectedValueWithExample describes the value that a key accepts and adds an example.
+func describeExpectedValueWithExample(path []string) string {
+	want := describeExpectedValue(path)
 	if k := findKeyDoc(path); k != nil && k.exampleValue() != "" && k.format != "" && !isEnumFormat(want) {
 		want += ", such as " + k.exampleValue()
 	}
 	return want
 }
 
-// isEnumFormat reports whether a format description lists the allowed values.
+// isEnumFormat reports whether the description of a configuration key's value is a list of allowed
+// strings.
 func isEnumFormat(form string) bool { return strings.HasPrefix(form, `"`) }
 
 // findKeyDoc returns the documentation of a configuration key. It returns nil for a section, and
@@ -54,7 +55,7 @@ func isEnumFormat(form string) bool { return strings.HasPrefix(form, `"`) }
 func findKeyDoc(path []string) *key {
 	for _, s := range documentedSections() {
 		for _, k := range s.keys {
-			if s.path(k) == strings.Join(path, ".") {
+			if s.dottedKeyName(k) == strings.Join(path, ".") {
 				return &k
 			}
 		}
@@ -62,8 +63,8 @@ func findKeyDoc(path []string) *key {
 	return nil
 }
 
-// expectedFormat describes the value that a key accepts.
-func expectedFormat(path []string) string {
+// describeExpectedValue describes the value that a key accepts.
+func describeExpectedValue(path []string) string {
 	if k := findKeyDoc(path); k != nil && k.format != "" {
 		return k.format
 	}
@@ -114,7 +115,7 @@ func convertTOMLErrors(err error) (problems []error) {
 	}
 	var unknown *toml.StrictMissingError
 	if !errors.As(err, &unknown) {
-		return []error{convertDecodeError(err)}
+		return []error{convertTOMLDecodeError(err)}
 	}
 	for _, one := range unknown.Errors {
 		row, _ := one.Position()
@@ -124,7 +125,7 @@ func convertTOMLErrors(err error) (problems []error) {
 	return problems
 }
 
-func convertDecodeError(err error) error {
+func convertTOMLDecodeError(err error) error {
 	text := collapseWhitespace(strings.TrimPrefix(err.Error(), "toml: "))
 	var decode *toml.DecodeError
 	if !errors.As(err, &decode) {
@@ -134,7 +135,7 @@ func convertDecodeError(err error) error {
 	key := decode.Key()
 	// "cannot decode" or "cannot store": the syntax is valid, but the type is wrong.
 	if len(key) > 0 && strings.HasPrefix(text, "cannot ") {
-		return &keyError{line: row, err: fmt.Errorf("%s: want %s: %w", collapseWhitespace(strings.Join(key, ".")), expectedFormatWithExample(key), cairn.ErrInvalid)}
+		return &keyError{line: row, err: fmt.Errorf("%s: want %s: %w", collapseWhitespace(strings.Join(key, ".")), describeExpectedValueWithExample(key), cairn.ErrInvalid)}
 	}
 	if strings.HasPrefix(text, "invalid UTF-8") {
 		text += "; save the file in UTF-8"

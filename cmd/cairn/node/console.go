@@ -29,7 +29,7 @@ func newConsole(n *Node, api *server.Server) (*console.Console, error) {
 			return api.Conn(server.Principal{User: person.User, Serial: person.Serial, FrontEnd: cairn.ViaConsole, Address: address})
 		},
 		Grants: func(user string) iter.Seq[*cairn.Grant] { return n.member.View().Grants(user) },
-		User:   n.consoleUser, Certificate: n.authenticateRequest, Redeem: n.redeemLogin, Audit: n.audit.Write, Logger: n.logger,
+		User:   n.consoleUser, Certificate: n.authenticateRequest, Redeem: n.redeemLoginLink, Audit: n.audit.Write, Logger: n.logger,
 	})
 }
 
@@ -44,9 +44,9 @@ func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*json
 	})
 }
 
-// consoleUser returns the user of a web console session, if the session's certificate is the user's
-// current one and has not expired. Otherwise it returns an error. The error is retryable on a
-// server that has just started, which may not know the user yet.
+// consoleUser returns the user of a web console session. It returns an error if the session's
+// certificate has expired or was replaced. A server that has just started may not know the user
+// yet, so it returns a retryable error.
 func (n *Node) consoleUser(person console.Person) (*cairn.User, error) {
 	user := n.member.View().User(person.User)
 	switch {
@@ -73,8 +73,9 @@ func (n *Node) authenticateRequest(r *http.Request) (console.Person, bool) {
 // redeemTimeout limits the request to the node that created a login link.
 const redeemTimeout = 2 * time.Second
 
-// redeemLogin redeems a login link's secret at the node that created the link.
-func (n *Node) redeemLogin(ctx context.Context, node cairn.NodeID, secret string) (console.Person, error) {
+// redeemLoginLink exchanges the secret of a web console login link for the user's identity. It asks
+// the node that created the link.
+func (n *Node) redeemLoginLink(ctx context.Context, node cairn.NodeID, secret string) (console.Person, error) {
 	ctx, cancel := context.WithTimeout(ctx, redeemTimeout)
 	defer cancel()
 	conn, err := n.member.Conn(ctx, node)

@@ -48,8 +48,9 @@ func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.
 		}}
 	}
 	if config.NFS != nil {
-		// The exporter was created with the same addresses, so they are valid.
-		addresses, _ := serviceAddresses("nfs", config.NFS.Addresses, config.advertisedAddress(config.Listen))
+		// Ignore the error: the same addresses were parsed successfully when the NFS exporter was
+		// created.
+		addresses, _ := parseServiceAddresses("nfs", config.NFS.Addresses, config.advertisedAddress(config.Listen))
 		clients[cairn.ProtocolNFS] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
 			return compound.Probe(ctx, url)
 		}}

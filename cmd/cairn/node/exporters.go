@@ -52,10 +52,10 @@ func (c *NFSConfig) validate() error {
 	if _, err := c.gracePeriod(); err != nil {
 		return wrapWithConfigKey("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))
 	}
-	return checkAddresses("nfs", c.Addresses)
+	return checkIPAddresses("nfs", c.Addresses)
 }
 
-func checkAddresses(section string, addresses []string) error {
+func checkIPAddresses(section string, addresses []string) error {
 	for _, address := range addresses {
 		if _, err := netip.ParseAddr(address); err != nil {
 			return wrapWithConfigKey(section+".addresses", fmt.Errorf("%s.addresses: %q: want an IP address: %w", section, address, cairn.ErrInvalid))
@@ -71,9 +71,9 @@ func (c *NFSConfig) gracePeriod() (time.Duration, error) {
 	return time.ParseDuration(c.Grace)
 }
 
-// serviceAddresses parses the configured addresses. If there are none, it returns the node's
-// advertised address.
-func serviceAddresses(section string, texts []string, advertised string) ([]netip.Addr, error) {
+// parseServiceAddresses parses the IP addresses at which clients reach a protocol's server. If none
+// are configured, it returns the node's advertised address.
+func parseServiceAddresses(section string, texts []string, advertised string) ([]netip.Addr, error) {
 	if len(texts) == 0 {
 		host, _, _ := net.SplitHostPort(advertised)
 		texts = []string{host}
@@ -116,7 +116,7 @@ func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.E
 // kernelNFSConfig returns the validated exporter settings for the kernel's NFS server.
 func (c *NFSConfig) kernelNFSConfig(config Config) (settings nfs.Config, err error) {
 	settings = nfs.DefaultConfig()
-	if settings.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
+	if settings.ServiceAddresses, err = parseServiceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
 		return settings, err
 	}
 	settings.Root, settings.ExportsFile, settings.Squash = cmp.Or(c.Root, settings.Root), cmp.Or(c.ExportsFile, settings.ExportsFile), nfs.Squash(cmp.Or(c.Squash, string(settings.Squash)))
@@ -126,7 +126,7 @@ func (c *NFSConfig) kernelNFSConfig(config Config) (settings nfs.Config, err err
 // ganeshaConfig returns the validated settings of the exporter for Ganesha.
 func (c *NFSConfig) ganeshaConfig(config Config) (settings ganesha.Config, err error) {
 	settings = ganesha.DefaultConfig()
-	if settings.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
+	if settings.ServiceAddresses, err = parseServiceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
 		return settings, err
 	}
 	settings.StateDir, settings.IgnoreSize, settings.Subvolumes = filepath.Join(config.DataDir, "ganesha"), c.IgnoreSize, c.Subvolumes
@@ -159,8 +159,8 @@ func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.E
 	return keeper, prefixError("nfs", err)
 }
 
-// newFencedExporter completes c with the settings common to all protocols and creates the fenced
-// exporter.
+// newFencedExporter creates an exporter that blocks clients when the node's lease expires. It first
+// fills in the fields of c that are the same for all protocols.
 func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.FencedExporter, error) {
 	c.Addresses = &fence.Addresses{Runner: c.Gate.Runner, Interface: device, Announce: fence.Announce, Logger: c.Logger}
 	c.Lease = member.LeaseLeft
@@ -191,12 +191,12 @@ func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 // before it withdraws stale exports. It is multiplied by the cluster's timeout scale.
 const fencerCatchUpTimeout = 10 * time.Second
 
-// withdrawStaleExportsLoop withdraws exports that this node may no longer serve. It first waits for
-// the replicated state to catch up. A new process knows none of its shares, and would otherwise
-// withdraw exports that the kernel is still serving.
+// withdrawStaleExportsLoop withdraws exports that this node is no longer allowed to serve. It first
+// waits for the replicated state to catch up. Before that, a restarted process knows none of its
+// shares and would withdraw valid exports that the kernel is still serving.
 //
-// The wait is safe: while the node has no lease, the packet filter blocks the exports that need
-// one.
+// The wait is safe: while the node has no lease, the packet filter blocks all exports that require
+// a lease.
 func (n *Node) withdrawStaleExportsLoop(ctx context.Context) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
 	replica.WaitForLogCatchUp(catchUpCtx, n.member, announceInterval)

@@ -54,7 +54,8 @@ func (c *HTTPSConfig) validate() error {
 	return nil
 }
 
-// hosts returns the host names that this section adds to the node's certificate.
+// hosts returns the host names that the [https] configuration section adds to the node's
+// certificate.
 func (c *HTTPSConfig) hosts() []string {
 	if u, err := url.Parse(c.URL); err == nil && u.Hostname() != "" {
 		return append([]string{u.Hostname()}, c.Names...)

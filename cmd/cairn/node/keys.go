@@ -32,8 +32,8 @@ type key struct {
 	required     bool // the key must be set if its section is present
 }
 
-// path returns the dotted name of a key, as used in errors: pool.zfs.dataset.
-func (s section) path(k key) string {
+// dottedKeyName returns the dotted name of a key, as used in errors: pool.zfs.dataset.
+func (s section) dottedKeyName(k key) string {
 	return strings.TrimPrefix(strings.Trim(s.header, "[]")+"."+k.name, ".")
 }
 

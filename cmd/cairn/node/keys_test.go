@@ -14,7 +14,7 @@ func TestAllKeysDocumented(t *testing.T) {
 	inCode := collectKeyPaths("", reflect.TypeFor[Config]())
 	for _, s := range documentedSections() {
 		for _, k := range s.keys {
-			path := s.path(k)
+			path := s.dottedKeyName(k)
 			if !inCode[path] {
 				t.Errorf("%s: is described twice, or not in the configuration", path)
 			}
@@ -80,15 +80,15 @@ func TestDocumentedValuesAreValid(t *testing.T) {
 					lines = fmt.Sprintf("data_dir = \"/d\"\n%s\n%s\n%s", s.preamble, strings.Replace(s.header, "NAME", "offsite", 1), lines)
 				}
 				if _, err := ParseConfig([]byte(lines)); err != nil {
-					t.Errorf("%s = %s: %v\n%s", s.path(k), value, err, lines)
+					t.Errorf("%s = %s: %v\n%s", s.dottedKeyName(k), value, err, lines)
 				}
 			}
 		}
 	}
 }
 
-// TestExampleConfiguration checks that the example file is valid as installed.
-func TestExampleConfiguration(t *testing.T) {
+// TestExampleConfigurationIsValid checks that the example file is valid as installed.
+func TestExampleConfigurationIsValid(t *testing.T) {
 	config, err := ParseConfig([]byte(ExampleConfiguration()))
 	if err != nil || config.DataDir != "/var/lib/cairn" || config.Listen != DefaultListen || len(config.Pools) > 0 || config.NFS != nil {
 		t.Errorf("%+v, %v", config, err)

@@ -17,9 +17,9 @@ import (
 
 // A run of a background loop counts as stalled after these durations.
 const (
-	decisionLimit = 10 * time.Minute // loops that only read the state and propose commands
+	decisionLimit = 10 * time.Minute // time limit for loops that only read the state and propose commands
 	sweepLimit    = time.Hour
-	copyLimit     = 25 * time.Hour // loops that copy a share; one copy may take a day
+	copyLimit     = 25 * time.Hour // time limit for loops that copy a share, which may take a day
 )
 
 // checkInterval is how often the node checks its replicated state, audit log and packet filters for
@@ -45,7 +45,8 @@ func (n *Node) backupTimeLimit(id string) time.Duration {
 // decisionLimit and copyLimit.
 func scheduleTimeLimit(text string, now time.Time) time.Duration {
 	when, err := schedule.ParseWhen(text)
-	if err != nil { // Use the longest limit; the share actor reports the invalid schedule.
+	// The schedule is invalid, which the share actor reports. Use the longest time limit.
+	if err != nil {
 		return copyLimit
 	}
 	next := when.Next(now)

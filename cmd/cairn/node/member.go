@@ -19,7 +19,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// maxTimeoutScale is the largest allowed timeout scale. At this value a failover takes minutes.
+// maxTimeoutScale is the largest allowed multiplier for the cluster's timeouts. At this value a
+// failover takes minutes.
 const maxTimeoutScale = 60
 
 // InitCluster creates a cluster with this machine as its first node, and returns the

@@ -38,9 +38,9 @@ func (c *MetricsConfig) allowedNetworks() ([]netip.Prefix, error) {
 	return all, nil
 }
 
-// metricsHandler serves /metrics. Only clients from an allowed network and cluster-wide users get
-// the series that name shares. Other clients get the remaining series, or are rejected if
-// metrics.allow is set.
+// metricsHandler serves /metrics. Series that contain share names are restricted to clients from a
+// network in metrics.allow and to users with cluster-wide access. Other clients get the remaining
+// series, or are rejected if metrics.allow is set.
 func (n *Node) metricsHandler(registry *prometheus.Registry) http.Handler {
 	networks, _ := n.config.Metrics.allowedNetworks() // Validated when the configuration was read.
 	shares := prometheus.NewRegistry()

@@ -26,7 +26,7 @@ func (c *NBDConfig) validate() error {
 	if c.Listen == "" {
 		return fmt.Errorf("nbd.listen: is missing; set it to an address such as 0.0.0.0:10809: %w", cairn.ErrInvalid)
 	}
-	return wrapWithConfigKey("nbd.listen", checkAddress("nbd.listen", c.Listen))
+	return wrapWithConfigKey("nbd.listen", checkHostPort("nbd.listen", c.Listen))
 }
 
 // volumeServer is the NBD exporter with its listener.
@@ -52,10 +52,10 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 		return nil, wrapWithConfigKey("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
 	}
 	id := member.Identity()
-	// Linux's nbd-client supports nothing newer than TLS 1.2.
+	// Allow TLS 1.2, because Linux's nbd-client supports nothing newer.
 	exporter, err := nbd.New(nbd.Config{
 		Host: host, Port: port, TLS: tlsConfigForClients(id, certs, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger,
-		Forwarding: nbdForwarding(config, member),
+		Forwarding: newNBDForwardingConfig(config, member),
 	})
 	if err != nil {
 		return nil, err
@@ -67,13 +67,14 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	return &volumeServer{exporter, listener}, nil
 }
 
-// nbdForwarding returns the settings that let hosts reach every volume through this node.
-func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
+// newNBDForwardingConfig returns the settings for forwarding NBD connections to the node that
+// serves the requested volume. Hosts can thus reach every volume through this node.
+func newNBDForwardingConfig(config Config, member *cluster.Node) *nbd.Forwarding {
 	wait, _ := config.Gateway.waitTimeout() // Validated when the configuration was read.
 	id := member.Identity()
 	return &nbd.Forwarding{
 		Wait:  wait,
-		Route: func(volume cairn.ShareID) nbd.Route { return routeToVolume(member.View(), id.Node, volume) },
+		Route: func(volume cairn.ShareID) nbd.Route { return findRouteToVolume(member.View(), id.Node, volume) },
 		TLS: func(node cairn.NodeID) *tls.Config {
 			secure := id.ClientConfig("nbd", node)
 			// Do not present this node's certificate, so that a forwarded client gains none of the
@@ -84,8 +85,8 @@ func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
 	}
 }
 
-// routeToVolume returns the route to the node of a volume's active replica.
-func routeToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
+// findRouteToVolume returns the route to the node of a volume's active replica.
+func findRouteToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
 	share := v.Share(volume)
 	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
 		return nbd.Route{}

@@ -69,9 +69,10 @@ type Node struct {
 	traces    *tracing.Tracer
 	loops     loops.Tracker
 	fencer    *replica.Fencer
-	// fences holds the packet filter fences of the exporters whose servers outlive this process.
+	// fences holds, by protocol, the packet filters that block clients when the node's lease
+	// expires. Only protocols whose servers outlive this process have one.
 	fences  map[cairn.Protocol]*fence.FencedExporter
-	volumes *volumeServer // nil if NBD is disabled
+	volumes *volumeServer // NBD server; nil if NBD is disabled
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -117,7 +118,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 			err = errors.Join(err, n.closeAfterFailedOpen())
 		}
 	}()
-	logVersions(ctx, Tools(config), tool.NewMachine(), n.logger)
+	logStorageToolVersions(ctx, Tools(config), tool.NewMachine(), n.logger)
 	if n.pools, err = openPools(ctx, id.Node, config, drivers, n.logger); err != nil {
 		return nil, err
 	}
@@ -343,9 +344,9 @@ func (n *Node) Serve(ctx context.Context) error {
 	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 
-// withLeadershipTransfer returns a context for serving. When ctx is cancelled, this node first
-// transfers Raft leadership and then cancels the returned context. Clients thus see a short pause
-// instead of an election, unless no node can take over.
+// withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
+// transfer Raft leadership. At shutdown, clients thus see a short pause instead of an election,
+// unless no node can take over.
 func (n *Node) withLeadershipTransfer(ctx context.Context) context.Context {
 	stopping, stop := context.WithCancel(context.WithoutCancel(ctx))
 	context.AfterFunc(ctx, func() {

@@ -15,9 +15,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// OpenPool opens a pool with one driver. used says that the node has opened the pool before. If
-// such a pool lacks Cairn's ownership tag, its disk is not mounted, and it must not be initialized
-// as a new pool. If the result is an io.Closer, the node closes it at shutdown.
+// OpenPool is a function that opens a pool with one storage driver. The used parameter is true if
+// the node has opened the pool before. If a previously used pool lacks Cairn's ownership tag, its
+// disk is not mounted, so the function must not initialize it as a new pool. If the result is an
+// io.Closer, the node closes it at shutdown.
 type OpenPool func(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool, logger *slog.Logger) (drivers.Pool, error)
 
 // Drivers returns the pool drivers by their names in the configuration.

@@ -23,13 +23,13 @@ var publicKeys = []string{
 // values that may be secret.
 func (c Config) RedactedString() string {
 	var out strings.Builder
-	writeRedacted(&out, "", "", reflect.ValueOf(c))
+	writeRedactedConfig(&out, "", "", reflect.ValueOf(c))
 	return out.String()
 }
 
-// writeRedacted writes the keys below path. displayPath is the same path with pool indexes, such as
-// pool[0].name.
-func writeRedacted(out *strings.Builder, path, displayPath string, v reflect.Value) {
+// writeRedactedConfig writes the configuration keys below path to out, omitting values that may be
+// secret. displayPath is the same path with pool indexes, such as pool[0].name.
+func writeRedactedConfig(out *strings.Builder, path, displayPath string, v reflect.Value) {
 	if v.IsZero() {
 		return
 	}
@@ -40,14 +40,14 @@ func writeRedacted(out *strings.Builder, path, displayPath string, v reflect.Val
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
 			if key := v.Type().Field(i).Tag.Get("toml"); key != "" {
-				writeRedacted(out, strings.TrimPrefix(path+"."+key, "."), strings.TrimPrefix(displayPath+"."+key, "."), v.Field(i))
+				writeRedactedConfig(out, strings.TrimPrefix(path+"."+key, "."), strings.TrimPrefix(displayPath+"."+key, "."), v.Field(i))
 			} else {
-				writeRedacted(out, path, displayPath, v.Field(i)) // An embedded struct adds nothing to the path.
+				writeRedactedConfig(out, path, displayPath, v.Field(i)) // An embedded struct adds nothing to the path.
 			}
 		}
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
 		for i := range v.Len() {
-			writeRedacted(out, path, fmt.Sprintf("%s[%d]", displayPath, i), v.Index(i))
+			writeRedactedConfig(out, path, fmt.Sprintf("%s[%d]", displayPath, i), v.Index(i))
 		}
 	case !slices.Contains(publicKeys, path):
 		fmt.Fprintf(out, "%s is set\n", displayPath)

@@ -77,7 +77,7 @@ func TestUnredactedKeysExistInConfig(t *testing.T) {
 	var known []string
 	for _, s := range documentedSections() {
 		for _, k := range s.keys {
-			known = append(known, s.path(k))
+			known = append(known, s.dottedKeyName(k))
 		}
 	}
 	for _, key := range publicKeys {

@@ -25,12 +25,12 @@ type SMBConfig struct {
 	IgnoreSize bool     `toml:"ignore_size"`
 }
 
-func (c *SMBConfig) validate() error { return checkAddresses("smb", c.Addresses) }
+func (c *SMBConfig) validate() error { return checkIPAddresses("smb", c.Addresses) }
 
 func (c *SMBConfig) port() uint16 { return cmp.Or(c.Port, samba.DefaultConfig().Port) }
 
 func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
-	return serviceAddresses("smb", c.Addresses, config.advertisedAddress(config.Listen))
+	return parseServiceAddresses("smb", c.Addresses, config.advertisedAddress(config.Listen))
 }
 
 // openSMB creates the SMB exporter. Samba is a separate process, so a packet filter must block

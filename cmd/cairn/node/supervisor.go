@@ -66,8 +66,10 @@ const ballast = 32 << 20
 // Supervisor is the service manager that started the server and receives sd_notify(3) messages. The
 // zero value means that there is none.
 type Supervisor struct {
-	Socket   string        // path of the notification socket; "" disables notifications
-	Watchdog time.Duration // the supervisor kills a server that is silent for this long; 0 disables it
+	Socket string // path of the notification socket; "" disables notifications
+	// the supervisor kills the server after this long without a notification; 0 disables the
+	// watchdog
+	Watchdog time.Duration
 
 	journalStream string // device and inode of the connection to the journal, as "8:1234"
 }
@@ -101,9 +103,9 @@ func (s Supervisor) notify(state string) error {
 	return nil
 }
 
-// runWatchdog sends watchdog notifications until ctx is cancelled. Before each one it calls probe,
-// which blocks if the server hangs. probe must not wait for a disk or another node, because a
-// restart would fix neither.
+// runWatchdog sends watchdog notifications until ctx is cancelled. Before each one it calls the
+// probe function, which must block if the server hangs. The probe must not wait for a disk or
+// another node, because restarting the server would not fix those.
 func (s Supervisor) runWatchdog(ctx context.Context, probe func()) {
 	if s.Watchdog <= 0 {
 		return

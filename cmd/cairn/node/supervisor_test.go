@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// TestSupervisorWatchdog checks that watchdog notifications are sent while the server responds, and
-// stop when it hangs.
-func TestSupervisorWatchdog(t *testing.T) {
+// TestWatchdogNotificationsStopWhenServerHangs checks that watchdog notifications are sent while
+// the server responds, and stop when it hangs.
+func TestWatchdogNotificationsStopWhenServerHangs(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	listener, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {

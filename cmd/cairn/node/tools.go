@@ -48,9 +48,9 @@ func Tools(config Config) []version.Tool {
 	return append(tools, version.NFTables())
 }
 
-// logVersions logs the version of each storage tool. An untested version causes a warning, but is
-// still used.
-func logVersions(ctx context.Context, tools []version.Tool, run tool.Runner, logger *slog.Logger) {
+// logStorageToolVersions logs the version of each storage tool. An untested version causes a
+// warning, but is still used.
+func logStorageToolVersions(ctx context.Context, tools []version.Tool, run tool.Runner, logger *slog.Logger) {
 	for _, one := range tools {
 		ctx, cancel := context.WithTimeout(ctx, versionTimeout)
 		found, err := one.Read(ctx, run)

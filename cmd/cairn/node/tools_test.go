@@ -23,11 +23,11 @@ func (m fakeRunner) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 	return tool.Result{}, errors.New(c.Name + ": is not installed")
 }
 
-func TestLogVersions(t *testing.T) {
+func TestStorageToolVersionsAreLogged(t *testing.T) {
 	config := Config{ClientsConfig: ClientsConfig{NFS: &NFSConfig{Server: NFSGanesha}}, Pools: []PoolConfig{{Driver: DriverZFS}, {Driver: DriverZFS}, {Driver: "dir"}}}
 	var out bytes.Buffer
 	runner := fakeRunner{"ganesha.nfsd": "NFS-Ganesha Release = V9.16", "zfs": "zfs-2.1.11-1\nzfs-kmod-2.1.11-1\n"}
-	logVersions(t.Context(), Tools(config), runner, slog.New(slog.NewTextHandler(&out, nil)))
+	logStorageToolVersions(t.Context(), Tools(config), runner, slog.New(slog.NewTextHandler(&out, nil)))
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 	want := []string{"level=INFO OpenZFS version=2.1.11", "level=WARN NFS-Ganesha version=9.16 newer", "level=WARN nftables not installed"}
 	compareLine := func(line, words string) int {

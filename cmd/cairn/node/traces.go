@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/tracing"
 )
 
-// checkTracesURL validates log.traces. Errors are logged, so they omit the URL, which may contain a
-// token.
+// checkTracesURL validates the trace collector URL in the log.traces setting. Its errors omit the
+// URL, because they are logged and the URL may contain a token.
 func checkTracesURL(text string) error {
 	u, err := url.Parse(text)
 	switch {

@@ -28,8 +28,8 @@ func (g *gauges) runSpaceMeasurements(ctx context.Context) {
 	running.Wait()
 }
 
-// newUsageMeter creates a usage meter that counts users' snapshots, but not the internal snapshots
-// of replication.
+// newUsageMeter creates the component that measures space usage in the pools. It counts users'
+// snapshots, but not the internal snapshots of replication.
 func newUsageMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
 	m := &usage.Meter{
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
