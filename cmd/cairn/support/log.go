@@ -21,9 +21,9 @@ var allowedAttributes = []string{
 	"tool", "version", "tested", "changed", "need_restart", "until", "restart_in", "severity", "component", "stack",
 }
 
-// safeErrorPrefixes lists the message prefixes of log records whose error text a bundle may
-// contain, because it concerns storage or the cluster. Errors about requests and configurations may
-// quote user input.
+// safeErrorPrefixes selects, by message prefix, the log records whose error text may go into a
+// support bundle. These errors concern storage or the cluster. Errors about requests and
+// configurations are excluded, because they may quote user input.
 var safeErrorPrefixes = []string{
 	"actor failed", "actor panicked", "certificate: renew", "cluster does not answer", "failover: ", "fence: ", "ganesha: ", "lvm: ", "membership: ",
 	"pool is missing", "raft: ", "tgtd has ended",

@@ -73,9 +73,9 @@ func extractBundle(t *testing.T, archive []byte) map[string]string {
 	}
 }
 
-// TestLinesOmitsDisallowedFields checks that disallowed and unknown fields are removed at every
-// depth.
-func TestLinesOmitsDisallowedFields(t *testing.T) {
+// TestRedactedJSONOmitsDisallowedFields checks that disallowed and unknown fields are removed at
+// every depth.
+func TestRedactedJSONOmitsDisallowedFields(t *testing.T) {
 	share := &pb.Share{
 		Name: "docs", Description: "hunter2", Metadata: map[string]string{"hunter2": "hunter2"}, Fault: &pb.Fault{Code: "full"},
 		Replicas: []*pb.Replica{{Node: "n1", Locations: []*pb.ExportLocation{{Url: "hunter2"}}}},
