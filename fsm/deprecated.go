@@ -34,9 +34,9 @@ func (v *View) MoveRests(m *cairn.Move) int64 { return v.MoveCooldownEnd(m) }
 // Deprecated: Use [View.IsCrossDriver].
 func (v *View) Exchange(a, b *cairn.Replica) bool { return v.IsCrossDriver(a, b) }
 
-// Deprecated: Use [View.ImmutableSpecChange].
+// Deprecated: Use [View.ImmutableSpecChangeReason].
 func (v *View) MadeOtherwise(share *cairn.Share, t *cairn.ShareType) string {
-	return v.ImmutableSpecChange(share, t)
+	return v.ImmutableSpecChangeReason(share, t)
 }
 
 // Deprecated: Use [View.SharesBeingCreated].

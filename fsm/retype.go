@@ -52,7 +52,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrPrecondition, "%s: has %d replicas and would have to move to get another type, which needs a single one; remove the standbys first, and add them again afterwards", share.Ref(), len(pools))
 		}
 		pools = []cairn.PoolID{c.To.Pool}
-	} else if why := tx.ImmutableSpecChange(share, t); why != "" {
+	} else if why := tx.ImmutableSpecChangeReason(share, t); why != "" {
 		return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in its pool: %s", share.Ref(), t.Name, why)
 	}
 	fit := Fit{Type: t, Protocol: share.Protocol, Replicated: len(pools) > 1 || c.Task != ""}
@@ -132,7 +132,7 @@ var mutableSpecs = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:
 
 // ImmutableSpecChangeReason returns a reason if type t changes an extra spec that only a newly
 // created replica can get. Otherwise it returns "".
-func (v *View) ImmutableSpecChange(share *cairn.Share, t *cairn.ShareType) string {
+func (v *View) ImmutableSpecChangeReason(share *cairn.Share, t *cairn.ShareType) string {
 	has := v.Type(share.Type).Specs
 	keys := slices.Sorted(maps.Keys(has))
 	keys = append(keys, slices.Sorted(maps.Keys(t.Specs))...)

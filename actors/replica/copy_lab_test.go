@@ -18,9 +18,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestLabZFSSnapshotCopySurvivesCrash runs a sample of TestSnapshotCopySurvivesCrash's crash points
+// TestLabZFSSnapshotCopyCrashSweep runs a sample of TestSnapshotCopySurvivesCrash's crash points
 // between two real zpools.
-func TestLabZFSSnapshotCopySurvivesCrash(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
+func TestLabZFSSnapshotCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
 
 // TestLabCopyOfShare runs a sample of TestShareCopySurvivesCrash's crash points within a real
 // zpool, where a clone would pin the snapshot.

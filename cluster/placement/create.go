@@ -61,7 +61,7 @@ type Resolver interface {
 }
 
 // IsClone reports whether the new share starts with the data of a snapshot or another share.
-func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
+func (c *Creation) IsClone() bool { return c.Source != "" || c.CopyOf != "" }
 
 // ReplayCommand returns the create command without choosing pools. That suffices for a retried
 // request, whose result is looked up by its idempotency token.
@@ -82,7 +82,7 @@ func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Com
 	}
 	fenced := fsm.CreateFencedShare{Create: *cmd, Address: c.Address}
 	switch {
-	case c.IsDerived():
+	case c.IsClone():
 		// Use this command type for every clone, wherever it is placed. A retry with the same
 		// idempotency token must produce the same command type.
 		return &fsm.CreateFromSnapshot{Create: fenced, From: c.From}

@@ -109,7 +109,7 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 	if c.Source != "" && c.CopyOf != "" {
 		return fmt.Errorf("share %s: cannot be created from both a snapshot and a share: %w", c.Share.Name, cairn.ErrInvalid)
 	}
-	if !c.IsDerived() || c.Share.Size != 0 {
+	if !c.IsClone() || c.Share.Size != 0 {
 		if err := cairn.CheckSize(c.Share.Size); err != nil {
 			return err
 		}

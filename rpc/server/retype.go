@@ -55,7 +55,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 // retypeMoveReason returns why a share must move to get the given type, or "" if it can stay in its
 // pools.
 func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType) (string, error) {
-	if why := v.ImmutableSpecChange(share, shareType); why != "" {
+	if why := v.ImmutableSpecChangeReason(share, shareType); why != "" {
 		return why, nil
 	}
 	nodes := placement.NodesOf(v, share)

@@ -96,7 +96,7 @@ func (r *runner) openImage(ctx context.Context, file string, options diskimage.O
 	case r.Terminal(r.Stdin):
 		return nil, usagef("image: standard input is a terminal; redirect an image to it, or name a file")
 	}
-	return diskimage.Read(ctx, r.Stdin, options)
+	return diskimage.OpenStream(ctx, r.Stdin, options)
 }
 
 func (a *App) newVolumeExportCmd() *cobra.Command {

@@ -70,7 +70,7 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 		// The error log mostly reports handshakes that clients abort, so it uses the debug level.
 		ErrorLog: slog.NewLogLogger(admission.NewRateLimitedLogger(logger, "http").Handler(), slog.LevelDebug),
 	}
-	admission.LimitHTTP(server, func(r *http.Request) string {
+	admission.LimitHTTPRequests(server, func(r *http.Request) string {
 		if r.URL.Path == "/healthz" {
 			return "" // Exempt health checks from the request limits, because a busy node is still healthy.
 		}

@@ -62,7 +62,7 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	defer running.Wait()
 	poll := func(loop cairn.Loop, instance string, check func(context.Context) error) {
 		running.Go(func() {
-			n.loops.Poll(ctx, cairn.LoopID{Loop: loop, Instance: instance}, checkInterval*time.Duration(max(1, id.Patience)), check)
+			n.loops.RunPeriodicCheck(ctx, cairn.LoopID{Loop: loop, Instance: instance}, checkInterval*time.Duration(max(1, id.Patience)), check)
 		})
 	}
 	poll(cairn.LoopState, "", n.checkReplicatedStateHealth)

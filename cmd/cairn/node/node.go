@@ -278,8 +278,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	options := admission.APIOptions(replication.ServerCodec())
-	n.grpc = grpc.NewServer(append(options, api.Options(admission.APICredentials(n.member.ServerCredentials()))...)...)
+	options := admission.APIServerOptions(replication.ServerCodec())
+	n.grpc = grpc.NewServer(append(options, api.Options(admission.WrapAPICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)
 	peerv1.RegisterActorServiceServer(n.grpc, explainer)

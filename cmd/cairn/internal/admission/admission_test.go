@@ -54,7 +54,7 @@ func TestHTTPRequestsAreLimited(t *testing.T) {
 	}))
 	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
 	server.Listener = drivers.LimitConnections(server.Listener, drivers.ConnLimits{Idle: 256, Active: 2, PerClient: 1})
-	LimitHTTP(server.Config, func(r *http.Request) string { return r.URL.RawQuery })
+	LimitHTTPRequests(server.Config, func(r *http.Request) string { return r.URL.RawQuery })
 	server.StartTLS()
 	defer server.Close()
 	get := func(path string) int {
@@ -86,7 +86,7 @@ func TestHTTPRequestsAreLimited(t *testing.T) {
 func TestBodyThatNeverArrivesIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port, server := bufconn.Listen(1<<16), &http.Server{Handler: http.NotFoundHandler()}
-		LimitHTTP(server, func(*http.Request) string { return "a" })
+		LimitHTTPRequests(server, func(*http.Request) string { return "a" })
 		go func() { _ = server.Serve(LimitHTTPListener(port)) }()
 		defer server.Close()
 		conn := must(port.Dial())
@@ -122,7 +122,7 @@ func (bareTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, er
 // function that connects as the given subject.
 func startAPIServer(t *testing.T) func(subject string) *grpc.ClientConn {
 	port := bufconn.Listen(1 << 16)
-	server := grpc.NewServer(append(APIOptions(encoding.GetCodecV2("proto")), grpc.Creds(APICredentials(bareTLS{})))...)
+	server := grpc.NewServer(append(APIServerOptions(encoding.GetCodecV2("proto")), grpc.Creds(WrapAPICredentials(bareTLS{})))...)
 	service := health.NewServer()
 	// A long service name makes the List response large.
 	service.SetServingStatus(strings.Repeat("x", 1<<20-1), healthpb.HealthCheckResponse_SERVING)

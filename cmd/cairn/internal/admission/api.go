@@ -44,13 +44,13 @@ func LimitAPIListener(inner net.Listener) net.Listener {
 
 // WrapAPICredentials wraps transport credentials so that the handshake tells users' connections
 // from nodes' connections. Only the calls of users are limited.
-func APICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
+func WrapAPICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return &userCredentials{TransportCredentials: inner, users: make(map[string]*user)}
 }
 
 // APIServerOptions returns gRPC server options that enforce the limits on users' calls. The server
 // must also use WrapAPICredentials. Pass these options before any other interceptors.
-func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
+func APIServerOptions(inner encoding.CodecV2) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newLimitingCodec(inner)),
 		grpc.MaxHeaderListSize(maxMetadataBytes),

@@ -32,7 +32,7 @@ type connKey struct{}
 
 // LimitHTTPRequests makes an HTTPS server enforce the request limits of its listener. The clientOf
 // function returns the client that a request counts against, or "" to exempt the request.
-func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
+func LimitHTTPRequests(server *http.Server, clientOf func(*http.Request) string) {
 	next := server.Handler
 	server.MaxHeaderBytes = maxHeaderBytes
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {

@@ -108,7 +108,7 @@ func (f *fixture) createTar(members ...tarMember) []byte {
 func (f *fixture) openImage(name string, content []byte, options Options) (*Image, error) {
 	options.TempDir = f.dir
 	if name == "-" {
-		return Read(f.Context(), bytes.NewReader(content), options)
+		return OpenStream(f.Context(), bytes.NewReader(content), options)
 	}
 	return Open(f.Context(), f.writeFile(name, content), options)
 }

@@ -58,7 +58,7 @@ func Open(ctx context.Context, path string, options Options) (*Image, error) {
 }
 
 // OpenStream is like Open, but reads a stream, which it copies to a temporary file.
-func Read(ctx context.Context, in io.Reader, options Options) (*Image, error) {
+func OpenStream(ctx context.Context, in io.Reader, options Options) (*Image, error) {
 	image := &Image{label: "on standard input"}
 	return image.closeOnError(image.unpackToTempFile(ctx, in, "", options))
 }

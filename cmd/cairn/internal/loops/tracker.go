@@ -81,7 +81,7 @@ func (t *Tracker) BeginRun(id cairn.LoopID, limit time.Duration) (done func(erro
 
 // RunPeriodicCheck calls the check function at the given interval until ctx is cancelled. It
 // records each result as a run of the loop.
-func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Duration, check func(context.Context) error) {
+func (t *Tracker) RunPeriodicCheck(ctx context.Context, id cairn.LoopID, interval time.Duration, check func(context.Context) error) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {

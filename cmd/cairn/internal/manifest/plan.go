@@ -56,11 +56,11 @@ type Change struct {
 
 // String returns the change as a line of a diff.
 func (c Change) String() string {
-	return fmt.Sprintf("%s %s: %s", c.Action, c.Object(), c.What)
+	return fmt.Sprintf("%s %s: %s", c.Action, c.ObjectName(), c.What)
 }
 
 // ObjectName returns the name of the changed object, with its project if it has one.
-func (c Change) Object() string {
+func (c Change) ObjectName() string {
 	if c.Project == "" {
 		return c.Ref
 	}
