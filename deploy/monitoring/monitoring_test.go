@@ -1,5 +1,6 @@
-// Package monitoring contains Prometheus alert rules and a Grafana dashboard. TestMetricsEndpoint
-// in package systemtest checks against real servers that their metrics exist.
+// Package monitoring contains Prometheus alert rules and a Grafana dashboard.
+// TestMetricsFollowPrometheusConventions in package systemtest checks against real servers that
+// their metrics exist.
 package monitoring
 
 import (
