@@ -26,7 +26,7 @@ func TestSecurityDocMatchesMethodPolicies(t *testing.T) {
 	if flag.Lookup("rewrite").Value.String() == "true" {
 		err = os.WriteFile(file, []byte(want), 0o644)
 	} else if want != string(page) {
-		t.Errorf("%s: is out of date; run: go test ./rpc/server -run SecurityPage -rewrite", file)
+		t.Errorf("%s: is out of date; run: go test ./rpc/server -run SecurityDoc -rewrite", file)
 	}
 	if err != nil {
 		t.Fatal(err)

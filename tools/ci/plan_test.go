@@ -12,7 +12,7 @@ import (
 func newFakeRepository() *tree {
 	t := &tree{files: snapshot{}, packages: map[string]*goPackage{
 		"drivers/tool": {tests: []string{"TestRun"}},
-		"drivers/zfs":  {imports: []string{"drivers/tool"}, tests: []string{"TestCrashSweep"}, labTests: []string{"TestLabAdoption"}},
+		"drivers/zfs":  {imports: []string{"drivers/tool"}, tests: []string{"TestCrashSweep"}, labTests: []string{"TestLabAdoptAndRelease"}},
 		"drivers/sim":  {labTests: []string{"TestLabRecordZFS"}},
 		"usage":        {testImports: []string{"drivers/sim"}, tests: []string{"TestUsage"}},
 		"cmd/cairn":    {imports: []string{"drivers/zfs", "usage"}},
@@ -27,7 +27,7 @@ func TestPlanSelectsAffectedChecks(t *testing.T) {
 	const (
 		servers   = "upgrade-2a9d78e full all; upgrade-d41cd92 full all"
 		zfs       = "lab full ./drivers/zfs; race full ./drivers/zfs; sweep full ./drivers/zfs"
-		labSample = "lab sample ./drivers/zfs:TestLabAdoption,TestLabTuning"
+		labSample = "lab sample ./drivers/zfs:TestLabAdoptAndRelease,TestLabTuning"
 	)
 	for name, test := range map[string]struct{ file, want string }{
 		"nothing":        {"", ""},
