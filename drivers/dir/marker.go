@@ -32,7 +32,8 @@ type marker struct {
 	// Order lists the snapshots from the oldest to the newest. It may include snapshots that do not
 	// exist.
 	Order []cairn.SnapshotID `json:"order,omitempty"`
-	// Project is the replica's quota project, or 0 if the pool has never had project quotas.
+	// Project is the replica's quota project. It is 0 for a volume, and if the replica has never
+	// been on a file system with project quotas.
 	Project project `json:"project,omitempty"`
 	// Volume means that the data is a disk image of at least Size bytes; see package image.
 	Volume bool `json:"volume,omitempty"`

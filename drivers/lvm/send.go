@@ -134,7 +134,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 	})
 }
 
-// Changed returns the number of bytes changed since a snapshot. It compares the kernel's write
+// Changed estimates the number of bytes changed since a snapshot. It compares the kernel's write
 // counter for the device with a baseline, recorded when the snapshot was created or when thin_delta
 // last ran. Without a baseline it runs thin_delta. An idle volume therefore costs one run of
 // thin_delta per restart.

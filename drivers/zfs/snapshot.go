@@ -120,7 +120,8 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 }
 
 // removeSnapshot destroys a snapshot. After a revert, some of the replica's own datasets may be
-// clones of the snapshot. ZFS then defers the destruction until those datasets are destroyed.
+// clones of the snapshot. ZFS then defers the destruction until those datasets are destroyed. Any
+// other clone causes cairn.ErrInUse.
 func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	r := f.findSnapshot(snap)
 	destroy := []string{"destroy", r["name"]}
