@@ -152,8 +152,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 	for _, name := range slices.Sorted(maps.Keys(services)) {
 		s := services[name]
 		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig())
-		// Encrypt only shares without IP rules, because their guest sessions have no encryption
-		// key.
+		// Do not encrypt shares with IP rules, because their guest sessions have no encryption key.
 		if c.Encrypt && len(s.access.hosts) == 0 {
 			out.WriteString("\tserver smb encrypt = desired\n")
 		}

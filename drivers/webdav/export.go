@@ -147,8 +147,9 @@ func (x *export) canReuseFor(spec drivers.ExportSpec) bool {
 }
 
 // applySettings installs new settings while no commit is in progress, so that no later commit uses
-// the old ones. When the export becomes writable, it counts the used bytes and loads the locks,
-// because other writers may have changed the replica in the meantime.
+// the old ones. For a writable export it loads the locks and, if it enforces the size, counts the
+// used bytes, unless it already tracks them. Neither is kept while the export is read-only, because
+// other writers may then change the replica.
 func (x *export) applySettings(ctx context.Context, next *settings) error {
 	release, err := x.writes.closeAndDrain(ctx)
 	if err != nil {
