@@ -22,7 +22,9 @@ const KeyBytes = 32
 // Identity holds a node's name and certificate, the CA and the cluster's keys. The certificate and
 // the CA can be replaced while the node runs; all other fields are immutable.
 type Identity struct {
-	Cluster cairn.Cluster // the cluster's record from the replicated state, as it was when the node started
+	// Cluster is the cluster's record as stored in the data directory when the node started. It
+	// does not follow the replicated state.
+	Cluster cairn.Cluster
 	Node    cairn.NodeID
 	Name    string
 	// GossipKey encrypts gossip. ClusterKey derives secrets that every node must be able to

@@ -20,8 +20,8 @@ type trustedCAs struct {
 	next    *Authority // the CA that is replacing current; nil outside a rotation
 }
 
-// selectTrustedCAs returns the CA with the given fingerprint and the next newer CA, if any. The
-// known list must be ordered oldest first.
+// selectTrustedCAs returns the CA with the given fingerprint and the next newer CA, if any. Older
+// CAs are no longer trusted. The known list must be ordered oldest first.
 func selectTrustedCAs(known []*Authority, fingerprint string) (*trustedCAs, error) {
 	for i, a := range known {
 		if a.Fingerprint() != fingerprint {

@@ -24,8 +24,8 @@ type Shift struct {
 	To    cairn.PoolID
 }
 
-// Balance returns a sequence of replica moves that evens out pool utilization. Each step moves a
-// replica from the fullest pool to a much emptier one, and chooses the largest replica that fits.
+// Balance returns a sequence of replica moves that evens out pool utilization. Each step tries the
+// pools from fullest to emptiest, and moves the largest replica that fits into a much emptier pool.
 // At most one replica per share moves.
 func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 	pools := slices.Clone(candidates)
