@@ -151,7 +151,7 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 		return err
 	case errors.Is(err, cairn.ErrNotFound), local == nil:
 		// Accept the repository in two cases: the remote node has it, or the remote node did not
-		// respond and the local node has one of that name.
+		// respond and the local node has one of that name, which shows that the name is not a typo.
 		return nil
 	default:
 		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",

@@ -41,8 +41,8 @@ func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error)
 }
 
 // runStepsUntilConverged repeatedly observes the replica, plans, and performs the first step that
-// has not run yet, until none is left. A failed step does not block the other steps. If converge
-// returns an error, the attempt ends without a report.
+// has not run yet, until none is left. A failed step does not block the other steps. If it returns
+// an error, the attempt ends without a report.
 func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 	for range maxSteps {
 		if a.have, a.observeErr = a.observeReplica(ctx); a.observeErr != nil {

@@ -14,8 +14,8 @@ import (
 )
 
 // unknownStandbyRetention is how many of its oldest sync points, and how many of its newest, an
-// active replica retains for a standby that has not pulled yet. That standby's progress is unknown,
-// but its base snapshot is probably among the oldest.
+// active replica retains for a standby that has not pulled from this process in this epoch. That
+// standby's progress is unknown, but its base snapshot is probably among the oldest.
 const unknownStandbyRetention = 8
 
 // SendFunc writes the offered stream.

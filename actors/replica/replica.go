@@ -218,9 +218,10 @@ type pass struct {
 // loadInitialView loads the node's local view of the cluster state. The first load after a process
 // starts uses a linearizable read instead, and later views are never older.
 //
-// A process starts from its last Raft snapshot, which may still show this node as active for a
-// share that has since moved. If the node exported that share, clients' writes would never be
-// replicated and would be lost.
+// A process starts from its last Raft snapshot, which may still show a share as served by this
+// node. The previous process may since have made the replica read-only and reported that, so that
+// another node can take over. If this process exported the share, clients' writes would be in no
+// sync point and would be lost.
 func (p *pass) loadInitialView(ctx context.Context) error {
 	if p.hasCaughtUp.Load() {
 		p.view = p.cfg.Viewer.View()
