@@ -205,8 +205,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 
 // restoreSizeCandidates returns two share sizes to try, in order, when restoring files: the
 // original size and a padded size. The padded size comes first if the files almost fill the share.
-// Padding is needed because file systems reserve space for writes in progress, and restic 0.14
-// fills holes.
+// The second size is the fallback if the first proves too small, or exceeds the quota or pool
+// capacity. Padding is needed because file systems reserve space for writes in progress, and restic
+// 0.14 fills holes.
 func restoreSizeCandidates(size, needed int64) []int64 {
 	const mib = 1 << 20
 	data := min(max(size, needed), cairn.MaxSize)

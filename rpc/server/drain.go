@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// drainBlockers returns the reasons why a node cannot be drained. There is one reason for each
-// share that cannot leave the node without an operator's help.
+// drainBlockers returns one reason for each share that the node serves and that cannot leave the
+// node without an operator's help.
 func (s *Server) drainBlockers(ctx context.Context, v *fsm.View, node cairn.NodeID) (reasons []string) {
 	served := slices.DeleteFunc(sharesOnNode(v, node), func(share *cairn.Share) bool {
 		return share.Status != cairn.StatusAvailable || v.Replica(share.Active).Node != node

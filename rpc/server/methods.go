@@ -189,9 +189,9 @@ var methods = map[string]methodPolicy{
 	reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 }
 
-// needsCertificate reports whether the method requires a client certificate. Methods that issue
-// credentials do. Otherwise a caller with an API token or restricted rights could obtain a stronger
-// credential, or one that survives a revocation.
+// needsCertificate reports whether the method requires an unrestricted client certificate. Such a
+// method issues a credential that would escape the limits of an API token or a restricted
+// principal: the credential is stronger, or remains valid after a revocation.
 func needsCertificate(method string) bool {
 	switch method {
 	case pb.UserService_CreateUser_FullMethodName, pb.UserService_RefreshUser_FullMethodName,

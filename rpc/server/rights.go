@@ -157,7 +157,7 @@ func (c *caller) recheckRights(v *fsm.View, at int64) error {
 }
 
 // reauthoriseTimeout limits the linearizable read that rechecks a denied caller's rights. It is
-// short, because the read delays the response to every denied call.
+// short, because the caller is waiting for the denial.
 const reauthoriseTimeout = time.Second
 
 // reauthoriseAfterLinearizableRead authorises a denied caller again on up-to-date state, because
@@ -165,8 +165,8 @@ const reauthoriseTimeout = time.Second
 // unchanged, or the call is still denied.
 func (s *Server) reauthoriseAfterLinearizableRead(ctx context.Context, c *caller, old rights, method string) *caller {
 	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
-		// Skip the linearizable read. A new per-project role would add nothing to the rights of an
-		// operator or administrator.
+		// Skip the linearizable read, because operators and administrators cannot be granted
+		// per-project roles.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, reauthoriseTimeout)
