@@ -160,8 +160,9 @@ func (r *Record) Withdraw(id drivers.ExportID) {
 // Remove deletes the entry of an export.
 func (r *Record) Remove(id drivers.ExportID) { delete(r.entries, id) }
 
-// Fence sets a replica's minimum epoch to the "below" argument, so that Put rejects lower epochs.
-// If the replica is exported with a lower epoch, Fence withdraws the export and returns true.
+// Fence raises a replica's minimum epoch to the "below" argument, so that Put rejects lower epochs.
+// It never lowers the minimum. If the replica is exported with a lower epoch, Fence withdraws the
+// export and returns true.
 //
 // A fence outlives the export, because a delayed request with an old epoch may still arrive. Each
 // fenced replica adds one line to the configuration file.

@@ -106,7 +106,8 @@ func readInitiatorName() (string, error) {
 }
 
 // resolveInitiator returns the iSCSI initiator name for an attachment. An explicit name takes
-// precedence. Otherwise, for an iSCSI volume, it returns this machine's initiator name.
+// precedence. Otherwise, for an iSCSI volume, it returns this machine's initiator name, or an error
+// if host is another machine.
 func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string, error) {
 	if explicit != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
 		return explicit, nil

@@ -24,8 +24,8 @@ const drillTimeout = 2 * time.Second
 
 // newFailoverDrillRunner creates the runner of failover drills, which test this node's standbys
 // through real network clients. The WebDAV client has no certificate, so it must authenticate by
-// password, as the NBD client does. The NFS and SMB clients connect from the server's own service
-// addresses and check that they can reach the share's directory.
+// password, as the NBD client does. The NFS and SMB clients connect from the addresses at which
+// clients reach this server, and check that they can reach the share's directory.
 func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.Actor, repl *replicator, wake func(actors.Key)) *replica.Driller {
 	id := member.Identity()
 	secure := id.ClientConfig("http/1.1", id.Node)

@@ -345,8 +345,8 @@ func (n *Node) Serve(ctx context.Context) error {
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
-// transfer Raft leadership. At shutdown, clients thus see a short pause instead of an election,
-// unless no node can take over.
+// transfer Raft leadership. The node keeps serving during the transfer, so clients see a short
+// pause instead of an election, unless no node can take over.
 func (n *Node) withLeadershipTransfer(ctx context.Context) context.Context {
 	stopping, stop := context.WithCancel(context.WithoutCancel(ctx))
 	context.AfterFunc(ctx, func() {
