@@ -9,7 +9,8 @@ import (
 )
 
 // PromoteShare makes a standby the active replica without data loss. The active replica is sealed
-// (made read-only), the standby fetches its last sync point, and then the roles change.
+// (unexported, so that all writes stop), the standby fetches its last sync point, and then the
+// roles change.
 type PromoteShare struct {
 	Share   cairn.ShareID
 	Replica cairn.ReplicaID
@@ -106,8 +107,8 @@ func (tx *Tx) switchRolesIfCaughtUp(tasks []*cairn.Task) {
 	}
 }
 
-// hasStandbyCaughtUp reports whether the active replica is sealed (read-only) and the standby has
-// all its data and snapshots.
+// hasStandbyCaughtUp reports whether the active replica is sealed (all writes have stopped) and the
+// standby has all its data and snapshots.
 func (tx *Tx) hasStandbyCaughtUp(standby, active *cairn.Replica) bool {
 	last := active.Have.Sealed
 	return active.Want.Sealed && active.Settled() && last != "" &&
@@ -154,8 +155,8 @@ func (tx *Tx) promotionTimeoutFault(task *cairn.Task, after time.Duration) cairn
 	return cairn.Fault{Code: cairn.FaultTimeout, At: tx.meta.At, Message: fmt.Sprintf("called off after %s, so that clients can write again: %s; nothing was changed", after, why)}
 }
 
-// cancelPromotion ends a promotion before its role change, together with the linked promotions of
-// other group members.
+// cancelPromotion ends an unfinished promotion. If the roles have not changed yet, it also ends the
+// linked promotions of other group members.
 func (tx *Tx) cancelPromotion(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	linked := tx.linkedPromotions(task)
 	tx.endPromotionAndAllowWrites(task, state, fault)

@@ -196,8 +196,8 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 // findLastActiveReplica returns the replica that was most recently active. The result is uncertain
 // if several replicas have the same newest sync point and their pools cannot seal a replica (make
 // it read-only). ReplicaHave.Led, which says that a replica appears to have become active, does not
-// remove that uncertainty. A standby whose disk was rolled back reports Led too, although its data
-// is older than its sync points.
+// remove that uncertainty. A standby that was reverted to a sync point to resume replication
+// reports Led too, although its own data is older than the sync points that it has received since.
 func (tx *Tx) findLastActiveReplica(active *cairn.Replica) (best *cairn.Replica, certain bool) {
 	certain = true
 	for r := range tx.ReplicasOf(active.Share) {
