@@ -190,6 +190,10 @@ type CreateSpec struct {
 	// Specs holds the share type's driver-specific options (extra specs), such as zfs:thick. A
 	// driver returns cairn.ErrInvalid for an unknown option with its own prefix.
 	Specs map[string]string
+	// Exclusive is set if only Cairn's own WebDAV or NBD server writes to the replica, and no node
+	// will return to an older release. Those servers preserve shared data before they overwrite it,
+	// so a pool may let snapshots share files or blocks with the live data.
+	Exclusive bool
 }
 
 // Resizer is implemented by pools that can resize replicas. Resizing to the current size succeeds.
