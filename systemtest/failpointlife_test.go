@@ -200,6 +200,10 @@ func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 	if err := l.runCommands(ctx, "share extend "+name+" 32MiB", "share shrink "+name+" 16MiB", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
+	// The snapshot has a hard link to the file, so this request replaces the file with a copy.
+	if err := l.sendToFiles(ctx, created, "PROPPATCH", "first"); err != nil {
+		return err
+	}
 	if _, err := l.createShareWithLocalAccess(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
 		return err
 	}
@@ -217,13 +221,18 @@ func (l *workloadScenario) exerciseShares(ctx context.Context) error {
 
 // putFiles writes the named files to a share.
 func (l *workloadScenario) putFiles(ctx context.Context, created *cairnv1.Share, names ...string) error {
+	return l.sendToFiles(ctx, created, http.MethodPut, names...)
+}
+
+// sendToFiles sends one request for each of the named files of a share.
+func (l *workloadScenario) sendToFiles(ctx context.Context, created *cairnv1.Share, method string, names ...string) error {
 	w, err := l.newRawDAVClient(created.GetLocations()[0].GetUrl())
 	if err != nil {
 		return err
 	}
 	defer w.http.CloseIdleConnections()
 	for _, name := range names {
-		if err := w.sendRequest(ctx, "PUT", name); err != nil {
+		if err := w.sendRequest(ctx, method, name); err != nil {
 			return err
 		}
 	}
@@ -529,6 +538,8 @@ func (w *rawDAVClient) sendRequest(ctx context.Context, method, name string, to 
 		body = uploadContent(name)
 	case "LOCK":
 		body = lockInfo
+	case "PROPPATCH":
+		body = `<propertyupdate xmlns="DAV:"><set><prop><colour xmlns="urn:x">red</colour></prop></set></propertyupdate>`
 	}
 	request, err := http.NewRequestWithContext(ctx, method, w.base+name, bytes.NewReader([]byte(body)))
 	if err != nil {

@@ -3,6 +3,7 @@ package webdav
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -106,7 +107,8 @@ func (a attributes) applyTo(file *os.File) error {
 		both := mode & (mode >> 3) & 0o007
 		mode = mode&^0o077 | both<<3 | both
 		if _, ok := extended[aclAttributes[0]]; ok {
-			mode, extended = mode&^0o077, nil
+			mode, extended = mode&^0o077, maps.Clone(extended)
+			maps.DeleteFunc(extended, func(name, _ string) bool { return !strings.HasPrefix(name, "user.") })
 		}
 		err = nil
 	}
@@ -121,8 +123,9 @@ func (a attributes) applyTo(file *os.File) error {
 			return fmt.Errorf("remove ACL of %s: %w", file.Name(), err)
 		}
 	}
-	for name, value := range extended {
-		err := unix.Fsetxattr(fd, name, []byte(value), 0)
+	// Set "user." before "system.", because an ACL can revoke the write permission that it needs.
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(extended))) {
+		err := unix.Fsetxattr(fd, name, []byte(extended[name]), 0)
 		privileged := strings.HasPrefix(name, "security.") || strings.HasPrefix(name, "trusted.")
 		if err != nil && !(privileged && errors.Is(err, unix.EPERM)) {
 			return fmt.Errorf("set %s of %s: %w", name, file.Name(), err)
@@ -148,57 +151,64 @@ func (en entry) open() (*os.File, error) {
 }
 
 // copyAttributesTo copies the entry's attributes to file, which is about to replace the entry. It
-// does so only if both are regular files or both are directories. It returns the entry's version
-// and whether file's attributes changed.
-func (en entry) copyAttributesTo(file *os.File) (old version, changed bool, err error) {
+// returns the entry's version.
+func (en entry) copyAttributesTo(file *os.File) (version, error) {
+	old, missing, err := en.attributesMissingFrom(file)
+	if err != nil || missing == nil {
+		return old, err
+	}
+	return old, missing.applyTo(file)
+}
+
+// attributesMissingFrom returns the entry's version, and its attributes if file has yet to inherit
+// them. Only a regular file inherits from a regular file, and a directory from a directory.
+func (en entry) attributesMissingFrom(file *os.File) (version, *attributes, error) {
 	found, err := en.lstat()
 	if err != nil || !found.exists {
-		return version{}, false, err
+		return version{}, nil, err
 	}
 	current, err := readAttributes(file)
 	if err != nil || !found.isFileOrDir() || found.mode&unix.S_IFMT != current.mode&unix.S_IFMT {
-		return found.version, false, err
+		return found.version, nil, err
 	}
 	var oldAttrs attributes
 	switch existing, err := en.open(); {
 	case errors.Is(err, unix.ENOENT):
-		return version{}, false, nil
+		return version{}, nil, nil
 	case errors.Is(err, unix.EACCES):
 		// The server can replace a file that it cannot read. The file's ACL is then unknown, so
 		// grant nothing to group and others.
 		oldAttrs = attributes{uid: found.uid, gid: found.gid, mode: found.mode &^ 0o077}
 	case err != nil:
-		return version{}, false, err
+		return version{}, nil, err
 	default:
 		defer existing.Close()
 		if oldAttrs, err = readAttributes(existing); err != nil {
-			return version{}, false, err
+			return version{}, nil, err
 		}
 	}
 	if current.includesAttributes(oldAttrs) {
-		return found.version, false, nil
+		return found.version, nil, nil
 	}
-	return found.version, true, oldAttrs.applyTo(file)
+	return found.version, &oldAttrs, nil
 }
 
-// preserveAttributes durably copies the attributes of dst to its replacement src. It does nothing
-// if src inherited them when it was staged and dst has not changed since.
-func (x *export) preserveAttributes(src, dst entry) error {
+// needsAttributesOf reports whether src has yet to inherit the attributes of dst, which it
+// replaces. A staged src already has them, unless dst has changed since.
+func needsAttributesOf(src, dst entry) (bool, error) {
 	old, err := dst.lstat()
 	if err != nil || !old.exists || old.version == src.attributesFrom {
-		return err
+		return false, err
 	}
 	replacement, err := src.lstat()
 	if err != nil || !replacement.isFileOrDir() {
-		return err
+		return false, err
 	}
 	file, err := src.open()
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer file.Close()
-	if _, changed, err := dst.copyAttributesTo(file); err != nil || !changed {
-		return err
-	}
-	return x.owner.disk.sync(file)
+	_, missing, err := dst.attributesMissingFrom(file)
+	return missing != nil, err
 }

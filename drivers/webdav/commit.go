@@ -19,6 +19,7 @@ import (
 type entry struct {
 	dir  *os.File
 	name string
+	path string // link-free path in the share, or "" for a staged entry
 	// attributesFrom is set if this staged entry has inherited the attributes of an existing file.
 	// It is that file's version at the time.
 	attributesFrom version
@@ -29,7 +30,7 @@ type status struct {
 	version
 	exists   bool
 	dir      bool
-	bytes    int64 // bytes freed by removing the entry; 0 unless it is a regular file with one link
+	size     int64 // 0 unless the entry is a regular file
 	uid, gid uint32
 	mode     uint32 // includes the file type bits
 }
@@ -48,7 +49,7 @@ func (x *export) openEntry(name string, missingStatus int) (entry, error) {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return entry{}, newHTTPError(missingStatus, "the directory "+path.Dir(name)+" does not exist")
 	}
-	return entry{dir: dir, name: path.Base(name)}, err
+	return entry{dir: dir, name: path.Base(name), path: name}, err
 }
 
 // openSource opens the source of a copy or move. Unlike openEntry, it accepts the root of the
@@ -58,7 +59,7 @@ func (x *export) openSource(name string) (entry, error) {
 		return x.openEntry(name, http.StatusNotFound)
 	}
 	dir, err := x.root.Open(".")
-	return entry{dir: dir, name: "."}, err
+	return entry{dir: dir, name: ".", path: name}, err
 }
 
 func (en entry) close() { _ = en.dir.Close() } // The directory was opened read-only, so Close loses no data.
@@ -75,8 +76,8 @@ func (en entry) lstat() (status, error) {
 		version: version{tree.IDOf(&stat), stat.Ctim}, exists: true, dir: stat.Mode&unix.S_IFMT == unix.S_IFDIR,
 		uid: stat.Uid, gid: stat.Gid, mode: stat.Mode,
 	}
-	if stat.Mode&unix.S_IFMT == unix.S_IFREG && stat.Nlink == 1 {
-		found.bytes = stat.Size
+	if stat.Mode&unix.S_IFMT == unix.S_IFREG {
+		found.size = stat.Size
 	}
 	return found, nil
 }
@@ -150,13 +151,13 @@ func (en entry) createFileViaTmpfile(dst entry) (*os.File, error) {
 // new entry inherits the old one's attributes, and the old one is deleted. The checkOld callback
 // can reject the replacement.
 func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func(old status) error) (replaced bool, err error) {
-	trash := q.x.newStagingEntry()
+	trash := trashEntry{entry: q.x.newStagingEntry()}
 	var trashed bool
-	err = q.commitChange(func() error {
-		if err := q.x.inheritAttributes(src, dst, space.tracker); err != nil {
+	err = q.commitUnsharing(src, func(staged *privateCopy) error {
+		if err := q.inheritAttributes(src, dst, staged); err != nil {
 			return err
 		}
-		if replaced, trashed, err = q.x.renameIntoPlace(src, dst, trash, space, checkOld); err != nil {
+		if replaced, trashed, err = q.x.renameIntoPlace(src, dst, &trash, space, checkOld); err != nil {
 			return err
 		}
 		// failpoint: placed
@@ -167,7 +168,7 @@ func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func
 	})
 	// failpoint: published
 	if err == nil && trashed {
-		q.x.emptyTrash(trash.name, space.tracker)
+		q.x.emptyTrash(trash, space.tracker)
 	}
 	return replaced, err
 }
@@ -175,20 +176,27 @@ func (q *request) publishEntry(src, dst entry, space *reservation, checkOld func
 // inheritAttributes copies the attributes of dst to its replacement src. If src is being moved
 // within the share, it adds the inherited properties to the share's usage. They need no free space,
 // because dst and its properties are being removed. The usage of a staged src is counted elsewhere.
-func (x *export) inheritAttributes(src, dst entry, l *spaceTracker) error {
-	if src.dir == x.stagingDir {
-		return x.preserveAttributes(src, dst)
-	}
-	before, err := src.metadataOverhead(l)
-	if err != nil {
+func (q *request) inheritAttributes(src, dst entry, staged *privateCopy) error {
+	differ, err := needsAttributesOf(src, dst)
+	if err != nil || !differ {
 		return err
 	}
-	keepErr := x.preserveAttributes(src, dst)
-	after, err := src.metadataOverhead(l)
-	if err == nil {
-		l.subtractUsage(0, before-after)
-	}
-	return errors.Join(keepErr, err)
+	return q.changeAttributes(src, staged, func(file *os.File, names int64) error {
+		l := q.settings.usage
+		if src.dir == q.x.stagingDir {
+			l = nil
+		}
+		before, err := src.metadataOverhead(l)
+		if err != nil {
+			return err
+		}
+		_, keepErr := dst.copyAttributesTo(file)
+		after, err := src.metadataOverhead(l)
+		if err == nil {
+			l.subtractUsage(0, names*(before-after))
+		}
+		return errors.Join(keepErr, err)
+	})
 }
 
 // spaceNeededToReplace returns the exact space needed to replace dst with src. If dst is moved to
@@ -203,7 +211,9 @@ func (x *export) spaceNeededToReplace(src, dst entry, space *reservation, old st
 		d.overhead += space.overhead - space.top
 	}
 	if !trashed {
-		d.credit = old.bytes
+		if d.credit, err = x.bytesFreedByRemoving(dst, old); err != nil {
+			return demand{}, err
+		}
 		d.overheadCredit, err = dst.metadataOverhead(space.tracker)
 	}
 	return d, err
@@ -217,7 +227,7 @@ func (x *export) spaceNeededToReplace(src, dst entry, space *reservation, old st
 // The source of a client's MOVE is never exchanged. After a crash the source name would hold the
 // old destination. The client, which got no response, would retry the MOVE and overwrite the new
 // data with the old.
-func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, checkOld func(old status) error) (replaced, trashed bool, err error) {
+func (x *export) renameIntoPlace(src, dst entry, trash *trashEntry, space *reservation, checkOld func(old status) error) (replaced, trashed bool, err error) {
 	x.renameMu.Lock()
 	defer x.renameMu.Unlock()
 	source, err := src.lstat()
@@ -236,6 +246,9 @@ func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, chec
 	}
 	trashed = old.exists && (old.dir || source.dir)
 	needed, err := x.spaceNeededToReplace(src, dst, space, old, trashed)
+	if source.id == old.id {
+		needed.credit = 0
+	}
 	if err == nil {
 		err = space.resize(needed)
 	}
@@ -248,14 +261,19 @@ func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, chec
 	case !trashed:
 		err = src.rename(dst, 0)
 	case src.dir == x.stagingDir:
-		err = exchangeThenTrash(src, dst, trash)
+		err = exchangeThenTrash(src, dst, trash.entry)
 	default:
-		err = trashThenRename(src, dst, trash)
+		err = trashThenRename(src, dst, trash.entry)
 	}
-	if err == nil {
-		space.commit()
+	if err != nil {
+		return false, false, err
 	}
-	return old.exists, trashed, err
+	space.commit()
+	trash.kept = x.links.remove(dst.path, old)
+	if src.dir != x.stagingDir {
+		x.links.move(src.path, dst.path, source)
+	}
+	return old.exists, trashed, nil
 }
 
 func exchangeThenTrash(src, dst, trash entry) error {
@@ -286,25 +304,49 @@ func trashThenRename(src, dst, trash entry) error {
 // deleteEntry commits the removal of an entry with one rename into the staging directory, however
 // large the tree is.
 func (q *request) deleteEntry(en entry) error {
-	trash := q.x.newStagingEntry()
+	trash := trashEntry{entry: q.x.newStagingEntry()}
 	err := q.commitChange(func() error {
-		if err := en.rename(trash, 0); err != nil {
+		if err := q.x.moveToTrash(en, &trash); err != nil {
 			return err
 		}
 		// failpoint: buried
 		return q.x.syncParent(en)
 	})
 	if err == nil {
-		q.x.emptyTrash(trash.name, q.settings.usage)
+		q.x.emptyTrash(trash, q.settings.usage)
 	}
 	return err
 }
 
+// trashEntry is the name in the staging directory for a replaced or deleted entry.
+type trashEntry struct {
+	entry
+	kept seenFiles // files in the entry that still have a name in the share, and so free no bytes
+}
+
+func (x *export) moveToTrash(en entry, trash *trashEntry) error {
+	x.renameMu.Lock()
+	defer x.renameMu.Unlock()
+	old, err := en.lstat()
+	if err != nil {
+		return err
+	}
+	// Drop the names that other programs have removed, so that they do not keep the file counted.
+	if _, err := x.bytesFreedByRemoving(en, old); err != nil {
+		return err
+	}
+	if err := en.rename(trash.entry, 0); err != nil {
+		return err
+	}
+	trash.kept = x.links.remove(en.path, old)
+	return nil
+}
+
 // emptyTrash removes a replaced or deleted entry from the staging directory and subtracts its size
 // from the share's usage.
-func (x *export) emptyTrash(trash string, l *spaceTracker) {
+func (x *export) emptyTrash(trash trashEntry, l *spaceTracker) {
 	// failpoint: emptying
-	x.removeGarbageOrRetryLater(garbageEntry{name: trash, committed: true, usage: l})
+	x.removeGarbageOrRetryLater(garbageEntry{name: trash.name, kept: trash.kept, committed: true, usage: l})
 }
 
 // discardStaged removes a staged entry that was not published. A published entry has been renamed,

@@ -194,7 +194,7 @@ func (c *copier) inheritAttributesAndSync(en, dest entry) (version, error) {
 		return version{}, err
 	}
 	defer file.Close()
-	old, _, err := dest.copyAttributesTo(file)
+	old, err := dest.copyAttributesTo(file)
 	if err != nil {
 		return version{}, err
 	}

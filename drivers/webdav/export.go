@@ -33,16 +33,17 @@ type export struct {
 
 	requests gate // tracks every request in progress, so that Unexport can drain them
 	writes   gate // tracks every commit in progress, so that writes can be blocked
-	// renameMu makes the stat, the space check and the rename of a commit atomic. It is never held
-	// during fsync.
+	// renameMu makes the stat, the space check and the rename of a commit atomic, and likewise the
+	// check for names outside the share and a change of attributes. It is never held during fsync.
 	renameMu sync.Mutex
+	links    linkIndex
 
 	ctx   context.Context // canceled to abort the requests in progress
 	abort context.CancelFunc
 }
 
 func (e *Exporter) openExport(ctx context.Context, spec drivers.ExportSpec) (*export, error) {
-	x := &export{owner: e, path: exportPath(spec)}
+	x := &export{owner: e, path: exportPath(spec), links: linkIndex{paths: make(map[tree.ID][]string)}}
 	x.ctx, x.abort = context.WithCancel(context.WithoutCancel(ctx))
 	if err := x.openDirs(ctx, spec); err != nil {
 		x.close()
@@ -159,7 +160,7 @@ func (x *export) applySettings(ctx context.Context, next *settings) error {
 	if next.spec.EnforceSize && !next.isReadOnly() {
 		if current := x.settings.Load(); current != nil && current.usage != nil {
 			next.usage = current.usage
-		} else if next.usage, err = measureUsage(ctx, x.root); err != nil {
+		} else if next.usage, err = x.measureUsageAndIndexLinks(ctx); err != nil {
 			return fmt.Errorf("count used bytes: %w", err)
 		}
 		next.usage.setSizeLimit(next.spec.Size)
@@ -178,19 +179,20 @@ func (x *export) applySettings(ctx context.Context, next *settings) error {
 	return nil
 }
 
-// measureUsage walks root and returns a spaceTracker with its current usage.
-func measureUsage(ctx context.Context, root *os.Root) (*spaceTracker, error) {
+// measureUsage walks root and returns a spaceTracker with its current usage. It records the
+// hard-linked files in seen.
+func measureUsage(ctx context.Context, root *os.Root, seen seenFiles) (*spaceTracker, error) {
 	top, err := root.Open(".")
 	if err != nil {
 		return nil, err
 	}
 	defer top.Close()
 	en := entry{dir: top, name: "."}
-	size, below, err := en.measureTreeSize(ctx)
+	size, below, err := en.measureTreeSize(ctx, seen)
 	if err != nil {
 		return nil, err
 	}
-	l := &spaceTracker{used: size.Used}
+	l := &spaceTracker{used: size}
 	own, err := en.metadataOverhead(l)
 	l.overhead = own + below
 	return l, err

@@ -327,7 +327,7 @@ func (f *fixture) checkTrackedUsage() {
 		f.Errorf("exporter counts %d used bytes, the directory holds %d", got, size.Used)
 	}
 	x, _ := f.e.lookupExport(f.spec.ID)
-	fresh, err := measureUsage(f.ctx, x.root)
+	fresh, err := measureUsage(f.ctx, x.root, seenFiles{})
 	f.must(err)
 	l := x.settings.Load().usage
 	l.mu.Lock()

@@ -3,6 +3,7 @@ package webdav
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ type garbageEntry struct {
 	// until it is removed. It is false for an interrupted upload, which no longer counts.
 	committed bool
 	usage     *spaceTracker
+	kept      seenFiles // see trashEntry
 	counted   bool
 	bytes     int64
 	overhead  int64
@@ -82,7 +84,7 @@ func (x *export) removeGarbage(e *garbageEntry) error {
 	staging := int(dir.Fd())
 	if e.committed && e.usage != nil && !e.counted {
 		en := entry{dir: dir, name: e.name}
-		size, below, err := en.measureTreeSize(x.ctx)
+		size, below, err := en.measureTreeSize(x.ctx, maps.Clone(e.kept))
 		if err != nil {
 			return err
 		}
@@ -90,7 +92,7 @@ func (x *export) removeGarbage(e *garbageEntry) error {
 		if err != nil {
 			return err
 		}
-		e.counted, e.bytes, e.overhead = true, size.Own, own+below
+		e.counted, e.bytes, e.overhead = true, size, own+below
 	}
 	if err := tree.Remove(x.ctx, staging, e.name, tree.DoAlways); err != nil {
 		return err

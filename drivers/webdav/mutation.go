@@ -143,7 +143,13 @@ func (q *request) servePut() (int, error) {
 // reserveSpaceToReplace starts a space reservation for a write that replaces dst. The old parameter
 // is the lstat result of dst.
 func (q *request) reserveSpaceToReplace(dst entry, old status) (space *reservation, err error) {
-	space = q.settings.usage.newReservation(old.bytes)
+	q.x.renameMu.Lock()
+	credit, err := q.x.bytesFreedByRemoving(dst, old)
+	q.x.renameMu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	space = q.settings.usage.newReservation(credit)
 	space.overheadCredit, err = dst.metadataOverhead(space.tracker)
 	return space, err
 }
@@ -244,7 +250,7 @@ func (q *request) writeBodyToStaging(dst entry, space *reservation, part content
 	}
 	// failpoint: received
 	if err == nil {
-		en.attributesFrom, _, err = dst.copyAttributesTo(file)
+		en.attributesFrom, err = dst.copyAttributesTo(file)
 	}
 	if err == nil {
 		err = setModTime(file, q.requestedModTime())

@@ -71,8 +71,8 @@ func (en entry) metadataOverhead(l *spaceTracker) (int64, error) {
 }
 
 // measureTreeSize returns the size of an entry's tree, and the metadata space of all entries below
-// its root.
-func (en entry) measureTreeSize(ctx context.Context) (size tree.Size, below int64, err error) {
+// its root. It counts only the contents of files that are not in seen, and adds them to it.
+func (en entry) measureTreeSize(ctx context.Context, seen seenFiles) (size, below int64, err error) {
 	err = tree.Visit(ctx, int(en.dir.Fd()), en.name, func(n *tree.Node) error {
 		// Skip the root of the tree, whose Dir is nil.
 		if n.Dir != nil {
@@ -82,7 +82,10 @@ func (en entry) measureTreeSize(ctx context.Context) (size tree.Size, below int6
 			}
 			below += cost
 		}
-		return size.Add(n)
+		if seen.add(n) {
+			size += n.Stat.Size
+		}
+		return nil
 	})
 	return size, below, err
 }

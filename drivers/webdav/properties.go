@@ -67,8 +67,8 @@ func loadProperties(file *os.File) (map[xml.Name]dav.Property, error) {
 }
 
 // storeProperties replaces the file's client-defined properties, if the share has enough free
-// space.
-func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *spaceTracker) error {
+// space. They count once for each of the file's names in the share.
+func storeProperties(file *os.File, names int64, stored map[xml.Name]dav.Property, l *spaceTracker) error {
 	records := make([]propertyLayout, 0, len(stored))
 	for name, p := range stored {
 		records = append(records, propertyLayout{name.Space, name.Local, p.Lang, string(p.InnerXML)})
@@ -87,7 +87,7 @@ func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *spaceTr
 	} else if err != nil {
 		return err
 	}
-	return l.withOverheadReserved(propertiesOverhead(before), propertiesOverhead(len(data)), func() error {
+	return l.withOverheadReserved(names*propertiesOverhead(before), names*propertiesOverhead(len(data)), func() error {
 		switch {
 		case len(data) > 0:
 			return unix.Fsetxattr(int(file.Fd()), propertiesAttribute, data, 0)
@@ -249,17 +249,15 @@ func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 	for _, one := range patches {
 		response.Props = append(response.Props, one.Props...)
 	}
-	err := q.commitChange(func() error {
-		file, _, err := openForReading(q.x.root, q.resolved.target)
-		if err != nil {
-			return err
-		}
-		defer file.Close()
-		if err := applyPatches(file, patches, q.settings.usage); err != nil {
-			return err
-		}
-		return q.x.owner.disk.sync(file)
-	})
+	en, err := q.x.openSource(q.resolved.target)
+	if err == nil {
+		defer en.close()
+		err = q.commitUnsharing(en, func(staged *privateCopy) error {
+			return q.changeAttributes(en, staged, func(file *os.File, names int64) error {
+				return applyPatches(file, names, patches, q.settings.usage)
+			})
+		})
+	}
 	switch {
 	case errors.Is(err, cairn.ErrNoSpace), errors.Is(err, unix.ENOSPC), errors.Is(err, unix.E2BIG), errors.Is(err, unix.ERANGE), errors.Is(err, unix.EDQUOT):
 		response.Status = http.StatusInsufficientStorage
@@ -271,7 +269,7 @@ func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 	return []dav.Propstat{response}, nil
 }
 
-func applyPatches(file *os.File, patches []dav.Proppatch, l *spaceTracker) error {
+func applyPatches(file *os.File, names int64, patches []dav.Proppatch, l *spaceTracker) error {
 	stored, err := loadProperties(file)
 	if err != nil {
 		return err
@@ -293,7 +291,7 @@ func applyPatches(file *os.File, patches []dav.Proppatch, l *spaceTracker) error
 			}
 		}
 	}
-	if err := storeProperties(file, stored, l); err != nil {
+	if err := storeProperties(file, names, stored, l); err != nil {
 		return err
 	}
 	if executable != "" {
@@ -325,6 +323,10 @@ func setExecutable(file *os.File, executable bool) error {
 // nanoseconds to give two versions of a file different entity tags.
 func setModTime(file *os.File, at time.Time) error {
 	at = at.Truncate(time.Second).Add(time.Duration(time.Now().Nanosecond()))
-	now := unix.NsecToTimespec(at.UnixNano())
-	return tree.SetTimes(int(file.Fd()), unix.Timespec{Nsec: unix.UTIME_OMIT}, now)
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(file.Fd()), &stat); err != nil {
+		return fmt.Errorf("stat %s: %w", file.Name(), err)
+	}
+	// Set both times. If only the modification time is set, inotify reports a write (IN_MODIFY).
+	return tree.SetTimes(int(file.Fd()), stat.Atim, unix.NsecToTimespec(at.UnixNano()))
 }
