@@ -331,6 +331,7 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 			t.Errorf("rule %s counts for project %s, but its share belongs to %s", r.ID, r.Project, share.Project)
 		}
 	}
+	checkInstancesOnMatchesRows(t, maintained)
 	checkSameIndexes(t, maintained.events, rebuilt.events)
 	checkSameIndexes(t, maintained.nodes, rebuilt.nodes)
 	checkSameIndexes(t, maintained.shares, rebuilt.shares)

@@ -97,11 +97,10 @@ func checkSnapshot(s *cairn.Snapshot) error {
 
 // nextSnapshotOrder returns the Order for the share's next snapshot.
 func (tx *Tx) nextSnapshotOrder(id cairn.ShareID) uint64 {
-	order := uint64(1)
-	for old := range tx.SnapshotsOf(id) {
-		order = old.Order + 1
+	if last := tx.snapshots.lastInIndex(snapshotsByOrder, string(id)); last != nil {
+		return last.Order + 1
 	}
-	return order
+	return 1
 }
 
 // newestSnapshot returns the share's snapshot with the highest Order, or nil. It ignores diverged

@@ -131,6 +131,26 @@ func (t *table[R]) scanIndexFrom(n int, prefix, from string) iter.Seq[*R] {
 	}
 }
 
+// lastInIndex returns the last row whose key in index n starts with group and a zero byte, or nil.
+func (t *table[R]) lastInIndex(n int, group string) *R {
+	key, primary := splitIndexEntry(t.indexes[n].entries.Before(group + "\x01"))
+	if !strings.HasPrefix(key, group+"\x00") {
+		return nil
+	}
+	return t.get(primary)
+}
+
+// scanIndexKeys is like scanIndex but yields primary keys, and reads no rows.
+func (t *table[R]) scanIndexKeys(n int, prefix string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for e := range t.indexes[n].entries.From(prefix) {
+			if key, primary := splitIndexEntry(e); !strings.HasPrefix(key, prefix) || !yield(primary) {
+				return
+			}
+		}
+	}
+}
+
 // firstRow returns the first row of a sequence, or nil.
 func firstRow[R any](seq iter.Seq[*R]) *R {
 	for r := range seq {

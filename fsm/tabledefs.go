@@ -111,11 +111,13 @@ const (
 	replicasByPool    = 1
 	replicasOutOfSync = 2
 
-	snapshotsByOrder = 0
-	snapshotsByName  = 1
-	snapshotsFaulty  = 2
+	snapshotsByOrder  = 0
+	snapshotsByName   = 1
+	snapshotsFaulty   = 2
+	snapshotsDiverged = 3
 
 	instancesByReplica    = 0
+	instancesNotPlain     = 1
 	rulesByTarget         = 0
 	rulesByLogin          = 1
 	rulesByFoldedLogin    = 2
@@ -221,11 +223,11 @@ func newShareTables() shareTables {
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
-			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }).
+			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged).
 			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
 			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
-			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
+			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }, replicaIndexKeyUnlessPlain),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
 		rules: newTable(TableRules, func(r *cairn.AccessRule) string { return string(r.ID) },
 			func(r *cairn.AccessRule) string {

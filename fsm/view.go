@@ -150,11 +150,6 @@ func (v *View) InstancesOf(id cairn.SnapshotID) iter.Seq[*cairn.SnapshotInstance
 	return v.instances.scan(string(id) + "/")
 }
 
-// InstancesOn yields the snapshot instances that are desired or present on a replica.
-func (v *View) InstancesOn(id cairn.ReplicaID) iter.Seq[*cairn.SnapshotInstance] {
-	return v.instances.scanIndex(instancesByReplica, string(id)+"\x00")
-}
-
 // SnapshotOrigin returns the name that an adopted snapshot had on its pool, or "" if Cairn took the
 // snapshot.
 func (v *View) SnapshotOrigin(id cairn.SnapshotID) string {

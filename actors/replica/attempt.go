@@ -13,11 +13,12 @@ import (
 // observe-plan-perform loop and dispatches each step to the responsible component.
 type attempt struct {
 	*subject
-	isLinearizable bool // The view is linearizable.
-	results        *stepResults
-	publisher      *publisher
-	mutator        mutator
-	replication    strategy
+	// confirmView returns nil if a linearizable read shows that the attempt's view is current.
+	confirmView func(context.Context) error
+	results     *stepResults
+	publisher   *publisher
+	mutator     mutator
+	replication strategy
 }
 
 func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error) {
@@ -62,8 +63,10 @@ func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 			a.results.markNoEffectStepsFailed(next.steps)
 			return nil
 		}
-		if step.Op.changesData() && !a.isLinearizable {
-			return errNeedsLinearizableView
+		if step.Op.changesData() {
+			if err := a.confirmView(ctx); err != nil {
+				return err
+			}
 		}
 		actors.SetStep(ctx, step.String())
 		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from

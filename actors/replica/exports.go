@@ -57,12 +57,15 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 		})
 	}
 	for _, s := range w.Snapshots {
-		snap := h.findSnapshot(s.Snapshot)
 		version := s.Version
 		if s.Want != cairn.Present || !w.shouldExport() {
 			version = 0
 		}
-		if !s.isMounted() && version == 0 || snap == nil || !snap.Ready || w.Share.Protocol == "" {
+		if !s.isMounted() && version == 0 {
+			continue
+		}
+		snap := h.findSnapshot(s.Snapshot)
+		if snap == nil || !snap.Ready || w.Share.Protocol == "" {
 			continue
 		}
 		list = append(list, wantedExport{

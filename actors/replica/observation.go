@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -186,7 +187,13 @@ func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject 
 	if h.Object == nil {
 		return nil
 	}
-	i := slices.IndexFunc(h.Object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == id })
+	list := h.Object.Snapshots
+	// Pools sort snapshots by ID. A miss is confirmed by a scan, so that a pool that does not cannot
+	// make a snapshot look lost.
+	i := sort.Search(len(list), func(i int) bool { return list[i].ID >= id })
+	if i == len(list) || list[i].ID != id {
+		i = slices.IndexFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == id })
+	}
 	if i < 0 {
 		return nil
 	}
@@ -195,8 +202,13 @@ func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject 
 
 // newestSyncPoint returns the object's newest sync point, or "" if it has none. The object must
 // exist.
-func (h *observation) newestSyncPoint() cairn.SnapshotID {
-	return newestSyncPoint(readySnapshotIDs(h.Object.Snapshots))
+func (h *observation) newestSyncPoint() (newest cairn.SnapshotID) {
+	for _, s := range h.Object.Snapshots {
+		if _, ok := ParseSyncPoint(s.ID); ok && s.Ready {
+			newest = max(newest, s.ID) // Sync point IDs sort by age.
+		}
+	}
+	return newest
 }
 
 // isReady reports whether the object exists and is complete.

@@ -172,13 +172,16 @@ func filterSyncPoints(ids []cairn.SnapshotID) []cairn.SnapshotID {
 // snapshot. It must roll back to before it and receive all later snapshots again.
 func chooseSnapshotToOffer(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.SnapshotID]bool) (offer Offer, found bool) {
 	offer.Newest = newestSyncPoint(source)
-	base, lost := -1, -1
+	base, lost, has := -1, -1, make(map[cairn.SnapshotID]bool, len(request.Have))
+	for _, id := range request.Have {
+		has[id] = true
+	}
 	for i, id := range source {
 		switch {
 		case lost < 0 && !wanted[id] && wasReceivedOutOfOrder(request.Have, id, offer.Base):
-		case slices.Contains(request.Have, id) && lost < 0:
+		case has[id] && lost < 0:
 			base, offer.Base = i, id
-		case slices.Contains(request.Have, id):
+		case has[id]:
 			offer.Snapshot = source[lost]
 			return offer, true
 		case wanted[id] && lost < 0:

@@ -319,9 +319,10 @@ func planRevertOrResize(w *Want, h *observation) []Step {
 // without a row are leftovers and are deleted.
 func planSnapshots(w *Want, h *observation) []Step {
 	var steps []Step
-	known := make(map[cairn.SnapshotID]bool)
 	for _, s := range w.Snapshots {
-		known[s.Snapshot] = true
+		if s.isCreated() {
+			continue
+		}
 		_, isServed := h.findExport(s.Snapshot)
 		switch object := h.findSnapshot(s.Snapshot); {
 		case s.Want == cairn.Absent && object != nil && !isServed:
@@ -341,7 +342,8 @@ func planSnapshots(w *Want, h *observation) []Step {
 	}
 	for _, object := range h.Object.Snapshots {
 		isLeftover := !object.Ready || isTempSnapshot(object.ID)
-		if !known[object.ID] && isLeftover && !h.SnapshotsInUse[object.ID] && object.ID != w.Replica.Want.Keep.Snapshot {
+		hasRow := func(s WantSnapshot) bool { return s.Snapshot == object.ID }
+		if isLeftover && !slices.ContainsFunc(w.Snapshots, hasRow) && !h.SnapshotsInUse[object.ID] && object.ID != w.Replica.Want.Keep.Snapshot {
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: object.ID})
 		}
 	}

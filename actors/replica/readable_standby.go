@@ -94,7 +94,9 @@ func (s *subject) observeReaders(ctx context.Context, have *observation) error {
 	have.CanExportStandby, have.SnapshotsInUse = ok, make(map[cairn.SnapshotID]bool)
 	if have.Object != nil {
 		for _, snap := range have.Object.Snapshots {
-			have.SnapshotsInUse[snap.ID] = isTempSnapshot(snap.ID) && s.isPinned(s.id, snap.ID)
+			if isTempSnapshot(snap.ID) {
+				have.SnapshotsInUse[snap.ID] = s.isPinned(s.id, snap.ID)
+			}
 		}
 	}
 	if !ok {

@@ -188,6 +188,9 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	for range maxAttempts {
 		outcome, err = p.reconcileWithCurrentView(ctx)
 		switch {
+		case errors.Is(err, errViewReplaced):
+		case errors.Is(err, errViewUnconfirmed):
+			return actors.Outcome{}, err
 		case errors.Is(err, errNeedsLinearizableView), errors.Is(err, cairn.ErrStale):
 			if err := p.loadLinearizableView(ctx); err != nil {
 				return actors.Outcome{}, err
@@ -204,6 +207,13 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 // errNeedsLinearizableView means that the next step modifies data, and the local view may be too
 // stale to decide that.
 var errNeedsLinearizableView = errors.New("decision not confirmed")
+
+// errViewReplaced means that the pass has loaded a newer view than the attempt's.
+// errViewUnconfirmed means that it could not load a linearizable one.
+var (
+	errViewReplaced    = errors.New("view is outdated")
+	errViewUnconfirmed = errors.New("replica: confirm its wanted state")
+)
 
 // pass holds the state of one Reconcile call. It chooses the view of the cluster state for each
 // attempt within that call.
@@ -243,9 +253,25 @@ func (p *pass) loadLinearizableView(ctx context.Context) error {
 	defer cancel()
 	view, err := p.cfg.Viewer.ReadView(ctx)
 	if err != nil {
-		return fmt.Errorf("replica: confirm its wanted state: %w", err)
+		return fmt.Errorf("%w: %w", errViewUnconfirmed, err)
 	}
 	p.view, p.isLinearizable = view, true
+	return nil
+}
+
+// confirmView makes the pass's view linearizable. If no log entry was applied in between, the view
+// is the same, and the attempt continues without observing the pool again.
+func (p *pass) confirmView(ctx context.Context) error {
+	if p.isLinearizable {
+		return nil
+	}
+	index := p.view.Index()
+	if err := p.loadLinearizableView(ctx); err != nil {
+		return err
+	}
+	if p.view.Index() != index {
+		return errViewReplaced
+	}
 	return nil
 }
 
@@ -263,7 +289,7 @@ func (p *pass) reconcileWithCurrentView(ctx context.Context) (actors.Outcome, er
 		return actors.Outcome{Again: time.Second}, nil
 	}
 	s := p.newReconcileSubject(p.view, row)
-	a := &attempt{subject: s, isLinearizable: p.isLinearizable, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
+	a := &attempt{subject: s, confirmView: p.confirmView, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
 	a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
 	return a.convergeAndReport(ctx)
 }

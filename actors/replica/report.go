@@ -139,14 +139,14 @@ func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	var list []fsm.SnapshotHave
 	for _, s := range r.want.Snapshots {
 		next := fsm.SnapshotHave{Snapshot: s.Snapshot, Have: cairn.Absent, Locations: r.publisher.exportLocations(s.Snapshot, s.Locations)}
+		var failure error
 		if object := r.have.findSnapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
 			next.Have, next.Cut = cairn.Present, r.snapshotCreationTime(s)
-		}
-		if r.checkSnapshotNotLost(s) != nil {
+		} else if failure = r.checkSnapshotNotLost(s); failure != nil {
 			// Keep the lost snapshot recorded as present, so that it is never recreated.
 			next.Have = cairn.Present
 		}
-		next.Fault = r.faultFromError(s.Fault, r.snapshotFailure(s))
+		next.Fault = r.faultFromError(s.Fault, cmp.Or(failure, r.snapshotStepFailure(s)))
 		before := cmp.Or(s.Have, cairn.Absent)
 		if next.Have != before || next.Fault != s.Fault || !slices.Equal(next.Locations, s.Locations) ||
 			next.Have == cairn.Absent && s.Want != cairn.Present {
@@ -156,9 +156,9 @@ func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	return list
 }
 
-func (r reporter) snapshotFailure(s WantSnapshot) error {
-	if err := r.checkSnapshotNotLost(s); err != nil {
-		return err
+func (r reporter) snapshotStepFailure(s WantSnapshot) error {
+	if len(r.results.failed) == 0 {
+		return nil
 	}
 	for _, op := range []Op{OpSnapshot, OpAdoptSnapshot, OpUnexport, OpDeleteSnapshot, OpReleaseSnapshot} {
 		if err := r.results.failed[stepKey{op, s.Snapshot}]; err != nil {

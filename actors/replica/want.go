@@ -54,7 +54,8 @@ type WantSnapshot struct {
 	Rules    []cairn.AccessRule // Access rules of the mounted snapshot.
 	Diverged bool
 	// Object is the snapshot's name outside of Cairn: its original name if it is adopted, or its
-	// future name if it is being released. Otherwise it is "".
+	// future name if it is being released. Otherwise it is "". Object and Together may be unset
+	// while Want and Have are both Present.
 	Object string
 	// Version is the snapshot's creation time if clients see the snapshot as a previous version of
 	// the share's files, and otherwise 0.
@@ -85,20 +86,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		w.Squash = squashFromMetadata(w.Share.Protocol, w.Share.Metadata)
 	}
 	w.Rules = w.collectRules(v, "")
-	for instance := range v.InstancesOn(row.ID) {
-		snap := v.Snapshot(instance.Snapshot)
-		s := WantSnapshot{
-			SnapshotInstance: instance, Rules: w.collectRules(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
-			Object: v.SnapshotOrigin(instance.Snapshot), Together: v.IsInGroupSnapshot(instance.Snapshot),
-		}
-		if versions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
-			s.Version = snap.CreatedAt
-		}
-		if s.Want == cairn.Released && s.Object == "" && snap != nil {
-			s.Object = snap.Name
-		}
-		w.Snapshots = append(w.Snapshots, s)
-	}
+	w.Snapshots = w.collectSnapshots(v, versions)
 	w.Interval = syncInterval(w.Specs)
 	for other := range v.ReplicasOf(row.Share) {
 		switch {
@@ -112,6 +100,45 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		}
 	}
 	return w
+}
+
+// collectSnapshots returns the desired state of the replica's snapshots. It reads a snapshot's row
+// and rules only where they matter, because a share may have thousands of snapshots.
+func (w *Want) collectSnapshots(v *fsm.View, hasVersions bool) []WantSnapshot {
+	instances := slices.Collect(v.InstancesOn(w.Replica.ID))
+	if len(instances) == 0 {
+		return nil
+	}
+	isSpecial := make(map[cairn.SnapshotID]bool)
+	for rule := range v.AllRulesOf(w.Share.ID) {
+		isSpecial[rule.Snapshot] = true
+	}
+	for snap := range v.DivergedSnapshotsOf(w.Share.ID) {
+		isSpecial[snap.ID] = true
+	}
+	list := make([]WantSnapshot, len(instances))
+	for i, instance := range instances {
+		list[i].SnapshotInstance = instance
+		if hasVersions || !list[i].isCreated() || isSpecial[instance.Snapshot] {
+			list[i] = w.readSnapshot(v, instance, hasVersions)
+		}
+	}
+	return list
+}
+
+func (w *Want) readSnapshot(v *fsm.View, instance *cairn.SnapshotInstance, hasVersions bool) WantSnapshot {
+	snap := v.Snapshot(instance.Snapshot)
+	s := WantSnapshot{
+		SnapshotInstance: instance, Rules: w.collectRules(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
+		Object: v.SnapshotOrigin(instance.Snapshot), Together: v.IsInGroupSnapshot(instance.Snapshot),
+	}
+	if hasVersions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
+		s.Version = snap.CreatedAt
+	}
+	if s.Want == cairn.Released && s.Object == "" && snap != nil {
+		s.Object = snap.Name
+	}
+	return s
 }
 
 // squashFromMetadata parses the squash settings, which were validated when they were set. If they
@@ -153,6 +180,10 @@ func (w *Want) collectRules(v *fsm.View, snapshot cairn.SnapshotID) []cairn.Acce
 func (w *Want) acceptedRules(rules []cairn.AccessRule) []cairn.AccessRule {
 	return slices.DeleteFunc(slices.Clone(rules), func(r cairn.AccessRule) bool { return w.Unproven[r.ID] })
 }
+
+// isCreated reports whether the snapshot is wanted and has been reported present. No step creates
+// or removes such a snapshot.
+func (s WantSnapshot) isCreated() bool { return s.Want == cairn.Present && s.Have == cairn.Present }
 
 // isMounted reports whether clients may access the snapshot.
 func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s.Rules) > 0 }

@@ -1,6 +1,9 @@
 package btrfs
 
-import "os"
+import (
+	"errors"
+	"os"
+)
 
 // ReadQuotaLimit returns the quota limit of the subvolume at path, in bytes.
 func ReadQuotaLimit(path string) (int64, error) {
@@ -18,4 +21,11 @@ func ReadQuotaLimit(path string) (int64, error) {
 		return 0, err
 	}
 	return q.readQuotaGroupValue(s, "max_referenced")
+}
+
+// ListSnapshotsBothWays returns the results of searchSnapshots and of statSnapshots.
+func ListSnapshotsBothWays(dir string) (searched, statted []snapshotEntry, err error) {
+	searched, searchErr := searchSnapshots(dir)
+	statted, err = statSnapshots(dir)
+	return searched, statted, errors.Join(searchErr, err)
 }

@@ -30,10 +30,10 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 			if err != nil || !f.isReady() {
 				continue
 			}
-			usage := drivers.ReplicaUsage{Amount: o.subvolumeUsage(f, f.data, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			usage := drivers.ReplicaUsage{Amount: o.subvolumeUsage(f, f.data.ID, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
 			usage.Exclusive = drivers.Unknown
 			for _, s := range f.snapshots {
-				usage.Snapshots[s.id] = o.subvolumeUsage(f, s.subvolume, o.replicaPath("snapshots", string(s.id)))
+				usage.Snapshots[s.id] = o.subvolumeUsage(f, s.subvolumeID, o.replicaPath("snapshots", string(s.id)))
 			}
 			all[id] = usage
 		}
@@ -42,7 +42,7 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 }
 
 // subvolumeUsage returns the space that one of a replica's subvolumes uses.
-func (o *op) subvolumeUsage(f observation, s subvolume, path string) drivers.Amount {
+func (o *op) subvolumeUsage(f observation, id uint64, path string) drivers.Amount {
 	files := filepath.Join(path, "files")
 	if !o.quota.isEnabled() && !f.Volume {
 		return drivers.Amount{Bytes: drivers.Unknown, Exclusive: drivers.Unknown, Files: files}
@@ -50,8 +50,8 @@ func (o *op) subvolumeUsage(f observation, s subvolume, path string) drivers.Amo
 	amount := drivers.Amount{Exclusive: drivers.Unknown}
 	var err error
 	if o.quota.isEnabled() {
-		amount.Bytes, err = o.quota.readQuotaGroupValue(s, "referenced")
-		if exclusive, err := o.quota.readQuotaGroupValue(s, "exclusive"); err == nil {
+		amount.Bytes, err = o.quota.readQuotaGroupValue(subvolume{ID: id}, "referenced")
+		if exclusive, err := o.quota.readQuotaGroupValue(subvolume{ID: id}, "exclusive"); err == nil {
 			amount.Exclusive = exclusive
 		}
 	} else {

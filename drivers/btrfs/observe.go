@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -20,10 +19,11 @@ type observation struct {
 	metadata
 	// committed is true if the replica is in the pool directory, and false if it is incomplete and
 	// in the work directory.
-	committed bool
-	hasData   bool
-	data      subvolume
-	snapshots []snapshot // sorted by ID; set only for a committed replica
+	committed   bool
+	hasData     bool
+	data        subvolume
+	snapshots   []snapshotEntry // sorted by ID; set only for a committed replica
+	snapshotDir string
 }
 
 // snapshot is a subvolume in a replica's snapshots directory.
@@ -137,7 +137,8 @@ func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
 	if !f.committed {
 		return f, nil
 	}
-	f.snapshots, err = readSnapshots(filepath.Join(dir, "snapshots"))
+	f.snapshotDir = filepath.Join(dir, "snapshots")
+	f.snapshots, err = listSnapshots(f.snapshotDir)
 	return f, err
 }
 
@@ -151,28 +152,6 @@ func (f *observation) readVolumeSize(files string) error {
 	}
 	f.Size = max(f.Size, size)
 	return err
-}
-
-// readSnapshots lists the subvolumes in dir, sorted by ID. It ignores other entries, which Cairn
-// did not create.
-func readSnapshots(dir string) ([]snapshot, error) {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, err
-	}
-	var list []snapshot
-	for _, entry := range entries {
-		s, err := statSubvolume(filepath.Join(dir, entry.Name()))
-		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, drivers.ErrForeign) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		list = append(list, snapshot{cairn.SnapshotID(entry.Name()), s})
-	}
-	slices.SortFunc(list, func(a, b snapshot) int { return strings.Compare(string(a.id), string(b.id)) })
-	return list, nil
 }
 
 // observeReadyReplica reads a replica, checks that it is ready, rejects a stale epoch, and removes
@@ -210,7 +189,11 @@ func (o *op) cleanUpInterruptedCalls(f *observation) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range f.snapshots {
+	for _, entry := range f.snapshots {
+		s, err := f.statSnapshot(entry.id)
+		if err != nil {
+			return err
+		}
 		// Record an interrupted revert if it has taken effect. A revert swaps the data subvolume
 		// with a new copy at the path "aside". If the data subvolume is the newer of the two, the
 		// swap has happened.
@@ -253,16 +236,23 @@ func (f observation) findSnapshot(id cairn.SnapshotID) (snapshot, error) {
 	if err := cairn.CheckName("snapshot", string(id)); err != nil {
 		return snapshot{}, err
 	}
-	for _, s := range f.snapshots {
-		switch {
-		case s.id != id:
-		case !s.isReadOnly():
-			return snapshot{}, fmt.Errorf("snapshot %s: is no longer read-only, so its contents may have changed: %w", id, cairn.ErrCorrupt)
-		default:
-			return s, nil
-		}
+	if !slices.ContainsFunc(f.snapshots, func(s snapshotEntry) bool { return s.id == id }) {
+		return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
 	}
-	return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
+	s, err := f.statSnapshot(id)
+	if err == nil && !s.isReadOnly() {
+		return snapshot{}, fmt.Errorf("snapshot %s: is no longer read-only, so its contents may have changed: %w", id, cairn.ErrCorrupt)
+	}
+	return s, err
+}
+
+// statSnapshot reads the details of a snapshot that f lists.
+func (f observation) statSnapshot(id cairn.SnapshotID) (snapshot, error) {
+	s, err := statSubvolume(filepath.Join(f.snapshotDir, string(id)))
+	if errors.Is(err, fs.ErrNotExist) { // A concurrent call has deleted it.
+		return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
+	}
+	return snapshot{id, s}, err
 }
 
 // checkNoSnapshots returns cairn.ErrInUse if the replica has any snapshot.
@@ -283,16 +273,17 @@ func (o *op) toDriverObject(f observation) (drivers.Object, error) {
 		object.Ready, object.Sealed = true, f.data.isReadOnly()
 		object.Root, object.Staging = f.exportPath(o.replicaPath("data")), o.replicaPath("data", "staging")
 	}
+	object.Snapshots = slices.Grow(object.Snapshots, len(f.snapshots))
 	for _, s := range f.snapshots {
-		object.Snapshots = append(object.Snapshots, o.toSnapshotObject(f, s))
+		object.Snapshots = append(object.Snapshots, f.toSnapshotObject(s))
 	}
 	return object, nil
 }
 
-func (o *op) toSnapshotObject(f observation, s snapshot) drivers.SnapshotObject {
-	object := drivers.SnapshotObject{ID: s.id, Order: s.ID}
-	if s.isReadOnly() {
-		object.Ready, object.Root = true, f.exportPath(o.replicaPath("snapshots", string(s.id)))
+func (f observation) toSnapshotObject(s snapshotEntry) drivers.SnapshotObject {
+	object := drivers.SnapshotObject{ID: s.id, Order: s.subvolumeID}
+	if s.isReadOnly {
+		object.Ready, object.Root = true, f.exportPath(f.snapshotDir+"/"+string(s.id))
 	}
 	return object
 }

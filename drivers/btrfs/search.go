@@ -21,7 +21,11 @@ type key struct {
 
 const (
 	inodeItem  = 1   // BTRFS_INODE_ITEM_KEY
+	dirItem    = 84  // BTRFS_DIR_ITEM_KEY
 	extentItem = 108 // BTRFS_EXTENT_DATA_KEY
+	rootItem   = 132 // BTRFS_ROOT_ITEM_KEY
+
+	rootTree = 1 // BTRFS_ROOT_TREE_OBJECTID, the tree that describes all subvolumes
 
 	treeSearch = 0xc0709411 // BTRFS_IOC_TREE_SEARCH_V2
 )

@@ -33,7 +33,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		return o.toSnapshotObject(f, s), nil
+		return f.toSnapshotObject(s.entry()), nil
 	})
 }
 

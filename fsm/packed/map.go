@@ -61,6 +61,17 @@ func (m *Map) Last() Entry {
 	return ""
 }
 
+// Before returns the entry with the highest key that is less than key, or "".
+func (m *Map) Before(key string) (found Entry) {
+	m.pages.DescendLessOrEqual(page{from: key}, func(p page) bool {
+		if i, _ := p.find(key); i > 0 {
+			found = p.entry(i - 1)
+		}
+		return found == ""
+	})
+	return found
+}
+
 // From yields the entries whose keys are at least key, in order. The map must not change during the
 // iteration.
 func (m *Map) From(key string) iter.Seq[Entry] {

@@ -113,10 +113,13 @@ func (m modelMap) expectedFrom(first string) (entries []Entry) {
 
 func (m modelMap) checkMatchesModel(t *rapid.T, key string) {
 	all := m.expectedFrom("")
+	before := append([]Entry{""}, all...)[len(all)-len(m.expectedFrom(key))]
 	if len(all) == 0 {
 		all = []Entry{""}
 	}
 	switch {
+	case m.Before(key) != before:
+		t.Fatalf("Before(%q) differs from the model", key)
 	case m.Get(key) != m.want[key]:
 		t.Fatalf("Get(%q) differs from the model", key)
 	case !slices.Equal(slices.Collect(m.From(key)), m.expectedFrom(key)):
