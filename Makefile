@@ -27,9 +27,9 @@ export RAPID_SEED ?= $(or $(SEED),1)
 export CGO_ENABLED := 0
 export GOFLAGS := -trimpath -vet=off -buildvcs=false '-gcflags=github.com/cairn-storage/cairn/...=-l -dwarf=false' -ldflags=-w
 RELEASE_FLAGS ?= -trimpath
-build bench bench-check lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
+build bench bench-check bench-snapshots lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
 
-.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check scale fuzz smbtorture generate clean FORCE
+.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture generate clean FORCE
 
 all: build
 
@@ -169,6 +169,11 @@ bench: ## run the benchmarks and write docs/performance.md (half an hour; see be
 
 bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performance.md
 	CAIRN_BENCH_PAGE=compare $(GO) test -C bench/suite -v -run '^TestLosses$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
+	$(MAKE) bench-snapshots QUICK=1
+
+bench-snapshots: ## measure snapshots and replication on ext4 and btrfs (root); QUICK=1 for small sizes, ROWS=ext4/share for a part
+	$(if $(QUICK),CAIRN_BENCH_FILES=1000 CAIRN_BENCH_VOLUME_MIB=100 CAIRN_BENCH_SNAPSHOTS=50) \
+	  $(GO) test -C bench/suite -v -run '^$$' -bench 'Cairn/snapshots/$(ROWS)' -benchtime 1x -timeout 60m
 
 scale: ## simulate 200 nodes in virtual time (six minutes)
 	CAIRN_VIRTUAL_NODES=200 CAIRN_VIRTUAL_SHARES=1000 $(GO) test -v -count=1 -timeout 30m -run '^TestScale$$' ./chaos/virtual

@@ -39,6 +39,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("webdav", r.benchWebDAV)
 	b.Run("nbd", r.benchNBD)
 	b.Run("stream", r.benchReplicationStream)
+	b.Run("snapshots", r.benchSnapshots)
 	b.Run("failover", r.benchLeaderFailover)
 	b.Run("takeover", r.benchTakeover)
 	b.Run("fleet", r.benchManySharesFailover)

@@ -80,6 +80,7 @@ const pageFormat = `# Performance
 
 ` + "`make bench`" + ` writes this page. All servers and clients share one machine and one disk: %d cores of %s, %s.
 A result is the median of the rounds, mostly five, in which Cairn and its peer take turns. [How each row is measured](../bench/README.md), and [how far a cluster grows](scale.md).
+Rows that start with ext4 or btrfs run [the same work](../bench/README.md#snapshots-and-replication) on dir pools and on btrfs pools. Each server then has its own file system on a loop device, whose statistics count the bytes written.
 
 | what | result | spread | goal | detail |
 |---|---|---|---|---|

@@ -145,7 +145,16 @@ func (c *Client) Mkdir(ctx context.Context, name string) error {
 
 // Move renames a file or directory. It fails if the destination exists.
 func (c *Client) Move(ctx context.Context, from, to string) error {
-	request, err := c.newRequest(ctx, "MOVE", from, nil)
+	return c.sendWithDestination(ctx, "MOVE", from, to)
+}
+
+// Copy copies a file or directory on the server. It fails if the destination exists.
+func (c *Client) Copy(ctx context.Context, from, to string) error {
+	return c.sendWithDestination(ctx, "COPY", from, to)
+}
+
+func (c *Client) sendWithDestination(ctx context.Context, method, from, to string) error {
+	request, err := c.newRequest(ctx, method, from, nil)
 	if err != nil {
 		return err
 	}

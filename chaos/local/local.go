@@ -29,6 +29,9 @@ type Config struct {
 	Dir        string // existing directory for all files of the cluster
 	Executable string // the cairn binary
 	PoolSize   string // size of each server's pool, such as "10GiB"; "" for the whole file system
+	// PoolDriver is the driver of each server's pool. The default is "dir". For "btrfs", the caller
+	// mounts a file system on Server.PoolDir before the server starts.
+	PoolDriver string
 	// Base determines the servers' addresses: the n-th server gets Base+n, in a network that the
 	// caller has created. If it is unset, servers use free loopback addresses.
 	Base netip.Addr

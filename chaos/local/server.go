@@ -95,7 +95,7 @@ gossip = %q
 http = %q
 zone = %q
 `, s.Name, s.DataDir(), s.Address(), net.JoinHostPort(s.Host, gossipPort), s.HTTPAddress(), s.Zone())
-	driver := "dir"
+	driver := cmp.Or(cfg.PoolDriver, "dir")
 	if s.NFSHost != "" {
 		driver = "btrfs"
 		text += fmt.Sprintf("[nfs]\nserver = \"ganesha\"\naddresses = [%q]\ngrace = \"3s\"\nsubvolumes = true\n", s.NFSHost)
