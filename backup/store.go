@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -21,6 +22,11 @@ type Replicas interface {
 	// RestoreInto calls the write callback with the replica's storage object. It cancels the
 	// callback's context before that object is deleted.
 	RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error
+}
+
+// volumeReplicas is implemented by Replicas whose volume snapshots may have no path.
+type volumeReplicas interface {
+	ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error
 }
 
 // Store copies data between the replicas and the repositories of one node. It implements
@@ -58,17 +64,26 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 	if err != nil {
 		return b, err
 	}
+	backUp := func(at time.Time, size int64, save func(Backup) (Backup, error)) (err error) {
+		b = Backup{At: at, Of: *job.Share, Planned: job.Planned, Task: job.Task}
+		b.Of.Size = size
+		// failpoint: backing-up
+		b, err = save(b)
+		// failpoint: backed-up
+		return err
+	}
+	if volumes, ok := s.Replicas.(volumeReplicas); ok && job.Share.IsVolume() {
+		err = volumes.ReadVolumeSnapshot(ctx, job.Share.Active, func(at time.Time, disk io.ReaderAt, size int64) error {
+			return backUp(at, size, func(b Backup) (Backup, error) { return r.saveDisk(ctx, b, disk) })
+		})
+		return b, err
+	}
 	save := r.SaveFiles
 	if job.Share.IsVolume() {
 		save = r.SaveVolume
 	}
-	err = s.Replicas.ReadSnapshot(ctx, job.Share.Active, func(at time.Time, root string, size int64) (err error) {
-		b = Backup{At: at, Of: *job.Share, Planned: job.Planned, Task: job.Task}
-		b.Of.Size = size
-		// failpoint: backing-up
-		b, err = save(ctx, b, root)
-		// failpoint: backed-up
-		return err
+	err = s.Replicas.ReadSnapshot(ctx, job.Share.Active, func(at time.Time, root string, size int64) error {
+		return backUp(at, size, func(b Backup) (Backup, error) { return save(ctx, b, root) })
 	})
 	return b, err
 }

@@ -22,6 +22,10 @@ func (r *Repository) SaveVolume(ctx context.Context, b Backup, device string) (B
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	}
 	defer file.Close()
+	return r.saveDisk(ctx, b, file)
+}
+
+func (r *Repository) saveDisk(ctx context.Context, b Backup, file io.ReaderAt) (_ Backup, err error) {
 	r.progress.setTotal(b.Of.Size)
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)

@@ -169,7 +169,7 @@ func FormatOf(volume bool) cairn.Format {
 type SnapshotObject struct {
 	ID    cairn.SnapshotID
 	Ready bool
-	Root  string // path of the read-only data; empty until Ready
+	Root  string // path of the read-only data (but see LayeredPool); empty until Ready
 	// Order increases with each snapshot taken or received on this replica, so newer contents have
 	// a higher Order. It is not comparable between replicas.
 	Order uint64
@@ -450,6 +450,9 @@ type ExportSpec struct {
 	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
 	// protocols that are fenced by a packet filter (Traits.Gated).
 	MultiAttach bool `json:",omitempty"`
+	// Layers is the pool of a volume, if the exporter must write and read snapshots through it. It
+	// is not a setting, so exporters neither record nor compare it.
+	Layers LayeredPool `json:"-"`
 }
 
 // ServedAt returns the addresses that clients connect to: the service address if there is one,

@@ -15,6 +15,9 @@ import (
 // the share is exported with the rules that the exporter accepts, and the others are reported. One
 // invalid rule therefore neither locks clients out nor blocks other grants and revocations.
 func (p *publisher) exportWithRules(ctx context.Context, table *exportTable, s Step) ([]cairn.ExportLocation, error) {
+	if layers, ok := p.pool().(drivers.LayeredPool); ok && p.want.Share.IsVolume() {
+		s.Export.Layers = layers
+	}
 	locations, err := table.export(ctx, s.Export)
 	all := s.Export.Rules
 	accepted := p.want.acceptedRules(all)

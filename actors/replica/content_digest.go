@@ -13,6 +13,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // Content is a digest of a directory tree or a volume. Two nodes exchange digests to compare their
@@ -124,8 +126,30 @@ func digestVolume(ctx context.Context, path string) (Content, error) {
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
+	return digestBlocks(ctx, disk, size, func(at int64) int64 { return nextDataOffset(disk, at, size) })
+}
+
+// digestVolumeReader is digestVolume for a snapshot that has no path.
+func digestVolumeReader(ctx context.Context, volume drivers.VolumeReader) (Content, error) {
+	data, err := volume.DataRanges(drivers.Range{End: volume.Size()})
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	return digestBlocks(ctx, volume, volume.Size(), func(at int64) int64 {
+		for len(data) > 0 && data[0].End <= at {
+			data = data[1:]
+		}
+		if len(data) == 0 {
+			return volume.Size()
+		}
+		return max(at, data[0].Start/volumeReadSize*volumeReadSize)
+	})
+}
+
+// digestBlocks hashes the nonzero blocks of a volume. nextData skips holes, as nextDataOffset does.
+func digestBlocks(ctx context.Context, disk io.ReaderAt, size int64, nextData func(at int64) int64) (Content, error) {
 	sum, buffer, zeros := sha256.New(), make([]byte, volumeReadSize), make([]byte, hashBlockSize)
-	for at := nextDataOffset(disk, 0, size); at < size; at = nextDataOffset(disk, at+volumeReadSize, size) {
+	for at := nextData(0); at < size; at = nextData(at + volumeReadSize) {
 		if ctx.Err() != nil {
 			return Content{}, fmt.Errorf("content: %w", context.Cause(ctx))
 		}

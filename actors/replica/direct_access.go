@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"strings"
 	"time"
 
@@ -29,6 +31,8 @@ type TempSnapshot struct {
 	At   time.Time
 	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
 	Size int64
+	// Volume is set if the snapshot is of a volume on a drivers.LayeredPool. Root is then unusable.
+	Volume drivers.VolumeReader
 }
 
 // Read calls read with a temporary snapshot of a local active replica. Clients keep writing, except
@@ -58,7 +62,9 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == request.Snapshot && s.Ready {
-			return withOpenSnapshot(ctx, pool, id, s, func() error { return read(TempSnapshot{at, s.Root, object.Size}) })
+			return withOpenSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
+				return read(TempSnapshot{at, s.Root, object.Size, volume})
+			})
 		}
 	}
 	return fmt.Errorf("replica %s: was reverted meanwhile; try again: %w", id, cairn.ErrStale)
@@ -68,6 +74,21 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 // need not import this package.
 func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
 	return v.Read(ctx, id, func(f TempSnapshot) error { return read(f.At, f.Root, f.Size) })
+}
+
+// ReadVolumeSnapshot is ReadSnapshot for a volume, whose snapshot may have no path.
+func (v *Locker) ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
+	return v.Read(ctx, id, func(f TempSnapshot) error {
+		if f.Volume != nil {
+			return read(f.At, f.Volume, f.Size)
+		}
+		disk, err := os.Open(f.Root)
+		if err != nil {
+			return err
+		}
+		defer disk.Close()
+		return read(f.At, disk, f.Size)
+	})
 }
 
 // createTempSnapshot locks the replica and creates the snapshot, quiescing clients if the pool
@@ -114,6 +135,9 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	case !object.Ready || object.Sealed:
 		return fmt.Errorf("replica %s: cannot be written to now: %w", id, cairn.ErrPrecondition)
 	}
+	if err := prepareDirectWrites(ctx, pool, object); err != nil {
+		return err
+	}
 	if err := write(object); err != nil {
 		return err
 	}
@@ -127,6 +151,20 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
 	return a.checkReplicaActiveHere(view, initial)
+}
+
+// prepareDirectWrites separates a volume from the snapshots that share its blocks, because a direct
+// writer does not use the pool's write hook. A new volume has no data, so this copies nothing.
+func prepareDirectWrites(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
+	layers, ok := pool.(drivers.LayeredPool)
+	if !ok || object.Format != cairn.FormatBlock {
+		return nil
+	}
+	hook, err := layers.OpenWriteHook(ctx, object.ID)
+	if err != nil {
+		return wrapPoolError("open volume", err)
+	}
+	return hook.Prepare(0, object.Size)
 }
 
 // activeRestore is a RestoreInto call in progress.

@@ -364,29 +364,41 @@ func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.Snap
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == snap && s.Ready {
-			return digestSnapshot(ctx, pool, id, s)
+			return digestSnapshot(ctx, pool, object, s)
 		}
 	}
 	return Content{}, fmt.Errorf("snapshot %s: was replaced by a newer one meanwhile; try again: %w", snap, cairn.ErrUnavailable)
 }
 
 // digestSnapshot returns the digest of a snapshot's content.
-func digestSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject) (c Content, err error) {
-	err = withOpenSnapshot(ctx, pool, id, s, func() error {
-		c, err = digestContent(ctx, s.Root)
+func digestSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, s drivers.SnapshotObject) (c Content, err error) {
+	err = withOpenSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
+		if volume != nil {
+			c, err = digestVolumeReader(ctx, volume)
+		} else {
+			c, err = digestContent(ctx, s.Root)
+		}
 		return err
 	})
 	return c, err
 }
 
 // withOpenSnapshot calls read while the snapshot is open. Some pools must open a snapshot before it
-// can be read.
-func withOpenSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject, read func() error) (err error) {
-	if opener, opens := pool.(drivers.SnapshotOpener); opens {
-		if err := opener.OpenSnapshot(ctx, id, s.ID); err != nil {
+// can be read. If read gets a reader, it must use that instead of the snapshot's Root.
+func withOpenSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, snap cairn.SnapshotID, read func(drivers.VolumeReader) error) (err error) {
+	if layers, ok := pool.(drivers.LayeredPool); ok && object.Format == cairn.FormatBlock {
+		volume, err := layers.OpenVolumeSnapshot(ctx, object.ID, snap)
+		if err != nil {
 			return wrapPoolError("open snapshot", err)
 		}
-		defer func() { err = errors.Join(err, opener.CloseSnapshot(context.WithoutCancel(ctx), id, s.ID)) }()
+		defer volume.Close()
+		return read(volume)
 	}
-	return read()
+	if opener, opens := pool.(drivers.SnapshotOpener); opens {
+		if err := opener.OpenSnapshot(ctx, object.ID, snap); err != nil {
+			return wrapPoolError("open snapshot", err)
+		}
+		defer func() { err = errors.Join(err, opener.CloseSnapshot(context.WithoutCancel(ctx), object.ID, snap)) }()
+	}
+	return read(nil)
 }

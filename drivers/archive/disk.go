@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -21,11 +22,14 @@ type Disk struct {
 	// Changes lists the changed ranges in order, and may include unchanged data. Without a base,
 	// everything outside of them is zero.
 	Changes []tree.Difference
+	// Version is the stream format; 0 means the newest. Older formats cannot patch a file, so they
+	// need Before and Changes as if there were no base.
+	Version int
 }
 
-// Write writes a stream with the volume's changed ranges, in the newest format version.
+// Write writes a stream with the volume's changed ranges.
 func (d Disk) Write(ctx context.Context, w io.Writer, label Label) error {
-	return writeStream(ctx, w, label, Version, func(s *streamWriter) error {
+	return writeStream(ctx, w, label, cmp.Or(d.Version, Version), func(s *streamWriter) error {
 		if err := s.writeEntry(&tree.Path{}, &tar.Header{Typeflag: tar.TypeDir, Mode: 0o755}, nil); err != nil || d.Size == d.Before && len(d.Changes) == 0 {
 			return err
 		}
@@ -43,6 +47,9 @@ func (d Disk) Write(ctx context.Context, w io.Writer, label Label) error {
 			delete(records, recordHoles)
 		}
 		records[recordData], records[recordSize] = parts.String(), strconv.FormatInt(d.Size, 10)
+		if d.Version == 1 { // This format has no holes.
+			parts, records = extents{{0, d.Size}}, nil
+		}
 		h := &tar.Header{Typeflag: tar.TypeReg, Mode: 0o600, Size: parts.totalSize()}
 		if err := s.writeEntry((&tree.Path{}).Below(d.Name), h, records); err != nil {
 			return err

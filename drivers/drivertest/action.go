@@ -90,7 +90,7 @@ func writeTestDataAction(id cairn.ReplicaID, seed string) Action {
 		if err != nil {
 			return err
 		}
-		return d.Fill(object.Root, seed)
+		return fillReplica(ctx, p, d, object, seed)
 	}}
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 // needsNoSpace matches the names of steps that work on a full disk.
-var needsNoSpace = regexp.MustCompile(`^(remove|delete|drop|sync|make removable|COMMIT take \w+ away)`)
+var needsNoSpace = regexp.MustCompile(`^(remove|delete|drop|sync|restore blocks|make removable|COMMIT take \w+ away)`)
 
 // FullDisk simulates a disk that fills up at a chosen step. That step fails with ENOSPC, as does
 // every later step that needs space. The zero value never fills up.

@@ -110,16 +110,10 @@ func Observe(ctx context.Context, p drivers.Pool, s Storage, d Data) (Observatio
 	if o.Objects, err = p.List(ctx); err != nil {
 		return o, fmt.Errorf("list: %w", err)
 	}
-	roots := make(map[string]string)
-	for _, object := range o.Objects {
-		if object.Ready {
-			roots[string(object.ID)] = object.Root
-		}
-		for _, snap := range object.Snapshots {
-			if snap.Ready {
-				roots[string(object.ID)+"@"+string(snap.ID)] = snap.Root
-			}
-		}
+	roots, remove, err := readableRoots(ctx, p, o.Objects)
+	defer remove()
+	if err != nil {
+		return o, err
 	}
 	foreign, debris, err := s.Survey(o.Objects)
 	if err != nil {

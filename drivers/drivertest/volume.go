@@ -160,15 +160,12 @@ func (c *poolCase) testVolumeStaysSparse() {
 	c.runActions(withSnapshot...)
 	c.runSupportedActions(cloneAction("r2", 1, "r1", "s1"), transferSnapshotAction("r1", "r3", 1, "s1", ""), snapshotAction("r1", 1, "s2"), transferSnapshotAction("r1", "r3", 1, "s2", "s1"), revertAction("r1", 1, "s1"), resizeAction("r1", 1, 2*gib))
 	const maxAllocated = 8 << 20
-	for _, object := range c.observePool().Objects {
-		roots := []string{object.Root}
-		for _, snap := range object.Snapshots {
-			roots = append(roots, snap.Root)
-		}
-		for _, root := range roots {
-			if _, allocated, err := c.h.Data.(Volumes).Size(root); err != nil || allocated > maxAllocated {
-				c.Errorf("%s allocates %d bytes, %v; want at most %d", root, allocated, err, maxAllocated)
-			}
+	roots, remove, err := readableRoots(c.ctx, c.p, c.observePool().Objects)
+	defer remove()
+	c.must(err)
+	for name, root := range roots {
+		if _, allocated, err := c.h.Data.(Volumes).Size(root); err != nil || allocated > maxAllocated {
+			c.Errorf("%s allocates %d bytes, %v; want at most %d", name, allocated, err, maxAllocated)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -20,12 +21,40 @@ import (
 type device struct {
 	file    *os.File
 	isBlock bool // true for a block device, false for a regular file
+	// hook, if not nil, preserves blocks for the pool's snapshots before they are changed.
+	hook drivers.WriteHook
+	// snapshot is set instead of file for a snapshot that only its pool can read.
+	snapshot drivers.VolumeReader
 	// syncFailed is set after a failed sync. The kernel reports lost writes once and then treats
 	// the pages as clean, so every later flush must fail until the device is reopened. qemu-nbd
 	// does the same.
 	syncFailed atomic.Bool
 	// lacksNoWait is set if the device does not support RWF_NOWAIT reads.
 	lacksNoWait atomic.Bool
+}
+
+// openExportedDevice opens the device of an export, through its pool if that has layers.
+func openExportedDevice(ctx context.Context, spec drivers.ExportSpec) (*device, error) {
+	if spec.Layers == nil {
+		return openDevice(spec.Root, isReadOnly(spec))
+	}
+	if spec.ID.Snapshot != "" {
+		snapshot, err := spec.Layers.OpenVolumeSnapshot(ctx, spec.ID.Replica, spec.ID.Snapshot)
+		if err != nil {
+			return nil, err
+		}
+		return &device{snapshot: snapshot}, nil
+	}
+	hook, err := spec.Layers.OpenWriteHook(ctx, spec.ID.Replica)
+	if err != nil {
+		return nil, err
+	}
+	d, err := openDevice(spec.Root, isReadOnly(spec))
+	if err != nil {
+		return nil, err
+	}
+	d.hook = hook
+	return d, nil
 }
 
 // openDevice opens a volume's file or block device. It returns cairn.ErrNotFound if path definitely
@@ -58,7 +87,13 @@ func openDevice(path string, readOnly bool) (*device, error) {
 
 // close closes the device without syncing. Flushed writes are already durable, and NBD guarantees
 // nothing for the others.
-func (d *device) close() { _ = d.file.Close() }
+func (d *device) close() {
+	if d.snapshot != nil {
+		_ = d.snapshot.Close()
+		return
+	}
+	_ = d.file.Close()
+}
 
 // errReplaced means that the volume's path refers to a different device than the open one.
 var errReplaced = errors.New("the device was replaced")
@@ -66,6 +101,12 @@ var errReplaced = errors.New("the device was replaced")
 // exportedSize returns the size in bytes at which the device is exported. If a writable volume has
 // grown beyond its previous size, it makes the new size durable first.
 func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, error) {
+	if d.snapshot != nil {
+		if spec.Size > 0 {
+			return min(d.snapshot.Size(), spec.Size), nil
+		}
+		return d.snapshot.Size(), nil
+	}
 	opened, err := d.file.Stat()
 	if err != nil {
 		return 0, err
@@ -94,7 +135,11 @@ func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, e
 }
 
 func (d *device) read(p []byte, offset int64) error {
-	_, err := d.file.ReadAt(p, offset)
+	var from io.ReaderAt = d.file
+	if d.snapshot != nil {
+		from = d.snapshot
+	}
+	_, err := from.ReadAt(p, offset)
 	if errors.Is(err, io.EOF) {
 		return fmt.Errorf("the device is shorter than the volume: %w", io.ErrUnexpectedEOF)
 	}
@@ -103,7 +148,7 @@ func (d *device) read(p []byte, offset int64) error {
 
 // readCached reads from the page cache without blocking, and reports whether it filled p.
 func (d *device) readCached(p []byte, offset int64) bool {
-	if d.lacksNoWait.Load() {
+	if d.snapshot != nil || d.lacksNoWait.Load() {
 		return false
 	}
 	n, err := unix.Preadv2(int(d.file.Fd()), [][]byte{p}, offset, unix.RWF_NOWAIT)
@@ -113,7 +158,22 @@ func (d *device) readCached(p []byte, offset int64) bool {
 	return err == nil && n == len(p)
 }
 
+// prepare must precede every change to a range. It may wait for the disk unless isPrepared is true.
+func (d *device) prepare(offset, length int64) error {
+	if d.hook == nil {
+		return nil
+	}
+	return d.hook.Prepare(offset, length)
+}
+
+func (d *device) isPrepared(offset, length int64) bool {
+	return d.hook == nil || d.hook.IsPrepared(offset, length)
+}
+
 func (d *device) write(p []byte, offset int64) error {
+	if err := d.prepare(offset, int64(len(p))); err != nil {
+		return err
+	}
 	_, err := d.file.WriteAt(p, offset)
 	return err
 }
@@ -121,6 +181,9 @@ func (d *device) write(p []byte, offset int64) error {
 // sync makes all writes durable. fdatasync is sufficient: it persists the metadata needed to read
 // the data back, including block allocations, and flushes the disk's cache.
 func (d *device) sync() error {
+	if d.snapshot != nil {
+		return nil
+	}
 	if d.syncFailed.Load() {
 		return fmt.Errorf("an earlier flush failed, so earlier writes may be lost: %w", unix.EIO)
 	}
@@ -134,6 +197,9 @@ func (d *device) sync() error {
 
 // prefetch asks the kernel to read a range into the page cache.
 func (d *device) prefetch(offset, length int64) error {
+	if d.snapshot != nil {
+		return nil
+	}
 	return ignoringEINTR(func() error { return unix.Fadvise(int(d.file.Fd()), offset, length, unix.FADV_WILLNEED) })
 }
 

@@ -6,6 +6,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // extent is a range of a device that is either data or a hole. A hole reads as zeros.
@@ -17,6 +19,9 @@ type extent struct {
 // listExtents returns the first extents between offset and end, in order: at least one and at most
 // limit. A block device cannot report holes, so it is all data.
 func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
+	if d.snapshot != nil {
+		return d.listSnapshotExtents(offset, end, limit)
+	}
 	var found []extent
 	for at := offset; at < end && len(found) < limit && !d.isBlock; {
 		data, err := d.seek(at, unix.SEEK_DATA)
@@ -46,6 +51,23 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 	return found, nil
 }
 
+func (d *device) listSnapshotExtents(offset, end int64, limit int) (found []extent, err error) {
+	data, err := d.snapshot.DataRanges(drivers.Range{Start: offset, End: end})
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range data {
+		if r.Start > offset {
+			found = append(found, extent{r.Start - offset, true})
+		}
+		found, offset = append(found, extent{r.Len(), false}), r.End
+	}
+	if end > offset {
+		found = append(found, extent{end - offset, true})
+	}
+	return found[:min(len(found), limit)], nil
+}
+
 func (d *device) seek(offset int64, whence int) (int64, error) {
 	for {
 		found, err := unix.Seek(int(d.file.Fd()), offset, whence)
@@ -62,6 +84,9 @@ var errSlowZero = errors.New("zeros are not faster than data here")
 // Otherwise the blocks end up allocated, so that later writes cannot run out of space. If fast is
 // set, it returns errSlowZero instead of falling back to writing zeros.
 func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
+	if err := d.prepare(offset, length); err != nil {
+		return err
+	}
 	modes := []uint32{unix.FALLOC_FL_ZERO_RANGE}
 	if mayPunch {
 		modes = []uint32{unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE}
@@ -95,7 +120,10 @@ func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
 // trim discards a range as far as the device supports it. It is only a hint, so blocks may stay
 // allocated.
 func (d *device) trim(offset, length int64) error {
-	var err error
+	err := d.prepare(offset, length)
+	if err != nil {
+		return err
+	}
 	if d.isBlock {
 		// Use discard instead of hole punching, which needs write-zeroes: thin LVM and many disks
 		// support only discard.

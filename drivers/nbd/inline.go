@@ -42,11 +42,16 @@ func (c *connection) tryInlineRead(q request) bool {
 	return true
 }
 
-// tryInlineWrite executes a small write unless the volume is quiesced or a recent write was slow.
-// It reports whether it handled the request.
+// tryInlineWrite executes a small write unless the volume is quiesced, a recent write was slow, or
+// a snapshot needs a copy first. It reports whether it handled the request.
 func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
 	start := time.Now()
 	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < c.volume.slowUntil.Load() || !c.volume.writers.TryAcquire(1) {
+		return false
+	}
+	// Test this as one of the writers, so that no snapshot can start before the write.
+	if !c.volume.device.isPrepared(int64(q.offset), int64(q.length)) {
+		c.volume.writers.Release(1)
 		return false
 	}
 	if c.volume.checkLeaseAndEpoch() != nil {

@@ -57,6 +57,12 @@ func (c *connection) executeWrite(q request, payload *buffer) error {
 	}
 	defer c.volume.writers.Release(1)
 	offset, length := int64(q.offset), int64(q.length)
+	// Copying blocks for a snapshot can take long, so check the lease again after it.
+	if q.command != cmdFlush && !c.volume.device.isPrepared(offset, length) {
+		if err := c.withDevice(func(d *device) error { return d.prepare(offset, length) }); err != nil {
+			return err
+		}
+	}
 	return c.withDevice(func(d *device) error {
 		var err error
 		switch {

@@ -62,7 +62,7 @@ type volume struct {
 
 // openVolume opens a volume's device and applies spec.
 func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*volume, error) {
-	opened, err := runCancelable(ctx, func() (*device, error) { return openDevice(spec.Root, isReadOnly(spec)) }, (*device).close)
+	opened, err := runCancelable(ctx, func() (*device, error) { return openExportedDevice(ctx, spec) }, (*device).close)
 	if err != nil {
 		return nil, err
 	}

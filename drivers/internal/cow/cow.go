@@ -1,0 +1,145 @@
+// Package cow takes snapshots of a sparse file by copying each block before its first overwrite.
+//
+// The live volume stays a plain file. Each snapshot starts a layer, which receives the old contents
+// of the blocks that are overwritten until the next layer starts. A snapshot reads a block from the
+// first layer that has it, beginning with its own, and otherwise from the live file.
+//
+// The package does not know about pools, or which layers belong to snapshots. DESIGN.md states the
+// invariants and what a power failure leaves.
+package cow
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// Step wraps each change to the disk. It must call do, or return an error.
+type Step func(name string, do func() error) error
+
+// Volume is a live file and its layers. A process must have at most one Volume for a file.
+//
+// The caller must serialize Cut, Prune and the changes in update.go. All other methods may run
+// concurrently with these and with each other.
+type Volume struct {
+	dir      string // the directory of the layers
+	live     *os.File
+	step     Step
+	syncData func(*os.File) error // fdatasync, which tests replace to simulate a disk's cache
+	lastSeq  uint64               // the highest sequence number that was ever seen or used
+
+	// copying is held while blocks are copied to the head, and while the head is replaced.
+	copying sync.Mutex
+	// reading is held shared during each read of a snapshot. Prune acquires it to wait for the
+	// reads that may still use what it is about to free.
+	reading sync.RWMutex
+
+	mu       sync.RWMutex // guards the fields below; never held during I/O
+	layers   []*layer     // oldest first; replaced, never modified; the last one is the head
+	waiting  *batch       // the writers that wait for the next copy
+	isClosed bool
+}
+
+// Open opens the live file and the layers in dir, which need not exist before the first Cut. It
+// changes nothing.
+func Open(live, dir string, step Step) (*Volume, error) {
+	v := &Volume{dir: dir, step: step, syncData: fdatasync}
+	files, err := listLayerFiles(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, file := range files {
+		if v.lastSeq = file.seq; file.suffix == mapSuffix {
+			v.layers = append(v.layers, newLayer(dir, file.seq))
+		}
+	}
+	if len(v.layers) > 0 {
+		if err := v.layers[len(v.layers)-1].load(); err != nil {
+			return nil, err
+		}
+	}
+	if v.live, err = os.OpenFile(live, os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
+		return nil, err
+	}
+	return v, nil
+}
+
+// Close waits for a copy in progress. Afterwards no range is prepared, and Prepare and reads fail.
+func (v *Volume) Close() error {
+	v.copying.Lock()
+	defer v.copying.Unlock()
+	v.mu.Lock()
+	v.isClosed = true
+	v.mu.Unlock()
+	return v.live.Close()
+}
+
+// chain returns the current layers, oldest first.
+func (v *Volume) chain() ([]*layer, error) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if v.isClosed {
+		return nil, fmt.Errorf("volume %s: %w", v.live.Name(), fs.ErrClosed)
+	}
+	return v.layers, nil
+}
+
+// head returns the layer that receives copies, or nil if there are no layers. Its map is loaded.
+func (v *Volume) head() (*layer, error) {
+	layers, err := v.chain()
+	if len(layers) == 0 {
+		return nil, err
+	}
+	return layers[len(layers)-1], nil
+}
+
+// Len returns the number of layers.
+func (v *Volume) Len() int {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	return len(v.layers)
+}
+
+// Cut starts a layer and returns its sequence number. When Cut succeeds, the layer durably stands
+// for the volume's contents during the pause. Cut does no I/O in the pause. pause may be nil if
+// there are no writers. After an error, Prune removes what Cut left.
+func (v *Volume) Cut(pause func() (resume func() error, err error)) (seq uint64, err error) {
+	v.lastSeq++
+	l := newLayer(v.dir, v.lastSeq)
+	if err := v.createLayer(l); err != nil {
+		return 0, err
+	}
+	resume := func() error { return nil }
+	if pause != nil {
+		if resume, err = pause(); err != nil {
+			return 0, err
+		}
+	}
+	v.copying.Lock()
+	v.mu.Lock()
+	v.layers = append(slices.Clip(v.layers), l)
+	v.mu.Unlock()
+	v.copying.Unlock()
+	if err := resume(); err != nil {
+		return 0, err
+	}
+	// The snapshot shares all its blocks with the live file, where some are only in the page cache.
+	return l.seq, v.sync("sync volume", v.live)
+}
+
+// sync makes a file's data durable. After a failure Linux keeps the lost pages in its cache, as if
+// they had been written, and the next sync succeeds. So sync evicts them: later reads then return
+// what the disk has, and nothing comes to depend on data that is about to vanish.
+func (v *Volume) sync(name string, f *os.File) error {
+	return v.step(name, func() error {
+		if err := v.syncData(f); err != nil {
+			return errors.Join(err, evict(f))
+		}
+		return nil
+	})
+}

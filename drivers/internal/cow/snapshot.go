@@ -1,0 +1,175 @@
+package cow
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// Snapshot reads the volume as it was when a layer started.
+type Snapshot struct {
+	v     *Volume
+	layer *layer
+	size  int64
+}
+
+var _ drivers.VolumeReader = (*Snapshot)(nil)
+
+// Snapshot returns the first size bytes of the volume as of the Cut that returned seq. The volume
+// must have had only zeros beyond them. Reads fail once the layer is pruned.
+func (v *Volume) Snapshot(seq uint64, size int64) (*Snapshot, error) {
+	layers, err := v.chain()
+	if err != nil {
+		return nil, err
+	}
+	at, ok := findLayer(layers, seq)
+	if !ok {
+		return nil, fmt.Errorf("layer %d: is missing from %s: %w", seq, v.dir, cairn.ErrCorrupt)
+	}
+	return &Snapshot{v, layers[at], size}, nil
+}
+
+// Size implements drivers.VolumeReader.
+func (s *Snapshot) Size() int64 { return s.size }
+
+// Close does nothing, because a Snapshot keeps no file open.
+func (s *Snapshot) Close() error { return nil }
+
+// ReadAt implements io.ReaderAt.
+func (s *Snapshot) ReadAt(p []byte, offset int64) (int, error) {
+	if offset < 0 {
+		return 0, fmt.Errorf("offset %d: %w", offset, fs.ErrInvalid)
+	}
+	n := max(0, min(int64(len(p)), s.size-offset))
+	err := s.locate(Range{Start: offset, End: offset + n}, func(f *os.File, r Range) error {
+		if err := readFull(f, p[r.Start-offset:r.End-offset], r.Start); err != nil {
+			return fmt.Errorf("%s: %w", f.Name(), err)
+		}
+		return nil
+	})
+	switch {
+	case err != nil:
+		return 0, err
+	case n < int64(len(p)):
+		return int(n), io.EOF
+	}
+	return int(n), nil
+}
+
+// DataRanges implements drivers.VolumeReader.
+func (s *Snapshot) DataRanges(r Range) ([]Range, error) {
+	var all []Range
+	err := s.locate(Range{Start: r.Start, End: min(r.End, s.size)}, func(f *os.File, r Range) error {
+		found, err := dataRanges(f, r)
+		all = append(all, found...)
+		return err
+	})
+	return normalize(all), err
+}
+
+// locate calls visit for each part of r with the file that has it.
+//
+// Writers do not wait for readers, so a part may be overwritten while it is read from the live
+// file. But its bit is set before that. So locate checks the layers again afterwards, and visits
+// such a part a second time, with the copy.
+func (s *Snapshot) locate(r Range, visit func(*os.File, Range) error) error {
+	s.v.reading.RLock()
+	defer s.v.reading.RUnlock()
+	shared, err := s.visitLayers([]Range{r}, visit)
+	if err != nil {
+		return err
+	}
+	for _, part := range shared {
+		if err := visit(s.v.live, part); err != nil {
+			return err
+		}
+	}
+	_, err = s.visitLayers(shared, visit)
+	return err
+}
+
+// visitLayers visits the parts of the ranges that are preserved, and returns the others.
+func (s *Snapshot) visitLayers(ranges []Range, visit func(*os.File, Range) error) ([]Range, error) {
+	layers, err := s.layers()
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; i < len(layers) && len(ranges) > 0; i++ {
+		if err := layers[i].load(); err != nil {
+			return nil, err
+		}
+		var has []Range
+		if has, ranges = layers[i].split(ranges); len(has) > 0 {
+			if err := layers[i].visitBlocks(has, visit); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return ranges, nil
+}
+
+func (l *layer) visitBlocks(ranges []Range, visit func(*os.File, Range) error) error {
+	f, err := l.openBlocks(ranges)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for _, r := range ranges {
+		if err := visit(f.File, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// layers returns the snapshot's layer and all later ones. The caller must hold Volume.reading.
+func (s *Snapshot) layers() ([]*layer, error) {
+	if s.layer.isPruned {
+		return nil, fmt.Errorf("snapshot: was deleted: %w", cairn.ErrNotFound)
+	}
+	layers, err := s.v.chain()
+	at, _ := findLayer(layers, s.layer.seq)
+	return layers[at:], err
+}
+
+// written returns the sorted ranges outside of which the snapshot equals another one of the same
+// volume, or the live volume if other is nil.
+func (s *Snapshot) written(other *Snapshot) ([]Range, error) {
+	if other != nil && other.layer.seq < s.layer.seq {
+		return other.written(s)
+	}
+	s.v.reading.RLock()
+	defer s.v.reading.RUnlock()
+	layers, err := s.layers()
+	if err != nil {
+		return nil, err
+	}
+	if other != nil {
+		end, _ := findLayer(layers, other.layer.seq)
+		layers = layers[:end]
+	}
+	return union(layers...)
+}
+
+// Exclusive returns an upper bound of the bytes that pruning the snapshot's layer frees. These are
+// the blocks that the previous layer has too, or all if there is none. The bound is exact unless
+// some of them are holes.
+func (s *Snapshot) Exclusive() (int64, error) {
+	s.v.reading.RLock()
+	defer s.v.reading.RUnlock()
+	layers, err := s.v.chain()
+	if err != nil {
+		return 0, err
+	}
+	allocated, err := allocatedBytes(s.layer.path + blocksSuffix)
+	at, _ := findLayer(layers, s.layer.seq)
+	if err != nil || at == 0 {
+		return allocated, err
+	}
+	both, _, err := splitByLayer(s.layer, layers[at-1])
+	return min(allocated, Total(both)), err
+}
