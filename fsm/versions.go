@@ -42,6 +42,7 @@ const (
 	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
 	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
+	SharedSnapshotsVersion         = 8 // snapshots on dir pools may share data with their replica
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
 	TransferSecretsVersion  uint32 = 8 // AcceptShare.Secrets may carry passwords for the new project
 	checkedRevertVersion           = 8 // a revert starts with a dry run, called the check phase

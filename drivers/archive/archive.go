@@ -41,13 +41,17 @@ const (
 )
 
 const (
-	// Version is the newest stream format. Version 1 uses full paths and does not preserve holes.
-	// Version 4 sends only the changed ranges of a large file that also exists in the base.
+	// Version is the newest stream format that every driver reads. Version 1 uses full paths and
+	// does not preserve holes. Version 4 sends only the changed ranges of a large file that also
+	// exists in the base.
 	Version = 4
 	// Exact is the stream format that also transfers sockets and all extended attributes, and fails
 	// on anything that it cannot transfer. Use it when the receiver's tree must be identical,
 	// because another kind of incremental stream, such as btrfs send, will be applied to it.
 	Exact = 3
+	// Partial is the stream format that is Version without the unchanged directories. The receiver's
+	// copy of the base must therefore have the attributes of its directories.
+	Partial = 5
 )
 
 // headerEntryName returns the name of a stream's first entry, which contains the version.

@@ -38,6 +38,12 @@ type Diff struct {
 	// Unchanged reports whether a file certainly has the same contents and attributes as the base's
 	// file of the same name. If it is nil or returns false, both files are read and compared.
 	Unchanged func(n *tree.Node, before *unix.Stat_t) bool
+	// Scope is the part in which the trees may differ. It must include all names of a hard-linked
+	// file that has a new name. Streams of an older format than Partial ignore it.
+	Scope *tree.Scope
+	// DistrustBase is set if the files of Base may differ from the receiver's. All files are then
+	// sent in full.
+	DistrustBase bool
 }
 
 // UnchangedSince returns a function for Diff.Unchanged that compares inode numbers, change times
@@ -57,12 +63,14 @@ type comparison struct {
 	ctx       context.Context
 	handler   diffHandler
 	unchanged func(n *tree.Node, before *unix.Stat_t) bool
+	distrust  bool
 	version   int
 	device    uint64 // device of the tree; other mounts and subvolumes inside it are skipped
 
 	base         *tree.Cursor // position in the base; nil if there is no base
 	missingDepth int          // how many directories on the current path are missing from the base tree
 	current      *tree.Path
+	scopes       []*tree.Scope // the scope of each directory on the current path
 	next         unix.Stat_t
 	// firsts maps each hard-linked file in the new tree to the first path at which the walk found
 	// it. oldFirsts does the same for the old tree. The two paths are identical if a file's links
@@ -73,12 +81,15 @@ type comparison struct {
 // compare reports to handler the differences that the given stream version can represent.
 func (d Diff) compare(ctx context.Context, version int, handler diffHandler) error {
 	c := &comparison{
-		ctx: ctx, handler: handler, version: version, device: d.Tree.ID().Device, unchanged: d.Unchanged,
+		ctx: ctx, handler: handler, version: version, device: d.Tree.ID().Device, unchanged: d.Unchanged, distrust: d.DistrustBase, scopes: []*tree.Scope{nil},
 		firsts: make(map[tree.ID]*tree.Path), oldFirsts: make(map[tree.ID]*tree.Path),
 	}
 	if d.Base != nil {
 		c.base = tree.NewCursor(d.Base)
 		defer c.base.Close()
+		if version >= Partial && !d.DistrustBase {
+			c.scopes[0] = d.Scope
+		}
 	}
 	if err := unix.Fstat(d.Tree.FD(), &c.next); err != nil {
 		return &fs.PathError{Op: "stat", Path: ".", Err: err}
@@ -113,7 +124,7 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 // baseDirContainingFile looks for a regular file with n's name at the same place in the old (base)
 // tree. It returns that file's directory, or nil if there is no such file.
 func (c *comparison) baseDirContainingFile(n *tree.Node) (*tree.Dir, error) {
-	if c.base == nil || c.missingDepth > 0 || !tree.IsFile(&n.Stat) {
+	if c.base == nil || c.missingDepth > 0 || c.distrust || !tree.IsFile(&n.Stat) {
 		return nil, nil
 	}
 	st, err := c.base.Dir().Lstat(n.Name)
@@ -137,7 +148,7 @@ func firstHardLink(firsts map[tree.ID]*tree.Path, st *unix.Stat_t, at *tree.Path
 // isEntryUnchanged reports whether a non-directory entry certainly has the same name, attributes
 // and contents in the old tree.
 func (c *comparison) isEntryUnchanged(n *tree.Node, at, first *tree.Path) (bool, error) {
-	if c.base == nil || c.missingDepth > 0 {
+	if c.base == nil || c.missingDepth > 0 || c.distrust {
 		return false, nil
 	}
 	before, err := c.base.Dir().Lstat(n.Name)
@@ -210,16 +221,29 @@ func isTransferredXattr(name string, version int) bool {
 	return version == Exact || tree.IsPreservedXattr(name)
 }
 
-// Enter implements tree.Visitor.
-func (c *comparison) Enter(name string, dir *tree.Dir, names []string) error {
+// List implements tree.Lister. It also moves into the base's directory.
+func (c *comparison) List(name string, dir *tree.Dir) ([]string, error) {
 	if c.current == nil {
 		c.current = &tree.Path{}
-	} else {
-		c.current = c.current.Below(name)
-		if err := c.descendInBase(name); err != nil {
-			return err
-		}
+		return c.scope().List(dir)
 	}
+	c.current = c.current.Below(name)
+	if err := c.descendInBase(name); err != nil {
+		return nil, err
+	}
+	below, _ := c.scope().Below(name)
+	if c.missingDepth > 0 {
+		below = nil
+	}
+	c.scopes = append(c.scopes, below)
+	return below.List(dir)
+}
+
+// scope returns the scope of the current directory.
+func (c *comparison) scope() *tree.Scope { return c.scopes[len(c.scopes)-1] }
+
+// Enter implements tree.Visitor.
+func (c *comparison) Enter(_ string, dir *tree.Dir, names []string) error {
 	if c.base == nil || c.missingDepth > 0 {
 		return c.handler.onDirectory(c.current, dir, &c.next, false)
 	}
@@ -260,7 +284,7 @@ func (c *comparison) descendInBase(name string) error {
 // reportRemoved reports the entries of the base's current directory that are not in names, which
 // must be sorted.
 func (c *comparison) reportRemoved(names []string) error {
-	before, err := c.base.Dir().Names()
+	before, err := c.scope().List(c.base.Dir())
 	if err != nil {
 		return err
 	}
@@ -280,7 +304,7 @@ func (c *comparison) reportRemoved(names []string) error {
 
 // Leave implements tree.Visitor.
 func (c *comparison) Leave(*tree.Node) error {
-	c.current = c.current.Above
+	c.current, c.scopes = c.current.Above, c.scopes[:len(c.scopes)-1]
 	switch {
 	case c.base == nil:
 		return nil

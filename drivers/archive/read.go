@@ -22,11 +22,21 @@ import (
 
 // Reader reads a stream whose header entry has been validated.
 type Reader struct {
-	in          *tar.Reader
-	version     int
-	incremental bool
-	entries     int
-	omitted     string // the trailer's description of omitted entries
+	in           *tar.Reader
+	version      int
+	incremental  bool
+	entries      int
+	omitted      string // the trailer's description of omitted entries
+	applied      tree.Scope
+	hasHardLinks bool
+}
+
+// Applied returns a Diff.Scope for the tree and its base, after Apply has succeeded.
+func (r *Reader) Applied() *tree.Scope {
+	if r.hasHardLinks {
+		return nil
+	}
+	return &r.applied
 }
 
 // Open reads a stream's header entry. It returns cairn.ErrCorrupt if the stream does not match
@@ -37,7 +47,7 @@ func Open(r io.Reader, label Label) (*Reader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("stream: %w", wrapTruncationError(err))
 	}
-	for version := 1; version <= Version; version++ {
+	for version := 1; version <= Partial; version++ {
 		if h.Name != headerEntryName(version) {
 			continue
 		}
@@ -93,7 +103,7 @@ func (m Missing) String() string {
 // Files of the base are replaced and never modified in place, so they may have hard links
 // elsewhere.
 func (r *Reader) Apply(ctx context.Context, top *tree.Dir, do tree.Do) (Missing, error) {
-	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version}
+	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version, applied: []*tree.Scope{&r.applied}}
 	defer u.at.Close()
 	if err := u.applyAllEntries(r); err != nil {
 		return Missing{}, err
@@ -114,6 +124,7 @@ type extractor struct {
 	// an entry. The extractor applies a header's attributes when it leaves the directory.
 	names   []string
 	dirs    []*tar.Header
+	applied []*tree.Scope // the part of Reader.Applied for each directory on the path
 	version int
 	skipped omissions // entries that this process lacks the privilege to create
 }
@@ -128,6 +139,7 @@ func (u *extractor) applyAllEntries(r *Reader) error {
 		if h == nil {
 			break
 		}
+		r.hasHardLinks = r.hasHardLinks || h.Typeflag == tar.TypeLink
 		if err := u.applyTarEntry(h, r.in); err != nil {
 			return fmt.Errorf("stream: %s: %w", tree.Short(h.Name), err)
 		}
@@ -156,10 +168,11 @@ func (u *extractor) applyTarEntry(h *tar.Header, in io.Reader) error {
 		if h.Typeflag != tar.TypeDir || removed || len(u.dirs) > 0 {
 			return fmt.Errorf("is not a valid top directory entry: %w", cairn.ErrCorrupt)
 		}
-		return u.pushDirAndClearXattrs(h)
+		return u.pushDir(h)
 	case h.Typeflag == tar.TypeDir && !removed:
 		return u.ensureAndEnterDir(name, h)
 	}
+	u.applied[len(u.names)].Add(name)
 	if _, changed := h.PAXRecords[recordHoles]; changed && u.version >= Version && h.Typeflag == tar.TypeReg {
 		return u.patchFile(name, h, in)
 	}
@@ -226,13 +239,18 @@ func (u *extractor) moveCursorToDir(names []string, allowUnlisted bool) error {
 			return err
 		}
 	}
-	return nil
+	if !allowUnlisted {
+		return nil
+	}
+	// The stream lists the directory later, which sets its attributes again.
+	return u.resetDir()
 }
 
 func (u *extractor) descendInto(name string) error {
 	if err := u.at.Down(name); err != nil {
 		return err
 	}
+	u.applied = append(u.applied[:len(u.names)+1], u.applied[len(u.names)].AddDir(name))
 	u.names = append(u.names, name)
 	return nil
 }
@@ -298,25 +316,18 @@ func (u *extractor) ensureAndEnterDir(name string, h *tar.Header) error {
 	if err := u.descendInto(name); err != nil {
 		return err
 	}
-	return u.pushDirAndClearXattrs(h)
+	return u.pushDir(h)
 }
 
-// pushDirAndClearXattrs saves the current directory's tar header for later. It removes the
-// directory's old extended attributes, because new files would inherit some of them.
-func (u *extractor) pushDirAndClearXattrs(h *tar.Header) error {
+// pushDir saves the current directory's tar header for later, and prepares the directory for
+// changes.
+func (u *extractor) pushDir(h *tar.Header) error {
 	u.dirs = append(u.dirs, h)
-	old, err := readXattrs(u.at.Dir().FD(), u.version)
-	if err != nil || len(old) == 0 {
-		return err
-	}
-	return u.do("begin directory", func() error {
-		for name := range old {
-			if err := unix.Fremovexattr(u.at.Dir().FD(), name); err != nil {
-				return fmt.Errorf("remove attribute %s: %w", name, err)
-			}
-		}
-		return nil
-	})
+	return u.resetDir()
+}
+
+func (u *extractor) resetDir() error {
+	return tree.ResetDir(u.at.Dir(), func(name string) bool { return isTransferredXattr(name, u.version) }, u.do)
 }
 
 // createNonDirEntry creates a file, link or special file.

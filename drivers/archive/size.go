@@ -12,7 +12,7 @@ import (
 // error it also returns the count so far.
 func (d Diff) Size(ctx context.Context) (int64, error) {
 	var found sizeEstimator
-	err := d.compare(ctx, Version, &found)
+	err := d.compare(ctx, Partial, &found)
 	return found.bytes, err
 }
 

@@ -21,8 +21,8 @@ import (
 // header larger than 1 MiB.
 const maxLinkTarget = 256 << 10
 
-// streamWriter is a diffHandler that writes a tar stream. The stream contains all directories, but
-// only those other entries that have changed.
+// streamWriter is a diffHandler that writes a tar stream. The stream contains all directories that
+// were compared, but only those other entries that have changed.
 type streamWriter struct {
 	ctx     context.Context
 	w       *tar.Writer

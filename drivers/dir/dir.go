@@ -1,7 +1,7 @@
 // Package dir stores replicas as plain directories on one file system. It needs no root privileges,
 // tools or kernel modules, and runs on any file system with RENAME_EXCHANGE (ext4, xfs, btrfs,
-// tmpfs). Snapshots and clones share blocks if the file system supports FICLONE, and are full
-// copies otherwise.
+// tmpfs). Snapshots share unchanged data with the replica if the file system supports FICLONE, or if
+// only Cairn's own servers write to the replica. Otherwise they are full copies.
 //
 // The package knows nothing about shares, exporters or clients. If the file system is mounted with
 // project quotas and the process may set them, quotas enforce the sizes of replicas. Otherwise the
@@ -15,6 +15,7 @@
 //	<pool>/<replica>/staging/          Staging
 //	<pool>/<replica>/snapshots/<id>/   ready snapshots
 //	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
+//	<pool>/<replica>/spare/            links to the newest snapshot's files, for the next snapshot
 //	<pool>/<replica>/revert/           during a revert: first the new data, then the old
 //	<pool>/<anything else>             unmanaged
 package dir
@@ -26,6 +27,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -47,7 +49,10 @@ type Config struct {
 	MustExist bool
 	// MaxBytes caps the capacity that the pool reports. 0 means the size of the file system.
 	MaxBytes int64
-	Logger   *slog.Logger // defaults to slog.Default()
+	// DirectWrites means that other programs write into the pool, so no snapshot may share files or
+	// blocks with live data, except through reflinks.
+	DirectWrites bool
+	Logger       *slog.Logger // defaults to slog.Default()
 	// Step, if set, wraps every step that modifies the file system. It receives the step's name and
 	// must call do to run it. Tests use it to stop the driver before or after any step. The steps
 	// of one copy run concurrently.
@@ -74,12 +79,17 @@ type Pool struct {
 	claims  calls.Claims
 	indexes indexes
 	calls   calls.Calls
+
+	directWrites bool
+	journals     journals
+	warnings     overwriteWarnings
 }
 
 var (
 	_ drivers.Pool          = (*Pool)(nil)
 	_ drivers.Resizer       = (*Pool)(nil)
 	_ drivers.Snapshotter   = (*Pool)(nil)
+	_ drivers.Capturer      = (*Pool)(nil)
 	_ drivers.Reverter      = (*Pool)(nil)
 	_ drivers.Cloner        = (*Pool)(nil)
 	_ drivers.Adopter       = (*Pool)(nil)
@@ -97,7 +107,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("pool directory %s: %w", cfg.Path, err)
 	}
-	p := &Pool{path: path, poolID: cfg.PoolID, log: cfg.Logger, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID}}
+	p := &Pool{path: path, poolID: cfg.PoolID, log: cfg.Logger, step: cfg.Step, directWrites: cfg.DirectWrites, calls: calls.Calls{Pool: cfg.PoolID}}
 	if p.log == nil {
 		p.log = slog.Default()
 	}
@@ -122,7 +132,7 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 func (p *Pool) Close() error {
 	p.calls.Wait()
 	p.size.Close()
-	return errors.Join(p.reserve.close(), pooldir.Unlock(p.dir))
+	return errors.Join(p.journals.watcher.Close(), p.reserve.close(), pooldir.Unlock(p.dir))
 }
 
 func (o *op) initPool(mustExist bool) error {
@@ -213,12 +223,24 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			info.Enforcement = drivers.EnforcedByExporter
 			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.disabledReason)
 		}
-		if !o.reflink {
-			info.Notes = append(info.Notes, "no reflink: clones, snapshots and reverts are full copies")
-		}
+		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list())
 		pooldir.CheckWritable(p.path, &info)
 		return info, nil
 	})
+}
+
+// describeSnapshots tells the operator which snapshots are full copies.
+func (p *Pool) describeSnapshots() []string {
+	const others = "snapshots with other protocols, and clones, are full copies"
+	switch {
+	case p.reflink:
+		return nil
+	case p.directWrites:
+		return []string{"no reflink, and direct_writes is set: clones, snapshots and reverts are full copies"}
+	case p.quota.isEnabled():
+		return []string{"no reflink: snapshots with NBD share unchanged data, and those with WebDAV share one copy of it; " + others}
+	}
+	return []string{"no reflink: snapshots with WebDAV and NBD share unchanged data, so set direct_writes before other programs write into the pool; " + others}
 }
 
 func (p *Pool) workRoot() string { return filepath.Join(p.path, pooldir.Work) }

@@ -37,6 +37,13 @@ type marker struct {
 	Project project `json:"project,omitempty"`
 	// Volume means that the data is a disk image of at least Size bytes; see package image.
 	Volume bool `json:"volume,omitempty"`
+	// Shared is set once a snapshot may share files or blocks with the live data. Linked means that
+	// new snapshots of a share do so. Overwritten is a file whose change by another program ended
+	// that for good. Distrusted lists the snapshots that still link to live files afterwards.
+	Shared      bool               `json:"shared,omitempty"`
+	Linked      bool               `json:"linked,omitempty"`
+	Overwritten string             `json:"overwritten,omitempty"`
+	Distrusted  []cairn.SnapshotID `json:"distrusted,omitempty"`
 	// LeftOut describes the files that the sender omitted from the latest stream. Unmade describes
 	// the files in that stream that this process was not permitted to create.
 	LeftOut string `json:"left_out,omitempty"`
@@ -62,7 +69,9 @@ func (o *op) writePoolMarker() error {
 }
 
 func (o *op) writeMarker(dir string, m marker) error {
-	m.Format = pooldir.Format
+	if m.Format = pooldir.Format; m.Shared {
+		m.Format = pooldir.SharedFormat
+	}
 	return replaceMarkerFile(o, "mark", filepath.Join(dir, pooldir.ReplicaFile), m)
 }
 

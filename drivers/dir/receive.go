@@ -10,8 +10,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/archive"
@@ -42,29 +40,48 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		if spec.Base != "" {
 			return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		want := newMarker(spec.CreateSpec, stateReady)
-		want.Order = []cairn.SnapshotID{spec.Snapshot}
-		_, err = o.ensureReplica(spec.CreateSpec, &want, func(data string) error {
-			snapshot := filepath.Join(filepath.Dir(data), "snapshots", string(spec.Snapshot))
-			// Without reflinks the stream needs space twice: for the snapshot, and for its copy in
-			// the data directory.
-			if !o.reflink {
-				if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamSpaceNeeded(spec).Bytes}); err != nil {
-					return err
-				}
-			}
-			if err := o.unpackStream(&want, spec, "", snapshot, r); err != nil {
+		return o.receiveFull(spec, r)
+	})
+}
+
+// receiveFull creates the replica from a full stream.
+func (o *op) receiveFull(spec drivers.ReceiveSpec, r io.Reader) error {
+	want := newMarker(spec.CreateSpec, stateReady)
+	want.Order = []cairn.SnapshotID{spec.Snapshot}
+	_, err := o.ensureReplica(spec.CreateSpec, &want, func(data string) error {
+		home := filepath.Dir(data)
+		snapshot := filepath.Join(home, "snapshots", string(spec.Snapshot))
+		want.Linked = spec.Exclusive && o.mayLink(want)
+		want.Shared = want.Linked
+		// A copy in the data directory needs the stream's space a second time.
+		if !o.reflink && !want.Linked {
+			if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamSpaceNeeded(spec).Bytes}); err != nil {
 				return err
 			}
-			if want.LeftOut+want.Unmade != "" {
-				if err := o.writeMarker(filepath.Dir(data), want); err != nil {
-					return err
-				}
+		}
+		if err := o.mkdir("make directory", snapshot); err != nil {
+			return err
+		}
+		if _, err := o.unpackStream(&want, spec, snapshot, r); err != nil {
+			return err
+		}
+		if want.Linked || want.LeftOut+want.Unmade != "" {
+			if err := o.writeMarker(home, want); err != nil {
+				return err
 			}
+		}
+		if !want.Linked {
 			return o.copyDurably(snapshot, data, want.Project)
-		})
-		return err
+		}
+		if err := o.mkdir("make data", data); err != nil {
+			return err
+		}
+		if err := o.mirrorTree(snapshot, data, tree.Mirror{Link: true}); err != nil {
+			return err
+		}
+		return o.syncFileSystem()
 	})
+	return err
 }
 
 func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.Reader) error {
@@ -98,20 +115,27 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 		return err
 	}
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
-	err := o.removeTree(work)
-	if err == nil {
-		err = o.unpackStream(&f.marker, spec, o.snapshotDir(o.id, spec.Base), work, r)
-	}
-	if err == nil {
-		err = o.recordNewestSnapshot(f, spec.Snapshot)
-	}
-	if err == nil {
-		err = o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, spec.Snapshot))
-	}
-	if err != nil {
+	if err := o.receiveSnapshot(f, spec, r); err != nil {
 		return o.cleanUpAfterError(err, func() error { return o.removeTree(work) })
 	}
 	return nil
+}
+
+// receiveSnapshot applies an incremental stream to hard links of the base's files.
+func (o *op) receiveSnapshot(f *replicaState, spec drivers.ReceiveSpec, r io.Reader) error {
+	if err := o.setLinked(f, (f.Linked || spec.Exclusive) && o.mayLink(f.marker)); err != nil {
+		return err
+	}
+	work := o.snapshotWorkDir(o.id, spec.Snapshot)
+	if err := o.linkTree(spec.Base, work); err != nil {
+		return err
+	}
+	changes, err := o.unpackStream(&f.marker, spec, work, r)
+	if err != nil {
+		return err
+	}
+	o.journals.of(o.id).add(historyEntry{snap: spec.Snapshot, parent: spec.Base, changes: changes})
+	return o.commitSnapshot(f, spec.Snapshot)
 }
 
 // Partial always returns an empty token, because this driver restarts an interrupted stream from
@@ -145,89 +169,26 @@ func (o *op) streamSpaceNeeded(spec drivers.ReceiveSpec) pooldir.Cost {
 	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
 }
 
-// unpackStream durably builds a directory tree from the base snapshot and a stream, within the
-// space budget. It records in m the files that could not be transferred.
-func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
-	err := o.runCopyWithinSpaceBudget(o.streamSpaceNeeded(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
-	if err != nil {
-		return err
-	}
-	return o.syncFileSystem()
-}
-
-func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
-	stream, err := archive.Open(r, archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
-	if err != nil {
-		return err
-	}
-	if err := o.createDirLinkedToBase(base, to); err != nil {
-		return err
-	}
-	top, err := o.openTree(to)
-	if err != nil {
-		return err
-	}
-	defer top.Release()
-	missing, err := stream.Apply(o.ctx, top, o.runModifyingStep)
-	if err != nil {
-		return err
-	}
-	m.LeftOut, m.Unmade = missing.LeftOut, missing.Unmade
-	return nil
-}
-
-// createDirLinkedToBase creates the directory that a stream is applied to, with hard links to the
-// files of the base.
-func (o *op) createDirLinkedToBase(base, to string) error {
-	if err := o.runModifyingStep("make directory", func() error { return mkdirInQuotaProject(to, 0o700, 0) }); err != nil || base == "" {
-		return err
-	}
-	from, err := o.openTree(base)
-	if err != nil {
-		return err
-	}
-	defer from.Release()
-	top, err := o.openTree(to)
-	if err != nil {
-		return err
-	}
-	defer top.Release()
-	l := &hardLinker{op: o, cursor: tree.NewCursor(top)}
-	defer l.cursor.Close()
-	return tree.Walk(o.ctx, from, l)
-}
-
-// hardLinker is a tree.Visitor that replicates a tree with hard links to its files.
-type hardLinker struct {
-	*op
-	cursor  *tree.Cursor
-	entered bool
-}
-
-// Visit implements tree.Visitor.
-func (l *hardLinker) Visit(n *tree.Node) (into bool, err error) {
-	if tree.IsDir(&n.Stat) {
-		return true, nil
-	}
-	return false, l.runModifyingStep("link file", func() error {
-		if err := unix.Linkat(n.Dir.FD(), n.Name, l.cursor.Dir().FD(), n.Name, 0); err != nil {
-			return fmt.Errorf("link %s: %w", tree.Short(n.Path()), err)
+// unpackStream applies a stream to a directory that holds its base, within the space budget. It does
+// not sync. It records in m the files that could not be transferred, and returns where the result
+// may differ from the base.
+func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, to string, r io.Reader) (changes *tree.Scope, err error) {
+	err = o.runCopyWithinSpaceBudget(o.streamSpaceNeeded(spec), func(o *op) error {
+		stream, err := archive.Open(o.budget.Limit(r), archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
+		if err != nil {
+			return err
 		}
+		top, err := o.openTree(to)
+		if err != nil {
+			return err
+		}
+		defer top.Release()
+		missing, err := stream.Apply(o.ctx, top, o.runModifyingStep)
+		if err != nil {
+			return err
+		}
+		m.LeftOut, m.Unmade, changes = missing.LeftOut, missing.Unmade, stream.Applied()
 		return nil
 	})
+	return changes, err
 }
-
-// Enter implements tree.Visitor.
-func (l *hardLinker) Enter(name string, _ *tree.Dir, _ []string) error {
-	if !l.entered { // The top directory already exists.
-		l.entered = true
-		return nil
-	}
-	if err := l.runModifyingStep("link directory", func() error { return l.cursor.Dir().Mkdir(name) }); err != nil {
-		return err
-	}
-	return l.cursor.Down(name)
-}
-
-// Leave implements tree.Visitor.
-func (l *hardLinker) Leave(*tree.Node) error { return l.cursor.Up() }

@@ -167,14 +167,21 @@ func (o *op) replicaToObject(f replicaState) (drivers.Object, error) {
 		object.Ready, object.Root, object.Staging = true, f.exportRoot(filepath.Join(home, "data")), filepath.Join(home, "staging")
 	}
 	var err error
-	object.Snapshots, err = o.listSnapshots()
+	if object.Snapshots, err = o.listSnapshots(); err != nil {
+		return drivers.Object{}, err
+	}
+	order := make(map[cairn.SnapshotID]uint64, len(f.Order))
+	for i, snap := range f.Order {
+		order[snap] = uint64(i + 1)
+	}
 	for i := range object.Snapshots {
 		snap := &object.Snapshots[i]
-		if snap.Order = f.snapshotOrder(snap.ID); snap.Ready {
+		if snap.Order = order[snap.ID]; snap.Ready {
 			snap.Root = f.exportRoot(snap.Root)
 		}
 	}
-	return object, err
+	o.warnings.update(f.marker, object.Snapshots)
+	return object, nil
 }
 
 // exportRoot returns the path that exporters serve for a data directory: the directory itself, or
@@ -190,20 +197,31 @@ func (m *marker) exportRoot(data string) string {
 func (o *op) listSnapshots() ([]drivers.SnapshotObject, error) {
 	var list []drivers.SnapshotObject
 	for _, sub := range []string{"snapshots", "work"} {
-		entries, err := os.ReadDir(filepath.Join(o.replicaDir(o.id), sub))
+		dir := filepath.Join(o.replicaDir(o.id), sub)
+		names, err := listNames(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
-		for _, entry := range entries {
-			snap := drivers.SnapshotObject{ID: cairn.SnapshotID(entry.Name())}
+		for _, name := range names {
+			snap := drivers.SnapshotObject{ID: name}
 			if sub == "snapshots" {
-				snap.Ready, snap.Root = true, filepath.Join(o.replicaDir(o.id), sub, entry.Name())
+				snap.Ready, snap.Root = true, dir+"/"+string(name)
 			}
 			list = append(list, snap)
 		}
 	}
 	slices.SortFunc(list, func(a, b drivers.SnapshotObject) int { return strings.Compare(string(a.ID), string(b.ID)) })
 	return list, nil
+}
+
+// listNames returns the sorted names in a directory of snapshots.
+func listNames(dir string) ([]cairn.SnapshotID, error) {
+	entries, err := os.ReadDir(dir)
+	names := make([]cairn.SnapshotID, len(entries))
+	for i, entry := range entries {
+		names[i] = cairn.SnapshotID(entry.Name())
+	}
+	return names, err
 }
 
 // checkNoSnapshots returns cairn.ErrInUse if the replica has a ready snapshot. Incomplete snapshots
@@ -401,6 +419,8 @@ func (o *op) moveToWorkDir(f replicaState) error {
 	if err := o.removeWorkDir(); err != nil {
 		return err
 	}
+	o.journals.remove(o.id)
+	o.warnings.update(f.marker, nil)
 	return o.renameForRemoval("COMMIT take replica away", o.replicaDir(o.id), o.workDir(o.id))
 }
 

@@ -8,18 +8,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// RevertSize implements drivers.RevertSizer. With reflinks a revert copies nothing.
+// RevertSize implements drivers.RevertSizer. With reflinks or hard links a revert copies nothing.
 func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (int64, error) {
 	if p.reflink {
 		return 0, nil
 	}
 	return runReadOnlyCall(ctx, p, id, "size of snapshot "+string(snap), func(o *op) (int64, error) {
-		path, _, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: snap})
+		f, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: snap})
 		if err != nil {
 			return 0, err
 		}
 		defer release()
-		cost, err := pooldir.CostOf(o.ctx, path)
+		if f.Linked && o.mayLink(f.marker) {
+			return 0, nil
+		}
+		cost, err := pooldir.CostOf(o.ctx, o.snapshotDir(id, snap))
 		return cost.Bytes, err
 	})
 }

@@ -2,13 +2,8 @@ package dir
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -16,100 +11,70 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// pinSendSnapshots returns the paths of a stream's snapshot and base, and prevents their deletion
-// until release is called. It does not lock the replica, because sending a large tree must not
-// block other calls.
-func (o *op) pinSendSnapshots(spec drivers.SendSpec) (path, base string, release func(), err error) {
+// pinSendSnapshots prevents the deletion of a stream's snapshot and base until release is called,
+// and returns the replica's state. It does not lock the replica, because sending a large tree must
+// not block other calls.
+func (o *op) pinSendSnapshots(spec drivers.SendSpec) (f replicaState, release func(), err error) {
 	if spec.Resume != "" {
-		return "", "", nil, fmt.Errorf("resume token: this driver cannot resume streams: %w", cairn.ErrInvalid)
+		return f, nil, fmt.Errorf("resume token: this driver cannot resume streams: %w", cairn.ErrInvalid)
 	}
-	if _, err := o.findReplica(); err != nil {
-		return "", "", nil, err
+	if f, err = o.findReplica(); err != nil {
+		return f, nil, err
 	}
-	path = o.snapshotDir(o.id, spec.Snapshot)
-	snaps, paths := []cairn.SnapshotID{spec.Snapshot}, []string{path}
+	snaps, paths := []cairn.SnapshotID{spec.Snapshot}, []string{o.snapshotDir(o.id, spec.Snapshot)}
 	if spec.Base != "" {
-		base = o.snapshotDir(o.id, spec.Base)
-		snaps, paths = append(snaps, spec.Base), append(paths, base)
+		snaps, paths = append(snaps, spec.Base), append(paths, o.snapshotDir(o.id, spec.Base))
 	}
 	if release, err = o.claims.Read(paths...); err != nil {
-		return "", "", nil, err
+		return f, nil, err
 	}
 	for _, snap := range snaps {
 		if err := o.checkSnapshotExists(o.id, snap); err != nil {
 			release()
-			return "", "", nil, err
+			return f, nil, err
 		}
 	}
-	return path, base, release, nil
+	return f, release, nil
 }
 
 // Send writes the differences between two snapshots to w.
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	return calls.Send(ctx, &p.calls, id, "send snapshot "+string(spec.Snapshot), w, func(w io.Writer) error {
 		o := &op{Pool: p, ctx: ctx, id: id}
-		path, base, release, err := o.pinSendSnapshots(spec)
+		f, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return err
 		}
 		defer release()
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
-		return o.withTreeDiff(path, base, o.fileVersionLookups(spec), func(d archive.Diff) error {
-			return d.Write(ctx, w, label, min(max(spec.Version, 1), archive.Version))
+		return o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) error {
+			return d.Write(ctx, w, label, min(max(spec.Version, 1), archive.Partial))
 		})
 	})
 }
 
-// SendSize estimates the size of a stream by walking both trees.
+// SendSize estimates the size of a stream by comparing both trees.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return runReadOnlyCall(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
-		path, base, release, err := o.pinSendSnapshots(spec)
+	return runReadOnlyCall(ctx, p, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (size int64, err error) {
+		f, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
 		}
 		defer release()
-		return o.diffSize(path, base, o.fileVersionLookups(spec))
+		err = o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) (err error) {
+			size, err = d.Size(ctx)
+			return err
+		})
+		return size, err
 	})
 }
 
-// Changed returns the number of bytes changed since a snapshot, by walking the data and the
-// snapshot. After a restart it reads the files of an unchanged replica once.
-func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return runReadOnlyCall(ctx, p, id, "changes since "+string(since), func(o *op) (int64, error) {
-		base, _, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: since})
-		if err != nil {
-			return 0, err
-		}
-		defer release()
-		// Report a change if a revert was interrupted, so that the caller repeats the revert, which
-		// removes its directory.
-		if _, err := os.Lstat(filepath.Join(p.replicaDir(id), "revert")); !errors.Is(err, fs.ErrNotExist) {
-			return 1, err
-		}
-		data, oldIndex := filepath.Join(p.replicaDir(id), "data"), p.indexes.getIndex(id, since)
-		n, err := o.diffSize(data, base, versionLookups{newStableFileVersionFunc(time.Now()), oldIndex.lookUpFileVersion})
-		if err != nil || n > 0 || oldIndex.isComplete {
-			return treatNotExistAsChange(n, err)
-		}
-		// The comparison had to read the files, and found them unchanged. Record their versions in
-		// a new index, then compare again. If there is still no change, the index is valid for the
-		// snapshot, and the next call need not read the files.
-		newIndex, err := o.buildFileVersionIndex(since, data)
-		if err == nil {
-			n, err = o.diffSize(data, base, versionLookups{newStableFileVersionFunc(time.Now()), oldIndex.lookUpFileVersion})
-		}
-		if err == nil && n == 0 {
-			p.indexes.putIndex(id, newIndex)
-		}
-		return treatNotExistAsChange(n, err)
-	})
-}
-
-// treatNotExistAsChange treats fs.ErrNotExist as a change instead of an error, because clients may
-// delete files during the walk.
-func treatNotExistAsChange(n int64, err error) (int64, error) {
-	if errors.Is(err, fs.ErrNotExist) {
-		return max(n, 1), nil
+// withSnapshotDiff calls use with the diff between a stream's snapshot and its base.
+func (o *op) withSnapshotDiff(m marker, spec drivers.SendSpec, use func(archive.Diff) error) error {
+	if spec.Base == "" {
+		return o.withTreeDiff(o.snapshotDir(o.id, spec.Snapshot), "", archive.Diff{}, use)
 	}
-	return n, err
+	versions := versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpFileVersion, o.indexes.getIndex(o.id, spec.Base).lookUpFileVersion}
+	d := archive.Diff{Unchanged: versions.isUnchanged, Scope: o.journals.of(o.id).between(spec.Base, spec.Snapshot), DistrustBase: m.distrusts(spec.Base)}
+	return o.withTreeDiff(o.snapshotDir(o.id, spec.Snapshot), o.snapshotDir(o.id, spec.Base), d, use)
 }

@@ -35,66 +35,61 @@ func (p *Pool) checkSnapshotExists(id cairn.ReplicaID, snap cairn.SnapshotID) er
 	return err
 }
 
-// CreateSnapshot copies the data to a work directory and then renames the copy into place. The
-// caller must have quiesced writes.
+// CreateSnapshot takes a snapshot that is a full copy. The caller must have quiesced writes.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
+	return p.CaptureSnapshot(ctx, drivers.CaptureSpec{
+		SnapshotRequest: drivers.SnapshotRequest{Replica: id, Epoch: epoch, Snapshot: snap},
+		Pause:           func() (func() error, error) { return func() error { return nil }, nil },
+	})
+}
+
+// CaptureSnapshot builds the snapshot in a work directory and then renames it into place.
+func (p *Pool) CaptureSnapshot(ctx context.Context, spec drivers.CaptureSpec) (drivers.SnapshotObject, error) {
+	id, snap := spec.Replica, spec.Snapshot
 	return runWithReplicaLock(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.findReadyReplica(epoch)
+		f, err := o.findReadyReplica(spec.Epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		object := drivers.SnapshotObject{ID: snap, Ready: true, Root: f.exportRoot(o.snapshotDir(id, snap))}
-		if err := o.checkSnapshotExists(id, snap); !errors.Is(err, cairn.ErrNotFound) {
-			object.Order = f.snapshotOrder(snap)
-			return object, err
+		if err = o.checkSnapshotExists(id, snap); errors.Is(err, cairn.ErrNotFound) {
+			if err = o.takeSnapshot(&f, spec); err != nil {
+				err = o.cleanUpAfterError(err, func() error { return o.removeTree(o.snapshotWorkDir(id, snap)) })
+			}
 		}
-		if err := o.takeSnapshot(&f, snap); err != nil {
-			return drivers.SnapshotObject{}, o.cleanUpAfterError(err, func() error { return o.removeTree(o.snapshotWorkDir(id, snap)) })
+		if err != nil {
+			return drivers.SnapshotObject{}, err
 		}
-		object.Order = f.snapshotOrder(snap)
-		return object, nil
+		return drivers.SnapshotObject{ID: snap, Ready: true, Root: f.exportRoot(o.snapshotDir(id, snap)), Order: uint64(slices.Index(f.Order, snap) + 1)}, nil
 	})
 }
 
 // recordNewestSnapshot appends a snapshot to the order in the marker file, before the snapshot is
 // renamed into place. It drops the IDs of snapshots that no longer exist.
 func (o *op) recordNewestSnapshot(f *replicaState, snap cairn.SnapshotID) error {
-	order := []cairn.SnapshotID{}
-	for _, old := range f.Order {
-		switch err := o.checkSnapshotExists(o.id, old); {
-		case err == nil:
-			order = append(order, old)
-		case !errors.Is(err, cairn.ErrNotFound):
-			return err
-		}
-	}
-	f.Order = append(order, snap)
-	return o.writeMarker(o.replicaDir(o.id), f.marker)
-}
-
-// snapshotOrder returns a snapshot's position in creation order, starting at 1, or 0 if it is not
-// recorded.
-func (m *marker) snapshotOrder(snap cairn.SnapshotID) uint64 {
-	return uint64(slices.Index(m.Order, snap) + 1)
-}
-
-func (o *op) takeSnapshot(f *replicaState, snap cairn.SnapshotID) error {
-	work, data := o.snapshotWorkDir(o.id, snap), filepath.Join(o.replicaDir(o.id), "data")
-	x, err := o.buildFileVersionIndex(snap, data)
+	ready, err := listNames(filepath.Join(o.replicaDir(o.id), "snapshots"))
 	if err != nil {
 		return err
 	}
-	if err := o.copyDurably(data, work, 0); err != nil {
-		return err
+	isGone := func(id cairn.SnapshotID) bool {
+		_, found := slices.BinarySearch(ready, id)
+		return !found
 	}
-	if err := o.recordNewestSnapshot(f, snap); err != nil {
-		return err
+	f.Order = append(slices.DeleteFunc(f.Order, isGone), snap)
+	f.Distrusted = slices.DeleteFunc(f.Distrusted, func(id cairn.SnapshotID) bool { return id != snap && isGone(id) })
+	return o.writeMarker(o.replicaDir(o.id), f.marker)
+}
+
+// newestSnapshot returns the ready snapshot that was taken or received last, or "".
+func (o *op) newestSnapshot(m marker) (cairn.SnapshotID, error) {
+	for _, snap := range slices.Backward(m.Order) {
+		if err := o.checkSnapshotExists(o.id, snap); !errors.Is(err, cairn.ErrNotFound) {
+			return snap, err
+		}
 	}
-	o.indexes.putIndex(o.id, x)
-	return o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, snap))
+	return "", nil
 }
 
 // copyDurably replaces any leftovers at dst with a durable copy of src, in the quota project p. A
@@ -140,11 +135,11 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if !f.isCommitted { // The replica is being removed, along with its snapshots.
 			return nil
 		}
-		return o.removeSnapshot(snap)
+		return o.removeSnapshot(f, snap)
 	})
 }
 
-func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
+func (o *op) removeSnapshot(f replicaState, snap cairn.SnapshotID) error {
 	release, err := o.claims.Remove(o.snapshotDir(o.id, snap))
 	if err != nil {
 		return err
@@ -159,19 +154,31 @@ func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
 	case err != nil:
 		return err
 	default:
-		if err := o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work); err != nil {
-			return err
-		}
-		if err := o.removeTree(work); err != nil {
+		if err := o.removeReadySnapshot(f, snap); err != nil {
 			return err
 		}
 	}
 	return o.runModifyingStep("sync removal", func() error { return pooldir.Sync(filepath.Dir(work)) })
 }
 
-// Revert exchanges the data with a copy of the snapshot, after removing the leftovers of an
-// interrupted revert. It never skips the work because of an earlier revert to the same snapshot,
-// since clients may have written in between.
+func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
+	newest, err := o.newestSnapshot(f.marker)
+	if err == nil && snap == newest {
+		err = o.removeSpare()
+	}
+	if err != nil {
+		return err
+	}
+	work := o.snapshotWorkDir(o.id, snap)
+	if err := o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work); err != nil {
+		return err
+	}
+	return o.keepAsSpare(f, work, snap)
+}
+
+// Revert exchanges the data with a copy of the snapshot or with links to its files, after removing
+// the leftovers of an interrupted revert. It never skips the work because of an earlier revert to
+// the same snapshot, since clients may have written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
 	return runWithReplicaLockNoResult(ctx, p, id, "revert", func(o *op) error {
 		f, err := o.findReadyReplica(epoch)
@@ -203,13 +210,22 @@ func (o *op) revertDir() string { return filepath.Join(o.replicaDir(o.id), "reve
 
 func (o *op) replaceDataWithSnapshotCopy(f *replicaState, snap cairn.SnapshotID) error {
 	home, revertPath := o.replicaDir(o.id), o.revertDir()
-	if err := o.copyDurably(o.snapshotDir(o.id, snap), revertPath, f.Project); err != nil {
+	var err error
+	if f.Linked && o.mayLink(f.marker) {
+		if err = o.linkTree(snap, revertPath); err == nil {
+			err = o.syncFileSystem()
+		}
+	} else {
+		err = o.copyDurably(o.snapshotDir(o.id, snap), revertPath, f.Project)
+	}
+	if err != nil {
 		return err
 	}
+	o.journals.of(o.id).stopWatching()
 	if err := o.growImage(f.marker, revertPath); err != nil {
 		return err
 	}
-	err := o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
+	err = o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
 	if err != nil {
 		return err
 	}

@@ -9,10 +9,9 @@ import (
 )
 
 // StreamVersion implements drivers.Versioner.
-func (p *Pool) StreamVersion() int { return archive.Version }
+func (p *Pool) StreamVersion() int { return archive.Partial }
 
-// ExchangeVersion implements drivers.Exchanger. The pool's native stream format is the one that
-// other drivers read.
+// ExchangeVersion implements drivers.Exchanger.
 func (p *Pool) ExchangeVersion() int { return archive.Version }
 
 var (
@@ -26,26 +25,18 @@ type versionLookups struct {
 	inTree, inBase func(*tree.Node) (fileVersion, bool)
 }
 
-// fileVersionLookups returns the file versions recorded when the stream's snapshot and base were
-// taken.
-func (o *op) fileVersionLookups(spec drivers.SendSpec) versionLookups {
-	return versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpFileVersion, o.indexes.getIndex(o.id, spec.Base).lookUpFileVersion}
-}
-
 func (k versionLookups) isUnchanged(n *tree.Node, _ *unix.Stat_t) bool {
 	now, ok := k.inTree(n)
 	then, was := k.inBase(n)
 	return ok && was && now == then
 }
 
-// withTreeDiff opens two trees and calls use with their diff. base may be "".
-func (o *op) withTreeDiff(path, base string, k versionLookups, use func(archive.Diff) error) error {
-	top, err := o.openTree(path)
-	if err != nil {
+// withTreeDiff opens two trees and calls use with d set to them. base may be "".
+func (o *op) withTreeDiff(path, base string, d archive.Diff, use func(archive.Diff) error) (err error) {
+	if d.Tree, err = o.openTree(path); err != nil {
 		return err
 	}
-	defer top.Release()
-	d := archive.Diff{Tree: top, Unchanged: k.isUnchanged}
+	defer d.Tree.Release()
 	if base != "" {
 		if d.Base, err = o.openTree(base); err != nil {
 			return err
@@ -55,8 +46,8 @@ func (o *op) withTreeDiff(path, base string, k versionLookups, use func(archive.
 	return use(d)
 }
 
-func (o *op) diffSize(path, base string, k versionLookups) (size int64, err error) {
-	err = o.withTreeDiff(path, base, k, func(d archive.Diff) (err error) {
+func (o *op) diffSize(path, base string, d archive.Diff) (size int64, err error) {
+	err = o.withTreeDiff(path, base, d, func(d archive.Diff) (err error) {
 		size, err = d.Size(o.ctx)
 		return err
 	})

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -47,6 +48,27 @@ func (o *op) copyTree(src, dst string, p project) error {
 		return fmt.Errorf("copy %s: %w", src, err)
 	}
 	return nil
+}
+
+// mirrorTree makes the existing directory dst equal to src with m. Each copy must fit into the space
+// budget. The result is not durable until the next syncFileSystem.
+func (o *op) mirrorTree(src, dst string, m tree.Mirror) error {
+	from, err := o.openTree(src)
+	if err != nil {
+		return err
+	}
+	defer from.Release()
+	to, err := o.openTree(dst)
+	if err != nil {
+		return err
+	}
+	defer to.Release()
+	if m.Do, m.Reflink = o.runModifyingStep, o.reflink; !o.reflink {
+		m.BeforeCopy = func(st *unix.Stat_t) error {
+			return o.budget.Check(pooldir.Cost{Bytes: min(st.Size, st.Blocks*512), Inodes: 1})
+		}
+	}
+	return m.Run(o.ctx, from, to)
 }
 
 // removeTree removes path with tree.Remove. A missing path is not an error.

@@ -30,6 +30,10 @@ const (
 // mark.
 const Format = 1
 
+// SharedFormat is the format of a replica whose snapshots share data with it. Releases that would
+// write to such a replica without preserving that data reject the format.
+const SharedFormat = 2
+
 // ErrNoMark reports that an ownership mark certainly does not exist. After any other error, it is
 // unknown whether one exists.
 var ErrNoMark = errors.New("has no ownership mark")
@@ -91,7 +95,7 @@ func readMarkFile[M any](dir, name string) (m M, err error) {
 	}
 	var header struct{ Format int }
 	err = json.Unmarshal(data, &header)
-	if err == nil && header.Format != Format {
+	if err == nil && header.Format != Format && (header.Format != SharedFormat || name != ReplicaFile) {
 		return m, fmt.Errorf("mark in %s: has format %d and this binary understands %d: %w", dir, header.Format, Format, cairn.ErrUpgrade)
 	}
 	if err == nil {

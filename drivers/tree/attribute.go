@@ -127,3 +127,31 @@ func (d *Dir) setTimes(name string, st *unix.Stat_t) error {
 	}
 	return nil
 }
+
+// ResetDir prepares an existing directory for new entries. It gives an unprivileged owner write
+// permission, and removes the selected extended attributes, because new files would inherit some of
+// them. The caller sets the directory's attributes when it is done.
+func ResetDir(dir *Dir, selected func(name string) bool, do Do) error {
+	var st unix.Stat_t
+	old, err := SomeAttributes(dir.fd, selected)
+	if err = errors.Join(err, unix.Fstat(dir.fd, &st)); err != nil {
+		return err
+	}
+	isWritable := st.Mode&0o700 == 0o700 || os.Geteuid() == 0
+	if isWritable && len(old) == 0 {
+		return nil
+	}
+	return do("begin directory", func() error {
+		if !isWritable {
+			if err := unix.Fchmod(dir.fd, st.Mode&0o7777|0o700); err != nil {
+				return fmt.Errorf("chmod: %w", err)
+			}
+		}
+		for name := range old {
+			if err := unix.Fremovexattr(dir.fd, name); err != nil {
+				return fmt.Errorf("remove attribute %s: %w", name, err)
+			}
+		}
+		return nil
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"sync/atomic"
 
@@ -105,7 +106,7 @@ func (c *copyOp) Visit(n *Node) (into bool, err error) {
 	}
 	if n.Stat.Nlink > 1 {
 		if first, seen := c.firstLinks[IDOf(&n.Stat)]; seen {
-			return false, c.Do("copy link", func() error { return c.createHardLink(first, n.Name) })
+			return false, c.Do("copy link", func() error { return linkToCopy(c.to, first, c.at.Dir(), n.Name) })
 		}
 		c.firstLinks[IDOf(&n.Stat)] = c.current.path.Below(n.Name)
 	}
@@ -180,14 +181,15 @@ func (c *copyOp) releaseDirAndSetAttrsIfLast(d *pendingDir, to *Dir) error {
 	})
 }
 
-// createHardLink creates name as a hard link to a file that was already copied.
-func (c *copyOp) createHardLink(first *Path, name string) error {
-	dir, err := c.to.Reach(first.Above.Names())
+// linkToCopy creates name in the directory "in" as a hard link to a file that was already copied to
+// the path first below top.
+func linkToCopy(top *Dir, first *Path, in *Dir, name string) error {
+	dir, err := top.Reach(first.Above.Names())
 	if err != nil {
 		return err
 	}
 	defer dir.Release()
-	if err := unix.Linkat(dir.fd, first.Name, c.at.Dir().fd, name, 0); err != nil {
+	if err := unix.Linkat(dir.fd, first.Name, in.fd, name, 0); err != nil {
 		return fmt.Errorf("link %s: %w", name, err)
 	}
 	return nil
@@ -203,7 +205,7 @@ func createEmptyFile(in *Dir, name string) error {
 
 func (c *copyOp) copyQueuedFiles() error {
 	for f := range c.files {
-		err := c.Do("copy file", func() error { return c.copyFile(f) })
+		err := c.Do("copy file", func() error { return copyFile(c.ctx, f, c.Reflink) })
 		if err != nil {
 			err = fmt.Errorf("%s: %w", Short(f.in.path.Below(f.name).String()), err)
 		} else {
@@ -217,7 +219,7 @@ func (c *copyOp) copyQueuedFiles() error {
 	return nil
 }
 
-func (c *copyOp) copyFile(f fileCopy) (err error) {
+func copyFile(ctx context.Context, f fileCopy, reflink bool) (err error) {
 	in, err := OpenFile(f.from.fd, f.name, os.O_RDONLY, 0)
 	if err != nil {
 		return err
@@ -228,7 +230,7 @@ func (c *copyOp) copyFile(f fileCopy) (err error) {
 		return fmt.Errorf("stat: %w", err)
 	}
 	if !IsFile(&st) {
-		return errors.New("is no longer a regular file")
+		return fmt.Errorf("is no longer a regular file: %w", fs.ErrNotExist)
 	}
 	flags := os.O_WRONLY
 	if !f.created {
@@ -239,7 +241,7 @@ func (c *copyOp) copyFile(f fileCopy) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
-	if err := CopyData(c.ctx, out, in, st.Size, c.Reflink); err != nil {
+	if err := CopyData(ctx, out, in, st.Size, reflink); err != nil {
 		return err
 	}
 	attributes, err := Attributes(int(in.Fd()))

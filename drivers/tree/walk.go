@@ -49,6 +49,13 @@ type Visitor interface {
 	Leave(n *Node) error
 }
 
+// Lister is implemented by a Visitor that visits only some entries, or must act before a directory
+// is read.
+type Lister interface {
+	// List is called before Enter, and returns the sorted names to visit in the directory.
+	List(name string, dir *Dir) ([]string, error)
+}
+
 // walker is the state of one Walk call. frames has one element per directory from the top to the
 // current one.
 type walker struct {
@@ -113,8 +120,13 @@ func (w *walker) visitEntry(name string) (err error) {
 	return w.enterDir(name)
 }
 
-func (w *walker) enterDir(name string) error {
-	names, err := w.at.Dir().Names()
+func (w *walker) enterDir(name string) (err error) {
+	var names []string
+	if lister, ok := w.visitor.(Lister); ok {
+		names, err = lister.List(name, w.at.Dir())
+	} else {
+		names, err = w.at.Dir().Names()
+	}
 	if err != nil {
 		return err
 	}
