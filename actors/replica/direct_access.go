@@ -110,7 +110,10 @@ func (v *Locker) createTempSnapshot(ctx context.Context, pool drivers.Pool, requ
 			return err
 		}
 	}
-	return errors.Join(session.Cut(ctx), session.Release(ctx))
+	if err := errors.Join(session.Cut(ctx), session.Release(ctx)); err != nil {
+		return err
+	}
+	return session.waitForCaptures(ctx)
 }
 
 // WriteDirectly calls write to modify a local active replica that has no clients yet, bypassing its

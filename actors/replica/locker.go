@@ -50,7 +50,8 @@ type lockedReplica struct {
 	pool     drivers.Pool
 	info     drivers.Info
 	protocol cairn.Protocol
-	device   string // Path of the block device, or "" if the replica is not one.
+	device   string             // Path of the block device, or "" if the replica is not one.
+	capture  *backgroundCapture // nil unless the pool is a drivers.Capturer
 }
 
 // yieldToLockRequest grants a pending lock request for the replica. It blocks the calling Reconcile
@@ -155,6 +156,9 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 	if !object.Ready || have.findSnapshot(c.Snapshot) != nil {
 		return fmt.Errorf("snapshot %s: exists already, from another moment: %w", c.Snapshot, cairn.ErrExists)
 	}
+	if capturer, ok := c.pool.(drivers.Capturer); ok {
+		return v.startCapture(ctx, c, capturer, isExclusive(view, view.Share(row.Share)))
+	}
 	if root, err := os.Stat(object.Root); err != nil {
 		return err
 	} else if root.Mode()&os.ModeDevice != 0 {
@@ -235,7 +239,8 @@ func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	return group.Wait()
 }
 
-// Cut creates a snapshot of each replica that the session has locked.
+// Cut fixes the contents of a snapshot of each replica that the session has locked. The snapshots
+// are ready once Confirm has succeeded.
 func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	if pool := v.atomicGroupPool(); pool != nil {
 		var cuts []drivers.SnapshotRequest
@@ -245,6 +250,10 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 		return v.createSnapshotsIfLocked(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
 	}
 	return v.forEachReplica(func(c *lockedReplica) error {
+		if c.capture != nil {
+			c.capture.cut()
+			return c.capture.waitFor(ctx, c.capture.fixed)
+		}
 		if err := c.flush(); err != nil {
 			return err
 		}
@@ -255,9 +264,18 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	})
 }
 
-// createSnapshotsIfLocked calls the create function unless the session has ended. The replicas'
-// actors stay blocked until the function returns.
+// createSnapshotsIfLocked is runIfLocked for a function that creates the replicas' snapshots.
 func (v *ExclusiveSession) createSnapshotsIfLocked(cuts []lockedReplica, create func() error) error {
+	return v.runIfLocked(cuts, func() error {
+		// Record the time even after an error, because the call may have created the snapshots.
+		defer v.recordSnapshotTimes(cuts)
+		return create()
+	})
+}
+
+// runIfLocked runs a driver call unless the session has ended. The replicas' actors stay blocked
+// until it returns.
+func (v *ExclusiveSession) runIfLocked(cuts []lockedReplica, call func() error) error {
 	for _, c := range cuts {
 		select {
 		case c.driverCall <- struct{}{}:
@@ -266,14 +284,15 @@ func (v *ExclusiveSession) createSnapshotsIfLocked(cuts []lockedReplica, create 
 			return context.Cause(c.session)
 		}
 	}
-	err := create()
+	return call()
+}
+
+func (v *ExclusiveSession) recordSnapshotTimes(cuts []lockedReplica) {
 	for _, c := range cuts {
 		if !isTempSnapshot(c.Snapshot) {
-			// Record the time even after an error, because the call may have created the snapshot.
 			v.recordSnapshotTime(c.Snapshot)
 		}
 	}
-	return err
 }
 
 // Release lets clients continue after Hold. An error means that some may have continued earlier.
@@ -285,9 +304,12 @@ func (v *ExclusiveSession) Release(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Confirm returns nil if the replicas are still active on this node in their epochs. That proves
-// that no other replica can have accepted writes in the meantime.
+// Confirm returns nil if the snapshots are ready, and the replicas are still active on this node in
+// their epochs. That proves that no other replica can have accepted writes in the meantime.
 func (v *ExclusiveSession) Confirm(ctx context.Context) error {
+	if err := v.waitForCaptures(ctx); err != nil {
+		return err
+	}
 	_, err := v.readViewIfReplicasActive(ctx)
 	return err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -133,26 +132,23 @@ func (m mutator) applyPoolStepQuiesced(ctx context.Context, s Step) error {
 	if !ok && mayTear && m.exportTables[m.want.Share.Protocol] != nil {
 		return fmt.Errorf("clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", m.want.Share.Protocol, cairn.ErrNotSupported)
 	}
-	if !ok || !shrinks && !mayTear {
+	if !shrinks && !mayTear {
 		return m.applyPoolStep(ctx, s)
 	}
-	startedAt := time.Now()
 	// A protocol that cannot pause clients disconnects them, and may fail to restore the export
 	// afterwards. Invalidate the cached exports to detect that.
-	if !m.want.Share.Protocol.Traits().Holds {
+	if ok && !m.want.Share.Protocol.Traits().Holds {
 		defer m.exportTables[m.want.Share.Protocol].invalidate()
 	}
-	resume, err := exporter.Quiesce(ctx, drivers.ExportID{Replica: m.id})
-	if err != nil {
-		return fmt.Errorf("pause writes: %w", err)
+	if capturer, captures := m.pool().(drivers.Capturer); captures && mayTear {
+		return m.captureSnapshot(ctx, capturer, exporter, s)
 	}
-	defer resume()
-	if err := m.applyPoolStep(ctx, s); err != nil {
+	resume, err := m.pauseWrites(ctx, exporter, s)
+	if err != nil {
 		return err
 	}
-	resume()
-	m.cfg.Logger.Info("writers were held", "replica", m.id, "share", m.want.Share.ID, "for", s.String(), "frozen", time.Since(startedAt))
-	return nil
+	defer resume()
+	return m.applyPoolStep(ctx, s)
 }
 
 // checkRevertIsPossible returns an error if a revert to the snapshot is certain to fail. It

@@ -51,6 +51,7 @@ func (s *subject) buildCreateSpec() drivers.CreateSpec {
 	row, share := s.want.Replica, s.want.Share
 	return drivers.CreateSpec{
 		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: string(share.Project) + "/" + share.Name,
+		Exclusive: isExclusive(s.view, share),
 	}
 }
 

@@ -77,6 +77,7 @@ type PoolConfig struct {
 	ReservedPercent         int64      `toml:"reserved_percent"`
 	OverSubscriptionPercent int64      `toml:"over_subscription_percent"`
 	MaxSize                 string     `toml:"max_size"`
+	DirectWrites            bool       `toml:"direct_writes"`
 }
 
 // ZFSConfig holds the settings specific to a ZFS pool.
@@ -289,6 +290,8 @@ func (p *PoolConfig) checkDriverSettings() error {
 		return fmt.Errorf("pool %q: has a section pool.lvm, but driver %q: %w", p.Name, p.Driver, cairn.ErrInvalid)
 	case p.Driver == DriverZFS && (p.ZFS == nil || p.ZFS.Dataset == ""):
 		return fmt.Errorf("pool %q: pool.zfs.dataset is missing, such as \"tank/cairn\": %w", p.Name, cairn.ErrInvalid)
+	case p.DirectWrites && p.Driver != DriverDir:
+		return wrapWithConfigKey("direct_writes", fmt.Errorf("pool %q: direct_writes is only for driver dir; remove it, because %s snapshots are safe from all writers: %w", p.Name, p.Driver, cairn.ErrInvalid))
 	case p.Driver == DriverZFS && (p.Path != "" || p.MaxSize != ""):
 		return fmt.Errorf("pool %q: path and max_size are not for driver zfs; set a quota on the dataset instead: %w", p.Name, cairn.ErrInvalid)
 	case p.Driver == DriverLVM:

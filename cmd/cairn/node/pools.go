@@ -72,7 +72,7 @@ func openDir(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool,
 	if err != nil {
 		return nil, err
 	}
-	return dir.Open(ctx, dir.Config{Path: config.Path, PoolID: id, MustExist: used, MaxBytes: limit, Logger: logger})
+	return dir.Open(ctx, dir.Config{Path: config.Path, PoolID: id, MustExist: used, MaxBytes: limit, DirectWrites: config.DirectWrites, Logger: logger})
 }
 
 // openPools opens the configured pools. The caller must close them after an error, too.
