@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"net"
 	"sync"
 
 	"golang.org/x/sync/semaphore"
@@ -24,7 +23,7 @@ const (
 // reader: it reads requests and executes those that cannot block.
 type connection struct {
 	session
-	raw     net.Conn // the transport beneath TLS
+	raw     *batchConn // the transport beneath TLS
 	in      *bufio.Reader
 	buffers *buffers
 	// pending holds the replies that the reading goroutine has batched. Only that goroutine uses
@@ -42,7 +41,7 @@ type connection struct {
 	sending sync.Mutex
 }
 
-func newConnection(ctx context.Context, negotiated session, raw net.Conn, b *buffers) *connection {
+func newConnection(ctx context.Context, negotiated session, raw *batchConn, b *buffers) *connection {
 	c := &connection{
 		session: negotiated, raw: raw, buffers: b, in: bufio.NewReaderSize(negotiated.conn, readAhead),
 		budget: semaphore.NewWeighted(maxPayload), done: make(chan struct{}),
@@ -169,6 +168,10 @@ func (c *connection) readFull(p []byte) error {
 	if c.in.Buffered() < len(p) {
 		c.sendPendingReplies()
 	}
+	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
+		defer c.releaseBatchBuffer(scratch)
+		return c.raw.readBatched(c.in, p, scratch.data())
+	}
 	_, err := io.ReadFull(c.in, p)
 	return err
 }
@@ -185,7 +188,19 @@ func (c *connection) sendPendingReplies() {
 func (c *connection) sendReplies(p []byte) {
 	c.sending.Lock()
 	defer c.sending.Unlock()
-	if _, err := c.conn.Write(p); err != nil {
+	c.sendRepliesLocked(p)
+}
+
+// sendRepliesLocked is sendReplies for a caller that holds c.sending.
+func (c *connection) sendRepliesLocked(p []byte) {
+	var err error
+	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
+		defer c.releaseBatchBuffer(scratch)
+		err = c.raw.writeBatched(c.conn, p, scratch.data())
+	} else {
+		_, err = c.conn.Write(p)
+	}
+	if err != nil {
 		c.abort()
 	}
 }

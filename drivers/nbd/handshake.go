@@ -113,6 +113,7 @@ type handshake struct {
 type session struct {
 	volumeAccess
 	conn       net.Conn // the client's connection, wrapped in TLS if that was negotiated
+	encrypted  bool
 	credential credential
 	structured bool
 	allocation bool
@@ -146,7 +147,7 @@ func (h *handshake) run(ctx context.Context) (session, error) {
 		}
 		done, err := h.handleOption(ctx, option, data, flags&flagNoZeroes != 0)
 		if done || err != nil {
-			h.session.conn = h.conn
+			h.session.conn, h.session.encrypted = h.conn, h.encrypted
 			return h.session, err
 		}
 	}

@@ -10,7 +10,7 @@ import (
 const (
 	// minSparseRead is the smallest read for which querying the file system for holes pays off.
 	minSparseRead = 64 << 10
-	// maxReadChunks limits the chunks of a read reply, and maxStatusExtents the extents of a block
+	// maxReadChunks limits the extents of a read reply, and maxStatusExtents those of a block
 	// status reply.
 	maxReadChunks    = 8
 	maxStatusExtents = 4096
@@ -168,6 +168,10 @@ func (c *connection) sendExtent(q request, offset uint64, part extent, flags uin
 		b := appendChunkHeader(make([]byte, 0, chunkSize+12), q.cookie, chunkHole, flags, 12)
 		b = binary.BigEndian.AppendUint64(b, offset)
 		c.sendReplies(binary.BigEndian.AppendUint32(b, uint32(part.length)))
+		return true
+	}
+	sent := c.sendCachedData(q, offset, int(part.length), flags)
+	if offset, part.length = offset+uint64(sent), part.length-int64(sent); part.length == 0 {
 		return true
 	}
 	reply := c.buffers.get(int(part.length))

@@ -85,6 +85,22 @@ func (s *socket) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
+// waitForBytes blocks until size bytes have arrived, but at most for blockingTimeout. A read would
+// wake up for every packet instead, which costs CPU time on both ends of a local connection.
+func (s *socket) waitForBytes(size int) error {
+	if s.blocking == nil {
+		return nil
+	}
+	return withFD(s.blocking, func(fd int) error {
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, size); err != nil {
+			return err
+		}
+		// An interrupted wait only makes the next read shorter.
+		_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(blockingTimeout.Usec/1000))
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, 1)
+	})
+}
+
 func (s *socket) Write(p []byte) (n int, err error) {
 	if s.blocking == nil {
 		return s.Conn.Write(p)

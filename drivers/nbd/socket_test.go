@@ -80,6 +80,21 @@ func TestSocketCloseWakesReader(t *testing.T) {
 	}
 }
 
+// TestSocketWaitForBytesIsBounded checks that the wait ends although too few bytes arrive, and that
+// a single byte wakes later reads again.
+func TestSocketWaitForBytesIsBounded(t *testing.T) {
+	s, client := newBlockingSocketPair(t)
+	_, err := client.Write([]byte("x"))
+	must(t, errors.Join(err, s.waitForBytes(batchSize)))
+	must(t, withFD(s.blocking, func(fd int) error {
+		lowWater, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT)
+		if lowWater != 1 {
+			t.Errorf("SO_RCVLOWAT = %d, want 1", lowWater)
+		}
+		return err
+	}))
+}
+
 // TestSocketWriteWaitsForSlowReader checks that a write completes if the client starts reading
 // late, and times out if the client stops reading.
 func TestSocketWriteWaitsForSlowReader(t *testing.T) {

@@ -1,0 +1,153 @@
+package nbd
+
+import (
+	"io"
+	"sync"
+)
+
+const (
+	// batchSize is the most ciphertext that one system call transfers. It fits the CPU's cache.
+	batchSize = 256 << 10
+	// minBatchSize is the least data for which batching pays for its extra copy.
+	minBatchSize = 64 << 10
+	// maxRecordData is the most plaintext in one TLS record.
+	maxRecordData = 16 << 10
+)
+
+// batchConn is the transport beneath TLS. crypto/tls makes a system call for each record, and each
+// record may wake the peer. batchConn transfers the records of a large message in batches instead.
+// It owns no buffer, and passes all other traffic through.
+type batchConn struct {
+	*socket
+
+	// writing guards out, because crypto/tls also writes while it reads, such as for a key update.
+	writing sync.Mutex
+	out     []byte // unsent records; nil outside writeBatched
+
+	// Only the connection's reader uses these fields. They are zero outside readBatched.
+	missing int    // plaintext bytes that the message still lacks
+	in      []byte // buffer for received records
+	unread  []byte // part of in that crypto/tls has not read yet
+}
+
+// writeBatched writes p to w, which is TLS on top of b, and collects the records in scratch. It has
+// sent all records when it returns. Calls must not overlap.
+func (b *batchConn) writeBatched(w io.Writer, p, scratch []byte) error {
+	b.writing.Lock()
+	b.out = scratch[:0]
+	b.writing.Unlock()
+
+	_, err := w.Write(p)
+
+	b.writing.Lock()
+	defer b.writing.Unlock()
+	if err == nil {
+		_, err = b.socket.Write(b.out)
+	}
+	b.out = nil
+	return err
+}
+
+func (b *batchConn) Write(record []byte) (int, error) {
+	b.writing.Lock()
+	defer b.writing.Unlock()
+	if b.out == nil {
+		return b.socket.Write(record)
+	}
+	if len(b.out)+len(record) > cap(b.out) {
+		if _, err := b.socket.Write(b.out); err != nil {
+			return 0, err
+		}
+		b.out = b.out[:0]
+	}
+	b.out = append(b.out, record...)
+	return len(record), nil
+}
+
+// readBatched fills p from r, which is TLS on top of b, and receives the records into scratch.
+func (b *batchConn) readBatched(r io.Reader, p, scratch []byte) error {
+	b.in = scratch
+	defer func() { b.missing, b.in, b.unread = 0, nil, nil }()
+	for b.missing = len(p); b.missing > 0; {
+		n, err := r.Read(p[len(p)-b.missing:])
+		if b.missing -= n; err != nil && b.missing > 0 {
+			return err
+		}
+	}
+	return nil
+}
+
+func (b *batchConn) Read(p []byte) (int, error) {
+	if len(b.unread) == 0 {
+		// crypto/tls reads only if it holds less than one record, and ciphertext is longer than its
+		// plaintext. So at least this many more bytes belong to the message. A batch that includes
+		// no others is consumed before readBatched gives up its buffer.
+		due := b.missing - maxRecordData
+		if due < minBatchSize {
+			return b.socket.Read(p)
+		}
+		// Wait for at most half, so that decryption overlaps with the arrival of the rest.
+		if err := b.waitForBytes(min(due/2, len(b.in))); err != nil {
+			return 0, err
+		}
+		n, err := b.socket.Read(b.in[:min(due, len(b.in))])
+		if n == 0 {
+			return 0, err
+		}
+		b.unread = b.in[:n]
+	}
+	n := copy(p, b.unread)
+	b.unread = b.unread[n:]
+	return n, nil
+}
+
+// reserveBatchBuffer returns a buffer for the TLS records of a message of the given length. It
+// returns nil if batching does not pay, or if the memory budget is exhausted.
+func (c *connection) reserveBatchBuffer(length int) *buffer {
+	if !c.encrypted || length < minBatchSize || !c.volume.memory.tryReserve(batchSize) {
+		return nil
+	}
+	return c.buffers.get(batchSize)
+}
+
+func (c *connection) releaseBatchBuffer(scratch *buffer) {
+	c.buffers.put(scratch)
+	c.volume.memory.release(batchSize)
+}
+
+// sendCachedData sends the start of a large read reply's data extent, as far as the page cache
+// holds it, and returns the number of bytes sent. flags belong to the extent's last chunk.
+//
+// It reads in pieces, and only while it holds the send lock. So the data is still in the CPU's
+// cache when it is encrypted, and other reads do not compete for CPUs with the one being sent.
+func (c *connection) sendCachedData(q request, offset uint64, length int, flags uint16) (sent int) {
+	if !c.encrypted || length <= batchSize || !c.structured || q.flags&flagDF != 0 {
+		return 0
+	}
+	// Probe the last byte, so that a read that needs the disk does not wait for the lock first.
+	if !c.readCachedData(make([]byte, 1), offset+uint64(length)-1) {
+		return 0
+	}
+	c.sending.Lock()
+	defer c.sending.Unlock()
+	piece := c.buffers.get(batchSize) // The request's reservation covers it.
+	defer c.buffers.put(piece)
+	for sent < length {
+		at := offset + uint64(sent)
+		if piece.length = min(batchSize, length-sent); !c.readCachedData(piece.data(), at) {
+			break
+		}
+		pieceFlags := uint16(0)
+		if sent += piece.length; sent == length {
+			pieceFlags = flags
+		}
+		c.sendRepliesLocked(piece.withHeader(c.appendDataHeader(nil, q, at, uint32(piece.length), pieceFlags)))
+	}
+	return sent
+}
+
+// readCachedData fills p from the page cache if the client may still be served, and reports whether
+// it did.
+func (c *connection) readCachedData(p []byte, offset uint64) bool {
+	return c.ctx.Err() == nil && c.volume.checkLeaseAndEpoch() == nil && c.volume.device.readCached(p, int64(offset))
+}
