@@ -22,7 +22,12 @@ const (
 
 // takeSnapshot builds a snapshot in its work directory, and commits it.
 func (o *op) takeSnapshot(f *replicaState, spec drivers.CaptureSpec) error {
+	if err := o.finishIntent(f.marker); err != nil {
+		return err
+	}
 	switch {
+	case o.mayLayer(f.Volume, spec.Exclusive):
+		return o.takeLayeredSnapshot(f, spec.Snapshot, f.Size, spec.Pause)
 	case f.Volume || !spec.Exclusive || o.directWrites:
 		return o.takeFullCopy(f, spec)
 	}

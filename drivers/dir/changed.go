@@ -26,8 +26,16 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		if _, err := os.Lstat(o.revertDir()); !errors.Is(err, fs.ErrNotExist) {
 			return 1, err
 		}
+		if _, isPending, err := o.readIntent(f.marker); err != nil || isPending {
+			return 1, err
+		}
+		hasLayers, err := o.hasLayers(f.marker)
 		var n int64
 		switch {
+		case err != nil:
+			return 0, err
+		case hasLayers:
+			return o.volumeChanged(since)
 		case f.distrusts(since), f.Linked && !o.mayLink(f.marker):
 			return 1, nil // A change of the live data may have changed the snapshot too.
 		case f.Linked || o.journals.of(id).isWatching():

@@ -16,6 +16,8 @@
 //	<pool>/<replica>/snapshots/<id>/   ready snapshots
 //	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
 //	<pool>/<replica>/spare/            links to the newest snapshot's files, for the next snapshot
+//	<pool>/<replica>/layers/           blocks that a volume's snapshots no longer share with it
+//	<pool>/<replica>/intent            during an in-place change of a volume: how to recover
 //	<pool>/<replica>/revert/           during a revert: first the new data, then the old
 //	<pool>/<anything else>             unmanaged
 package dir
@@ -79,6 +81,7 @@ type Pool struct {
 	claims  calls.Claims
 	indexes indexes
 	calls   calls.Calls
+	volumes openVolumes
 
 	directWrites bool
 	journals     journals
@@ -132,6 +135,7 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 func (p *Pool) Close() error {
 	p.calls.Wait()
 	p.size.Close()
+	p.volumes.closeAll()
 	return errors.Join(p.journals.watcher.Close(), p.reserve.close(), pooldir.Unlock(p.dir))
 }
 

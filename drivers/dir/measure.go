@@ -39,7 +39,7 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Replica
 			}
 			for _, snap := range snapshots {
 				if snap.Ready {
-					holding.Snapshots[snap.ID] = o.dirUsage(f, snap.Root, 0)
+					holding.Snapshots[snap.ID] = o.snapshotUsage(f, snap.ID)
 				}
 			}
 			all[id] = holding

@@ -20,7 +20,8 @@ import (
 // Receive builds a snapshot in a work directory, from the base's files and the stream, and then
 // renames it into place. Received snapshots share unchanged files through hard links, which is safe
 // because snapshots are never written to. A newly created replica has the snapshot's data. The data
-// of an existing replica is unchanged until Revert makes it equal to the snapshot.
+// of an existing replica is unchanged until Revert makes it equal to the snapshot, except that a
+// volume with layered snapshots is updated in place.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
 	return runWithReplicaLockNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		for _, snap := range []cairn.SnapshotID{spec.Snapshot, spec.Base} {
@@ -39,6 +40,9 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		}
 		if spec.Base != "" {
 			return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
+		}
+		if o.mayLayer(spec.Format == cairn.FormatBlock, spec.Exclusive) {
+			return o.receiveFullVolume(spec, r)
 		}
 		return o.receiveFull(spec, r)
 	})
@@ -88,6 +92,9 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 	if err := o.acceptEpoch(f, spec.Epoch); err != nil {
 		return err
 	}
+	if err := o.finishIntent(f.marker); err != nil {
+		return err
+	}
 	switch err := o.checkSnapshotExists(o.id, spec.Snapshot); {
 	case err == nil:
 		return nil
@@ -115,7 +122,11 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 		return err
 	}
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
-	if err := o.receiveSnapshot(f, spec, r); err != nil {
+	receive := o.receiveSnapshot
+	if o.mayLayer(f.Volume, spec.Exclusive) {
+		receive = o.receiveInPlace
+	}
+	if err := receive(f, spec, r); err != nil {
 		return o.cleanUpAfterError(err, func() error { return o.removeTree(work) })
 	}
 	return nil
@@ -127,7 +138,7 @@ func (o *op) receiveSnapshot(f *replicaState, spec drivers.ReceiveSpec, r io.Rea
 		return err
 	}
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
-	if err := o.linkTree(spec.Base, work); err != nil {
+	if err := o.startFromBase(f.marker, spec.Base, work); err != nil {
 		return err
 	}
 	changes, err := o.unpackStream(&f.marker, spec, work, r)
@@ -136,6 +147,19 @@ func (o *op) receiveSnapshot(f *replicaState, spec drivers.ReceiveSpec, r io.Rea
 	}
 	o.journals.of(o.id).add(historyEntry{snap: spec.Snapshot, parent: spec.Base, changes: changes})
 	return o.commitSnapshot(f, spec.Snapshot)
+}
+
+// startFromBase creates dir with the files of the base, for a stream to be applied to.
+func (o *op) startFromBase(m marker, base cairn.SnapshotID, dir string) error {
+	if isLayered, err := o.isLayered(m, base); err != nil {
+		return err
+	} else if !isLayered {
+		return o.linkTree(base, dir)
+	}
+	if err := o.removeTree(dir); err != nil {
+		return err
+	}
+	return o.copyLayeredSnapshot(base, dir, cairn.MaxSize)
 }
 
 // Partial always returns an empty token, because this driver restarts an interrupted stream from

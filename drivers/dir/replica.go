@@ -86,6 +86,14 @@ func (o *op) readReplicaDir(dir string) (replicaState, error) {
 	} else if err != nil {
 		return replicaState{}, err
 	}
+	if f.hasData && f.Size > m.Size && dir == o.replicaDir(o.id) {
+		// A receive grows the image before its commit. That size must never reach the marker file.
+		if in, isPending, err := o.readIntent(m); err != nil {
+			return replicaState{}, err
+		} else if isPending {
+			f.Size = min(f.Size, in.Size)
+		}
+	}
 	if f.hasData {
 		// The data directory exists, so the replica is usable: an Adopt has committed, or a Release
 		// has not yet.
@@ -421,6 +429,7 @@ func (o *op) moveToWorkDir(f replicaState) error {
 	}
 	o.journals.remove(o.id)
 	o.warnings.update(f.marker, nil)
+	defer o.volumes.close(o.id)
 	return o.renameForRemoval("COMMIT take replica away", o.replicaDir(o.id), o.workDir(o.id))
 }
 

@@ -22,6 +22,11 @@ func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.Sn
 		if f.Linked && o.mayLink(f.marker) {
 			return 0, nil
 		}
+		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+			return 0, err
+		} else if hasLayers {
+			return o.inPlaceRevertSize(snap)
+		}
 		cost, err := pooldir.CostOf(o.ctx, o.snapshotDir(id, snap))
 		return cost.Bytes, err
 	})

@@ -46,6 +46,11 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			return err
 		}
 		defer release()
+		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+			return err
+		} else if hasLayers {
+			return o.sendVolume(spec, w)
+		}
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
 		return o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) error {
 			return d.Write(ctx, w, label, min(max(spec.Version, 1), archive.Partial))
@@ -61,6 +66,11 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 			return 0, err
 		}
 		defer release()
+		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+			return 0, err
+		} else if hasLayers {
+			return o.volumeSendSize(spec)
+		}
 		err = o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) (err error) {
 			size, err = d.Size(ctx)
 			return err

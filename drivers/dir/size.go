@@ -17,6 +17,9 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 			return err
 		}
 		f, err := o.findReadyReplica(epoch)
+		if err == nil {
+			err = o.finishIntent(f.marker)
+		}
 		if err != nil || f.Size == size {
 			return err
 		}

@@ -151,6 +151,7 @@ func (o *op) removeSnapshot(f replicaState, snap cairn.SnapshotID) error {
 	}
 	switch err := o.checkSnapshotExists(o.id, snap); {
 	case errors.Is(err, cairn.ErrNotFound):
+		o.pruneLayers(f.marker)
 	case err != nil:
 		return err
 	default:
@@ -162,6 +163,9 @@ func (o *op) removeSnapshot(f replicaState, snap cairn.SnapshotID) error {
 }
 
 func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
+	if err := o.finishIntentOn(f.marker, snap); err != nil {
+		return err
+	}
 	newest, err := o.newestSnapshot(f.marker)
 	if err == nil && snap == newest {
 		err = o.removeSpare()
@@ -173,6 +177,7 @@ func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
 	if err := o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work); err != nil {
 		return err
 	}
+	o.pruneLayers(f.marker) // Until this is done, the work directory makes the caller retry.
 	return o.keepAsSpare(f, work, snap)
 }
 
@@ -187,6 +192,14 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		}
 		if err := o.checkSnapshotExists(id, snap); err != nil {
 			return err
+		}
+		if err := o.finishIntent(f.marker); err != nil {
+			return err
+		}
+		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+			return err
+		} else if hasLayers {
+			return o.revertInPlace(&f, snap)
 		}
 		// Lift the limit, because both the old and the new data count until the old data is
 		// removed.
@@ -226,6 +239,7 @@ func (o *op) replaceDataWithSnapshotCopy(f *replicaState, snap cairn.SnapshotID)
 		return err
 	}
 	err = o.runModifyingStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
+	o.volumes.close(o.id)
 	if err != nil {
 		return err
 	}
@@ -257,31 +271,42 @@ func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.
 			}
 			defer release()
 			origin := &op{Pool: p, ctx: ctx, id: source}
-			if err := origin.checkCloneSource(snap, want); err != nil {
+			isLayered, err := origin.checkCloneSource(snap, want)
+			if err != nil {
 				return err
 			}
-			return o.copyDurably(p.snapshotDir(source, snap), data, want.Project)
+			if !isLayered {
+				return o.copyDurably(p.snapshotDir(source, snap), data, want.Project)
+			}
+			if err := origin.copyLayeredSnapshot(snap, data, want.Size); err != nil {
+				return err
+			}
+			return o.syncFileSystem()
 		})
 	})
 }
 
-// checkCloneSource checks that the snapshot exists and fits into the clone.
-func (o *op) checkCloneSource(snap cairn.SnapshotID, into marker) error {
+// checkCloneSource checks that the snapshot exists and, unless it is layered, that it fits into the
+// clone.
+func (o *op) checkCloneSource(snap cairn.SnapshotID, into marker) (isLayered bool, err error) {
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
-		return err
+		return false, err
 	}
 	f, err := o.findReplica()
 	if err != nil {
-		return fmt.Errorf("source replica %s: %w", o.id, err)
+		return false, fmt.Errorf("source replica %s: %w", o.id, err)
 	}
 	if !f.isCommitted {
-		return fmt.Errorf("source replica %s: partly created or partly removed: %w", o.id, cairn.ErrPrecondition)
+		return false, fmt.Errorf("source replica %s: partly created or partly removed: %w", o.id, cairn.ErrPrecondition)
 	}
 	if f.Volume != into.Volume {
-		return fmt.Errorf("source replica %s: a share cannot be created from a volume, nor a volume from a share: %w", o.id, cairn.ErrPrecondition)
+		return false, fmt.Errorf("source replica %s: a share cannot be created from a volume, nor a volume from a share: %w", o.id, cairn.ErrPrecondition)
 	}
 	if err := o.checkSnapshotExists(o.id, snap); err != nil {
-		return fmt.Errorf("source replica %s: %w", o.id, err)
+		return false, fmt.Errorf("source replica %s: %w", o.id, err)
 	}
-	return o.checkDirFits(o.snapshotDir(o.id, snap), into.Size)
+	if isLayered, err = o.isLayered(f.marker, snap); err != nil || isLayered {
+		return isLayered, err
+	}
+	return false, o.checkDirFits(o.snapshotDir(o.id, snap), into.Size)
 }

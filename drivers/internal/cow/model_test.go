@@ -138,7 +138,7 @@ func (m *model) changeRandomly() error {
 			return err
 		}
 		m.expect(Range{End: int64(len(m.want))}, m.snapshots[seq])
-		return plan.Apply(ctx)
+		return plan.Apply(ctx, int64(len(m.want)))
 	case n < 10:
 		w := m.NewWriter()
 		r, data := m.randomChange()

@@ -42,7 +42,7 @@ func Candidates(a, b drivers.VolumeReader) ([]Range, error) {
 	return []Range{{End: max(a.Size(), b.Size())}}, nil
 }
 
-// Revert is a plan to make the live volume equal to a target. The live volume keeps its size.
+// Revert is a plan to make the live volume equal to a target.
 type Revert struct {
 	v           *Volume
 	target      drivers.VolumeReader
@@ -51,7 +51,7 @@ type Revert struct {
 	Space int64
 }
 
-// PlanRevert compares the live volume with a target that is not larger. It changes nothing.
+// PlanRevert compares the live volume with a target. It changes nothing.
 func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*Revert, error) {
 	live, err := v.Live()
 	if err != nil {
@@ -71,7 +71,7 @@ func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*
 	}
 	for i := range r.differences {
 		d := &r.differences[i]
-		d.End = min(d.End, live.Size()) // The last block may be partial.
+		d.End = min(d.End, max(live.Size(), target.Size())) // The last block may be partial.
 		data, err := live.DataRanges(d.Range)
 		if err != nil {
 			return nil, err
@@ -106,8 +106,12 @@ func (r *Revert) Reserve(ctx context.Context) error {
 	})
 }
 
-// Apply durably overwrites the blocks that differ.
-func (r *Revert) Apply(ctx context.Context) error {
+// TargetSize returns the size of the target.
+func (r *Revert) TargetSize() int64 { return r.target.Size() }
+
+// Apply durably overwrites the blocks that differ, and gives the live volume a size that no snapshot
+// may exceed.
+func (r *Revert) Apply(ctx context.Context, size int64) error {
 	ranges := rangesOf(r.differences)
 	if err := r.v.prepareRanges(ctx, ranges); err != nil {
 		return err
@@ -116,6 +120,9 @@ func (r *Revert) Apply(ctx context.Context) error {
 		if err := r.v.step("restore blocks", func() error { return copyRanges(ctx, r.v.live, r.target, group) }); err != nil {
 			return err
 		}
+	}
+	if err := r.v.Truncate(size); err != nil {
+		return err
 	}
 	return r.v.sync("sync volume", r.v.live)
 }
@@ -127,8 +134,8 @@ func rangesOf(differences []Difference) (ranges []Range) {
 	return ranges
 }
 
-// Truncate durably sets the size of the live volume. No snapshot may be larger, and only zeros may
-// be cut off.
+// Truncate sets the size of the live volume, which is durable after the next Cut. No snapshot may
+// be larger, and only zeros may be cut off.
 func (v *Volume) Truncate(size int64) error {
 	name := "grow disk"
 	if live, err := v.Live(); err != nil || size == live.Size() {
@@ -136,10 +143,7 @@ func (v *Volume) Truncate(size int64) error {
 	} else if size < live.Size() {
 		name = "drop end of disk"
 	}
-	if err := v.step(name, func() error { return v.live.Truncate(size) }); err != nil {
-		return err
-	}
-	return v.sync("sync volume", v.live)
+	return v.step(name, func() error { return v.live.Truncate(size) })
 }
 
 // maxPending limits the memory of a Writer.

@@ -1,0 +1,191 @@
+package dir
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/image"
+	"github.com/cairn-storage/cairn/drivers/internal/cow"
+)
+
+// A volume's snapshot is either a full copy or layered. The directory of a layered snapshot has a
+// layerRef instead of a disk image, so a reader that opens the snapshot's Root fails. Package cow
+// describes the layers.
+
+var _ drivers.LayeredPool = (*Pool)(nil)
+
+const layerRefFile = "layer"
+
+// layerRef is the content of a layered snapshot's only file.
+type layerRef struct {
+	Layer uint64 `json:"layer"`
+	Size  int64  `json:"size"`
+	Used  int64  `json:"used"` // the bytes that the volume had allocated
+}
+
+// readLayerRef returns the layerRef of a volume's ready snapshot, or nil for a full copy.
+func (o *op) readLayerRef(snap cairn.SnapshotID) (*layerRef, error) {
+	dir := o.snapshotDir(o.id, snap)
+	ref, err := readOptionalJSON[layerRef](filepath.Join(dir, layerRefFile))
+	if ref == nil && err == nil {
+		_, _, err = image.Size(dir) // A snapshot that has lost its layerRef is not a full copy.
+	}
+	return ref, err
+}
+
+// readOptionalJSON decodes a file. It returns nil if the file does not exist.
+func readOptionalJSON[T any](path string) (*T, error) {
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	value := new(T)
+	if err := json.Unmarshal(data, value); err != nil {
+		return nil, fmt.Errorf("%s: %w: %w", path, cairn.ErrCorrupt, err)
+	}
+	return value, nil
+}
+
+// mayLayer reports whether a new snapshot of the replica may be layered.
+func (p *Pool) mayLayer(isVolume, isExclusive bool) bool {
+	return isVolume && isExclusive && !p.reflink && !p.directWrites
+}
+
+// openVolumes holds the one cow.Volume of each volume, which its exporter and all calls share.
+type openVolumes struct{ byID sync.Map }
+
+type openVolume struct {
+	mu     sync.Mutex
+	volume *cow.Volume // nil until it is opened
+	isGone bool        // The entry has left the map.
+}
+
+// get returns a replica's volume, and calls open if it is not open yet.
+func (vs *openVolumes) get(id cairn.ReplicaID, open func() (*cow.Volume, error)) (_ *cow.Volume, err error) {
+	found, _ := vs.byID.LoadOrStore(id, &openVolume{})
+	entry := found.(*openVolume)
+	entry.mu.Lock()
+	if entry.isGone {
+		entry.mu.Unlock()
+		return vs.get(id, open)
+	}
+	defer entry.mu.Unlock()
+	if entry.volume == nil {
+		entry.volume, err = open()
+	}
+	return entry.volume, err
+}
+
+// close closes a replica's volume. It must follow each step that moves the disk image. If it came
+// first, a concurrent reader could open the old image again, and writers would preserve its blocks.
+func (vs *openVolumes) close(id cairn.ReplicaID) {
+	found, ok := vs.byID.Load(id)
+	if !ok {
+		return
+	}
+	entry := found.(*openVolume)
+	entry.mu.Lock()
+	defer entry.mu.Unlock()
+	if entry.volume != nil {
+		_ = entry.volume.Close() // Whatever had to be durable was synced.
+	}
+	entry.volume, entry.isGone = nil, true
+	vs.byID.CompareAndDelete(id, entry)
+}
+
+func (vs *openVolumes) closeAll() {
+	for id := range vs.byID.Range {
+		vs.close(id.(cairn.ReplicaID))
+	}
+}
+
+// volume returns the cow.Volume of o's replica, which must be a ready volume.
+func (o *op) volume() (*cow.Volume, error) {
+	return o.volumes.get(o.id, func() (*cow.Volume, error) { return o.openVolumeIn(o.replicaDir(o.id)) })
+}
+
+func (o *op) openVolumeIn(home string) (*cow.Volume, error) {
+	// The volume outlives this call, so its steps must not depend on the call's context.
+	steps := &op{Pool: o.Pool, ctx: context.Background(), id: o.id}
+	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), steps.runModifyingStep)
+}
+
+// hasLayers reports whether the replica is a volume with layers. Its disk image must then be
+// changed in place, and its snapshots must be read with openSnapshot.
+func (o *op) hasLayers(m marker) (bool, error) {
+	if !m.Volume || !m.Shared {
+		return false, nil
+	}
+	v, err := o.volume()
+	return err == nil && v.Len() > 0, err
+}
+
+// openSnapshot opens a volume's ready snapshot of either kind.
+func (o *op) openSnapshot(snap cairn.SnapshotID) (drivers.VolumeReader, error) {
+	ref, err := o.readLayerRef(snap)
+	switch {
+	case err != nil:
+		return nil, err
+	case ref == nil:
+		return cow.OpenFile(image.Path(o.snapshotDir(o.id, snap)))
+	}
+	return o.openLayeredSnapshot(*ref)
+}
+
+func (o *op) openLayeredSnapshot(ref layerRef) (*cow.Snapshot, error) {
+	v, err := o.volume()
+	if err != nil {
+		return nil, err
+	}
+	return v.Snapshot(ref.Layer, ref.Size)
+}
+
+// checkIsReadyVolume returns cairn.ErrPrecondition unless the replica is a ready volume.
+func (o *op) checkIsReadyVolume(f replicaState) error {
+	if err := f.checkReady(o.replicaDir(o.id)); err != nil || f.Volume {
+		return err
+	}
+	return fmt.Errorf("is not a volume: %w", cairn.ErrPrecondition)
+}
+
+// OpenWriteHook implements drivers.LayeredPool.
+func (p *Pool) OpenWriteHook(ctx context.Context, id cairn.ReplicaID) (drivers.WriteHook, error) {
+	return runWithReplicaLock(ctx, p, id, "open volume", func(o *op) (drivers.WriteHook, error) {
+		f, err := o.findReplica()
+		if err != nil {
+			return nil, err
+		}
+		if err := o.checkIsReadyVolume(f); err != nil {
+			return nil, err
+		}
+		if err := o.finishIntent(f.marker); err != nil {
+			return nil, err
+		}
+		return o.volume()
+	})
+}
+
+// OpenVolumeSnapshot implements drivers.LayeredPool.
+func (p *Pool) OpenVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (drivers.VolumeReader, error) {
+	return runReadOnlyCall(ctx, p, id, "open snapshot "+string(snap), func(o *op) (drivers.VolumeReader, error) {
+		f, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: snap})
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+		if err := o.checkIsReadyVolume(f); err != nil {
+			return nil, err
+		}
+		return o.openSnapshot(snap)
+	})
+}
