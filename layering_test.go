@@ -47,7 +47,7 @@ var layers = map[string][]string{
 	"drivers/lvmsim":          {"", "drivers/tool", "drivers/tree"},
 	"drivers/tool":            {""},
 	"drivers/tool/transcript": {"", "drivers/tool"},
-	"drivers/calls":           {""},
+	"drivers/calls":           {"", "drivers"},
 	"drivers/lvm":             {"", "drivers"},
 	"drivers/zfs":             {"", "drivers"},
 	"drivers/tree":            {""},

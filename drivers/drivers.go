@@ -22,7 +22,8 @@
 //     object that a crash left incomplete.
 //  6. No hidden state. A driver keeps no state that List could not rebuild after a restart.
 //  7. Cancellation. A call returns promptly when its context is done. Its outcome is then unknown,
-//     so the caller must call Stat before it retries.
+//     so the caller must call Stat before it retries. While the cancelled call is still running,
+//     Stat waits for it or sets Object.Busy. It never returns cairn.ErrNotFound during that time.
 //  8. Epochs. Every call that changes an object carries an epoch, which is a fencing token. The
 //     object durably stores the highest epoch that it has seen. A call with a lower epoch returns
 //     cairn.ErrStale and changes nothing, even after a restart.
@@ -155,6 +156,9 @@ type Object struct {
 	// LeftOut describes, for operators, the entries that the last received stream could not
 	// transfer, such as sockets. It is empty if nothing was omitted.
 	LeftOut string
+	// Busy is set if a cancelled call is still running and may yet change the replica, for example
+	// by creating a snapshot. It is always false if the pool's Stat waits for such calls.
+	Busy bool
 }
 
 // FormatOf returns cairn.FormatBlock for a volume and cairn.FormatFiles for a file share.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -57,6 +58,8 @@ type memoryPool struct {
 	*memoryDisk
 	cannotSeal bool // If cannotSeal is true, received objects are not made read-only.
 	do         func(ctx context.Context, name string, change func() error) error
+	// abandoned is closed when the last step whose caller stopped waiting finishes.
+	abandoned atomic.Pointer[chan error]
 }
 
 // unsealablePool is a pool that cannot reject writes, like a dir pool. It does not implement
@@ -123,8 +126,16 @@ func (p *memoryPool) Info(context.Context) (drivers.Info, error) {
 	return drivers.Info{Total: 1 << 50, Free: 1 << 49, Enforcement: drivers.EnforcedByExporter, AtomicSnapshots: true}, nil
 }
 
-func (p *memoryPool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
+func (p *memoryPool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
 	object, err := p.loadObject(id)
+	if done := p.abandoned.Load(); done != nil && errors.Is(err, cairn.ErrNotFound) {
+		select {
+		case <-*done:
+			object, err = p.loadObject(id)
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
 	return object.Object, err
 }
 
@@ -317,19 +328,22 @@ func (e *memoryExporter) Quiesce(context.Context, drivers.ExportID) (func(), err
 // The remaining code adapts memoryDisk to drivertest.Storage and memoryDisks to drivertest.Data.
 
 func (m *memoryDisk) Open(_ context.Context, step drivertest.Step) (drivers.Pool, error) {
-	return &memoryPool{memoryDisk: m, do: func(ctx context.Context, name string, change func() error) error {
+	p := &memoryPool{memoryDisk: m}
+	p.do = func(ctx context.Context, name string, change func() error) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		done := make(chan error, 1)
-		go func() { done <- step(name, change) }()
+		go func() { done <- step(name, change); close(done) }()
 		select {
 		case err := <-done:
 			return err
 		case <-ctx.Done():
+			p.abandoned.Store(&done)
 			return ctx.Err()
 		}
-	}}, nil
+	}
+	return p, nil
 }
 
 func (m *memoryDisk) Close(drivers.Pool) error { return nil }

@@ -200,6 +200,11 @@ func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject 
 	return &h.Object.Snapshots[i]
 }
 
+// mayHaveSnapshot reports whether the pool has the snapshot, or a cancelled call may yet create it.
+func (h *observation) mayHaveSnapshot(id cairn.SnapshotID) bool {
+	return h.findSnapshot(id) != nil || h.Object != nil && h.Object.Busy
+}
+
 // newestSyncPoint returns the object's newest sync point, or "" if it has none. The object must
 // exist.
 func (h *observation) newestSyncPoint() (newest cairn.SnapshotID) {

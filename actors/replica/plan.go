@@ -325,7 +325,7 @@ func planSnapshots(w *Want, h *observation) []Step {
 		}
 		_, isServed := h.findExport(s.Snapshot)
 		switch object := h.findSnapshot(s.Snapshot); {
-		case s.Want == cairn.Absent && object != nil && !isServed:
+		case s.Want == cairn.Absent && h.mayHaveSnapshot(s.Snapshot) && !isServed:
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: s.Snapshot})
 		case s.Want == cairn.Released && object != nil && !isServed:
 			steps = append(steps, Step{Op: OpReleaseSnapshot, Snapshot: s.Snapshot, Object: s.Object})

@@ -142,6 +142,8 @@ func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 		var failure error
 		if object := r.have.findSnapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
 			next.Have, next.Cut = cairn.Present, r.snapshotCreationTime(s)
+		} else if s.Want == cairn.Absent && r.have.mayHaveSnapshot(s.Snapshot) {
+			next.Have = cairn.Present // Reporting it absent would remove its row.
 		} else if failure = r.checkSnapshotNotLost(s); failure != nil {
 			// Keep the lost snapshot recorded as present, so that it is never recreated.
 			next.Have = cairn.Present

@@ -10,13 +10,14 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/image"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
 // Stat returns the state of one replica without walking its files.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runReadOnlyCall(ctx, p, id, "stat", (*op).statReplica)
+	return calls.Stat(ctx, &p.calls, id, (&op{Pool: p, ctx: ctx, id: id}).statReplica)
 }
 
 func (o *op) statReplica() (drivers.Object, error) {

@@ -32,6 +32,8 @@ type Calls struct {
 type lock struct {
 	taken chan struct{} // contains one element while the lock is held
 	users int           // number of holders and waiters; the lock is deleted at 0
+	// abandoned is closed when the last holder whose caller stopped waiting finishes. May be nil.
+	abandoned <-chan struct{}
 }
 
 // Do runs f while holding the lock named key; an empty key takes no lock. If ctx is done first, Do
@@ -48,9 +50,10 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 		err      error
 		panicked any
 	}
-	done := make(chan result, 1)
+	done, finished := make(chan result, 1), make(chan struct{})
 	c.working.Go(func() {
 		defer release()
+		defer close(finished)
 		var r result
 		defer func() {
 			// Recover a panic and pass it to the caller's goroutine, where it fails only one
@@ -67,7 +70,48 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 		}
 		return r.value, r.err
 	case <-ctx.Done():
+		c.markAbandoned(key, finished)
 		return none, ctx.Err()
+	}
+}
+
+// WithLock runs f in the calling goroutine while holding the lock named key. It is for a part of a
+// Change, which must not finish, and release the replica's lock, while f is still running.
+func (c *Calls) WithLock(ctx context.Context, key string, f func() error) error {
+	release, err := c.acquireLock(ctx, key)
+	if err != nil {
+		return fmt.Errorf("wait for an earlier call: %w", err)
+	}
+	defer release()
+	return f()
+}
+
+// markAbandoned records that no caller waits for the call that holds the lock named key.
+func (c *Calls) markAbandoned(key string, finished <-chan struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if k := c.locks[key]; k != nil && !isClosed(finished) {
+		k.abandoned = finished
+	}
+}
+
+// abandonedCall returns a channel that is closed when the abandoned call that holds the lock named
+// key finishes. It returns nil if there is no such call.
+func (c *Calls) abandonedCall(key string) <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if k := c.locks[key]; k != nil && !isClosed(k.abandoned) {
+		return k.abandoned
+	}
+	return nil
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
 	}
 }
 

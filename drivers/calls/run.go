@@ -14,6 +14,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // Change runs f, which may modify the replica, under the replica's lock.
@@ -29,6 +30,26 @@ func Change[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string,
 // do not pile up. The empty ID stands for the pool itself.
 func Inspect[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
 	return runWithLockAndMetrics(ctx, c, "look "+string(id), id, op, f)
+}
+
+// Stat is Inspect for a function that returns the replica's state. It accounts for a Change that is
+// still running after its caller has stopped waiting. That Change may yet create the replica, so
+// Stat waits for it before it returns cairn.ErrNotFound. An existing replica is returned at once
+// with Busy set, so that its access rules can be changed while the Change hangs.
+func Stat(ctx context.Context, c *Calls, id cairn.ReplicaID, f func() (drivers.Object, error)) (drivers.Object, error) {
+	// Check before f runs, because the Change may finish just after f has read the old state.
+	finished := c.abandonedCall(string(id))
+	object, err := Inspect(ctx, c, id, "stat", f)
+	if finished == nil || !errors.Is(err, cairn.ErrNotFound) {
+		object.Busy = finished != nil && err == nil
+		return object, err
+	}
+	select {
+	case <-finished:
+		return Stat(ctx, c, id, f)
+	case <-ctx.Done():
+		return drivers.Object{}, fmt.Errorf("replica %s: stat: wait for an earlier call: %w", id, Classify(ctx.Err()))
+	}
 }
 
 // RunUnlocked runs the read-only function f without a lock, concurrently with any other call. The

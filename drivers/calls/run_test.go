@@ -6,12 +6,14 @@ import (
 	"io"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // TestErrorsNameOperationAndWrapSentinel checks that each error names the replica or pool and the
@@ -75,6 +77,41 @@ func TestMutationBlocksOnlyOtherMutations(t *testing.T) {
 			}
 		}
 		close(resume)
+		c.Wait()
+	})
+}
+
+func TestStatAccountsForAbandonedChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Calls{Pool: "p1"}
+		var exists atomic.Bool
+		stat := func(timeout time.Duration) (drivers.Object, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			return Stat(ctx, &c, "r1", func() (drivers.Object, error) {
+				if !exists.Load() {
+					return drivers.Object{}, cairn.ErrNotFound
+				}
+				return drivers.Object{ID: "r1"}, nil
+			})
+		}
+		// abandonCreate leaves a Change running that creates the replica after a minute.
+		abandonCreate := func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, _ = Change(ctx, &c, "r1", "create", func() (int, error) { <-time.After(time.Minute); exists.Store(true); return 0, nil })
+		}
+		abandonCreate()
+		if _, err := stat(time.Second); !errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrNotFound) {
+			t.Errorf("Stat of an absent replica during the Change: %v; want a timeout", err)
+		}
+		if object, err := stat(time.Hour); err != nil || object.Busy {
+			t.Errorf("Stat that outlasts the Change = %+v, %v; want an idle replica", object, err)
+		}
+		abandonCreate()
+		if object, err := stat(time.Second); err != nil || !object.Busy {
+			t.Errorf("Stat of an existing replica during the Change = %+v, %v; want a busy replica", object, err)
+		}
 		c.Wait()
 	})
 }

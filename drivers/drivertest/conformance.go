@@ -346,6 +346,12 @@ func (c *poolCase) testHungCallReturnsOnCancel() {
 		c.Errorf("Create did not return after cancellation while step %q hung", step)
 	}
 	c.mustStat("r1") // Calls on other replicas must work while Create hangs.
+	// The hung step may still create r2, so Stat must wait or report r2 as incomplete.
+	brief, stop := context.WithTimeout(c.ctx, 100*time.Millisecond)
+	defer stop()
+	if _, err := c.p.Stat(brief, "r2"); errors.Is(err, cairn.ErrNotFound) {
+		c.Errorf("Stat while step %q of a cancelled Create hung: %v; want no proof of absence", step, err)
+	}
 	close(resume)
 	<-returned // Wait for Create, which would conflict with the next call.
 	c.runActions(createReplicaAction("r2", 1, gib), writeTestDataAction("r2", "one"))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
 // defect is a typical driver bug that can be injected into fakePool.
@@ -245,8 +246,15 @@ func (p *fakePool) Info(context.Context) (drivers.Info, error) {
 	return drivers.Info{Total: 1 << 40, Free: 1 << 39, Enforcement: drivers.EnforcedByExporter, Volumes: true}, nil
 }
 
-func (p *fakePool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
+func (p *fakePool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
 	m, err := p.readOwnershipMark(id)
+	if errors.Is(err, cairn.ErrNotFound) {
+		// Read again after any running step, which may create the replica.
+		if err := calls.RunWithContext(ctx, func() error { p.steps.Lock(); defer p.steps.Unlock(); return nil }); err != nil {
+			return drivers.Object{}, err
+		}
+		m, err = p.readOwnershipMark(id)
+	}
 	if err != nil {
 		return drivers.Object{}, err
 	}

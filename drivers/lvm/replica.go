@@ -11,12 +11,14 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
 // Stat returns the state of one replica. It activates a complete replica that is inactive, for
 // example after a reboot.
 func (p *store) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runReadOnlyCall(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+	return calls.Stat(ctx, &p.calls, id, func() (drivers.Object, error) {
+		o := &op{store: p, ctx: ctx, id: id}
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
@@ -75,7 +76,8 @@ var errNeedsMount = errors.New("is not mounted")
 // Stat returns the state of one replica. It mounts a complete replica that is not mounted, for
 // example after a reboot. It also finishes an interrupted seal or resize.
 func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	object, err := runReadOnlyCall(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
+	object, err := calls.Stat(ctx, &s.calls, id, func() (drivers.Object, error) {
+		o := &op{store: s.store, ctx: ctx, id: id}
 		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err

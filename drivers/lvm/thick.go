@@ -9,7 +9,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
 // Thick is an open pool of thick volumes, which are fully allocated from the free space of a volume
@@ -219,8 +218,7 @@ func (o *op) allocateVolume(name string, size int64, tagArgs []string) (volume, 
 
 // withExtentLock runs f, which allocates or frees extents, while no other call on this pool does.
 func (o *op) withExtentLock(f func() error) error {
-	_, err := calls.Do(o.ctx, &o.calls, "extents", func() (struct{}, error) { return struct{}{}, f() })
-	return err
+	return o.calls.WithLock(o.ctx, "extents", f)
 }
 
 // activateThickVolume activates a thick volume together with its snapshots.

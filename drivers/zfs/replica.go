@@ -11,11 +11,13 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
 // Stat returns the state of one replica. It mounts the replica if it is ready but unmounted.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return runReadOnlyCall(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+	return calls.Stat(ctx, &p.calls, id, func() (drivers.Object, error) {
+		o := &op{Pool: p, ctx: ctx, id: id}
 		f, err := o.observeReplica()
 		if err != nil {
 			return drivers.Object{}, err
