@@ -174,14 +174,15 @@ func (l *workloadScenario) exerciseFiles(ctx context.Context) error {
 	return l.deleteShare(ctx, created.GetName())
 }
 
-// exerciseVolumes creates, extends and deletes a volume.
+// exerciseVolumes creates, snapshots, extends, reverts and deletes a volume.
 func (l *workloadScenario) exerciseVolumes(ctx context.Context) error {
 	name := l.uniqueName("volume/disk")
 	if err := l.runCommands(ctx, "volume create "+strings.TrimPrefix(name, "volume/")+" --size 16MiB"); err != nil {
 		return err
 	}
 	l.exists[name] = true
-	if err := l.runCommands(ctx, "volume extend "+name+" 32MiB"); err != nil {
+	// The extension makes the volume differ from the snapshot, so that the revert is not skipped.
+	if err := l.runCommands(ctx, "snapshot create "+name+" s", "volume extend "+name+" 32MiB", "volume revert "+name+" s --yes", "snapshot delete "+name+" s"); err != nil {
 		return err
 	}
 	return l.deleteShare(ctx, name)

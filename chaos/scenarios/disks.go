@@ -1,6 +1,8 @@
 package scenarios
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/chaos/model"
 	"github.com/cairn-storage/cairn/chaos/traffic"
+	"github.com/cairn-storage/cairn/drivers/dir"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -120,7 +123,7 @@ func (r *run) collectSnapshotCopies(f *model.Final, shares []*cairnv1.Share, sna
 				continue
 			}
 			for _, replica := range row.GetReplicas() {
-				sum, err := treeChecksum(r.snapshotDir(replica, snapshots[i]))
+				sum, err := snapshotChecksum(share, r.snapshotDir(replica, snapshots[i]))
 				if err != nil {
 					return err
 				}
@@ -171,17 +174,42 @@ func recordChecksums(share *traffic.Share, dir string) (map[string]string, error
 	if share.Protocol != cairn.ProtocolNBD {
 		return fileChecksums(dir)
 	}
-	disk, err := os.ReadFile(filepath.Join(dir, "disk"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	} else if err != nil {
-		return nil, fmt.Errorf("snapshot: %w", err)
+	disk, err := readVolumeSnapshot(dir)
+	if disk == nil || err != nil {
+		return nil, err
 	}
 	found := map[string]string{}
 	for name, content := range traffic.RecordsOn(disk) {
 		found[name] = traffic.Sum(content)
 	}
 	return found, nil
+}
+
+// readVolumeSnapshot returns the contents of a volume's snapshot, or nil if path does not exist.
+// The server may be replicating or merging layers meanwhile, so it reads until two results agree.
+func readVolumeSnapshot(path string) (disk []byte, err error) {
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for range 10 {
+		previous := disk
+		if disk, err = dir.ReadVolumeSnapshot(path); err == nil && previous != nil && bytes.Equal(disk, previous) {
+			return disk, nil
+		}
+	}
+	return nil, fmt.Errorf("snapshot %s: %w", path, cmp.Or(err, errors.New("keeps changing")))
+}
+
+// snapshotChecksum returns one checksum for a snapshot, or "" if dir does not exist.
+func snapshotChecksum(share *traffic.Share, dir string) (string, error) {
+	if share.Protocol != cairn.ProtocolNBD {
+		return treeChecksum(dir)
+	}
+	disk, err := readVolumeSnapshot(dir)
+	if disk == nil || err != nil {
+		return "", err
+	}
+	return traffic.Sum(disk), nil
 }
 
 // fileChecksums returns the checksums of all files below dir by path, or nil if dir does not exist.

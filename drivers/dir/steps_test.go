@@ -1,7 +1,9 @@
 package dir_test
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -63,6 +65,16 @@ func runPoolOperationByName(ctx context.Context, p *dir.Pool, path, op string, a
 		err = p.Resize(ctx, id, 2, 2*gib)
 	case "snapshot":
 		_, err = p.CreateSnapshot(ctx, id, 2, snap)
+	case "layered-snapshot":
+		_, err = layeredPool{p}.CreateSnapshot(ctx, id, 2, snap)
+	case "write-volume":
+		err = writeFirstBlock(ctx, p, path, id, args[1])
+	case "replicate-volume": // The destination is "standby".
+		var stream bytes.Buffer
+		spec.ID, spec.Format = "standby", cairn.FormatBlock
+		if err = p.Send(ctx, id, drivers.SendSpec{Snapshot: snap, Base: cairn.SnapshotID(args[2]), Version: p.StreamVersion()}, &stream); err == nil {
+			err = layeredPool{p}.Receive(ctx, drivers.ReceiveSpec{CreateSpec: spec, Snapshot: snap, Base: cairn.SnapshotID(args[2])}, &stream)
+		}
 	case "delete-snapshot":
 		err = p.DeleteSnapshot(ctx, id, 2, snap)
 	case "revert":
@@ -77,6 +89,23 @@ func runPoolOperationByName(ctx context.Context, p *dir.Pool, path, op string, a
 		err = fmt.Errorf("no operation %q", op)
 	}
 	return err
+}
+
+// writeFirstBlock writes to a volume as an exporter does.
+func writeFirstBlock(ctx context.Context, p *dir.Pool, path string, id cairn.ReplicaID, text string) error {
+	hook, err := p.OpenWriteHook(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := hook.Prepare(0, int64(len(text))); err != nil {
+		return err
+	}
+	disk, err := os.OpenFile(filepath.Join(path, string(id), "data", "disk"), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = disk.WriteString(text)
+	return errors.Join(err, disk.Close())
 }
 
 // recorder provides a Step that records the names of the steps.

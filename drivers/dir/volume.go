@@ -111,13 +111,16 @@ func (vs *openVolumes) closeAll() {
 
 // volume returns the cow.Volume of o's replica, which must be a ready volume.
 func (o *op) volume() (*cow.Volume, error) {
-	return o.volumes.get(o.id, func() (*cow.Volume, error) { return o.openVolumeIn(o.replicaDir(o.id)) })
+	return o.volumes.get(o.id, func() (*cow.Volume, error) {
+		// The volume outlives this call, so its steps must not depend on the call's context.
+		steps := &op{Pool: o.Pool, ctx: context.Background(), id: o.id}
+		return openVolumeIn(o.replicaDir(o.id), steps.runModifyingStep)
+	})
 }
 
-func (o *op) openVolumeIn(home string) (*cow.Volume, error) {
-	// The volume outlives this call, so its steps must not depend on the call's context.
-	steps := &op{Pool: o.Pool, ctx: context.Background(), id: o.id}
-	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), steps.runModifyingStep)
+// openVolumeIn opens the volume in a replica's directory.
+func openVolumeIn(home string, step cow.Step) (*cow.Volume, error) {
+	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), step)
 }
 
 // hasLayers reports whether the replica is a volume with layers. Its disk image must then be
@@ -188,4 +191,28 @@ func (p *Pool) OpenVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, snap 
 		}
 		return o.openSnapshot(snap)
 	})
+}
+
+// ReadVolumeSnapshot returns the contents of the volume snapshot in dir, which is
+// <pool>/<replica>/snapshots/<id>. It is for tools that inspect a pool without opening it, and
+// changes nothing. The result is reliable only while no server modifies the replica.
+func ReadVolumeSnapshot(dir string) ([]byte, error) {
+	ref, err := readOptionalJSON[layerRef](filepath.Join(dir, layerRefFile))
+	if err != nil {
+		return nil, err
+	} else if ref == nil {
+		return os.ReadFile(image.Path(dir))
+	}
+	v, err := openVolumeIn(filepath.Dir(filepath.Dir(dir)), nil)
+	if err != nil {
+		return nil, err
+	}
+	defer v.Close()
+	snapshot, err := v.Snapshot(ref.Layer, ref.Size)
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, ref.Size)
+	_, err = snapshot.ReadAt(data, 0)
+	return data, err
 }

@@ -144,6 +144,9 @@ func (v *testVolume) checkSnapshot(snap cairn.SnapshotID, want []byte) {
 	if got, err := io.ReadAll(io.NewSectionReader(r, 0, r.Size())); err != nil || !bytes.Equal(got, want) {
 		v.t.Errorf("snapshot %s has the wrong contents: %v", snap, err)
 	}
+	if got, err := dir.ReadVolumeSnapshot(v.path("snapshots", string(snap))); err != nil || !bytes.Equal(got, want) {
+		v.t.Errorf("ReadVolumeSnapshot of %s returns the wrong contents: %v", snap, err)
+	}
 }
 
 func (v *testVolume) changed(since cairn.SnapshotID) int64 {

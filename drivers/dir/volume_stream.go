@@ -167,7 +167,7 @@ func (o *op) receiveFullVolume(spec drivers.ReceiveSpec, r io.Reader) error {
 			if err := o.makeImage(data, disk.Size); err != nil {
 				return err
 			}
-			v, err := o.openVolumeIn(home)
+			v, err := openVolumeIn(home, o.runModifyingStep)
 			if err != nil {
 				return err
 			}
