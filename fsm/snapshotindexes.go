@@ -9,8 +9,8 @@ import (
 )
 
 // Every pass of a replica's actor reads all of the replica's snapshots, and a share may have
-// thousands. The indexes in this file list the few unusual ones, so that the rows of the others need
-// not be decoded.
+// thousands. The indexes in this file list the few unusual ones, so that the rows of the others
+// need not be decoded.
 
 // plainInstance returns the row of an instance that is wanted, present, healthy and not exported.
 func plainInstance(snapshot cairn.SnapshotID, replica cairn.ReplicaID) *cairn.SnapshotInstance {

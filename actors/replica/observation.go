@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sort"
 
@@ -203,6 +204,32 @@ func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject 
 // mayHaveSnapshot reports whether the pool has the snapshot, or a cancelled call may yet create it.
 func (h *observation) mayHaveSnapshot(id cairn.SnapshotID) bool {
 	return h.findSnapshot(id) != nil || h.Object != nil && h.Object.Busy
+}
+
+// pairSnapshots yields each wanted snapshot with the result of findSnapshot for it. Both lists are
+// sorted by ID, so most need no search.
+func (h *observation) pairSnapshots(wanted []WantSnapshot) iter.Seq2[*WantSnapshot, *drivers.SnapshotObject] {
+	return func(yield func(*WantSnapshot, *drivers.SnapshotObject) bool) {
+		var rest []drivers.SnapshotObject
+		if h.Object != nil {
+			rest = h.Object.Snapshots
+		}
+		for i := range wanted {
+			id := wanted[i].Snapshot
+			for len(rest) > 0 && rest[0].ID < id {
+				rest = rest[1:]
+			}
+			var object *drivers.SnapshotObject
+			if len(rest) > 0 && rest[0].ID == id {
+				object, rest = &rest[0], rest[1:]
+			} else {
+				object = h.findSnapshot(id)
+			}
+			if !yield(&wanted[i], object) {
+				return
+			}
+		}
+	}
 }
 
 // newestSyncPoint returns the object's newest sync point, or "" if it has none. The object must

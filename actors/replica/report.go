@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -58,8 +59,8 @@ func (r reporter) firstError() error {
 		return r.results.failed[key]
 	}
 	if r.observeErr == nil && r.have.isReady() {
-		for _, s := range r.want.Snapshots {
-			if err := r.checkSnapshotNotLost(s); err != nil {
+		for s, object := range r.have.pairSnapshots(r.want.Snapshots) {
+			if err := r.checkSnapshotNotLost(s, object); err != nil {
 				return err
 			}
 		}
@@ -121,11 +122,12 @@ func (a *Actor) recordSnapshotTime(snapshot cairn.SnapshotID) {
 
 // snapshotCreationTime returns a snapshot's creation time for the report. It returns 0 if the time
 // is unknown, or if the cluster's command version cannot carry it.
-func (r reporter) snapshotCreationTime(s WantSnapshot) int64 {
+func (r reporter) snapshotCreationTime(s *WantSnapshot) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.Want != cairn.Present || s.Have == cairn.Present {
 		delete(r.snapshotTimes, s.Snapshot)
+		return 0
 	}
 	if r.view.CommandVersion() < fsm.CutVersion {
 		return 0
@@ -137,14 +139,14 @@ func (r reporter) snapshotCreationTime(s WantSnapshot) int64 {
 // out of date.
 func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	var list []fsm.SnapshotHave
-	for _, s := range r.want.Snapshots {
+	for s, object := range r.have.pairSnapshots(r.want.Snapshots) {
 		next := fsm.SnapshotHave{Snapshot: s.Snapshot, Have: cairn.Absent, Locations: r.publisher.exportLocations(s.Snapshot, s.Locations)}
 		var failure error
-		if object := r.have.findSnapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
+		if object != nil && (object.Ready || s.Want != cairn.Present) {
 			next.Have, next.Cut = cairn.Present, r.snapshotCreationTime(s)
 		} else if s.Want == cairn.Absent && r.have.mayHaveSnapshot(s.Snapshot) {
 			next.Have = cairn.Present // Reporting it absent would remove its row.
-		} else if failure = r.checkSnapshotNotLost(s); failure != nil {
+		} else if failure = r.checkSnapshotNotLost(s, object); failure != nil {
 			// Keep the lost snapshot recorded as present, so that it is never recreated.
 			next.Have = cairn.Present
 		}
@@ -158,7 +160,7 @@ func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	return list
 }
 
-func (r reporter) snapshotStepFailure(s WantSnapshot) error {
+func (r reporter) snapshotStepFailure(s *WantSnapshot) error {
 	if len(r.results.failed) == 0 {
 		return nil
 	}
@@ -176,8 +178,7 @@ func (r reporter) snapshotStepFailure(s WantSnapshot) error {
 // checkSnapshotNotLost returns an error if a wanted snapshot that was reported present has
 // disappeared. A standby's replicated snapshot does not count as lost: it is reported absent until
 // the standby has fetched it again.
-func (r reporter) checkSnapshotNotLost(s WantSnapshot) error {
-	object := r.have.findSnapshot(s.Snapshot)
+func (r reporter) checkSnapshotNotLost(s *WantSnapshot, object *drivers.SnapshotObject) error {
 	if s.Want != cairn.Present || s.Have != cairn.Present || object != nil && object.Ready || r.want.Replica.Role == cairn.RoleStandby && !s.Diverged {
 		return nil
 	}

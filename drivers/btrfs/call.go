@@ -14,6 +14,8 @@ type op struct {
 	*Pool
 	ctx context.Context
 	id  cairn.ReplicaID
+	// skipsListing leaves observation.snapshots empty, for a call that only uses findSnapshot.
+	skipsListing bool
 }
 
 // runModifyingStep performs a change to the file system; every change must go through it. It does

@@ -138,6 +138,10 @@ func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
 		return f, nil
 	}
 	f.snapshotDir = filepath.Join(dir, "snapshots")
+	if o.skipsListing {
+		_, err = os.Lstat(f.snapshotDir)
+		return f, err
+	}
 	f.snapshots, err = listSnapshots(f.snapshotDir)
 	return f, err
 }
@@ -189,7 +193,11 @@ func (o *op) cleanUpInterruptedCalls(f *observation) error {
 	if err != nil {
 		return err
 	}
-	for _, entry := range f.snapshots {
+	entries, err := listSnapshots(f.snapshotDir)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
 		s, err := f.statSnapshot(entry.id)
 		if err != nil {
 			return err
@@ -236,7 +244,7 @@ func (f observation) findSnapshot(id cairn.SnapshotID) (snapshot, error) {
 	if err := cairn.CheckName("snapshot", string(id)); err != nil {
 		return snapshot{}, err
 	}
-	if !slices.ContainsFunc(f.snapshots, func(s snapshotEntry) bool { return s.id == id }) {
+	if !f.committed {
 		return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
 	}
 	s, err := f.statSnapshot(id)
@@ -246,10 +254,11 @@ func (f observation) findSnapshot(id cairn.SnapshotID) (snapshot, error) {
 	return s, err
 }
 
-// statSnapshot reads the details of a snapshot that f lists.
+// statSnapshot reads a snapshot of a committed replica. An entry that is not a subvolume is not a
+// snapshot.
 func (f observation) statSnapshot(id cairn.SnapshotID) (snapshot, error) {
 	s, err := statSubvolume(filepath.Join(f.snapshotDir, string(id)))
-	if errors.Is(err, fs.ErrNotExist) { // A concurrent call has deleted it.
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, drivers.ErrForeign) {
 		return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
 	}
 	return snapshot{id, s}, err
@@ -274,16 +283,22 @@ func (o *op) toDriverObject(f observation) (drivers.Object, error) {
 		object.Root, object.Staging = f.exportPath(o.replicaPath("data")), o.replicaPath("data", "staging")
 	}
 	object.Snapshots = slices.Grow(object.Snapshots, len(f.snapshots))
+	toObject := f.snapshotConverter()
 	for _, s := range f.snapshots {
-		object.Snapshots = append(object.Snapshots, f.toSnapshotObject(s))
+		object.Snapshots = append(object.Snapshots, toObject(s))
 	}
 	return object, nil
 }
 
-func (f observation) toSnapshotObject(s snapshotEntry) drivers.SnapshotObject {
-	object := drivers.SnapshotObject{ID: s.id, Order: s.subvolumeID}
-	if s.isReadOnly {
-		object.Ready, object.Root = true, f.exportPath(f.snapshotDir+"/"+string(s.id))
+// snapshotConverter returns a function that converts a snapshot of f. That function concatenates
+// paths, because filepath.Join is slow enough to matter for a thousand snapshots.
+func (f observation) snapshotConverter() func(snapshotEntry) drivers.SnapshotObject {
+	inside := f.exportPath("/")
+	return func(s snapshotEntry) drivers.SnapshotObject {
+		object := drivers.SnapshotObject{ID: s.id, Order: s.subvolumeID}
+		if s.isReadOnly {
+			object.Ready, object.Root = true, f.snapshotDir+"/"+string(s.id)+inside
+		}
+		return object
 	}
-	return object
 }

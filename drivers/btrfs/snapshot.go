@@ -18,6 +18,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
+		o.skipsListing = true
 		f, err := o.observeReadyReplica(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
@@ -33,7 +34,7 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		return f.toSnapshotObject(s.entry()), nil
+		return f.snapshotConverter()(s.entry()), nil
 	})
 }
 

@@ -210,6 +210,7 @@ func (o *op) listSnapshots() ([]drivers.SnapshotObject, error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
+		list = slices.Grow(list, len(names))
 		for _, name := range names {
 			snap := drivers.SnapshotObject{ID: name}
 			if sub == "snapshots" {
@@ -224,11 +225,17 @@ func (o *op) listSnapshots() ([]drivers.SnapshotObject, error) {
 
 // listNames returns the sorted names in a directory of snapshots.
 func listNames(dir string) ([]cairn.SnapshotID, error) {
-	entries, err := os.ReadDir(dir)
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	entries, err := f.Readdirnames(0)
 	names := make([]cairn.SnapshotID, len(entries))
 	for i, entry := range entries {
-		names[i] = cairn.SnapshotID(entry.Name())
+		names[i] = cairn.SnapshotID(entry)
 	}
+	slices.Sort(names)
 	return names, err
 }
 

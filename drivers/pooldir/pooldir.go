@@ -6,6 +6,7 @@
 package pooldir
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -93,10 +94,9 @@ func readMarkFile[M any](dir, name string) (m M, err error) {
 	if err != nil {
 		return m, err
 	}
-	var header struct{ Format int }
-	err = json.Unmarshal(data, &header)
-	if err == nil && header.Format != Format && (header.Format != SharedFormat || name != ReplicaFile) {
-		return m, fmt.Errorf("mark in %s: has format %d and this binary understands %d: %w", dir, header.Format, Format, cairn.ErrUpgrade)
+	format, err := parseFormat(data)
+	if err == nil && format != Format && (format != SharedFormat || name != ReplicaFile) {
+		return m, fmt.Errorf("mark in %s: has format %d and this binary understands %d: %w", dir, format, Format, cairn.ErrUpgrade)
 	}
 	if err == nil {
 		err = json.Unmarshal(data, &m)
@@ -105,6 +105,19 @@ func readMarkFile[M any](dir, name string) (m M, err error) {
 		return m, fmt.Errorf("mark in %s: %w: %w", dir, cairn.ErrCorrupt, err)
 	}
 	return m, nil
+}
+
+// parseFormat returns the format of a mark. A mark may list thousands of snapshots, so it is parsed
+// only if it does not start with a known format.
+func parseFormat(data []byte) (int, error) {
+	for _, format := range []int{Format, SharedFormat} {
+		if bytes.HasPrefix(data, fmt.Appendf(nil, `{"format":%d,`, format)) {
+			return format, nil
+		}
+	}
+	var header struct{ Format int }
+	err := json.Unmarshal(data, &header)
+	return header.Format, err
 }
 
 // List returns the result of stat for every replica in the pool. It fails if any replica cannot be
