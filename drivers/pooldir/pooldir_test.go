@@ -25,7 +25,7 @@ func TestReadMarkRejectsCorruptAndUnknownFormats(t *testing.T) {
 		want       error
 	}{
 		{"ours", `{"format":1,"id":"r1"}`, nil},
-		{"newer format with another schema", `{"format":2,"id":["r1"]}`, cairn.ErrUpgrade},
+		{"newer format with another schema", `{"format":3,"id":["r1"]}`, cairn.ErrUpgrade},
 		{"another schema", `{"format":1,"id":["r1"]}`, cairn.ErrCorrupt},
 		{"cut off", `{"format":1,`, cairn.ErrCorrupt},
 		{"without format", `{"id":"r1"}`, cairn.ErrUpgrade},
