@@ -75,7 +75,7 @@ func (o *op) finishIntent(m marker) error {
 	return o.removeIntent()
 }
 
-// finishIntentOn finishes an intent that depends on a snapshot, so that the snapshot can be deleted.
+// finishIntentOn finishes an intent that depends on a snapshot, before that is deleted.
 func (o *op) finishIntentOn(m marker, snap cairn.SnapshotID) error {
 	in, _, err := o.readIntent(m)
 	if err != nil || in == nil || in.Snapshot != snap && in.Unless != snap {

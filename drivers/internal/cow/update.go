@@ -109,8 +109,7 @@ func (r *Revert) Reserve(ctx context.Context) error {
 // TargetSize returns the size of the target.
 func (r *Revert) TargetSize() int64 { return r.target.Size() }
 
-// Apply durably overwrites the blocks that differ, and gives the live volume a size that no snapshot
-// may exceed.
+// Apply durably overwrites the blocks that differ, and then sets the size as Truncate does.
 func (r *Revert) Apply(ctx context.Context, size int64) error {
 	ranges := rangesOf(r.differences)
 	if err := r.v.prepareRanges(ctx, ranges); err != nil {
