@@ -29,6 +29,7 @@ const (
 	CauseGroupHasMembers   Cause = "GROUP_HAS_MEMBERS"
 	CauseGroupHasSnapshots Cause = "GROUP_HAS_SNAPSHOTS"
 	CauseInGroupSnapshot   Cause = "IN_GROUP_SNAPSHOT"
+	CauseRevertDeletes     Cause = "REVERT_DELETES_SNAPSHOTS"
 	CauseQuotaLimit        Cause = "QUOTA_LIMIT"
 	CauseNoPoolFits        Cause = "NO_POOL_FITS"
 	CauseRestoreTooSmall   Cause = "RESTORE_TOO_SMALL"
@@ -69,6 +70,7 @@ func Causes() map[Cause][]string {
 		CauseGroupHasMembers:   {"group"},
 		CauseGroupHasSnapshots: {"group"},
 		CauseInGroupSnapshot:   {"group", "snapshot", "project"},
+		CauseRevertDeletes:     {"ids", "names"},
 		CauseQuotaLimit:        {"project", "limit", "needed"},
 		CauseNoPoolFits:        {"size"},
 		CauseRestoreTooSmall:   {"backup"},

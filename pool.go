@@ -86,3 +86,7 @@ const (
 	// CapThick means that volumes are thick-provisioned: their full size is allocated at creation.
 	CapThick Capability = "thick"
 )
+
+// HasLinearHistory reports whether the pool can replicate only the snapshots that the live data
+// descends from. A revert then cannot retain the snapshots that are newer than its target.
+func (p *Pool) HasLinearHistory() bool { return p.Driver == "zfs" }

@@ -116,6 +116,8 @@ type Task struct {
 	Saved BackupResult `since:"8"`
 	// ShareName is the name of the share when the task started. The task can outlive its share.
 	ShareName string `since:"8"`
+	// DeleteThrough is the Order of the newest snapshot that a revert deletes, or 0.
+	DeleteThrough uint64 `since:"8"`
 }
 
 // Target returns the replica that the promotion was originally requested for, even during or after

@@ -177,6 +177,10 @@ type SnapshotObject struct {
 	// Order increases with each snapshot taken or received on this replica, so newer contents have
 	// a higher Order. It is not comparable between replicas.
 	Order uint64
+	// Detached is true if a revert to an older snapshot has left this one outside the history of
+	// the live data, so that it cannot be the base of a stream of any later snapshot. Only a pool
+	// with a linear history sets it.
+	Detached bool
 }
 
 // CreateSpec holds the parameters for creating a replica.

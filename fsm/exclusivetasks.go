@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -24,13 +23,6 @@ type ResizeShare struct {
 	ID   cairn.ShareID
 	Size int64
 	Task cairn.TaskID
-}
-
-// RevertShare reverts a share to its newest snapshot. revertphases.go describes the steps.
-type RevertShare struct {
-	ID       cairn.ShareID
-	Snapshot cairn.SnapshotID
-	Task     cairn.TaskID
 }
 
 // UnmanageShare removes a share from Cairn but leaves its data in the pool, under the name Release
@@ -64,9 +56,6 @@ func (c *SetSize) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (*ResizeShare) opCode() Op                  { return OpResizeShare }
 func (c *ResizeShare) idempotencyTarget() string { return "share/" + string(c.ID) }
-
-func (*RevertShare) opCode() Op                  { return OpRevertShare }
-func (c *RevertShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (*UnmanageShare) opCode() Op                  { return OpUnmanageShare }
 func (c *UnmanageShare) idempotencyTarget() string { return "share/" + string(c.ID) }
@@ -244,48 +233,6 @@ func (tx *Tx) faultBlockingTask(s *cairn.Share, t *cairn.Task) cairn.Fault {
 		}
 	}
 	return cairn.Fault{}
-}
-
-func (c *RevertShare) apply(tx *Tx) (string, error) {
-	if err := checkID(cairn.KindTask, c.Task); err != nil {
-		return "", err
-	}
-	share, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskRevert)
-	if err != nil {
-		return "", err
-	}
-	snap := tx.Snapshot(c.Snapshot)
-	if snap == nil || snap.Share != c.ID {
-		return "", fmt.Errorf("%s: %w", share.Ref(), notFoundError(cairn.KindSnapshot, c.Snapshot))
-	}
-	if !tx.Type(share.Type).Revert {
-		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer revert", share.Ref(), share.Type)
-	}
-	if err := tx.checkCapability(share, cairn.CapRevert); err != nil {
-		return "", err
-	}
-	if err := tx.checkDetached(share); err != nil {
-		return "", err
-	}
-	switch newest := tx.newestSnapshot(c.ID); {
-	case snap.Diverged:
-		return "", wrapf(cairn.ErrPrecondition, "%s: snapshot %s is not on the active replica; create a share from it instead", share.Ref(), snap.Name)
-	case newest.ID != snap.ID:
-		return "", wrapf(cairn.ErrPrecondition, "%s: can only be reverted to its newest snapshot, which is %s (%s), not %s",
-			share.Ref(), newest.Name, newest.Status, snap.Name)
-	case snap.Status != cairn.StatusAvailable:
-		return "", wrapf(cairn.ErrPrecondition, "%s: the newest snapshot %s is %s", share.Ref(), snap.Name, snap.Status)
-	case snap.Size > share.Size:
-		return "", wrapf(cairn.ErrPrecondition, "%s: snapshot %s has size %s; extend the share to that size first", share.Ref(), snap.Name, cairn.FormatSize(snap.Size))
-	}
-	if err := tx.checkRevertIsPossible(share, snap); err != nil {
-		return "", err
-	}
-	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskRevert, Snapshot: snap.ID})
-	// Only the active replica reverts. Standbys receive the revert like any other write.
-	tx.updateDesiredState(tx.Replica(share.Active), func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = snap.ID, tx.hasVersion(checkedRevertVersion) })
-	tx.emitEvent("share.reverting", share.Project, share.Ref(), share.Name, snap.Name)
-	return string(c.Task), nil
 }
 
 func (c *UnmanageShare) apply(tx *Tx) (string, error) {

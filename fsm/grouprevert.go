@@ -11,6 +11,8 @@ import (
 type RevertGroup struct {
 	Snapshot cairn.GroupSnapshotID
 	Tasks    []cairn.TaskID
+	// Delete lists the members' snapshots that the revert may delete.
+	Delete []cairn.SnapshotID `since:"8"`
 }
 
 func (*RevertGroup) opCode() Op                  { return OpRevertGroup }
@@ -26,7 +28,7 @@ func (c *RevertGroup) apply(tx *Tx) (string, error) {
 	case len(c.Tasks) != len(groupSnap.Snapshots):
 		return "", wrapf(cairn.ErrInvalid, "%s: %d tasks for %d members", tx.GroupSnapshotRef(groupSnap), len(c.Tasks), len(groupSnap.Snapshots))
 	}
-	var reverted []cairn.ShareID
+	var targets []*cairn.Snapshot
 	for i, id := range groupSnap.Snapshots {
 		snap := tx.Snapshot(id)
 		if snap == nil || snap.GroupSnapshot != groupSnap.ID {
@@ -35,7 +37,7 @@ func (c *RevertGroup) apply(tx *Tx) (string, error) {
 		if share := tx.Share(snap.Share); share.Group != groupSnap.Group {
 			return "", wrapf(cairn.ErrPrecondition, "%s: is no longer in group %s; add it again, or revert the members one by one", share.Ref(), tx.Group(groupSnap.Group).Name)
 		}
-		if _, err := (&RevertShare{ID: snap.Share, Snapshot: id, Task: c.Tasks[i]}).apply(tx); err != nil {
+		if err := (&RevertShare{ID: snap.Share, Snapshot: id, Task: c.Tasks[i]}).startTask(tx); err != nil {
 			return "", err
 		}
 		if tx.hasVersion(checkedRevertVersion) {
@@ -43,12 +45,16 @@ func (c *RevertGroup) apply(tx *Tx) (string, error) {
 			task.Group = groupSnap.Group
 			putRow(tx, tx.tasks, &task)
 		}
-		reverted = append(reverted, snap.Share)
+		targets = append(targets, snap)
 	}
 	for share := range tx.Members(groupSnap.Group) {
-		if !slices.Contains(reverted, share.ID) {
+		if !slices.ContainsFunc(targets, func(s *cairn.Snapshot) bool { return s.Share == share.ID }) {
 			return "", wrapf(cairn.ErrPrecondition, "%s: joined the group later and is not in snapshot %s; remove it from the group first", share.Ref(), groupSnap.Name)
 		}
+	}
+	isConfirmed := func(s *cairn.Snapshot) bool { return slices.Contains(c.Delete, s.ID) }
+	if err := tx.confirmRevertDeletions(tx.Group(groupSnap.Group).Ref(), groupSnap.Group, targets, isConfirmed); err != nil {
+		return "", err
 	}
 	return string(groupSnap.Group), nil
 }

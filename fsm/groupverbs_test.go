@@ -61,6 +61,9 @@ var groupVerbs = map[string]func(*story, *args) Command{
 	},
 	"revert-group": func(s *story, a *args) Command {
 		c := &RevertGroup{Snapshot: cairn.GroupSnapshotID(a.positionalArg(0))}
+		for _, id := range a.pos[1:] {
+			c.Delete = append(c.Delete, cairn.SnapshotID(id))
+		}
 		if groupSnap := s.m.View().GroupSnapshot(c.Snapshot); groupSnap != nil {
 			for range len(groupSnap.Snapshots) - int(a.takeInt("without")) {
 				c.Tasks = append(c.Tasks, s.nextTaskID(a))

@@ -207,6 +207,9 @@ func checkReplicaInvariants(t rapid.TB, v *View) {
 			if corrupt := !r.Corrupt.Healthy(); corrupt && r.State != cairn.ReplicaOutOfSync || r.Want.Discard && !corrupt {
 				t.Errorf("replica %s: is %s, wants %+v, corrupt: %+v", r.ID, r.State, r.Want, r.Corrupt)
 			}
+			if target := v.Snapshot(r.Want.Revert); target != nil && !r.Want.CheckOnly && task.Running() && task.Kind == cairn.TaskRevert && len(v.SnapshotsDeletedByRevert(target)) > 0 {
+				t.Errorf("replica %s: reverts past snapshots that its pool cannot retain", r.ID)
+			}
 			if !isActive && r.Want.Revert != "" {
 				t.Errorf("standby %s has a pending revert", r.ID)
 			}

@@ -83,6 +83,9 @@ func newThreeNodeMachine(t rapid.TB) *Machine {
 func newPoolWithVolumes(node cairn.NodeID, name string) cairn.Pool {
 	p := newBigPool(node, name)
 	p.Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}
+	if name == "slow" {
+		p.Driver = "zfs" // Reverts delete newer snapshots in this pool.
+	}
 	return p
 }
 

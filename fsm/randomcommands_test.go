@@ -77,7 +77,7 @@ func (h *history) randomCommand() Command {
 		}
 		return &SetSize{ID: h.randomShare(), Kind: kind, Size: h.randomSize(), Task: cairn.TaskID(h.uniqueID("t"))}
 	case 5:
-		return &RevertShare{ID: h.randomShare(), Snapshot: h.randomSnapshot(), Task: cairn.TaskID(h.uniqueID("t"))}
+		return &RevertShare{ID: h.randomShare(), Snapshot: h.randomSnapshot(), Task: cairn.TaskID(h.uniqueID("t")), DeleteThrough: h.randomSnapshot()}
 	case 6:
 		c := &StopTask{Share: h.randomShare()}
 		if task := h.a.View().Task(c.Share); task != nil {
@@ -208,6 +208,9 @@ func (h *history) randomGroupSnapshotCommand(group cairn.GroupID) Command {
 	}
 	if h.withProbability(50) {
 		c := &RevertGroup{Snapshot: id}
+		for other := range v.GroupSnapshots(groupSnap.Group) {
+			c.Delete = append(c.Delete, other.Snapshots...)
+		}
 		for i := range groupSnap.Snapshots {
 			c.Tasks = append(c.Tasks, cairn.TaskID(h.uniqueID("t")+"-"+strconv.Itoa(i)))
 		}

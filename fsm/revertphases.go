@@ -9,6 +9,7 @@ import "github.com/cairn-storage/cairn"
 //	         operator aborts the revert of all members.
 //	commit   All nodes have passed, and one command clears CheckOnly for all members. From
 //	         then on no member is served until its current active replica has reverted.
+//	         The same command deletes the newer snapshots that a pool cannot retain.
 
 // checkRevertIsPossible rejects a revert if a known fault would prevent the active replica from
 // carrying it out.
@@ -57,7 +58,11 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 		}
 		passed = passed && active.Settled() && active.Want.Keep == (cairn.Divergence{})
 	}
-	if !passed {
+	if !passed || len(all) == 0 {
+		return
+	}
+	if err := tx.deleteSnapshotsForRevert(all); err != nil {
+		tx.abortRevert(id, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultInUse, Message: err.Error()})
 		return
 	}
 	for _, s := range all {

@@ -3,9 +3,9 @@ package fsm
 import "github.com/cairn-storage/cairn"
 
 // canRejectRevert reports whether the active replica has found that its pool lacks the space for a
-// user's revert.
+// user's revert. A revert that has deleted snapshots waits for the space instead.
 func (r *report) canRejectRevert(task *cairn.Task) bool {
-	return r.hasVersion(RejectRevertVersion) && r.replica.ID == r.share.Active &&
+	return r.hasVersion(RejectRevertVersion) && r.replica.ID == r.share.Active && task.DeleteThrough == 0 &&
 		r.replica.Have.Fault.Code == cairn.FaultNoRevert && r.replica.Want.Revert == task.Snapshot
 }
 

@@ -148,7 +148,10 @@ var verbs = map[string]func(*story, *args) Command{
 		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"revert": func(s *story, a *args) Command {
-		return &RevertShare{cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.positionalArg(1)), s.nextTaskID(a)}
+		return &RevertShare{
+			ID: cairn.ShareID(a.positionalArg(0)), Snapshot: cairn.SnapshotID(a.positionalArg(1)), Task: s.nextTaskID(a),
+			DeleteThrough: cairn.SnapshotID(a.takeValue("through", "")), NewestOnly: a.hasFlag("newest-only"),
+		}
 	},
 	"update": func(s *story, a *args) Command {
 		c := &UpdateShare{ID: cairn.ShareID(a.positionalArg(0)), SetMetadata: a.takePrefixed("set")}

@@ -41,6 +41,7 @@ const (
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
 	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
+	RevertToAnyVersion             = 8 // a revert may have any snapshot as its target
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
 	SharedSnapshotsVersion         = 8 // snapshots on dir pools may share data with their replica
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained

@@ -32,3 +32,31 @@ func TestShareIsReadableRightAfterRevert(t *testing.T) {
 		}
 	}
 }
+
+// TestRevertToOlderSnapshotSurvivesFailover reverts past a newer snapshot and then kills the active
+// replica's node. The standby must serve the reverted data and still have the newer snapshot.
+func TestRevertToOlderSnapshotSurvivesFailover(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	s := c.createReplicatedShare("docs", 2)
+	for _, name := range []string{"before-upgrade", "hourly"} {
+		s.writeFile("file", name)
+		s.mustRun(nil, "snapshot", "create", "docs", name)
+	}
+	s.writeFile("file", "damaged")
+	s.awaitNoReplicationLag()
+	s.mustRun(nil, "share", "revert", "docs", "before-upgrade", "--yes")
+	s.expectFile("file", "before-upgrade")
+	s.awaitNoReplicationLag()
+
+	old := s.activeServer()
+	s.mustSucceed(old.Kill())
+	s.writeFile("other", "written after the failover")
+	s.expectFile("file", "before-upgrade")
+	s.mustSucceed(old.Start())
+	s.awaitReplicasInSync(2)
+
+	s.mustRun(nil, "share", "revert", "docs", "hourly", "--yes")
+	s.mustRun(nil, "share", "promote", "docs")
+	s.expectFile("file", "hourly")
+}

@@ -34,6 +34,7 @@ type fleet struct {
 	lastBase                        cairn.SnapshotID // Base of the last stream.
 	open                            func(*fleetNode) drivers.Pool
 	driver                          string           // Driver name for added nodes; "" means that of the first node.
+	protocol                        cairn.Protocol   // Protocol of the exporters; "" means WebDAV.
 	onPull                          func(*fleetNode) // Called before a pull request from the given node is answered.
 }
 
@@ -134,7 +135,7 @@ func (f *fleet) restartNode(m *fleetNode) {
 	m.actor = New(Config{
 		Node: m.id, Viewer: m.viewer, Applier: f.testState, Puller: directPuller{f, m}, Asker: directPuller{f, m}, Now: f.now,
 		Pools:     map[cairn.PoolID]drivers.Pool{cairn.MakePoolID(m.id, "data"): m.pool},
-		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: m.exporter},
+		Exporters: map[cairn.Protocol]drivers.Exporter{cmp.Or(f.protocol, cairn.ProtocolWebDAV): m.exporter},
 	})
 }
 

@@ -53,7 +53,17 @@ func (l lineage) isAheadOfActive() bool {
 // replicas have. Some drivers would accept such a stream and store the snapshot out of order, and
 // the next transfer would have to delete it again.
 func (l lineage) isOfferOutOfOrder() bool {
-	return slices.ContainsFunc(snapshotsAfter(l.object, l.offer.Base), func(id cairn.SnapshotID) bool { return slices.Contains(l.offer.Keep, id) })
+	return !l.isOfferAfterRevert() &&
+		slices.ContainsFunc(snapshotsAfter(l.object, l.offer.Base), func(id cairn.SnapshotID) bool { return slices.Contains(l.offer.Keep, id) })
+}
+
+// isOfferAfterRevert reports whether the stream contains a newer sync point but does not start from
+// the standby's newest one, although the active replica has that too. A revert on the active
+// replica has then detached it.
+func (l lineage) isOfferAfterRevert() bool {
+	newest := newestSyncPoint(snapshotsAfter(l.object, l.offer.Base))
+	_, isSyncPoint := ParseSyncPoint(l.offer.Snapshot)
+	return isSyncPoint && l.offer.Snapshot > newest && slices.Contains(l.offer.Keep, newest) && l.divergentSyncPoint() == ""
 }
 
 // needsSnapshotRefetch reports whether the standby must delete user snapshots and fetch them again

@@ -46,7 +46,7 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 	}
 	source := readySnapshotIDs(object.Snapshots)
-	offer, found, err := a.chooseOfferWithFreshView(ctx, view, source, request)
+	offer, found, err := a.chooseOfferWithFreshView(ctx, view, sendableSnapshotIDs(object.Snapshots, view, request.Standby), request)
 	if err != nil {
 		return Offer{}, nil, err
 	}
@@ -115,6 +115,27 @@ func wantedSnapshots(v *fsm.View, id cairn.ReplicaID) map[cairn.SnapshotID]bool 
 		}
 	}
 	return wanted
+}
+
+// sendableSnapshotIDs is readySnapshotIDs without the snapshots that a revert has detached, unless
+// the standby should have them. The next stream then starts from the revert's target or an older
+// snapshot. Nothing is omitted while the newest sync point is itself detached: the standby keeps
+// what it has until there is a newer one.
+func sendableSnapshotIDs(snapshots []drivers.SnapshotObject, v *fsm.View, standby cairn.ReplicaID) []cairn.SnapshotID {
+	all := readySnapshotIDs(snapshots)
+	newest := newestSyncPoint(all)
+	omitted := make(map[cairn.SnapshotID]bool)
+	for _, s := range snapshots {
+		if !s.Detached {
+			continue
+		}
+		if s.ID == newest {
+			return all
+		}
+		i := v.Instance(s.ID, standby)
+		omitted[s.ID] = i == nil || i.Want != cairn.Present
+	}
+	return slices.DeleteFunc(all, func(id cairn.SnapshotID) bool { return omitted[id] })
 }
 
 // readySnapshotIDs returns the IDs of the complete snapshots, oldest first.

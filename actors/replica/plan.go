@@ -140,8 +140,13 @@ func planSteps(w *Want, h *observation) ([]Step, error) {
 	if h.NeedsTuning {
 		steps = append(steps, Step{Op: OpTune})
 	}
+	// Delete snapshots before a revert, so that ZFS can roll back instead of replacing the dataset.
+	snapshots := planSnapshots(w, h)
+	if w.Replica.Want.Revert != "" && !slices.ContainsFunc(snapshots, func(s Step) bool { return s.Op != OpDeleteSnapshot }) {
+		steps, snapshots = append(steps, snapshots...), nil
+	}
 	steps = append(steps, planRevertOrResize(w, h)...)
-	steps = append(steps, planSnapshots(w, h)...)
+	steps = append(steps, snapshots...)
 	return append(steps, planReplication(w, h)...), nil
 }
 

@@ -140,6 +140,9 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 	// failpoint: receiving
 	err := receiver.Receive(ctx, spec, io.TeeReader(r, progressWriter{f.subject}))
 	// failpoint: received
+	if errors.Is(err, cairn.ErrPrecondition) && offer.Base != "" && l.isOfferAfterRevert() {
+		return rewind.followRevert(ctx, l, err)
+	}
 	if offer.Base != "" && (errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrNoSpace) && f.canFreeSpaceByReverting(ctx, offer.Base)) {
 		return rewind.rollBackToSnapshot(ctx, object, offer.Base, err)
 	}

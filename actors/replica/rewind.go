@@ -174,6 +174,21 @@ func (r rewinder) rollBackToSnapshot(ctx context.Context, object drivers.Object,
 	return &rolledBackError{base, cause}
 }
 
+// followRevert reverts the standby's live data to the base of the stream that follows a revert of
+// the active replica. It deletes no sync point, so the standby can still take over if the stream
+// never arrives. If the pool cannot do that because clients read a snapshot, the standby rolls back
+// in the usual way.
+func (r rewinder) followRevert(ctx context.Context, l lineage, cause error) error {
+	err := r.syncPoints.revertToReceivedSnapshot(ctx, l.offer.Base)
+	switch {
+	case errors.Is(err, cairn.ErrInUse):
+		return r.rollBackToSnapshot(ctx, l.object, l.offer.Base, cause)
+	case err != nil:
+		return fmt.Errorf("follow the revert to %s: %w", l.offer.Base, err)
+	}
+	return &rolledBackError{l.offer.Base, cause}
+}
+
 // sortSnapshotsForDeletion orders snapshots so that an interrupted deletion leaves a safe state.
 // User snapshots are deleted newest first, which leaves no gaps. The newest sync point is deleted
 // after all other sync points. Otherwise the standby would report an older sync point as its

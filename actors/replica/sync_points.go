@@ -67,9 +67,8 @@ func (p syncPointManager) mayDifferFromSnapshot(ctx context.Context, snap cairn.
 	return changed > 0, err
 }
 
-// revertToReceivedSnapshot reverts the standby's live data to newest, the last snapshot that it
-// received.
-func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, newest cairn.SnapshotID) error {
+// revertToReceivedSnapshot reverts the standby's live data to a snapshot that it received.
+func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, snap cairn.SnapshotID) error {
 	row := p.want.Replica
 	pool := p.pool()
 	receiver, receives := pool.(drivers.Receiver)
@@ -80,10 +79,10 @@ func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, newest c
 	if err := p.discardPartialStream(ctx, receiver); err != nil {
 		return err
 	}
-	if differs, err := p.mayDifferFromSnapshot(ctx, newest); err != nil || !differs {
+	if differs, err := p.mayDifferFromSnapshot(ctx, snap); err != nil || !differs {
 		return err
 	}
-	return reverter.Revert(ctx, p.id, row.Epoch, newest)
+	return reverter.Revert(ctx, p.id, row.Epoch, snap)
 }
 
 // requestDivergedSnapshot asks the state machine to order a snapshot of data that only this replica

@@ -27,6 +27,11 @@ func (c *syncScheduler) observeSyncPoints(ctx context.Context, sender drivers.Se
 		have.SyncDue = have.HasUnusedSyncPoints
 		return nil
 	}
+	// End the interval during a revert, so that a sync point follows as soon as the share is
+	// exported again. Until the standbys have that sync point, a failover undoes the revert.
+	if row.Want.Revert != "" || deferred && c.isDue {
+		c.endSyncInterval()
+	}
 	source := readySnapshotIDs(have.Object.Snapshots)
 	have.SyncPoint = newestSyncPoint(source)
 	have.HasUnusedSyncPoints = len(filterSyncPoints(source)) > len(c.syncPointsToRetain(c.view, row, source))
@@ -88,12 +93,23 @@ func (c *syncScheduler) startSyncIntervalIfDue() bool {
 	return true
 }
 
+// endSyncInterval makes a sync point due in the next pass.
+func (c *syncScheduler) endSyncInterval() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.intervalStarts, c.id)
+}
+
 // timeUntilNextSync returns the remainder of the sync interval. If the pass overran the interval,
 // it returns a full one, so that clients whose writes pause for each sync point can make progress.
 func (c *syncScheduler) timeUntilNextSync() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if left := c.want.Interval - c.cfg.Now().Sub(c.intervalStarts[c.id]); left > 0 {
+	start, isStarted := c.intervalStarts[c.id]
+	if !isStarted {
+		return min(c.want.Interval, time.Second)
+	}
+	if left := c.want.Interval - c.cfg.Now().Sub(start); left > 0 {
 		return left
 	}
 	return c.want.Interval

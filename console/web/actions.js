@@ -51,7 +51,7 @@ export const actions = {
   revert: {
     minRole: 'member', label: 'Revert', call: 'ShareService/RevertShare',
     title: on => `Revert ${on.name} to ${on.snapshot}`,
-    about: 'Clients have no access during the revert.',
+    about: 'Clients have no access during the revert. Newer snapshots are retained. If a ZFS pool would have to delete them, use the command below.',
     risk: on => `${on.name} will lose all changes since snapshot ${on.snapshot}`,
     request: on => ({ share: on.id, snapshot: on.snapshot }),
     cliArgs: on => [kindName(on), 'revert', bareName(on), on.snapshot, ...on.flags],

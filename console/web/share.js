@@ -99,8 +99,8 @@ function renderSnapshots(snapshots, shareButton) {
   if (!snapshots.length) return h('p', { class: 'empty' }, 'No snapshots yet.');
   const newest = snapshots.sort((a, b) => b.createdAt.localeCompare(a.createdAt));
   return [
-    renderTable('Snapshots', ['Name', 'Created', 'State', ''], newest.slice(0, 100).map((one, i) => [
-      one.name, formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status), i === 0 && shareButton(actions.revert, { snapshot: one.name }),
+    renderTable('Snapshots', ['Name', 'Created', 'State', ''], newest.slice(0, 100).map(one => [
+      one.name, formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status), one.status === 'available' && !one.diverged && shareButton(actions.revert, { snapshot: one.name }),
     ])),
     newest.length > 100 && h('p', { class: 'small' }, `and ${newest.length - 100} older ones`),
   ];

@@ -63,6 +63,8 @@ var poolClauses = []clause{
 	{name: "group snapshot: all or none", offered: isGroupSnapshotter, run: (*poolCase).testGroupSnapshotIsAtomic},
 	{name: "seal: rejects writes until unsealed", offered: canSetReadOnly, run: (*poolCase).testSealBlocksWritesUntilUnseal},
 	{name: "send: what is sent is what is received", offered: canSendAndReceive, run: (*poolCase).testSendAndReceive},
+	{name: "send: continues after a revert to an older snapshot", offered: canSendAndReceive, run: (*poolCase).testSendAfterRevert},
+	{name: "send: archives continue after a revert to an older snapshot", offered: canSendAcrossDrivers, run: (*poolCase).testExchangeAfterRevert},
 	{name: "send: a missing base fails before the first byte", offered: canSendAndReceive, run: (*poolCase).testSendFromMissingBase},
 	{name: "send: the snapshot is pinned during a send", offered: canSendAndReceive, run: (*poolCase).testSendPinsSnapshot},
 	{name: "send: changed is 0 only if nothing has changed", offered: canSendAndReceive, run: (*poolCase).testChangedDetectsWrites},

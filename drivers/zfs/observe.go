@@ -353,7 +353,7 @@ func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.
 		default:
 			continue
 		}
-		snap := drivers.SnapshotObject{ID: id, Order: uint64(r.intValue("createtxg"))}
+		snap := drivers.SnapshotObject{ID: id, Order: uint64(r.intValue("createtxg")), Detached: f.datasetOf(r)["name"] != f.row["name"]}
 		if dataset := f.datasetOf(r); object.Ready && isAccessible(dataset) && r["cairn:snapshot"] != "" {
 			snap.Ready, snap.Root = true, f.exportPathIn(snapshotDir(dataset, r))
 		}

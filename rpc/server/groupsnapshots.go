@@ -221,6 +221,11 @@ func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupReque
 			for range groupSnap.Snapshots {
 				c.Tasks = append(c.Tasks, cairn.TaskID(newID()))
 			}
+			for _, id := range req.GetDeleteSnapshots() {
+				if snap := v.Snapshot(cairn.SnapshotID(id)); snap != nil && v.CommandVersion() >= fsm.RevertToAnyVersion {
+					c.Delete = append(c.Delete, snap.ID)
+				}
+			}
 			return c, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.RevertGroup{Snapshot: cairn.GroupSnapshotID(id)} },

@@ -133,7 +133,16 @@ func (s *shareService) RevertShare(ctx context.Context, req *pb.RevertShareReque
 				return nil, err
 			}
 			task.Snapshot = snap.ID
-			return command(share.ID), nil
+			c := &fsm.RevertShare{ID: share.ID, Snapshot: snap.ID, Task: task.ID}
+			// Before that version, the state machine applies this rule to every revert.
+			c.NewestOnly = req.GetNewestOnly() && v.CommandVersion() >= fsm.RevertToAnyVersion
+			for _, newer := range v.SnapshotsDeletedByRevert(snap) {
+				if v.CommandVersion() < fsm.RevertToAnyVersion || !slices.Contains(req.GetDeleteSnapshots(), string(newer.ID)) {
+					break
+				}
+				c.DeleteThrough = newer.ID
+			}
+			return c, nil
 		}, command)
 	if err != nil {
 		return nil, err

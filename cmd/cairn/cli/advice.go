@@ -24,6 +24,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseGroupHasMembers:   "use `cairn group remove`, or add --with-members",
 	cairn.CauseGroupHasSnapshots: "add --snapshots",
 	cairn.CauseInGroupSnapshot:   "run: `cairn group snapshot delete {group} {snapshot} --project {project}`",
+	cairn.CauseRevertDeletes:     "add --snapshots",
 	cairn.CauseQuotaLimit:        "run: `cairn quota set {project} --{limit} {needed}`",
 	cairn.CauseNoPoolFits:        "see: `cairn placement explain --size {size}B`",
 	cairn.CauseRestoreTooSmall:   "--size sets the size",

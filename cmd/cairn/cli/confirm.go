@@ -1,9 +1,9 @@
 package cli
 
 import (
-	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"strings"
 )
 
@@ -51,8 +51,14 @@ func (a *App) readLine(ctx context.Context) (string, error) {
 	lines := make(chan string, 1)
 	go func() {
 		// A read error such as EOF leaves the answer empty, which does not confirm.
-		line, _ := bufio.NewReader(a.Stdin).ReadString('\n')
-		lines <- line
+		// Do not read ahead, because a second question may follow.
+		var line []byte
+		for b := make([]byte, 1); b[0] != '\n'; line = append(line, b[0]) {
+			if _, err := io.ReadFull(a.Stdin, b); err != nil {
+				break
+			}
+		}
+		lines <- string(line)
 	}()
 	select {
 	case line := <-lines:

@@ -174,7 +174,19 @@ func (srv *fakeServer) ResizeShare(_ context.Context, in *pb.ResizeShareRequest)
 	})
 }
 
+// RevertShare has to delete two snapshots if the target is "old". If it is "busy", a third appears
+// after the first request.
 func (srv *fakeServer) RevertShare(_ context.Context, in *pb.RevertShareRequest) (*pb.RevertShareResponse, error) {
+	rejection := func(ids, names string) error {
+		err := fmt.Errorf("share/docs: the revert would delete %s: %w", names, cairn.ErrPrecondition)
+		return errs.ToStatus(cairn.CauseRevertDeletes.Wrap(err, ids, names))
+	}
+	switch target := in.GetSnapshot(); {
+	case (target == "old" || target == "busy") && len(in.GetDeleteSnapshots()) == 0:
+		return nil, rejection("p1 p2", "docs/monday docs/tuesday")
+	case target == "busy":
+		return nil, rejection("p1 p2 p3", "docs/monday docs/tuesday docs/wednesday")
+	}
 	return withLock(srv, func() (*pb.RevertShareResponse, error) {
 		share, err := srv.startTask(in.GetShare(), in.GetMutation().GetDryRun(), &pb.Task{Kind: "revert", Snapshot: beforeID},
 			func(row *pb.Share) { row.Task.State = "succeeded" })

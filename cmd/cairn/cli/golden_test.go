@@ -48,7 +48,7 @@ func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriv
 	case "tty":
 		r.terminals = strings.Join(arg.Vals, " ")
 	case "stdin":
-		r.stdin = arg.Vals[0] + "\n"
+		r.stdin = strings.Join(arg.Vals, "\n") + "\n"
 	case "nightly": // This option adds daily snapshots to the share "docs".
 		srv.addNightlySnapshots()
 	case "stuck":

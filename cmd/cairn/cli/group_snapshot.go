@@ -191,11 +191,12 @@ func (a *App) newGroupSnapshotDeleteCmd() *cobra.Command {
 }
 
 func (a *App) newGroupSnapshotRevertCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
+	var canDelete bool
+	cmd := a.newCommand(commandSpec{
 		use: "revert", args: groupSnapshotArgs, short: "Revert all members of a group to a snapshot",
-		long: `Revert the data of all members of a group to a group snapshot. It must be the newest snapshot of each member. Later changes
-are lost, so the command asks for confirmation; without a terminal, pass --yes. If one member cannot be reverted, such as an
-attached volume, none is. ` + groupSnapshotHelp,
+		long: `Revert the data of all members of a group to any of its group snapshots. Later changes are lost, so the command asks for
+confirmation; without a terminal, pass --yes. If one member cannot be reverted, such as an attached volume, none is.
+` + groupSnapshotHelp + revertSnapshotsHelp,
 		example:  "cairn group snapshot revert shop before-upgrade",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -204,12 +205,17 @@ attached volume, none is. ` + groupSnapshotHelp,
 				return err
 			}
 			in := &pb.RevertGroupRequest{Mutation: r.newMutationOptions(), Snapshot: name, Group: group}
-			resp, err := r.RevertGroup(ctx, in)
+			var resp *pb.RevertGroupResponse
+			deletions, err := r.sendRevert(ctx, canDelete, func(confirmed []string) (err error) {
+				in.DeleteSnapshots = confirmed
+				resp, err = r.RevertGroup(ctx, in)
+				return err
+			})
 			if err != nil {
 				return err
 			}
 			reverted := resp.GetGroup()
-			if !r.printIfDryRun("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
+			if !r.printIfDryRun("revert %s to snapshot %s%s", groupRef(reverted.GetName()), name, deletions) {
 				if err := r.waitForOperation(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
 					return err
 				}
@@ -221,4 +227,6 @@ attached volume, none is. ` + groupSnapshotHelp,
 			return r.print(res)
 		},
 	})
+	cmd.Flags().BoolVar(&canDelete, "snapshots", false, revertSnapshotsUsage)
+	return cmd
 }

@@ -55,10 +55,11 @@ func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) err
 }
 
 func (a *App) newShareRevertCmd(n shareKind) *cobra.Command {
-	return n.newCommand(a, commandSpec{
-		use: "revert", args: []arg{shareArg, {"SNAPSHOT", completeSnapshots}}, short: "Revert a share to its newest snapshot",
-		long: `Revert the data of a share to its newest snapshot. Later changes are lost, so the command asks for confirmation; without a
-terminal, pass --yes. Clients cannot use the share meanwhile.`,
+	var canDelete bool
+	cmd := n.newCommand(a, commandSpec{
+		use: "revert", args: []arg{shareArg, {"SNAPSHOT", completeSnapshots}}, short: "Revert a share to a snapshot",
+		long: `Revert the data of a share to any of its snapshots. Later changes are lost, so the command asks for confirmation; without a
+terminal, pass --yes. Clients cannot use the share meanwhile.` + revertSnapshotsHelp,
 		example:  "cairn share revert docs before",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -67,12 +68,17 @@ terminal, pass --yes. Clients cannot use the share meanwhile.`,
 				return err
 			}
 			in := &pb.RevertShareRequest{Mutation: r.newMutationOptions(), Share: name, Snapshot: args[1]}
-			resp, err := r.RevertShare(ctx, in)
+			var resp *pb.RevertShareResponse
+			deletions, err := r.sendRevert(ctx, canDelete, func(confirmed []string) (err error) {
+				in.DeleteSnapshots = confirmed
+				resp, err = r.RevertShare(ctx, in)
+				return err
+			})
 			if err != nil {
 				return err
 			}
 			share := resp.GetShare()
-			if !r.printIfDryRun("revert %s to snapshot %s", shareRef(share), args[1]) {
+			if !r.printIfDryRun("revert %s to snapshot %s%s", shareRef(share), args[1], deletions) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err
 				}
@@ -80,6 +86,8 @@ terminal, pass --yes. Clients cannot use the share meanwhile.`,
 			return r.print(shareView.newRowResult(share))
 		},
 	})
+	cmd.Flags().BoolVar(&canDelete, "snapshots", false, revertSnapshotsUsage)
+	return cmd
 }
 
 func (a *App) newShareRenameCmd(n shareKind) *cobra.Command {

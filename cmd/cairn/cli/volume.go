@@ -67,8 +67,8 @@ snapshots. If a pool needs the space earlier, deleted volumes are purged oldest 
 immediately, even for a volume that is already deleted.`), a.newShareRestoreCmd(n),
 		withHelp(a.newShareExtendCmd(n), `Extend a volume to SIZE, or by SIZE if it begins with a plus sign. The volume may be attached; the host sees the new size when it
 reconnects. A volume cannot shrink.`),
-		withHelp(a.newShareRevertCmd(n), `Revert the data of a volume to its newest snapshot. Later changes are lost, so the command asks for confirmation; without a
-terminal, pass --yes. It refuses while the volume is attached.`),
+		withHelp(a.newShareRevertCmd(n), `Revert the data of a volume to any of its snapshots. Later changes are lost, so the command asks for confirmation; without a
+terminal, pass --yes. It refuses while the volume is attached.`+revertSnapshotsHelp),
 		withHelp(a.newShareRenameCmd(n), "Rename a volume. Its ID and the URLs of its attachments do not change."),
 		a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareMoveCmd(n), a.newShareSetCmd(n),
 		withHelp(a.newShareManageCmd(n), `Manage a disk that exists on a pool as a volume, and keep its data. On an lvm pool the object is a logical volume, in the pool's

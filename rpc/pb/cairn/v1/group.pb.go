@@ -1726,9 +1726,12 @@ type RevertGroupRequest struct {
 	// ID or name of the group. Required if snapshot is a name.
 	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
-	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// IDs of the members' newer snapshots that the revert may delete, as in RevertShareRequest. If a
+	// member is on ZFS, the newer group snapshots are deleted on all members.
+	DeleteSnapshots []string `protobuf:"bytes,5,rep,name=delete_snapshots,json=deleteSnapshots,proto3" json:"delete_snapshots,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RevertGroupRequest) Reset() {
@@ -1787,6 +1790,13 @@ func (x *RevertGroupRequest) GetProject() string {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *RevertGroupRequest) GetDeleteSnapshots() []string {
+	if x != nil {
+		return x.DeleteSnapshots
+	}
+	return nil
 }
 
 // RevertGroupResponse holds the group, whose members are being reverted.
@@ -2148,12 +2158,13 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x90\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xbb\x01\n" +
 	"\x12RevertGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\"v\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12)\n" +
+	"\x10delete_snapshots\x18\x05 \x03(\tR\x0fdeleteSnapshots\"v\n" +
 	"\x13RevertGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +

@@ -62,8 +62,7 @@ type GroupServiceClient interface {
 	ListGroupSnapshots(ctx context.Context, in *ListGroupSnapshotsRequest, opts ...grpc.CallOption) (*ListGroupSnapshotsResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error)
-	// RevertGroup reverts all members to a group snapshot, which must be the newest snapshot of each
-	// member. If one member cannot be reverted, none is.
+	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
 	RevertGroup(ctx context.Context, in *RevertGroupRequest, opts ...grpc.CallOption) (*RevertGroupResponse, error)
 	// PromoteGroup promotes a standby of each member, without data loss. The members switch
 	// atomically once every standby has all writes. Otherwise none switches.
@@ -218,8 +217,7 @@ type GroupServiceServer interface {
 	ListGroupSnapshots(context.Context, *ListGroupSnapshotsRequest) (*ListGroupSnapshotsResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error)
-	// RevertGroup reverts all members to a group snapshot, which must be the newest snapshot of each
-	// member. If one member cannot be reverted, none is.
+	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
 	RevertGroup(context.Context, *RevertGroupRequest) (*RevertGroupResponse, error)
 	// PromoteGroup promotes a standby of each member, without data loss. The members switch
 	// atomically once every standby has all writes. Otherwise none switches.

@@ -1422,8 +1422,14 @@ type RevertShareRequest struct {
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// ID or name of the share's newest snapshot.
-	Snapshot      string `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of an available snapshot of the share.
+	Snapshot string `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// IDs of the newer snapshots that the revert may delete. If it would have to delete another one,
+	// the request fails with the cause REVERT_DELETES_SNAPSHOTS, which lists all of them. A listed
+	// snapshot is retained if the pools can retain it.
+	DeleteSnapshots []string `protobuf:"bytes,5,rep,name=delete_snapshots,json=deleteSnapshots,proto3" json:"delete_snapshots,omitempty"`
+	// Reject the request unless the snapshot is the share's newest, as Manila and Cinder do.
+	NewestOnly    bool `protobuf:"varint,6,opt,name=newest_only,json=newestOnly,proto3" json:"newest_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1484,6 +1490,20 @@ func (x *RevertShareRequest) GetSnapshot() string {
 		return x.Snapshot
 	}
 	return ""
+}
+
+func (x *RevertShareRequest) GetDeleteSnapshots() []string {
+	if x != nil {
+		return x.DeleteSnapshots
+	}
+	return nil
+}
+
+func (x *RevertShareRequest) GetNewestOnly() bool {
+	if x != nil {
+		return x.NewestOnly
+	}
+	return false
 }
 
 // RevertShareResponse holds the share with its running task.
@@ -3208,12 +3228,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x13ResizeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x90\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xdc\x01\n" +
 	"\x12RevertShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"v\n" +
+	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\x12)\n" +
+	"\x10delete_snapshots\x18\x05 \x03(\tR\x0fdeleteSnapshots\x12\x1f\n" +
+	"\vnewest_only\x18\x06 \x01(\bR\n" +
+	"newestOnly\"v\n" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +

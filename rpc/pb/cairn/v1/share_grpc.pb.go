@@ -64,7 +64,8 @@ type ShareServiceClient interface {
 	// ResizeShare extends or shrinks a share. Shrinking below the used size changes nothing, and the
 	// task fails with the used size.
 	ResizeShare(ctx context.Context, in *ResizeShareRequest, opts ...grpc.CallOption) (*ResizeShareResponse, error)
-	// RevertShare reverts the data to the newest snapshot. All later writes are lost.
+	// RevertShare reverts the data to a snapshot. All later writes are lost. Newer snapshots are
+	// retained, unless a replica is on ZFS; see RevertShareRequest.delete_snapshots.
 	RevertShare(ctx context.Context, in *RevertShareRequest, opts ...grpc.CallOption) (*RevertShareResponse, error)
 	// UpdateShare renames a share or changes its description and metadata.
 	UpdateShare(ctx context.Context, in *UpdateShareRequest, opts ...grpc.CallOption) (*UpdateShareResponse, error)
@@ -297,7 +298,8 @@ type ShareServiceServer interface {
 	// ResizeShare extends or shrinks a share. Shrinking below the used size changes nothing, and the
 	// task fails with the used size.
 	ResizeShare(context.Context, *ResizeShareRequest) (*ResizeShareResponse, error)
-	// RevertShare reverts the data to the newest snapshot. All later writes are lost.
+	// RevertShare reverts the data to a snapshot. All later writes are lost. Newer snapshots are
+	// retained, unless a replica is on ZFS; see RevertShareRequest.delete_snapshots.
 	RevertShare(context.Context, *RevertShareRequest) (*RevertShareResponse, error)
 	// UpdateShare renames a share or changes its description and metadata.
 	UpdateShare(context.Context, *UpdateShareRequest) (*UpdateShareResponse, error)
