@@ -53,6 +53,7 @@ var layers = map[string][]string{
 	"drivers/tree":            {""},
 	"drivers/archive":         {"", "drivers/tree"},
 	"drivers/image":           {""},
+	"drivers/internal/watch":  {"drivers/tree"},
 	"drivers/internal/cow":    {"", "drivers"},
 	"drivers/pooldir":         {"", "drivers"},
 	"drivers/btrfs":           {"", "drivers"},

@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -155,6 +156,9 @@ func (g *workload) readRecords(i int, id cairn.SnapshotID) (list []int64) {
 	root := object.Snapshots[at].Root
 	if strings.HasPrefix(g.urls[i], "nbds") {
 		data, err := os.ReadFile(root)
+		if errors.Is(err, os.ErrNotExist) { // The snapshot is layered.
+			data, err = dir.ReadVolumeSnapshot(filepath.Dir(root))
+		}
 		mustSucceed(g, err)
 		for ; len(data) >= recordSize; data = data[recordSize:] {
 			if n := binary.BigEndian.Uint64(data); n != 0 {

@@ -7,6 +7,7 @@ import "context"
 type Capturer interface {
 	// CaptureSnapshot is Snapshotter.CreateSnapshot for a replica that clients are writing to. The
 	// snapshot has the data as of the pause. It is ready and durable when CaptureSnapshot succeeds.
+	// An incomplete snapshot of the same ID is discarded.
 	CaptureSnapshot(ctx context.Context, spec CaptureSpec) (SnapshotObject, error)
 }
 

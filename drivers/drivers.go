@@ -96,8 +96,8 @@ type Info struct {
 	// Lacks lists capabilities that the driver implements but this machine currently cannot
 	// provide. An entry in Notes gives the reason.
 	Lacks []cairn.Capability
-	// Notes are messages for the operator, such as "no reflink: clones and snapshots are full
-	// copies". Notes that require action start with cairn.WarningPrefix.
+	// Notes are messages for the operator, such as "snapshots with NFS and SMB are
+	// rejected". Notes that require action start with cairn.WarningPrefix.
 	Notes []string
 }
 

@@ -159,9 +159,18 @@ func newCrashFixture(t *testing.T) *fixture {
 
 func (f *fixture) writePoolFile(name, text string) {
 	f.Helper()
-	if err := os.WriteFile(filepath.Join(f.path, name), []byte(text), 0o644); err != nil {
+	if err := replaceFile(filepath.Join(f.path, name), []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}
+}
+
+// replaceFile is os.WriteFile with a new inode, as the WebDAV server writes. Snapshots may link to
+// the old one.
+func replaceFile(path string, data []byte, mode os.FileMode) error {
+	if err := os.WriteFile(path+".new", data, mode); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
 }
 
 func (f *fixture) applyAll(commands []fsm.Command) {

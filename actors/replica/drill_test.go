@@ -63,7 +63,7 @@ func (f *drillFleet) writeFile(name, text string) {
 	mustSucceed(f, err)
 	path := filepath.Join(object.Root, name)
 	mustSucceed(f, os.MkdirAll(filepath.Dir(path), 0o755))
-	mustSucceed(f, os.WriteFile(path, []byte(text), 0o600))
+	mustSucceed(f, replaceFile(path, []byte(text), 0o600))
 }
 
 // newDriller returns a Driller for the standby's node. Its client checks the clone's export and

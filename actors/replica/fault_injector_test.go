@@ -18,6 +18,7 @@ type faultInjector struct {
 	// before and after are optional hooks around every call. An error from a hook becomes the
 	// call's result.
 	before, after func(ctx context.Context, call string) error
+	whilePaused   func() // optional hook that runs while writes are paused for a snapshot
 	// crashAt is the crash point at which the process dies, or 0 for never. After the crash, all
 	// calls fail. There is a point before and after every call and every disk change by the pool.
 	crashAt int
@@ -116,8 +117,16 @@ func (p faultyPool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64
 	return runWithFaults(ctx, p.faults, "revert", func() error { return p.Pool.Revert(ctx, id, epoch, snap) })
 }
 
-func (p faultyPool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return callWithFaults(ctx, p.faults, "snapshot", func() (drivers.SnapshotObject, error) { return p.Pool.CreateSnapshot(ctx, id, epoch, snap) })
+func (p faultyPool) CaptureSnapshot(ctx context.Context, spec drivers.CaptureSpec) (drivers.SnapshotObject, error) {
+	pause := spec.Pause
+	spec.Pause = func() (func() error, error) {
+		resume, err := pause()
+		if err == nil && p.faults.whilePaused != nil {
+			p.faults.whilePaused()
+		}
+		return resume, err
+	}
+	return callWithFaults(ctx, p.faults, "snapshot", func() (drivers.SnapshotObject, error) { return p.Pool.CaptureSnapshot(ctx, spec) })
 }
 
 func (p faultyPool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {

@@ -404,26 +404,23 @@ func TestSnapshotPausesWritesAndLogsDuration(t *testing.T) {
 	f.reconcileShareUntilStable("a")
 	f.putFile("a", "x", "one")
 	url, put := f.fileURL("a", "x"), make(chan int, 1)
-	f.faults.before = func(_ context.Context, call string) error {
-		if call == "snapshot" {
-			go func() {
-				request, _ := http.NewRequest(http.MethodPut, url, strings.NewReader("two"))
-				response, err := f.client.Do(request)
-				if err != nil {
-					put <- 0
-					return
-				}
-				response.Body.Close()
-				put <- response.StatusCode
-			}()
-			select {
-			case status := <-put:
-				return fmt.Errorf("a write got through with status %d", status)
-			case <-time.After(50 * time.Millisecond): // An unblocked write would finish within this time.
-				return nil
+	f.faults.whilePaused = func() {
+		go func() {
+			request, _ := http.NewRequest(http.MethodPut, url, strings.NewReader("two"))
+			response, err := f.client.Do(request)
+			if err != nil {
+				put <- 0
+				return
 			}
+			response.Body.Close()
+			put <- response.StatusCode
+		}()
+		select {
+		case status := <-put:
+			t.Errorf("a write got through with status %d", status)
+			put <- status
+		case <-time.After(50 * time.Millisecond): // An unblocked write would finish within this time.
 		}
-		return nil
 	}
 	f.mustApply(t, newSnapshotCommand("a", "snap1"))
 	f.reconcileShareUntilStable("a")

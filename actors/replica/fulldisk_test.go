@@ -122,7 +122,7 @@ func TestFullDiskSweepResumesReplication(t *testing.T) {
 			t.Parallel()
 			start := func(fullAt int) *dirFleet {
 				f := newDirFleet(t)
-				mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+				mustSucceed(t, replaceFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 				f.disks[node].FillAt(fullAt)
 				f.advanceOneSyncInterval()
 				return f
@@ -160,7 +160,7 @@ func (f *dirFleet) standbyHasData(text string) bool {
 func TestFullPoolPrunesSyncPoints(t *testing.T) {
 	f := newDirFleet(t)
 	write := func(text string) {
-		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte(text), 0o644))
+		mustSucceed(t, replaceFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte(text), 0o644))
 	}
 	points := func() int {
 		object, err := f.nodes["node-1"].pool.Stat(t.Context(), "r1")
@@ -206,7 +206,7 @@ func TestRevertWithoutSpaceAbortsOnlyIfSafe(t *testing.T) {
 	})
 	t.Run("waits if the replica is taking over", func(t *testing.T) {
 		f := newDirFleet(t)
-		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+		mustSucceed(t, replaceFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 		f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
 		f.advanceOneSyncInterval()
 		f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})

@@ -153,10 +153,12 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 		return wrapPoolError("stat", err)
 	}
 	have := observation{Object: &object}
-	if !object.Ready || have.findSnapshot(c.Snapshot) != nil {
+	capturer, captures := c.pool.(drivers.Capturer)
+	// A Capturer discards what an aborted session has prepared.
+	if old := have.findSnapshot(c.Snapshot); !object.Ready || old != nil && (old.Ready || !captures) {
 		return fmt.Errorf("snapshot %s: exists already, from another moment: %w", c.Snapshot, cairn.ErrExists)
 	}
-	if capturer, ok := c.pool.(drivers.Capturer); ok {
+	if captures {
 		return v.startCapture(ctx, c, capturer, isExclusive(view, view.Share(row.Share)))
 	}
 	if root, err := os.Stat(object.Root); err != nil {

@@ -184,7 +184,7 @@ func (s *fileFleet) writeRandomFile(name string, size int) {
 	}
 	path := filepath.Join(s.statReplica(s.View().Share(fleetShare).Active).Root, name)
 	mustSucceed(s, os.MkdirAll(filepath.Dir(path), 0o700))
-	mustSucceed(s, os.WriteFile(path, data, 0o600))
+	mustSucceed(s, replaceFile(path, data, 0o600))
 }
 
 func (s *fileFleet) hashFileTree(root string) string {

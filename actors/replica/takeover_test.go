@@ -141,23 +141,53 @@ func TestPromotionRollsBackIfTargetFails(t *testing.T) {
 	}
 }
 
-// This test uses a real dir pool on a file system that has room for the data once, but not twice.
+// newFleetWithSmallStandby returns a fleet of real dir pools, whose standby has 32 MiB. It must be
+// called in a mount namespace.
+func newFleetWithSmallStandby(t *testing.T, directWrites bool) *dirFleet {
+	f := &dirFleet{base: scratchDir(t)}
+	small := filepath.Join(f.base, "node-2")
+	mustSucceed(t, os.Mkdir(small, 0o700))
+	mustSucceed(t, syscall.Mount("tmpfs", small, "tmpfs", 0, "size=32m"))
+	t.Cleanup(func() { mustSucceed(t, syscall.Unmount(small, syscall.MNT_DETACH)) })
+	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *fleetNode) drivers.Pool {
+		pool, err := dir.Open(t.Context(), dir.Config{
+			Path: filepath.Join(f.base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), DirectWrites: directWrites, Logger: slog.New(slog.DiscardHandler),
+		})
+		mustSucceed(t, err)
+		t.Cleanup(func() { _ = pool.Close() })
+		return pool
+	})
+	return f
+}
+
+// A standby's lagging live data must not keep replaced files once their space is needed.
+func TestFullStandbyFreesOutdatedLiveData(t *testing.T) {
+	runInMountNamespace(t, func(t *testing.T) {
+		f := newFleetWithSmallStandby(t, false)
+		data := filepath.Join(f.base, "node-1/r1/data")
+		mustSucceed(t, replaceFile(filepath.Join(data, "old"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
+		f.advanceOneSyncInterval()
+		object, err := f.nodes["node-2"].pool.Stat(t.Context(), "r2")
+		mustSucceed(t, err)
+		newest := newestSyncPoint(readySnapshotIDs(object.Snapshots))
+		mustSucceed(t, f.nodes["node-2"].pool.(drivers.Reverter).Revert(t.Context(), "r2", object.Epoch, newest))
+		mustSucceed(t, os.Remove(filepath.Join(data, "old")))
+		f.advanceOneSyncInterval()
+		text := strings.Repeat("new", 7<<20)
+		mustSucceed(t, replaceFile(filepath.Join(data, "x"), []byte(text), 0o644))
+		f.advanceOneSyncInterval()
+		f.advanceOneSyncInterval()
+		if !f.standbyHasData(text) {
+			t.Errorf("the standby does not catch up: %+v", f.View().Replica("r2").Have.Fault)
+		}
+	})
+}
+
+// The standby has room for the data once, but not for the copy that a takeover makes.
 func TestStandbyReportsLackOfSpaceForTakeover(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) {
-		base := scratchDir(t)
-		small := filepath.Join(base, "node-2")
-		mustSucceed(t, os.Mkdir(small, 0o700))
-		mustSucceed(t, syscall.Mount("tmpfs", small, "tmpfs", 0, "size=32m"))
-		t.Cleanup(func() { mustSucceed(t, syscall.Unmount(small, syscall.MNT_DETACH)) })
-		f := newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *fleetNode) drivers.Pool {
-			pool, err := dir.Open(t.Context(), dir.Config{
-				Path: filepath.Join(base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler),
-			})
-			mustSucceed(t, err)
-			t.Cleanup(func() { _ = pool.Close() })
-			return pool
-		})
-		mustSucceed(t, os.WriteFile(filepath.Join(base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
+		f := newFleetWithSmallStandby(t, true)
+		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
 		f.advanceOneSyncInterval()
 		if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "of free space") {
 			t.Errorf("obstacle %q", obstacle)

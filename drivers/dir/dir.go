@@ -235,16 +235,18 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 
 // describeSnapshots tells the operator which snapshots are full copies.
 func (p *Pool) describeSnapshots() []string {
-	const others = "snapshots with other protocols, and clones, are full copies"
+	const rejected, copied = "snapshots with NFS and SMB are rejected", "snapshots with iSCSI, and clones, are full copies"
 	switch {
 	case p.reflink:
-		return nil
+		return []string{rejected}
 	case p.directWrites:
-		return []string{"no reflink, and direct_writes is set: clones, snapshots and reverts are full copies"}
-	case p.quota.isEnabled():
-		return []string{"no reflink: snapshots with NBD share unchanged data, and those with WebDAV share one copy of it; " + others}
+		return []string{"no reflink, and direct_writes is set: clones, snapshots and reverts are full copies", rejected}
 	}
-	return []string{"no reflink: snapshots with WebDAV and NBD share unchanged data, so set direct_writes before other programs write into the pool; " + others}
+	shared := "no reflink: snapshots with WebDAV and NBD share unchanged data with the live replica"
+	if p.quota.isEnabled() {
+		shared = "no reflink: snapshots with NBD share unchanged data with the live replica, and those with WebDAV share one copy of it"
+	}
+	return []string{shared + "; set direct_writes before programs on the node write into the pool", copied, rejected}
 }
 
 func (p *Pool) workRoot() string { return filepath.Join(p.path, pooldir.Work) }

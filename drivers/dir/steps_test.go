@@ -66,14 +66,14 @@ func runPoolOperationByName(ctx context.Context, p *dir.Pool, path, op string, a
 	case "snapshot":
 		_, err = p.CreateSnapshot(ctx, id, 2, snap)
 	case "layered-snapshot":
-		_, err = layeredPool{p}.CreateSnapshot(ctx, id, 2, snap)
+		_, err = exclusivePool{p}.CreateSnapshot(ctx, id, 2, snap)
 	case "write-volume":
 		err = writeFirstBlock(ctx, p, path, id, args[1])
 	case "replicate-volume": // The destination is "standby".
 		var stream bytes.Buffer
 		spec.ID, spec.Format = "standby", cairn.FormatBlock
 		if err = p.Send(ctx, id, drivers.SendSpec{Snapshot: snap, Base: cairn.SnapshotID(args[2]), Version: p.StreamVersion()}, &stream); err == nil {
-			err = layeredPool{p}.Receive(ctx, drivers.ReceiveSpec{CreateSpec: spec, Snapshot: snap, Base: cairn.SnapshotID(args[2])}, &stream)
+			err = exclusivePool{p}.Receive(ctx, drivers.ReceiveSpec{CreateSpec: spec, Snapshot: snap, Base: cairn.SnapshotID(args[2])}, &stream)
 		}
 	case "delete-snapshot":
 		err = p.DeleteSnapshot(ctx, id, 2, snap)

@@ -17,39 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func newLayeredHarness(base string) drivertest.Harness {
-	return drivertest.Harness{New: func(t *testing.T) (drivertest.Storage, func()) {
-		s, remove := newStorage(t, base)
-		return layeredStorage{s}, remove
-	}}.OfVolumes()
-}
-
-// layeredStorage opens pools on which all calls are exclusive.
-type layeredStorage struct{ drivertest.Storage }
-
-type layeredPool struct{ *dir.Pool }
-
-func (s layeredStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	p, err := s.Storage.Open(ctx, step)
-	if err != nil {
-		return nil, err
-	}
-	return layeredPool{p.(*dir.Pool)}, nil
-}
-
-func (s layeredStorage) Close(p drivers.Pool) error { return p.(layeredPool).Close() }
-
-func (p layeredPool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return p.CaptureSnapshot(ctx, drivers.CaptureSpec{
-		SnapshotRequest: drivers.SnapshotRequest{Replica: id, Epoch: epoch, Snapshot: snap}, Exclusive: true,
-		Pause: func() (func() error, error) { return func() error { return nil }, nil },
-	})
-}
-
-func (p layeredPool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	spec.Exclusive = true
-	return p.Pool.Receive(ctx, spec, r)
-}
+func newLayeredHarness(base string) drivertest.Harness { return newExclusiveHarness(base).OfVolumes() }
 
 func TestConformanceOfLayeredVolumes(t *testing.T) {
 	drivertest.Conformance(t, newLayeredHarness(inMemoryDir(t)))

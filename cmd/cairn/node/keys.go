@@ -85,7 +85,7 @@ func poolKeyDocs() section {
 			{name: "max_size", format: "a size in quotes", example: `"500GiB"`,
 				description: "Maximum capacity of a `dir` or `btrfs` pool. Default: the whole file system."},
 			{name: "direct_writes", defaultValue: "false",
-				description: "Set it for a `dir` pool if programs on the node write into it. Snapshots are then [full copies](drivers/dir.md#other-programs-that-write-into-the-pool)."},
+				description: "Set it for a `dir` pool if programs on the node write into it. Snapshots are then full copies, which such writes cannot change."},
 			{name: "reserved_percent", format: "a whole number without quotes", example: "10", defaultValue: "0",
 				description: "Percentage of the pool, 0 to 99, that is never allocated to shares."},
 			{name: "over_subscription_percent", defaultValue: "100",
