@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -147,27 +147,22 @@ func (g *workload) checkWriteOrder(gs *cairn.GroupSnapshot) (int64, error) {
 // readRecords returns the record numbers in a snapshot of member i, read directly from the pool.
 func (g *workload) readRecords(i int, id cairn.SnapshotID) (list []int64) {
 	g.Helper()
-	object, err := g.nodes[g.memberNodes[i]].process.Load().pool.Stat(g.Context(), cairn.ReplicaID(fmt.Sprint("r-m", i)))
+	pool := g.nodes[g.memberNodes[i]].process.Load().pool
+	object, err := pool.Stat(g.Context(), cairn.ReplicaID(fmt.Sprint("r-m", i)))
 	mustSucceed(g, err)
 	at := slices.IndexFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == id && s.Ready })
 	if at < 0 {
 		g.Fatalf("%s has no snapshot %s: %+v", object.ID, id, object.Snapshots)
 	}
-	root := object.Snapshots[at].Root
 	if strings.HasPrefix(g.urls[i], "nbds") {
-		data, err := os.ReadFile(root)
-		if errors.Is(err, os.ErrNotExist) { // The snapshot is layered.
-			data, err = dir.ReadVolumeSnapshot(filepath.Dir(root))
-		}
-		mustSucceed(g, err)
-		for ; len(data) >= recordSize; data = data[recordSize:] {
+		for data := g.readVolumeSnapshot(pool, object.ID, object.Snapshots[at]); len(data) >= recordSize; data = data[recordSize:] {
 			if n := binary.BigEndian.Uint64(data); n != 0 {
 				list = append(list, int64(n))
 			}
 		}
 		return list
 	}
-	entries, err := os.ReadDir(root)
+	entries, err := os.ReadDir(object.Snapshots[at].Root)
 	mustSucceed(g, err)
 	for _, entry := range entries {
 		var n int64
@@ -176,6 +171,22 @@ func (g *workload) readRecords(i int, id cairn.SnapshotID) (list []int64) {
 		}
 	}
 	return list
+}
+
+func (g *workload) readVolumeSnapshot(pool drivers.Pool, id cairn.ReplicaID, snap drivers.SnapshotObject) []byte {
+	g.Helper()
+	layered, ok := pool.(drivers.LayeredPool)
+	if !ok {
+		data, err := os.ReadFile(snap.Root)
+		mustSucceed(g, err)
+		return data
+	}
+	volume, err := layered.OpenVolumeSnapshot(g.Context(), id, snap.ID)
+	mustSucceed(g, err)
+	defer volume.Close()
+	data, err := io.ReadAll(io.NewSectionReader(volume, 0, volume.Size()))
+	mustSucceed(g, err)
+	return data
 }
 
 // waitForWrites waits until the given number of additional records has been acknowledged.

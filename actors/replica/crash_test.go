@@ -231,6 +231,9 @@ func (f *fixture) dumpState() string {
 			return err
 		}
 		name, _ := filepath.Rel(f.path, path)
+		if d.Name() == "spare" { // The pool's spare tree is a cache, which may or may not exist.
+			return fs.SkipDir
+		}
 		text := ""
 		if d.Type().IsRegular() && !strings.HasPrefix(d.Name(), ".cairn") {
 			data, err := os.ReadFile(path)
