@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
