@@ -30,12 +30,17 @@ type volumeHost struct {
 // startNBDCluster starts one server and returns a host that trusts the cluster's CA.
 func startNBDCluster(t *testing.T) *volumeHost {
 	t.Helper()
+	return newVolumeHost(startCluster(t, 1))
+}
+
+func newVolumeHost(c *cluster) *volumeHost {
+	t := c.t
+	t.Helper()
 	for _, program := range []string{"nbdcopy", "nbdinfo", "qemu-io", "qemu-img"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install libnbd-bin qemu-utils", program)
 		}
 	}
-	c := startCluster(t, 1)
 	h := &volumeHost{c, t.TempDir()}
 	ca, err := c.CA()
 	c.mustSucceed(err)

@@ -27,7 +27,7 @@ type Reader struct {
 	incremental  bool
 	entries      int
 	omitted      string // the trailer's description of omitted entries
-	applied      tree.Scope
+	applied      *tree.Scope
 	hasHardLinks bool
 }
 
@@ -36,7 +36,7 @@ func (r *Reader) Applied() *tree.Scope {
 	if r.hasHardLinks {
 		return nil
 	}
-	return &r.applied
+	return r.applied
 }
 
 // Open reads a stream's header entry. It returns cairn.ErrCorrupt if the stream does not match
@@ -54,7 +54,7 @@ func Open(r io.Reader, label Label) (*Reader, error) {
 		if got := (Label{h.PAXRecords[recordTo], h.PAXRecords[recordFrom]}); got != label {
 			return nil, fmt.Errorf("stream: contains %q based on %q, want %q based on %q: %w", got.Tree, got.Base, label.Tree, label.Base, cairn.ErrCorrupt)
 		}
-		return &Reader{in: in, version: version, incremental: label.Base != "", entries: 1}, nil
+		return &Reader{in: in, version: version, incremental: label.Base != "", entries: 1, applied: &tree.Scope{}}, nil
 	}
 	return nil, fmt.Errorf("stream: begins with %q, which this binary does not know: %w", tree.Short(h.Name), cairn.ErrCorrupt)
 }
@@ -103,7 +103,7 @@ func (m Missing) String() string {
 // Files of the base are replaced and never modified in place, so they may have hard links
 // elsewhere.
 func (r *Reader) Apply(ctx context.Context, top *tree.Dir, do tree.Do) (Missing, error) {
-	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version, applied: []*tree.Scope{&r.applied}}
+	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version, applied: []*tree.Scope{r.applied}}
 	defer u.at.Close()
 	if err := u.applyAllEntries(r); err != nil {
 		return Missing{}, err
