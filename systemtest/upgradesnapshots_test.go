@@ -19,15 +19,20 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 	if earlier == "" {
 		t.Skip("runs with `make upgrade`")
 	}
-	hasVolumes := exec.CommandContext(t.Context(), earlier, "volume", "list", "--help").Run() == nil
+	help, err := exec.CommandContext(t.Context(), earlier, "--help").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	hasVolumes := bytes.Contains(help, []byte("volume"))
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: !hasVolumes, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 2))
 	docs := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "1GiB", 2)
+	db := &replicatedShare{cluster: c, name: "volume/db"}
 	var h *volumeHost
 	if hasVolumes {
 		h = newVolumeHost(c)
 		c.mustRun(nil, "volume", "create", "db", "--size", "4MiB", "--replicas", "2")
-		(&replicatedShare{cluster: c, name: "volume/db"}).awaitReplicasInSync(2)
+		db.awaitReplicasInSync(2)
 	}
 	contents := make(map[string][]byte)
 	writeSnapshotAndPromote := func() {
@@ -35,13 +40,13 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 		contents[name] = nil
 		docs.writeFile("file", name)
 		c.mustRun(nil, "snapshot", "create", "docs", name)
-		docs.promoteWhenInSync("share")
+		docs.promoteWhenInSync()
 		docs.expectFile("file", name)
 		if h != nil {
 			h.overwriteRange(h.attachVolume(), byte(len(contents)), len(contents)<<16, 1<<20)
 			contents[name] = h.readVolume(h.attachVolume())
 			c.mustRun(nil, "snapshot", "create", "volume/db", name)
-			(&replicatedShare{cluster: c, name: "volume/db"}).promoteWhenInSync("volume")
+			db.promoteWhenInSync()
 			h.expectVolume(contents[name])
 		}
 	}
@@ -67,22 +72,22 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 	}
 	for name, content := range contents {
 		c.mustRun(nil, "share", "revert", "docs", name, "--yes")
-		docs.promoteWhenInSync("share")
+		docs.promoteWhenInSync()
 		docs.expectFile("file", name)
 		if h != nil {
 			c.mustRun(nil, "volume", "detach", "db", "--host", "web1")
 			c.mustRun(nil, "volume", "revert", "db", name, "--yes")
-			(&replicatedShare{cluster: c, name: "volume/db"}).promoteWhenInSync("volume")
+			db.promoteWhenInSync()
 			h.expectVolume(content)
 		}
 	}
 }
 
-// promoteWhenInSync promotes the only standby. noun is "share" or "volume".
-func (s *replicatedShare) promoteWhenInSync(noun string) {
+// promoteWhenInSync promotes the only standby.
+func (s *replicatedShare) promoteWhenInSync() {
 	s.t.Helper()
 	s.awaitReplicasInSync(2)
-	s.mustRun(nil, noun, "promote", filepath.Base(s.name))
+	s.mustRun(nil, "share", "promote", s.name)
 	s.awaitReplicasInSync(2)
 }
 
