@@ -38,6 +38,9 @@ const (
 	// recordHoles is the PAX record that lists the holes to punch in a file. Its presence tells the
 	// receiver to patch its existing file. It exists since format version 4.
 	recordHoles = "CAIRN.holes"
+	// recordMoved is the PAX record that marks a hard link whose target is in the base. Only the
+	// Partial stream format uses it.
+	recordMoved = "CAIRN.moved"
 )
 
 const (
@@ -49,8 +52,9 @@ const (
 	// on anything that it cannot transfer. Use it when the receiver's tree must be identical,
 	// because another kind of incremental stream, such as btrfs send, will be applied to it.
 	Exact = 3
-	// Partial is the stream format that is Version without the unchanged directories. The receiver's
-	// copy of the base must therefore have the attributes of its directories.
+	// Partial is Version without the unchanged directories, and without the contents of moved
+	// files. The receiver's copy of the base must have the attributes of its directories, and the
+	// receiver must set Reader.Base.
 	Partial = 5
 )
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +26,8 @@ type diffHandler interface {
 	// tree has a regular file of the same name, "before" is that file's directory; otherwise it is
 	// nil.
 	onFile(n *tree.Node, at, first *tree.Path, before *tree.Dir) error
+	// onMoved is called instead of onFile for a file that the base has at the path old.
+	onMoved(at, old *tree.Path) error
 	// onSocket is called for every socket, changed or not. Sockets have their own callback because
 	// most stream formats omit them: a socket is useless without the program that listens on it.
 	onSocket(n *tree.Node, at, first *tree.Path, same bool) error
@@ -76,6 +79,8 @@ type comparison struct {
 	// it. oldFirsts does the same for the old tree. The two paths are identical if a file's links
 	// have not changed.
 	firsts, oldFirsts map[tree.ID]*tree.Path
+	// movable returns the result of movableFiles. It is nil if the stream cannot refer to them.
+	movable func() (map[tree.ID]*tree.Path, error)
 }
 
 // compare reports to handler the differences that the given stream version can represent.
@@ -89,6 +94,7 @@ func (d Diff) compare(ctx context.Context, version int, handler diffHandler) err
 		defer c.base.Close()
 		if version >= Partial && !d.DistrustBase {
 			c.scopes[0] = d.Scope
+			c.movable = sync.OnceValues(func() (map[tree.ID]*tree.Path, error) { return movableFiles(ctx, d.Base, d.Scope) })
 		}
 	}
 	if err := unix.Fstat(d.Tree.FD(), &c.next); err != nil {
@@ -113,6 +119,13 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 		return false, c.handler.onSocket(n, at, first, same)
 	case same:
 		return false, nil
+	}
+	if c.movable != nil && first == at && n.Stat.Nlink > 1 {
+		if movable, err := c.movable(); err != nil {
+			return false, err
+		} else if old := movable[tree.IDOf(&n.Stat)]; old != nil {
+			return false, c.handler.onMoved(at, old)
+		}
 	}
 	before, err := c.baseDirContainingFile(n)
 	if err != nil {

@@ -22,6 +22,9 @@ import (
 
 // Reader reads a stream whose header entry has been validated.
 type Reader struct {
+	// Base is an unchanged copy of the base, which Apply needs for an incremental Partial stream.
+	Base *tree.Dir
+
 	in           *tar.Reader
 	version      int
 	incremental  bool
@@ -103,7 +106,7 @@ func (m Missing) String() string {
 // Files of the base are replaced and never modified in place, so they may have hard links
 // elsewhere.
 func (r *Reader) Apply(ctx context.Context, top *tree.Dir, do tree.Do) (Missing, error) {
-	u := &extractor{ctx: ctx, do: do, top: top, at: tree.NewCursor(top), version: r.version, applied: []*tree.Scope{r.applied}}
+	u := &extractor{ctx: ctx, do: do, top: top, base: r.Base, at: tree.NewCursor(top), version: r.version, applied: []*tree.Scope{r.applied}}
 	defer u.at.Close()
 	if err := u.applyAllEntries(r); err != nil {
 		return Missing{}, err
@@ -115,10 +118,11 @@ func (r *Reader) Apply(ctx context.Context, top *tree.Dir, do tree.Do) (Missing,
 // them. Every directory precedes its contents and is verified to be a real directory, so no name
 // can lead outside the tree.
 type extractor struct {
-	ctx context.Context
-	do  tree.Do
-	top *tree.Dir
-	at  *tree.Cursor
+	ctx  context.Context
+	do   tree.Do
+	top  *tree.Dir
+	base *tree.Dir
+	at   *tree.Cursor
 	// names is the path of the current directory. dirs holds the tar headers of the directories on
 	// that path, outermost first. A directory has no header there if it was entered only to remove
 	// an entry. The extractor applies a header's attributes when it leaves the directory.
@@ -139,7 +143,7 @@ func (u *extractor) applyAllEntries(r *Reader) error {
 		if h == nil {
 			break
 		}
-		r.hasHardLinks = r.hasHardLinks || h.Typeflag == tar.TypeLink
+		r.hasHardLinks = r.hasHardLinks || h.Typeflag == tar.TypeLink && h.PAXRecords[recordMoved] == ""
 		if err := u.applyTarEntry(h, r.in); err != nil {
 			return fmt.Errorf("stream: %s: %w", tree.Short(h.Name), err)
 		}
@@ -341,7 +345,10 @@ func (u *extractor) createNonDirEntry(name string, h *tar.Header, in io.Reader) 
 		if err != nil || len(first) == 0 {
 			return errors.Join(err, cairn.ErrCorrupt)
 		}
-		return u.do("make link", func() error { return u.createHardLink(first, name) })
+		if h.PAXRecords[recordMoved] != "" {
+			return u.do("make link", func() error { return u.linkToBase(first, name) })
+		}
+		return u.do("make link", func() error { return u.createHardLink(u.top, first, name) })
 	case tar.TypeSymlink:
 		return u.do("make symbolic link", func() error { return u.at.Dir().MakeLink(name, h.Linkname, &st) })
 	}
@@ -364,8 +371,8 @@ func (u *extractor) createNonDirEntry(name string, h *tar.Header, in io.Reader) 
 	})
 }
 
-func (u *extractor) createHardLink(first []string, name string) error {
-	dir, err := u.top.Reach(first[:len(first)-1])
+func (u *extractor) createHardLink(top *tree.Dir, first []string, name string) error {
+	dir, err := top.Reach(first[:len(first)-1])
 	if err != nil {
 		return err
 	}

@@ -193,9 +193,9 @@ func (o *op) streamSpaceNeeded(spec drivers.ReceiveSpec) pooldir.Cost {
 	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
 }
 
-// unpackStream applies a stream to a directory that holds its base, within the space budget. It does
-// not sync. It records in m the files that could not be transferred, and returns where the result
-// may differ from the base.
+// unpackStream applies a stream to a directory that holds its base, within the space budget. It
+// does not sync. It records in m the files that could not be transferred, and returns where the
+// result may differ from the base.
 func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, to string, r io.Reader) (changes *tree.Scope, err error) {
 	err = o.runCopyWithinSpaceBudget(o.streamSpaceNeeded(spec), func(o *op) error {
 		stream, err := archive.Open(o.budget.Limit(r), archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
@@ -207,6 +207,12 @@ func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, to string, r io.R
 			return err
 		}
 		defer top.Release()
+		if spec.Base != "" {
+			if stream.Base, err = o.openTree(o.snapshotDir(o.id, spec.Base)); err != nil {
+				return err
+			}
+			defer stream.Base.Release()
+		}
 		missing, err := stream.Apply(o.ctx, top, o.runModifyingStep)
 		if err != nil {
 			return err
