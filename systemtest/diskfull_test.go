@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/dav"
+	"github.com/cairn-storage/cairn/chaos/local"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -23,6 +24,7 @@ func TestFullPoolFailsUploadsWithoutDataLoss(t *testing.T) {
 		first, err := c.Prepare()
 		c.mustSucceed(err)
 		mountSmallFS(t, first.PoolDir(), 96<<20)
+		c.useFullCopies(first)
 		c.mustSucceed(c.Cluster.Start(t.Context(), 1))
 		docs := c.createShare("docs", "64MiB")
 		content := bytes.Repeat([]byte("old "), 2<<20)
@@ -54,6 +56,14 @@ func TestFullPoolFailsUploadsWithoutDataLoss(t *testing.T) {
 		c.mustRun(nil, "share", "delete", "docs", "--yes")
 		c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 	})
+}
+
+// useFullCopies makes a prepared server copy all data for each snapshot, which then needs space.
+func (c *cluster) useFullCopies(s *local.Server) {
+	c.t.Helper()
+	text, err := os.ReadFile(s.File)
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(s.File, bytes.Replace(text, []byte("[[pool]]"), []byte("[[pool]]\ndirect_writes = true"), 1), 0o600))
 }
 
 // TestVoterRecoversFromFullRaftLogDisk fills the disk of a voter. The other voters keep committing

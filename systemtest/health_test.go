@@ -111,8 +111,8 @@ func TestReadOnlyPoolGetsNoNewShares(t *testing.T) {
 }
 
 // TestHealthReportsStalledReplication leaves the active replica's disk without space for another
-// sync point. The standby's state remains in_sync, so only the share's health shows that
-// replication has stalled.
+// sync point, which is a full copy on these pools. The standby's state remains in_sync, so only the
+// share's health shows that replication has stalled.
 func TestHealthReportsStalledReplication(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
@@ -121,6 +121,7 @@ func TestHealthReportsStalledReplication(t *testing.T) {
 			server, err := c.Prepare()
 			c.mustSucceed(err)
 			mountSmallFS(t, server.PoolDir(), 256<<20)
+			c.useFullCopies(server)
 		}
 		c.mustSucceed(c.Cluster.Start(t.Context(), 3))
 		s := c.createShareWithFailoverPolicy("auto", "1s", "docs", "64MiB", 2)

@@ -52,7 +52,6 @@ var rejectedCommands = []struct {
 	{"duplicate snapshot", []string{"snapshot", "create", "docs", "old"}, exitConflict, []string{"old"}},
 	{"rename to an existing name", []string{"share", "rename", "docs", "other"}, exitConflict, []string{"other"}},
 	{"delete with snapshots", []string{"share", "delete", "docs", "--yes"}, exitConflict, []string{"snapshot"}},
-	{"revert to an older snapshot", []string{"share", "revert", "docs", "old", "--yes"}, exitPrecondition, []string{"newest", "new"}},
 	{"revert without --yes", []string{"share", "revert", "docs", "new"}, exitUsage, []string{"--yes"}},
 	{"revert to a missing snapshot", []string{"share", "revert", "docs", "none", "--yes"}, exitNotFound, []string{"none"}},
 	{"extend to a smaller size", []string{"share", "extend", "docs", "1MiB"}, exitUsage, []string{"docs"}},

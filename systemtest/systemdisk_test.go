@@ -80,6 +80,7 @@ func TestNodeRestartsWithFullPoolAndLogDisk(t *testing.T) {
 		content := []byte(strings.Repeat("text", 1<<20))
 		c.putFile(docs, "file", content)
 		c.mustRun(nil, "snapshot", "create", "docs", "old")
+		c.putFile(docs, "file", content) // Only the snapshot has the first file now.
 		c.mustSucceed(s.Stop(t.Context()))
 		fillFileSystem(t, filepath.Join(s.Disk(), "ballast"), 0)
 

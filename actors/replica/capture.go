@@ -56,8 +56,8 @@ func (m mutator) pauseWrites(ctx context.Context, exporter drivers.Quiescer, s S
 	}, nil
 }
 
-// backgroundCapture is a CaptureSnapshot call that follows the steps of an ExclusiveSession. The pool
-// prepares during Lock, fixes the point in time during Cut, and commits after Release.
+// backgroundCapture is a CaptureSnapshot call that follows the steps of an ExclusiveSession. The
+// pool prepares during Lock, fixes the point in time during Cut, and commits after Release.
 type backgroundCapture struct {
 	prepared, proceed, fixed, done chan struct{}
 	cut                            func() // closes proceed

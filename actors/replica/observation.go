@@ -189,8 +189,8 @@ func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject 
 		return nil
 	}
 	list := h.Object.Snapshots
-	// Pools sort snapshots by ID. A miss is confirmed by a scan, so that a pool that does not cannot
-	// make a snapshot look lost.
+	// Pools sort snapshots by ID. A miss is confirmed by a scan, so that a pool that does not
+	// cannot make a snapshot look lost.
 	i := sort.Search(len(list), func(i int) bool { return list[i].ID >= id })
 	if i == len(list) || list[i].ID != id {
 		i = slices.IndexFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == id })

@@ -143,21 +143,22 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 	if errors.Is(err, cairn.ErrPrecondition) && offer.Base != "" && l.isOfferAfterRevert() {
 		return rewind.followRevert(ctx, l, err)
 	}
+	err = f.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
 	if offer.Base != "" && (errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrNoSpace) && f.canFreeSpaceByReverting(ctx, offer.Base)) {
 		return rewind.rollBackToSnapshot(ctx, object, offer.Base, err)
 	}
-	return f.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
+	return err
 }
 
-// canFreeSpaceByReverting reports whether the standby's live data lags behind a snapshot and can
-// catch up without a copy. Such data holds the files that clients have deleted or replaced since.
+// canFreeSpaceByReverting reports whether the standby's live data lags behind a snapshot and has
+// room to catch up. Such data holds the files that clients have deleted or replaced since.
 func (f *follower) canFreeSpaceByReverting(ctx context.Context, snap cairn.SnapshotID) bool {
 	sizer, lags := f.pool().(drivers.RevertSizer)
 	if !lags {
 		return false
 	}
 	size, err := sizer.RevertSize(ctx, f.id, snap)
-	if err != nil || size > 0 {
+	if err != nil || describeSpaceShortage(ctx, sizer, size) != "" {
 		return false
 	}
 	differs, err := f.syncPoints.mayDifferFromSnapshot(ctx, snap)

@@ -57,7 +57,8 @@ func (j *journal) isWatching() bool {
 }
 
 // changedByJournal compares the part of a share that the journal names. If the journal knows
-// nothing, as after a restart, and the whole tree turns out to be unchanged, it continues from there.
+// nothing, as after a restart, and the whole tree turns out to be unchanged, it continues from
+// there.
 func (o *op) changedByJournal(m marker, since cairn.SnapshotID) (int64, error) {
 	j := o.journals.of(o.id)
 	j.mu.Lock()
@@ -80,8 +81,8 @@ func (o *op) changedByJournal(m marker, since cairn.SnapshotID) (int64, error) {
 	return n, err
 }
 
-// changedByIndex walks the data and the snapshot. After a restart it reads the files of an unchanged
-// replica once.
+// changedByIndex walks the data and the snapshot. After a restart it reads the files of an
+// unchanged replica once.
 func (o *op) changedByIndex(since cairn.SnapshotID) (int64, error) {
 	oldIndex := o.indexes.getIndex(o.id, since)
 	compare := func() (int64, error) {
@@ -92,9 +93,9 @@ func (o *op) changedByIndex(since cairn.SnapshotID) (int64, error) {
 	if err != nil || n > 0 || oldIndex.isComplete {
 		return n, err
 	}
-	// The comparison had to read the files, and found them unchanged. Record their versions in a new
-	// index, then compare again. If there is still no change, the index is valid for the snapshot,
-	// and the next call need not read the files.
+	// The comparison had to read the files, and found them unchanged. Record their versions in a
+	// new index, then compare again. If there is still no change, the index is valid for the
+	// snapshot, and the next call need not read the files.
 	newIndex, err := o.buildFileVersionIndex(since, o.dataDir())
 	if err == nil {
 		n, err = compare()

@@ -1,7 +1,7 @@
 // Package dir stores replicas as plain directories on one file system. It needs no root privileges,
 // tools or kernel modules, and runs on any file system with RENAME_EXCHANGE (ext4, xfs, btrfs,
-// tmpfs). Snapshots share unchanged data with the replica if the file system supports FICLONE, or if
-// only Cairn's own servers write to the replica. Otherwise they are full copies.
+// tmpfs). Snapshots share unchanged data with the replica if the file system supports FICLONE, or
+// if only Cairn's own servers write to the replica. Otherwise they are full copies.
 //
 // The package knows nothing about shares, exporters or clients. If the file system is mounted with
 // project quotas and the process may set them, quotas enforce the sizes of replicas. Otherwise the

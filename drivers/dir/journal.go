@@ -144,6 +144,13 @@ func (j *journal) recordLocked(changes *tree.Scope) {
 	}
 }
 
+// isSpare reports whether the spare tree is known to equal the snapshot.
+func (j *journal) isSpare(snap cairn.SnapshotID) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.spare == snap
+}
+
 // swapSpare sets the snapshot that the spare tree equals, and returns the previous one.
 func (j *journal) swapSpare(snap cairn.SnapshotID) (previous cairn.SnapshotID) {
 	j.mu.Lock()

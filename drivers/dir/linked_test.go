@@ -267,6 +267,52 @@ func TestRoundCostDoesNotGrowWithShare(t *testing.T) {
 	}
 }
 
+func TestMovedFilesAreNotSentAgain(t *testing.T) {
+	const size = 1 << 20
+	for name, restart := range map[string]bool{"with the journal": false, "after a restart": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newReplicatedShare(t, false)
+			at := func(name string) string { return filepath.Join(s.root, name) }
+			must(t, errors.Join(os.Mkdir(at("old"), 0o755), s.put("old/a", strings.Repeat("a", size)), s.put("b", strings.Repeat("b", size))))
+			s.runRound()
+			must(t, errors.Join(os.Rename(at("old"), at("new")), os.Rename(at("b"), at("new/c"))))
+			snap, _ := s.capture()
+			if restart {
+				s.restart()
+			}
+			estimate, err := s.pool.SendSize(t.Context(), "r1", drivers.SendSpec{Snapshot: snap, Base: s.points[0], Version: s.pool.StreamVersion()})
+			if sent := s.replicate(snap); err != nil || sent > size/8 || estimate > size/8 {
+				t.Errorf("the stream has %d bytes, and SendSize() = %d, %v; want no file contents", sent, estimate, err)
+			}
+		})
+	}
+}
+
+// A linked revert needs space for directories. Without it, the revert must be one that the actor
+// can reject in advance, or give up.
+func TestLinkedRevertOnFullPoolChangesNothing(t *testing.T) {
+	withMountNamespace(t, func(t *testing.T) {
+		ctx, disk := t.Context(), newLoopDisk(t, t.TempDir(), "mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal")
+		disk.mount(t, "rw")
+		p := exclusivePool{openPoolAt(t, disk.dir, nil)}
+		defer func() { must(t, p.Close()) }()
+		root := createReplica(t, p.Pool, "r1").Root
+		must(t, drivertest.Tree{}.Fill(root, "one"))
+		_, err := p.CreateSnapshot(ctx, "r1", 1, "s1")
+		must(t, errors.Join(err, drivertest.Tree{}.Fill(root, "two")))
+		want := fingerprintTree(t, root)
+		fillDisk(t, disk.dir)
+		size, err := p.RevertSize(ctx, "r1", "s1")
+		if must(t, err); size == 0 {
+			t.Error("RevertSize() = 0, want the size of the directories")
+		}
+		checkErrorIs(t, "Revert", p.Revert(ctx, "r1", 1, "s1"), drivers.ErrOverBudget)
+		if got := fingerprintTree(t, root); got != want {
+			t.Errorf("the share holds\n%s\nwant\n%s", got, want)
+		}
+	})
+}
+
 // inPlaceWrites are the ways in which a program on the node can change a file without replacing it.
 func inPlaceWrites() map[string]func(path string) error {
 	return map[string]func(string) error{

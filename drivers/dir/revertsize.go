@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// RevertSize implements drivers.RevertSizer. With reflinks or hard links a revert copies nothing.
+// RevertSize implements drivers.RevertSizer. With reflinks a revert copies nothing.
 func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (int64, error) {
 	if p.reflink {
 		return 0, nil
@@ -20,7 +20,7 @@ func (p *Pool) RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.Sn
 		}
 		defer release()
 		if f.Linked && o.mayLink(f.marker) {
-			return 0, nil
+			return o.linkTreeSize(snap)
 		}
 		if hasLayers, err := o.hasLayers(f.marker); err != nil {
 			return 0, err

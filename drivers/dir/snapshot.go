@@ -231,7 +231,9 @@ func (o *op) replaceDataWithSnapshotCopy(f *replicaState, snap cairn.SnapshotID)
 	} else {
 		err = o.copyDurably(o.snapshotDir(o.id, snap), revertPath, f.Project)
 	}
-	if err != nil {
+	if isDiskFull(err) { // The data is unchanged, so the caller may give up the revert.
+		return fmt.Errorf("%w: %w", err, drivers.ErrOverBudget)
+	} else if err != nil {
 		return err
 	}
 	o.journals.of(o.id).stopWatching()

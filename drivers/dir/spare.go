@@ -6,14 +6,16 @@ import (
 	"os"
 	"path/filepath"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
 // A new snapshot of a share starts as a tree of hard links to the files of the previous one.
 // Creating and later removing those links would write every inode of the share twice. So the tree
-// of a deleted snapshot is kept as the spare, and updated where it differs from the newest snapshot.
-// The spare thus occupies no space for data, and may be deleted at any time.
+// of a deleted snapshot is kept as the spare, and updated where it differs from the newest
+// snapshot. The spare thus occupies no space for data, and may be deleted at any time.
 
 func (o *op) spareDir() string { return filepath.Join(o.replicaDir(o.id), "spare") }
 
@@ -38,8 +40,24 @@ func (o *op) linkTree(snap cairn.SnapshotID, dst string) error {
 	return o.mirrorTree(o.snapshotDir(o.id, snap), dst, tree.Mirror{Scope: scope, Link: true})
 }
 
-// keepAsSpare turns the tree of the deleted snapshot was into the spare if the next snapshot can use
-// one, and otherwise removes it.
+// linkTreeSize returns the space that linkTree needs: that of the snapshot's directories, unless
+// the spare equals the snapshot.
+func (o *op) linkTreeSize(snap cairn.SnapshotID) (size int64, err error) {
+	if o.journals.of(o.id).isSpare(snap) {
+		return 0, nil
+	}
+	const minDirSize = 4 << 10
+	err = tree.Visit(o.ctx, unix.AT_FDCWD, o.snapshotDir(o.id, snap), func(n *tree.Node) error {
+		if tree.IsDir(&n.Stat) {
+			size += n.Stat.Blocks * 512
+		}
+		return nil
+	})
+	return size + minDirSize, err
+}
+
+// keepAsSpare turns the tree of the deleted snapshot was into the spare if the next snapshot can
+// use one, and otherwise removes it.
 func (o *op) keepAsSpare(f replicaState, path string, was cairn.SnapshotID) error {
 	if f.Volume {
 		return o.removeTree(path)

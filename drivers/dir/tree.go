@@ -50,8 +50,8 @@ func (o *op) copyTree(src, dst string, p project) error {
 	return nil
 }
 
-// mirrorTree makes the existing directory dst equal to src with m. Each copy must fit into the space
-// budget. The result is not durable until the next syncFileSystem.
+// mirrorTree makes the existing directory dst equal to src with m. Each copy must fit into the
+// space budget. The result is not durable until the next syncFileSystem.
 func (o *op) mirrorTree(src, dst string, m tree.Mirror) error {
 	from, err := o.openTree(src)
 	if err != nil {
