@@ -231,7 +231,7 @@ func (f *fixture) dumpState() string {
 			return err
 		}
 		name, _ := filepath.Rel(f.path, path)
-		if d.Name() == "spare" { // The pool's spare tree is a cache, which may or may not exist.
+		if strings.HasPrefix(d.Name(), "spare-") { // The pool's spare trees are a cache.
 			return fs.SkipDir
 		}
 		text := ""

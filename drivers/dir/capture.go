@@ -37,7 +37,7 @@ func (o *op) takeSnapshot(f *replicaState, spec drivers.CaptureSpec) error {
 // takeFullCopy copies all data while writes are paused. It assumes nothing about who writes.
 func (o *op) takeFullCopy(f *replicaState, spec drivers.CaptureSpec) error {
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
-	if err := errors.Join(o.removeSpare(), o.removeTree(work), o.setLinked(f, f.Linked && o.mayLink(f.marker))); err != nil {
+	if err := errors.Join(o.updateSpares(""), o.removeTree(work), o.setLinked(f, f.Linked && o.mayLink(f.marker))); err != nil {
 		return err
 	}
 	var x index

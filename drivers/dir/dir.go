@@ -15,7 +15,7 @@
 //	<pool>/<replica>/staging/          Staging
 //	<pool>/<replica>/snapshots/<id>/   ready snapshots
 //	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
-//	<pool>/<replica>/spare/            links to the newest snapshot's files, for the next snapshot
+//	<pool>/<replica>/spare-<n>/        links to a snapshot's files, for use by a later snapshot
 //	<pool>/<replica>/layers/           blocks that a volume's snapshots no longer share with it
 //	<pool>/<replica>/intent            during an in-place change of a volume: how to recover
 //	<pool>/<replica>/revert/           during a revert: first the new data, then the old

@@ -69,7 +69,7 @@ func (s storage) Close(p drivers.Pool) error { return p.(*dir.Pool).Close() }
 // marker file is allowed, because there is at most one and the next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	return s.ClassifyEntries(objects, func(object drivers.Object) (known, dirs []string) {
-		known = []string{".cairn-replica", ".cairn-replica.tmp", "staging", "snapshots", "work", "spare", "layers", "intent.tmp"}
+		known = []string{".cairn-replica", ".cairn-replica.tmp", "staging", "snapshots", "work", "spare-0", "spare-1", "spare-2", "layers", "intent.tmp"}
 		if object.Ready {
 			known = append(known, "data")
 		}

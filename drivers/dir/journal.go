@@ -22,8 +22,8 @@ const (
 type journal struct {
 	mu      sync.Mutex
 	history []historyEntry // oldest first; includes deleted snapshots
-	// spare is the snapshot that the spare tree equals, or "" if that is unknown.
-	spare cairn.SnapshotID
+	// spares holds the snapshot that each spare equals, or "" if that is unknown.
+	spares [maxSpares]cairn.SnapshotID
 
 	live *watch.Tree
 	// The live data differs from the snapshot liveBase only within sinceBase. liveBase is "" if no
@@ -144,17 +144,17 @@ func (j *journal) recordLocked(changes *tree.Scope) {
 	}
 }
 
-// isSpare reports whether the spare tree is known to equal the snapshot.
-func (j *journal) isSpare(snap cairn.SnapshotID) bool {
+// hasSpareNear reports whether it is known where some spare differs from the snapshot.
+func (j *journal) hasSpareNear(snap cairn.SnapshotID) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.spare == snap
+	return slices.ContainsFunc(j.spares[:], func(was cairn.SnapshotID) bool { return j.betweenLocked(was, snap) != nil })
 }
 
-// swapSpare sets the snapshot that the spare tree equals, and returns the previous one.
-func (j *journal) swapSpare(snap cairn.SnapshotID) (previous cairn.SnapshotID) {
+// swapSpare sets the snapshot that a spare equals, and returns the previous one.
+func (j *journal) swapSpare(slot int, snap cairn.SnapshotID) (previous cairn.SnapshotID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	previous, j.spare = j.spare, snap
+	previous, j.spares[slot] = j.spares[slot], snap
 	return previous
 }

@@ -34,12 +34,14 @@ type replicatedShare struct {
 	onStep func(name string)  // called before each step, if set
 	points []cairn.SnapshotID // the snapshots that both replicas have
 	taken  int
+	// pruneEvery is the number of rounds from one deletion of snapshots to the next.
+	pruneEvery int
 }
 
 func newReplicatedShare(t *testing.T, directWrites bool) *replicatedShare {
 	t.Helper()
 	disk, remove := newStorage(t, inMemoryDir(t))
-	s := &replicatedShare{t: t}
+	s := &replicatedShare{t: t, pruneEvery: 1}
 	s.config = dir.Config{Path: disk.(storage).Path, PoolID: poolID, DirectWrites: directWrites, Logger: slog.New(slog.DiscardHandler)}
 	s.config.Step = func(name string, do func() error) error {
 		if s.steps.Add(1); s.onStep != nil {
@@ -101,7 +103,7 @@ func (s *replicatedShare) capture() (snap cairn.SnapshotID, pausedSteps int64) {
 }
 
 // replicate sends a snapshot to r2, checks the result, and returns the size of the stream. It then
-// deletes all but two snapshots.
+// deletes old snapshots: several at once, as the actors may.
 func (s *replicatedShare) replicate(snap cairn.SnapshotID) int {
 	s.t.Helper()
 	ctx, base := s.t.Context(), cairn.SnapshotID("")
@@ -115,7 +117,10 @@ func (s *replicatedShare) replicate(snap cairn.SnapshotID) int {
 	if got, want := fingerprintTree(s.t, s.snapshotRoot("r2", snap)), fingerprintTree(s.t, s.snapshotRoot("r1", snap)); got != want {
 		s.t.Fatalf("the standby's snapshot %s holds\n%s\nwant\n%s", snap, got, want)
 	}
-	for s.points = append(s.points, snap); len(s.points) > 2; s.points = s.points[1:] {
+	if s.points = append(s.points, snap); len(s.points) < 2+s.pruneEvery {
+		return size
+	}
+	for ; len(s.points) > 2; s.points = s.points[1:] {
 		must(s.t, errors.Join(s.pool.DeleteSnapshot(ctx, "r1", 1, s.points[0]), s.pool.DeleteSnapshot(ctx, "r2", 1, s.points[0])))
 	}
 	return size
@@ -188,6 +193,7 @@ func TestSnapshotsFollowRandomChanges(t *testing.T) {
 				s.runRound()
 				s.runRound()
 			}
+			s.pruneEvery = 2
 			prints := make(map[cairn.SnapshotID]string)
 			for range 400 {
 				snap := s.runRandomRound(r)
@@ -248,12 +254,16 @@ func TestRoundCostDoesNotGrowWithShare(t *testing.T) {
 				must(t, s.put(fmt.Sprint(d, "/", file), "old"))
 			}
 		}
-		for round := range 5 { // The first rounds create the trees that later ones reuse.
+		s.pruneEvery = 3
+		for round := range 12 {
+			if round == 6 { // The first rounds create the trees that later ones reuse.
+				c = cost{}
+			}
 			must(t, s.put("0/0", fmt.Sprint(round)))
 			before := s.steps.Load()
 			snap, paused := s.capture()
 			size := s.replicate(snap)
-			c = cost{s.steps.Load() - before, paused, int64(size)}
+			c = cost{c.steps + s.steps.Load() - before, c.pausedSteps + paused, c.streamSize + int64(size)}
 		}
 		live, liveErr := os.Stat(filepath.Join(s.root, "1/1"))
 		kept, err := os.Stat(filepath.Join(s.snapshotRoot("r1", s.points[0]), "1/1"))
@@ -263,7 +273,7 @@ func TestRoundCostDoesNotGrowWithShare(t *testing.T) {
 		return c
 	}
 	if small, large := measure(2), measure(40); small != large || large.pausedSteps > 0 {
-		t.Errorf("a round costs %+v with 20 files and %+v with 400; want the same, and no step in the pause", small, large)
+		t.Errorf("six rounds cost %+v with 20 files and %+v with 400; want the same, and no step in the pause", small, large)
 	}
 }
 

@@ -166,9 +166,11 @@ func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
 	if err := o.finishIntentOn(f.marker, snap); err != nil {
 		return err
 	}
-	newest, err := o.newestSnapshot(f.marker)
-	if err == nil && snap == newest {
-		err = o.removeSpare()
+	remaining := f.marker
+	remaining.Order = slices.DeleteFunc(slices.Clone(f.Order), func(id cairn.SnapshotID) bool { return id == snap })
+	newest, err := o.newestSnapshot(remaining)
+	if err == nil {
+		err = o.updateSpares(newest)
 	}
 	if err != nil {
 		return err
@@ -178,7 +180,7 @@ func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
 		return err
 	}
 	o.pruneLayers(f.marker) // Until this is done, the work directory makes the caller retry.
-	return o.keepAsSpare(f, work, snap)
+	return o.keepAsSpare(f, work, snap, newest)
 }
 
 // Revert exchanges the data with a copy of the snapshot or with links to its files, after removing
