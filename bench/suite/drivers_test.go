@@ -35,10 +35,13 @@ func runPackageBenchmark(b *testing.B, pkg, name string, count int) func(unit st
 }
 
 func (r *report) benchNBD(b *testing.B) {
-	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
-		metric := runPackageBenchmark(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
+	for _, job := range []struct {
+		name string
+		goal float64
+	}{{"randread-4k-depth-32", 0.9}, {"randwrite-4k-depth-32", 0.9}, {"read-1m-depth-4", 1}, {"write-1m-depth-4", 1}} {
+		metric := runPackageBenchmark(b, "./drivers/nbd", "Fio/(?i)tls/^"+job.name, 1)
 		r.addRow(row{
-			title: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: goalAtLeast(0.9), missAnchor: "volumes",
+			title: "NBD with TLS, " + job.name + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: goalAtLeast(job.goal), missAnchor: "volumes",
 			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: formatMeasurement(metric("iops")[0]) + "/s; median of nine rounds",
 		})
 	}

@@ -141,7 +141,7 @@ func (s snapshotBench) benchPause(c *poolCluster, d dataset) {
 		})))
 	}
 	s.addRow(row{
-		title: "longest write during a snapshot of " + d.description, figures: stalls, unit: "ms", goal: goalAtMost(50),
+		title: "longest write during a snapshot of " + d.description, figures: stalls, unit: "ms", goal: goalAtMost(50), missAnchor: "snapshots",
 		detail: fmt.Sprintf("without a snapshot: %s ms; the first snapshot takes %s ms, a later one %s ms",
 			formatMeasurement(median(baseline)), formatMeasurement(durations[0]), formatMeasurement(median(durations[1:]))),
 	})
@@ -198,7 +198,7 @@ func (s snapshotBench) addReplicationRows(small, large roundCosts) {
 		return
 	}
 	s.addRow(row{
-		title: what + ": time against " + small.description, figures: divideBy(large.ms, median(small.ms)), unit: "×", goal: goalAtMost(1.5),
+		title: what + ": time against " + small.description, figures: divideBy(large.ms, median(small.ms)), unit: "×", goal: goalAtMost(1.5), missAnchor: "snapshots",
 		detail: formatMedians("%s ms against %s ms; processor time of both servers: %s ms against %s ms", large.ms, small.ms, large.cpuMs, small.cpuMs),
 	})
 }
@@ -291,7 +291,7 @@ func (s snapshotBench) benchManySnapshots(b *testing.B) {
 		}
 	}
 	s.addRowWithGoal(row{
-		title: fmt.Sprintf("snapshot number %d of a share: time against the first", s.snapshots), figures: divideBy(ms[0], median(ms[1])), unit: "×", goal: goalAtMost(1.5),
+		title: fmt.Sprintf("snapshot number %d of a share: time against the first", s.snapshots), figures: divideBy(ms[0], median(ms[1])), unit: "×", goal: goalAtMost(1.5), missAnchor: "snapshots",
 		detail: formatMedians("%s ms against %s ms; processor time of the server: %s ms against %s ms", ms[0], ms[1], cpuMs[0], cpuMs[1]),
 	})
 }

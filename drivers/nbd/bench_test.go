@@ -24,8 +24,8 @@ const skipVerify = "tls-verify-peer=false"
 const rounds = 9
 
 // BenchmarkFio compares this server with qemu-nbd and nbdkit in interleaved runs on one file in the
-// page cache. The target is at least 0.9 times the IOPS of each. The file has no holes, because
-// qemu-nbd sends no data for holes.
+// page cache. docs/performance.md has the goals. The file has no holes, because qemu-nbd sends no
+// data for holes.
 func BenchmarkFio(b *testing.B) {
 	for _, by := range []transport{overTCP, overTLS} {
 		s := newTestServer(b, by, "fio", "qemu-nbd", "nbdkit")

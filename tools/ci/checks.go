@@ -60,7 +60,7 @@ func allChecks(t *tree) []check {
 		{step: "bugs", sampleCost: 420, paths: []string{"chaos/bugs"}},
 		{step: "smbtorture", sampleCost: 180, paths: []string{"drivers/samba"}},
 		{step: "packages", sampleCost: 600, paths: []string{"deploy/packages"}},
-		{step: "bench", sampleCost: 420, paths: []string{"bench", "cluster/consensus", "cluster/raftlog"}},
+		{step: "bench", sampleCost: 600, paths: []string{"bench", "cluster/consensus", "cluster/raftlog"}},
 	}
 	for _, dir := range slices.Sorted(maps.Keys(t.packages)) {
 		p := t.packages[dir]
