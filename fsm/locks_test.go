@@ -53,6 +53,9 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 			create.Adopt, create.Task = "old", "t"
 		}
 		mustApply(t, m, create)
+	case cairn.TaskMove:
+		pools := []cairn.Pool{newPoolWithVolumes("n3", "fast"), newPoolWithVolumes("n3", "other"), newPoolWithVolumes("n3", "slow")}
+		mustApply(t, m, &RegisterPools{Node: "n3", Pools: pools})
 	case cairn.TaskRevert:
 		mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p", Share: share, Name: "p"}})
 	}
@@ -66,7 +69,7 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 		cairn.TaskPromote:       &PromoteShare{Share: share, Replica: "r-s1-2", Task: "t"},
 		cairn.TaskUnmanage:      &UnmanageShare{ID: share, Task: "t", Release: "x"},
 		cairn.TaskDelete:        &DeleteShare{ID: share},
-		cairn.TaskMove:          &MoveShare{Share: share, Task: "t", From: "r-s1-3", To: Placement{"r-new", "n3/slow"}},
+		cairn.TaskMove:          &MoveShare{Share: share, Task: "t", From: "r-s1-3", To: Placement{"r-new", "n3/other"}},
 		cairn.TaskFailover:      &FailoverShares{[]Failover{{Share: share, Replica: "r-s1-2", Epoch: 1, Snapshot: "sync", Keep: "kept", Forced: true}}},
 		recovery:                &RestoreState{Node: "n1"},
 		cairn.TaskGroupSnapshot: &CreateGroupSnapshot{cairn.GroupSnapshot{ID: "gs", Group: "g1", Name: "gs"}, []MemberSnapshot{{"s1", "gs1"}, {"v1", "gs2"}}},

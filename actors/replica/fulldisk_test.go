@@ -52,6 +52,12 @@ func TestFullDiskSweepRecoversAtEveryStep(t *testing.T) {
 					return fmt.Errorf("%s: %w", step, err)
 				}
 				f.faults.disk.FillAt(0)
+				if task := f.View().Task("s-a"); task != nil && task.Kind == cairn.TaskRevert && task.State == cairn.TaskFailed {
+					if data, err := os.ReadFile(filepath.Join(f.path, "r-a/data/x")); string(data) != "two" || task.Fault.Code != cairn.FaultNoSpace {
+						return fmt.Errorf("%s: the revert failed with %+v, and the data is %q (%v)", step, task.Fault, data, err)
+					}
+					f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: task.Snapshot, Task: "again"})
+				}
 				if err := f.convergeAllReplicas(); err != nil {
 					return fmt.Errorf("%s: %w", step, err)
 				}

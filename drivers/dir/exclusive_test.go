@@ -57,7 +57,7 @@ func newExclusiveHarness(base string) drivertest.Harness {
 }
 
 func TestConformanceOfLinkedShares(t *testing.T) {
-	drivertest.Conformance(t, newExclusiveHarness(t.TempDir()))
+	drivertest.Conformance(t, newExclusiveHarness(inMemoryDir(t)))
 }
 
 func TestCrashSweepOfLinkedShares(t *testing.T) {

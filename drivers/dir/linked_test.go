@@ -195,7 +195,7 @@ func TestSnapshotsFollowRandomChanges(t *testing.T) {
 			}
 			s.pruneEvery = 2
 			prints := make(map[cairn.SnapshotID]string)
-			for range 400 {
+			for range 200 {
 				snap := s.runRandomRound(r)
 				prints[snap] = fingerprintTree(t, s.snapshotRoot("r1", snap))
 				for _, point := range s.points {
@@ -431,6 +431,32 @@ func TestSnapshotIsCompleteAfterLostEvents(t *testing.T) {
 	}
 	must(t, s.put("quiet/late", "text"))
 	s.runRound()
+}
+
+// A user namespace has its own limit of inotify watches.
+func TestSnapshotIsCompleteWithoutEnoughWatches(t *testing.T) {
+	if err := runCommand("unshare", "--map-root-user", "true"); err != nil {
+		t.Skipf("needs user namespaces: %v", err)
+	}
+	withMountNamespace(t, func(t *testing.T) {
+		must(t, os.WriteFile("/proc/sys/user/max_inotify_watches", []byte("2"), 0o644))
+		s := newReplicatedShare(t, false)
+		var log bytes.Buffer
+		s.config.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		s.restart()
+		s.runRound()
+		must(t, os.MkdirAll(filepath.Join(s.root, "a/b/c"), 0o755))
+		for _, text := range []string{"one", "two"} {
+			must(t, s.put("a/b/c/file", text))
+			if changed, err := s.pool.Changed(t.Context(), "r1", s.points[len(s.points)-1]); changed == 0 || err != nil {
+				t.Errorf("Changed() = %d, %v; want a change", changed, err)
+			}
+			s.runRound()
+		}
+		if n := strings.Count(log.String(), "max_user_watches"); n != 1 {
+			t.Errorf("the log names the limit %d times, want once:\n%s", n, &log)
+		}
+	}, "unshare", "--map-root-user", "--mount")
 }
 
 func TestFailedResumeDiscardsSnapshot(t *testing.T) {

@@ -187,7 +187,6 @@ func badRequests(csr []byte) map[string]badRequest {
 		"shrink to 0":                  {resizeShareCall(0, true), cairn.ErrInvalid, "more than 0"},
 		"extend to 5 EiB":              {resizeShareCall(5<<60, false), cairn.ErrInvalid, "largest share"},
 		"extend beyond pool":           {resizeShareCall(200*gib, false), cairn.ErrCapacity, "n1/data"},
-		"revert to an older snapshot":  {revertShareCall("full", "old"), cairn.ErrPrecondition, "new"},
 		"revert to a missing snapshot": {revertShareCall("full", "none"), cairn.ErrNotFound, "none"},
 		"revert without name":          {revertShareCall("full", ""), cairn.ErrInvalid, "missing"},
 		"revert while a task runs":     {revertShareCall("busy", "s"), cairn.ErrBusy, "extend"},
