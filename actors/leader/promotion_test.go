@@ -142,8 +142,9 @@ func TestDrainMovesSharesWithoutStandby(t *testing.T) {
 		f.wantProposedCommands()
 		f.wantWaitReason(c, "a", "it is moving to pool n2/p: copying")
 		f.wantWaitReason(c, "c", "waiting for a free slot: at most 2 shares are copied at a time")
-		f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID})
+		// Drain first: the free slot wakes the leader, which could still choose n2.
 		f.mustApply(&fsm.DrainNode{Node: "n2", Draining: true})
+		f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID})
 		advanceTime(interval)
 		f.wantProposedCommands()
 		f.wantWaitReason(c, "c", "no pool can take it")
