@@ -2,11 +2,13 @@ package systemtest
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 )
@@ -59,6 +61,11 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 		writeSnapshotAndPromote()
 	}
 	c.UseExecutable(binary)
+	// The leader may need a moment to learn that the last node is upgraded.
+	c.waitUntil(time.Minute, "reverts to older snapshots", func(context.Context) (bool, error) {
+		return c.runCLI("share", "revert", "docs", "s0", "--dry-run").code == 0, nil
+	})
+	writeSnapshotAndPromote()
 	for _, s := range c.Servers() {
 		markers, err := filepath.Glob(filepath.Join(s.PoolDir(), "*", ".cairn-replica"))
 		if c.mustSucceed(err); len(markers) == 0 {
