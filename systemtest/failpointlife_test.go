@@ -261,15 +261,34 @@ func (l *workloadScenario) exerciseDirectoryAdoption(ctx context.Context) error 
 	if err := l.runCommands(ctx, "access allow "+name+" ip 127.0.0.0/8 rw", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
+	exercise := l.reuseSnapshot
 	if copies {
-		if err := l.replicateAdoptedShare(ctx, name, &managed); err != nil {
-			return err
-		}
+		exercise = l.replicateAdoptedShare
+	}
+	if err := exercise(ctx, name, &managed); err != nil {
+		return err
 	}
 	if err := l.runCommands(ctx, "snapshot delete "+name+" s", "share unmanage "+name); err != nil {
 		return err
 	}
 	return os.RemoveAll(filepath.Join(server.PoolDir(), name))
+}
+
+// reuseSnapshot clones the snapshot s of a share, and takes two more that start from its files. The
+// second one reuses the tree of the first.
+func (l *workloadScenario) reuseSnapshot(ctx context.Context, name string, share *cairnv1.Share) error {
+	clone := l.uniqueName("clone")
+	if _, err := l.createShareWithLocalAccess(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
+		return err
+	}
+	if err := l.deleteShare(ctx, clone); err != nil {
+		return err
+	}
+	if err := l.putFiles(ctx, share, "later"); err != nil {
+		return err
+	}
+	create, remove := "snapshot create "+name+" t", "snapshot delete "+name+" t"
+	return l.runCommands(ctx, create, remove, create, remove)
 }
 
 func (l *workloadScenario) replicateAdoptedShare(ctx context.Context, name string, managed *cairnv1.Share) error {
@@ -302,7 +321,7 @@ func (l *workloadScenario) replicateAdoptedShare(ctx context.Context, name strin
 }
 
 // createUnmanagedDir creates a directory that contains hard and symbolic links, a FIFO, and a
-// read-only subdirectory.
+// read-only subdirectory. It has an extended attribute.
 func createUnmanagedDir(dir string) error {
 	return errors.Join(
 		os.MkdirAll(filepath.Join(dir, "closed"), 0o755),
@@ -312,6 +331,7 @@ func createUnmanagedDir(dir string) error {
 		os.Symlink("file", filepath.Join(dir, "symbolic")),
 		syscall.Mkfifo(filepath.Join(dir, "pipe"), 0o600),
 		os.Chmod(filepath.Join(dir, "closed"), 0o500),
+		syscall.Setxattr(dir, "user.note", []byte("text"), 0),
 	)
 }
 
