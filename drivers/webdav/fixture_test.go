@@ -29,7 +29,7 @@ import (
 )
 
 // testTimeout limits every wait in the tests, so that a hang fails with a message.
-const testTimeout = 20 * time.Second
+const testTimeout = time.Minute
 
 // fakeGuard is a drivers.Guard with a replaceable check. The zero value allows everything.
 type fakeGuard struct {

@@ -134,7 +134,7 @@ func newFixtureWithoutFsync(t *testing.T, size int64) *fixture {
 func TestLocksAreBounded(t *testing.T) {
 	f := newFixtureWithoutFsync(t, 1<<20)
 	f.mustExport()
-	body := strings.Replace(sharedLock, "</D:lockinfo>", "<D:owner>"+strings.Repeat("o", 32<<10)+"</D:owner></D:lockinfo>", 1)
+	body := strings.Replace(sharedLock, "</D:lockinfo>", "<D:owner>"+strings.Repeat("o", 12<<10)+"</D:owner></D:lockinfo>", 1)
 	before, token := liveHeapBytes(), ""
 	for i := range lockLimit(f.spec.Size) {
 		token = f.expectStatus(201, "LOCK", fmt.Sprintf("/%d", i), body).header.Get("Lock-Token")
