@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -305,6 +306,12 @@ func (c *revertFleet) revertAndCrash(node cairn.NodeID, at int) (hasCrashed bool
 	c.restartNode(m)
 	if newestSyncPoint(readySnapshotIDs(c.statReplica("r2").Snapshots)) == "" {
 		c.Error("the standby has no sync point")
+	}
+	// A storage tool that dies during the check phase aborts the revert, so the user repeats it.
+	if task := c.View().Task(fleetShare); task.State == cairn.TaskFailed && strings.Contains(task.Fault.Message, "nothing was changed") {
+		c.advanceOneSyncInterval()
+		c.startRevert("p1")
+		c.reconcileAllUntilStable()
 	}
 	c.advanceOneSyncInterval()
 	c.expectActiveData(c.prints["p1"])
