@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
@@ -55,6 +56,7 @@ func (s thickStorage) Survey(objects []drivers.Object) (map[string]string, []str
 func newThickHarness() drivertest.Harness {
 	var machines sync.Map // keyed by the machine's directory
 	return drivertest.Harness{
+		Patience: 5 * time.Minute, // Under the race detector, copying whole volumes takes a minute.
 		New: func(t *testing.T) (drivertest.Storage, func()) {
 			m, dir, remove := newSimMachine(t, 0)
 			machines.Store(dir, m)
