@@ -54,7 +54,7 @@ func TestFullDiskSweepRecoversAtEveryStep(t *testing.T) {
 				f.faults.disk.FillAt(0)
 				if task := f.View().Task("s-a"); task != nil && task.Kind == cairn.TaskRevert && task.State == cairn.TaskFailed {
 					if data, err := os.ReadFile(filepath.Join(f.path, "r-a/data/x")); string(data) != "two" || task.Fault.Code != cairn.FaultNoSpace {
-						return fmt.Errorf("%s: the revert failed with %+v, and the data is %q (%v)", step, task.Fault, data, err)
+						return errors.Join(fmt.Errorf("%s: the revert failed with %+v, and the data is %q", step, task.Fault, data), err)
 					}
 					f.mustApply(t, &fsm.RevertShare{ID: "s-a", Snapshot: task.Snapshot, Task: "again"})
 				}
