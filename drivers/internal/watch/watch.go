@@ -23,7 +23,7 @@ const (
 	nameEvents  = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO
 	writeEvents = unix.IN_MODIFY | unix.IN_ATTRIB
 
-	// maxEvents limits the memory of a tree that nobody polls.
+	// maxEvents limits the events that are kept for a tree between two polls.
 	maxEvents = 100_000
 )
 
