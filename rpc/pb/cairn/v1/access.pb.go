@@ -102,7 +102,11 @@ type AccessRule struct {
 	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// The name that a user logs in with over SMB; empty for other rules.
-	Login         string `protobuf:"bytes,7,opt,name=login,proto3" json:"login,omitempty"`
+	Login string `protobuf:"bytes,7,opt,name=login,proto3" json:"login,omitempty"`
+	// User-defined key-value pairs.
+	Metadata map[string]string `protobuf:"bytes,8,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations   map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +190,20 @@ func (x *AccessRule) GetLogin() string {
 	return ""
 }
 
+func (x *AccessRule) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *AccessRule) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
 // NewPassword is a generated password. It is returned only once.
 type NewPassword struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -253,7 +271,13 @@ type AllowAccessRequest struct {
 	// An address or CIDR, a user name, or the common name of a certificate.
 	Who string `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`
 	// "rw" or "ro".
-	Level         string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
+	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
+	// User-defined key-value pairs.
+	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Fail with ALREADY_EXISTS if the client has a rule, instead of changing its level.
+	Exclusive     bool `protobuf:"varint,8,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -321,6 +345,27 @@ func (x *AllowAccessRequest) GetLevel() string {
 		return x.Level
 	}
 	return ""
+}
+
+func (x *AllowAccessRequest) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *AllowAccessRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *AllowAccessRequest) GetExclusive() bool {
+	if x != nil {
+		return x.Exclusive
+	}
+	return false
 }
 
 // AllowAccessResponse holds the rule.
@@ -918,6 +963,235 @@ func (x *ListAccessResponse) GetRules() []*AccessRule {
 	return nil
 }
 
+// GetAccessRequest names a rule.
+type GetAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the rule.
+	Rule string `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetAccessRequest) Reset() {
+	*x = GetAccessRequest{}
+	mi := &file_cairn_v1_access_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetAccessRequest) ProtoMessage() {}
+
+func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
+func (*GetAccessRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *GetAccessRequest) GetRule() string {
+	if x != nil {
+		return x.Rule
+	}
+	return ""
+}
+
+func (x *GetAccessRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// GetAccessResponse holds the rule.
+type GetAccessResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rule.
+	Rule *AccessRule `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
+	// The share or snapshot that the rule applies to, by ID.
+	Target        *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetAccessResponse) Reset() {
+	*x = GetAccessResponse{}
+	mi := &file_cairn_v1_access_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetAccessResponse) ProtoMessage() {}
+
+func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
+func (*GetAccessResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GetAccessResponse) GetRule() *AccessRule {
+	if x != nil {
+		return x.Rule
+	}
+	return nil
+}
+
+func (x *GetAccessResponse) GetTarget() *AccessTarget {
+	if x != nil {
+		return x.Target
+	}
+	return nil
+}
+
+// UpdateAccessRequest changes the metadata of a rule.
+type UpdateAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the rule.
+	Rule string `protobuf:"bytes,2,opt,name=rule,proto3" json:"rule,omitempty"`
+	// Metadata keys to set.
+	SetMetadata map[string]string `protobuf:"bytes,3,rep,name=set_metadata,json=setMetadata,proto3" json:"set_metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Metadata keys to remove.
+	RemoveMetadata []string `protobuf:"bytes,4,rep,name=remove_metadata,json=removeMetadata,proto3" json:"remove_metadata,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *UpdateAccessRequest) Reset() {
+	*x = UpdateAccessRequest{}
+	mi := &file_cairn_v1_access_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateAccessRequest) ProtoMessage() {}
+
+func (x *UpdateAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateAccessRequest.ProtoReflect.Descriptor instead.
+func (*UpdateAccessRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *UpdateAccessRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *UpdateAccessRequest) GetRule() string {
+	if x != nil {
+		return x.Rule
+	}
+	return ""
+}
+
+func (x *UpdateAccessRequest) GetSetMetadata() map[string]string {
+	if x != nil {
+		return x.SetMetadata
+	}
+	return nil
+}
+
+func (x *UpdateAccessRequest) GetRemoveMetadata() []string {
+	if x != nil {
+		return x.RemoveMetadata
+	}
+	return nil
+}
+
+// UpdateAccessResponse holds the changed rule.
+type UpdateAccessResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rule.
+	Rule          *AccessRule `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateAccessResponse) Reset() {
+	*x = UpdateAccessResponse{}
+	mi := &file_cairn_v1_access_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateAccessResponse) ProtoMessage() {}
+
+func (x *UpdateAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateAccessResponse.ProtoReflect.Descriptor instead.
+func (*UpdateAccessResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *UpdateAccessResponse) GetRule() *AccessRule {
+	if x != nil {
+		return x.Rule
+	}
+	return nil
+}
+
 var File_cairn_v1_access_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_access_proto_rawDesc = "" +
@@ -926,7 +1200,7 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\fAccessTarget\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xa3\x01\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xa9\x03\n" +
 	"\n" +
 	"AccessRule\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -936,16 +1210,33 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\x06 \x01(\tR\tcreatedAt\x12\x14\n" +
-	"\x05login\x18\a \x01(\tR\x05login\";\n" +
+	"\x05login\x18\a \x01(\tR\x05login\x12>\n" +
+	"\bmetadata\x18\b \x03(\v2\".cairn.v1.AccessRule.MetadataEntryR\bmetadata\x12G\n" +
+	"\vannotations\x18\t \x03(\v2%.cairn.v1.AccessRule.AnnotationsEntryR\vannotations\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
 	"\vNewPassword\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\tR\bpassword\"\xb0\x01\n" +
+	"\bpassword\x18\x02 \x01(\tR\bpassword\"\xe4\x03\n" +
 	"\x12AllowAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\tR\x05level\"\xac\x01\n" +
+	"\x05level\x18\x05 \x01(\tR\x05level\x12F\n" +
+	"\bmetadata\x18\x06 \x03(\v2*.cairn.v1.AllowAccessRequest.MetadataEntryR\bmetadata\x12O\n" +
+	"\vannotations\x18\a \x03(\v2-.cairn.v1.AllowAccessRequest.AnnotationsEntryR\vannotations\x12\x1c\n" +
+	"\texclusive\x18\b \x01(\bR\texclusive\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
 	"\x13AllowAccessResponse\x12(\n" +
 	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule\x121\n" +
 	"\bpassword\x18\x02 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x12\x14\n" +
@@ -983,7 +1274,23 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"@\n" +
 	"\x12ListAccessResponse\x12*\n" +
-	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules2\x85\x03\n" +
+	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\"J\n" +
+	"\x10GetAccessRequest\x12\x12\n" +
+	"\x04rule\x18\x01 \x01(\tR\x04rule\x12\"\n" +
+	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"m\n" +
+	"\x11GetAccessResponse\x12(\n" +
+	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule\x12.\n" +
+	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\"\x95\x02\n" +
+	"\x13UpdateAccessRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04rule\x18\x02 \x01(\tR\x04rule\x12Q\n" +
+	"\fset_metadata\x18\x03 \x03(\v2..cairn.v1.UpdateAccessRequest.SetMetadataEntryR\vsetMetadata\x12'\n" +
+	"\x0fremove_metadata\x18\x04 \x03(\tR\x0eremoveMetadata\x1a>\n" +
+	"\x10SetMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
+	"\x14UpdateAccessResponse\x12(\n" +
+	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule2\x9a\x04\n" +
 	"\rAccessService\x12J\n" +
 	"\vAllowAccess\x12\x1c.cairn.v1.AllowAccessRequest\x1a\x1d.cairn.v1.AllowAccessResponse\x12G\n" +
 	"\n" +
@@ -991,7 +1298,9 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\tSetAccess\x12\x1a.cairn.v1.SetAccessRequest\x1a\x1b.cairn.v1.SetAccessResponse\x12P\n" +
 	"\rResetPassword\x12\x1e.cairn.v1.ResetPasswordRequest\x1a\x1f.cairn.v1.ResetPasswordResponse\x12G\n" +
 	"\n" +
-	"ListAccess\x12\x1b.cairn.v1.ListAccessRequest\x1a\x1c.cairn.v1.ListAccessResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"ListAccess\x12\x1b.cairn.v1.ListAccessRequest\x1a\x1c.cairn.v1.ListAccessResponse\x12D\n" +
+	"\tGetAccess\x12\x1a.cairn.v1.GetAccessRequest\x1a\x1b.cairn.v1.GetAccessResponse\x12M\n" +
+	"\fUpdateAccess\x12\x1d.cairn.v1.UpdateAccessRequest\x1a\x1e.cairn.v1.UpdateAccessResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_access_proto_rawDescOnce sync.Once
@@ -1005,7 +1314,7 @@ func file_cairn_v1_access_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_access_proto_rawDescData
 }
 
-var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_cairn_v1_access_proto_goTypes = []any{
 	(*AccessTarget)(nil),          // 0: cairn.v1.AccessTarget
 	(*AccessRule)(nil),            // 1: cairn.v1.AccessRule
@@ -1020,48 +1329,71 @@ var file_cairn_v1_access_proto_goTypes = []any{
 	(*ResetPasswordResponse)(nil), // 10: cairn.v1.ResetPasswordResponse
 	(*ListAccessRequest)(nil),     // 11: cairn.v1.ListAccessRequest
 	(*ListAccessResponse)(nil),    // 12: cairn.v1.ListAccessResponse
-	(*Mutation)(nil),              // 13: cairn.v1.Mutation
-	(*Task)(nil),                  // 14: cairn.v1.Task
-	(*Read)(nil),                  // 15: cairn.v1.Read
+	(*GetAccessRequest)(nil),      // 13: cairn.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),     // 14: cairn.v1.GetAccessResponse
+	(*UpdateAccessRequest)(nil),   // 15: cairn.v1.UpdateAccessRequest
+	(*UpdateAccessResponse)(nil),  // 16: cairn.v1.UpdateAccessResponse
+	nil,                           // 17: cairn.v1.AccessRule.MetadataEntry
+	nil,                           // 18: cairn.v1.AccessRule.AnnotationsEntry
+	nil,                           // 19: cairn.v1.AllowAccessRequest.MetadataEntry
+	nil,                           // 20: cairn.v1.AllowAccessRequest.AnnotationsEntry
+	nil,                           // 21: cairn.v1.UpdateAccessRequest.SetMetadataEntry
+	(*Mutation)(nil),              // 22: cairn.v1.Mutation
+	(*Task)(nil),                  // 23: cairn.v1.Task
+	(*Read)(nil),                  // 24: cairn.v1.Read
 }
 var file_cairn_v1_access_proto_depIdxs = []int32{
-	13, // 0: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 1: cairn.v1.AllowAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	1,  // 2: cairn.v1.AllowAccessResponse.rule:type_name -> cairn.v1.AccessRule
-	2,  // 3: cairn.v1.AllowAccessResponse.password:type_name -> cairn.v1.NewPassword
-	14, // 4: cairn.v1.AllowAccessResponse.task:type_name -> cairn.v1.Task
-	13, // 5: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 6: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	14, // 7: cairn.v1.DenyAccessResponse.task:type_name -> cairn.v1.Task
-	13, // 8: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 9: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	1,  // 10: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
-	1,  // 11: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	2,  // 12: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
-	14, // 13: cairn.v1.SetAccessResponse.task:type_name -> cairn.v1.Task
-	13, // 14: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 15: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
-	2,  // 16: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
-	0,  // 17: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
-	14, // 18: cairn.v1.ResetPasswordResponse.task:type_name -> cairn.v1.Task
-	0,  // 19: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	15, // 20: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
-	1,  // 21: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	3,  // 22: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
-	5,  // 23: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
-	7,  // 24: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
-	9,  // 25: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
-	11, // 26: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
-	4,  // 27: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
-	6,  // 28: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
-	8,  // 29: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
-	10, // 30: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
-	12, // 31: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
-	27, // [27:32] is the sub-list for method output_type
-	22, // [22:27] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	17, // 0: cairn.v1.AccessRule.metadata:type_name -> cairn.v1.AccessRule.MetadataEntry
+	18, // 1: cairn.v1.AccessRule.annotations:type_name -> cairn.v1.AccessRule.AnnotationsEntry
+	22, // 2: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 3: cairn.v1.AllowAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	19, // 4: cairn.v1.AllowAccessRequest.metadata:type_name -> cairn.v1.AllowAccessRequest.MetadataEntry
+	20, // 5: cairn.v1.AllowAccessRequest.annotations:type_name -> cairn.v1.AllowAccessRequest.AnnotationsEntry
+	1,  // 6: cairn.v1.AllowAccessResponse.rule:type_name -> cairn.v1.AccessRule
+	2,  // 7: cairn.v1.AllowAccessResponse.password:type_name -> cairn.v1.NewPassword
+	23, // 8: cairn.v1.AllowAccessResponse.task:type_name -> cairn.v1.Task
+	22, // 9: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 10: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	23, // 11: cairn.v1.DenyAccessResponse.task:type_name -> cairn.v1.Task
+	22, // 12: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 13: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	1,  // 14: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
+	1,  // 15: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
+	2,  // 16: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
+	23, // 17: cairn.v1.SetAccessResponse.task:type_name -> cairn.v1.Task
+	22, // 18: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 19: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
+	2,  // 20: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
+	0,  // 21: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
+	23, // 22: cairn.v1.ResetPasswordResponse.task:type_name -> cairn.v1.Task
+	0,  // 23: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	24, // 24: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
+	1,  // 25: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
+	24, // 26: cairn.v1.GetAccessRequest.read:type_name -> cairn.v1.Read
+	1,  // 27: cairn.v1.GetAccessResponse.rule:type_name -> cairn.v1.AccessRule
+	0,  // 28: cairn.v1.GetAccessResponse.target:type_name -> cairn.v1.AccessTarget
+	22, // 29: cairn.v1.UpdateAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 30: cairn.v1.UpdateAccessRequest.set_metadata:type_name -> cairn.v1.UpdateAccessRequest.SetMetadataEntry
+	1,  // 31: cairn.v1.UpdateAccessResponse.rule:type_name -> cairn.v1.AccessRule
+	3,  // 32: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
+	5,  // 33: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
+	7,  // 34: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
+	9,  // 35: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
+	11, // 36: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
+	13, // 37: cairn.v1.AccessService.GetAccess:input_type -> cairn.v1.GetAccessRequest
+	15, // 38: cairn.v1.AccessService.UpdateAccess:input_type -> cairn.v1.UpdateAccessRequest
+	4,  // 39: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
+	6,  // 40: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
+	8,  // 41: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
+	10, // 42: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
+	12, // 43: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
+	14, // 44: cairn.v1.AccessService.GetAccess:output_type -> cairn.v1.GetAccessResponse
+	16, // 45: cairn.v1.AccessService.UpdateAccess:output_type -> cairn.v1.UpdateAccessResponse
+	39, // [39:46] is the sub-list for method output_type
+	32, // [32:39] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_access_proto_init() }
@@ -1076,7 +1408,7 @@ func file_cairn_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_access_proto_rawDesc), len(file_cairn_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,8 @@ const (
 	AccessService_SetAccess_FullMethodName     = "/cairn.v1.AccessService/SetAccess"
 	AccessService_ResetPassword_FullMethodName = "/cairn.v1.AccessService/ResetPassword"
 	AccessService_ListAccess_FullMethodName    = "/cairn.v1.AccessService/ListAccess"
+	AccessService_GetAccess_FullMethodName     = "/cairn.v1.AccessService/GetAccess"
+	AccessService_UpdateAccess_FullMethodName  = "/cairn.v1.AccessService/UpdateAccess"
 )
 
 // AccessServiceClient is the client API for AccessService service.
@@ -46,6 +48,10 @@ type AccessServiceClient interface {
 	ResetPassword(ctx context.Context, in *ResetPasswordRequest, opts ...grpc.CallOption) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(ctx context.Context, in *ListAccessRequest, opts ...grpc.CallOption) (*ListAccessResponse, error)
+	// GetAccess returns one rule by its ID.
+	GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error)
+	// UpdateAccess changes the metadata of a rule.
+	UpdateAccess(ctx context.Context, in *UpdateAccessRequest, opts ...grpc.CallOption) (*UpdateAccessResponse, error)
 }
 
 type accessServiceClient struct {
@@ -106,6 +112,26 @@ func (c *accessServiceClient) ListAccess(ctx context.Context, in *ListAccessRequ
 	return out, nil
 }
 
+func (c *accessServiceClient) GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetAccessResponse)
+	err := c.cc.Invoke(ctx, AccessService_GetAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessServiceClient) UpdateAccess(ctx context.Context, in *UpdateAccessRequest, opts ...grpc.CallOption) (*UpdateAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateAccessResponse)
+	err := c.cc.Invoke(ctx, AccessService_UpdateAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccessServiceServer is the server API for AccessService service.
 // All implementations must embed UnimplementedAccessServiceServer
 // for forward compatibility.
@@ -126,6 +152,10 @@ type AccessServiceServer interface {
 	ResetPassword(context.Context, *ResetPasswordRequest) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error)
+	// GetAccess returns one rule by its ID.
+	GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error)
+	// UpdateAccess changes the metadata of a rule.
+	UpdateAccess(context.Context, *UpdateAccessRequest) (*UpdateAccessResponse, error)
 	mustEmbedUnimplementedAccessServiceServer()
 }
 
@@ -150,6 +180,12 @@ func (UnimplementedAccessServiceServer) ResetPassword(context.Context, *ResetPas
 }
 func (UnimplementedAccessServiceServer) ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAccess not implemented")
+}
+func (UnimplementedAccessServiceServer) GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetAccess not implemented")
+}
+func (UnimplementedAccessServiceServer) UpdateAccess(context.Context, *UpdateAccessRequest) (*UpdateAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateAccess not implemented")
 }
 func (UnimplementedAccessServiceServer) mustEmbedUnimplementedAccessServiceServer() {}
 func (UnimplementedAccessServiceServer) testEmbeddedByValue()                       {}
@@ -262,6 +298,42 @@ func _AccessService_ListAccess_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AccessService_GetAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).GetAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_GetAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).GetAccess(ctx, req.(*GetAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AccessService_UpdateAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).UpdateAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_UpdateAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).UpdateAccess(ctx, req.(*UpdateAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AccessService_ServiceDesc is the grpc.ServiceDesc for AccessService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -288,6 +360,14 @@ var AccessService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListAccess",
 			Handler:    _AccessService_ListAccess_Handler,
+		},
+		{
+			MethodName: "GetAccess",
+			Handler:    _AccessService_GetAccess_Handler,
+		},
+		{
+			MethodName: "UpdateAccess",
+			Handler:    _AccessService_UpdateAccess_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

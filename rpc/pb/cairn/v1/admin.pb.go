@@ -37,7 +37,17 @@ type ShareType struct {
 	// Driver-specific keys need the driver's prefix, such as zfs:compression.
 	Specs map[string]string `protobuf:"bytes,4,rep,name=specs,proto3" json:"specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Creation time (RFC 3339).
-	CreatedAt     string `protobuf:"bytes,5,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreatedAt string `protobuf:"bytes,5,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// Unique ID (UUID). Requests accept it wherever they accept the name.
+	Id string `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"`
+	// Free text of up to 255 characters. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// True if only the listed projects can see and use the type.
+	Private bool `protobuf:"varint,8,opt,name=private,proto3" json:"private,omitempty"`
+	// The projects that can use a private type. Only callers who see all projects get this list.
+	Projects []string `protobuf:"bytes,9,rep,name=projects,proto3" json:"projects,omitempty"`
+	// Key-value pairs that programs keep with the type. Cairn does not interpret them.
+	Annotations   map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -105,6 +115,41 @@ func (x *ShareType) GetCreatedAt() string {
 		return x.CreatedAt
 	}
 	return ""
+}
+
+func (x *ShareType) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ShareType) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *ShareType) GetPrivate() bool {
+	if x != nil {
+		return x.Private
+	}
+	return false
+}
+
+func (x *ShareType) GetProjects() []string {
+	if x != nil {
+		return x.Projects
+	}
+	return nil
+}
+
+func (x *ShareType) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 // CreateTypeRequest describes the type.
@@ -2728,18 +2773,28 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xe8\x01\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xef\x03\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
 	"\x06format\x18\x03 \x01(\tR\x06format\x124\n" +
 	"\x05specs\x18\x04 \x03(\v2\x1e.cairn.v1.ShareType.SpecsEntryR\x05specs\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\x05 \x01(\tR\tcreatedAt\x1a8\n" +
+	"created_at\x18\x05 \x01(\tR\tcreatedAt\x12\x0e\n" +
+	"\x02id\x18\x06 \x01(\tR\x02id\x12&\n" +
+	"\fdisplay_name\x18\a \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12\x18\n" +
+	"\aprivate\x18\b \x01(\bR\aprivate\x12\x1a\n" +
+	"\bprojects\x18\t \x03(\tR\bprojects\x12F\n" +
+	"\vannotations\x18\n" +
+	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x1a8\n" +
 	"\n" +
 	"SpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"l\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"l\n" +
 	"\x11CreateTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12'\n" +
 	"\x04type\x18\x02 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"=\n" +
@@ -2967,7 +3022,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -3013,90 +3068,92 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*FollowEventsRequest)(nil),  // 41: cairn.v1.FollowEventsRequest
 	(*FollowEventsResponse)(nil), // 42: cairn.v1.FollowEventsResponse
 	nil,                          // 43: cairn.v1.ShareType.SpecsEntry
-	(*Mutation)(nil),             // 44: cairn.v1.Mutation
-	(*Read)(nil),                 // 45: cairn.v1.Read
-	(*Task)(nil),                 // 46: cairn.v1.Task
+	nil,                          // 44: cairn.v1.ShareType.AnnotationsEntry
+	(*Mutation)(nil),             // 45: cairn.v1.Mutation
+	(*Read)(nil),                 // 46: cairn.v1.Read
+	(*Task)(nil),                 // 47: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
 	43, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	44, // 1: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 2: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
-	0,  // 3: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	45, // 4: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
-	0,  // 5: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	45, // 6: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
-	0,  // 7: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	44, // 8: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	12, // 9: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	12, // 10: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	11, // 11: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	12, // 12: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	10, // 13: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	10, // 14: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	45, // 15: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	9,  // 16: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	44, // 17: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 18: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	45, // 19: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	9,  // 20: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	45, // 21: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	46, // 22: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	45, // 23: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	46, // 24: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	46, // 25: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	44, // 26: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 27: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	44, // 28: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 29: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	27, // 30: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	45, // 31: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	27, // 32: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	44, // 33: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 34: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	45, // 35: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	38, // 36: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	38, // 37: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 38: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 39: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 40: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 41: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	13, // 42: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	15, // 43: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	17, // 44: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	19, // 45: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	21, // 46: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	23, // 47: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	25, // 48: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	28, // 49: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	30, // 50: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	32, // 51: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	36, // 52: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	34, // 53: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	39, // 54: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	41, // 55: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 56: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 57: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 58: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 59: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	14, // 60: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	16, // 61: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	18, // 62: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	20, // 63: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	22, // 64: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	24, // 65: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	26, // 66: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	29, // 67: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	31, // 68: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	33, // 69: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	37, // 70: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	35, // 71: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	40, // 72: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	42, // 73: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	56, // [56:74] is the sub-list for method output_type
-	38, // [38:56] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	44, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
+	45, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 3: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
+	0,  // 4: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
+	46, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	0,  // 6: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
+	46, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	0,  // 8: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
+	45, // 9: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	12, // 10: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	12, // 11: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	11, // 12: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	12, // 13: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	10, // 14: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	10, // 15: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	46, // 16: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	9,  // 17: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	45, // 18: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 19: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	46, // 20: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	9,  // 21: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	46, // 22: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	47, // 23: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	46, // 24: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	47, // 25: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	47, // 26: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	45, // 27: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 28: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	45, // 29: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 30: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	27, // 31: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	46, // 32: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	27, // 33: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	45, // 34: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	45, // 35: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 36: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	38, // 37: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	38, // 38: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 39: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 40: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 41: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 42: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	13, // 43: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	15, // 44: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	17, // 45: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	19, // 46: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	21, // 47: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	23, // 48: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	25, // 49: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	28, // 50: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	30, // 51: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	32, // 52: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	36, // 53: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	34, // 54: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	39, // 55: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	41, // 56: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 57: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 58: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 59: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 60: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	14, // 61: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	16, // 62: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	18, // 63: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	20, // 64: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	22, // 65: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	24, // 66: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	26, // 67: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	29, // 68: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	31, // 69: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	33, // 70: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	37, // 71: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	35, // 72: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	40, // 73: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	42, // 74: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	57, // [57:75] is the sub-list for method output_type
+	39, // [39:57] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -3105,6 +3162,7 @@ func file_cairn_v1_admin_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[11].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
@@ -3113,7 +3171,7 @@ func file_cairn_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -4238,6 +4238,153 @@ func (x *Orphan) GetStandby() bool {
 	return false
 }
 
+// ListZonesRequest has no filters.
+type ListZonesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListZonesRequest) Reset() {
+	*x = ListZonesRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListZonesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListZonesRequest) ProtoMessage() {}
+
+func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
+func (*ListZonesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *ListZonesRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// ListZonesResponse holds the zones.
+type ListZonesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In order of name.
+	Zones         []*Zone `protobuf:"bytes,1,rep,name=zones,proto3" json:"zones,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListZonesResponse) Reset() {
+	*x = ListZonesResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListZonesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListZonesResponse) ProtoMessage() {}
+
+func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
+func (*ListZonesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *ListZonesResponse) GetZones() []*Zone {
+	if x != nil {
+		return x.Zones
+	}
+	return nil
+}
+
+// Zone is a set of nodes that can fail together.
+type Zone struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the zone; empty for the nodes that have none.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// True if a node of the zone is up.
+	Available     bool `protobuf:"varint,2,opt,name=available,proto3" json:"available,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Zone) Reset() {
+	*x = Zone{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Zone) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Zone) ProtoMessage() {}
+
+func (x *Zone) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Zone.ProtoReflect.Descriptor instead.
+func (*Zone) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *Zone) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Zone) GetAvailable() bool {
+	if x != nil {
+		return x.Available
+	}
+	return false
+}
+
 var File_cairn_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_cluster_proto_rawDesc = "" +
@@ -4532,7 +4679,14 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\fsnapshot_ids\x18\x04 \x03(\tR\vsnapshotIds\x12\x17\n" +
 	"\acopy_of\x18\x05 \x01(\tR\x06copyOf\x12!\n" +
 	"\fformer_share\x18\x06 \x01(\tR\vformerShare\x12\x18\n" +
-	"\astandby\x18\a \x01(\bR\astandby2\xe2\a\n" +
+	"\astandby\x18\a \x01(\bR\astandby\"6\n" +
+	"\x10ListZonesRequest\x12\"\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"9\n" +
+	"\x11ListZonesResponse\x12$\n" +
+	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
+	"\x04Zone\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa8\b\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
 	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12_\n" +
@@ -4546,7 +4700,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x0eStartRebalance\x12\x1f.cairn.v1.StartRebalanceRequest\x1a .cairn.v1.StartRebalanceResponse\x12M\n" +
 	"\fGetAuthority\x12\x1d.cairn.v1.GetAuthorityRequest\x1a\x1e.cairn.v1.GetAuthorityResponse\x12Y\n" +
 	"\x10ReplaceAuthority\x12!.cairn.v1.ReplaceAuthorityRequest\x1a\".cairn.v1.ReplaceAuthorityResponse\x12V\n" +
-	"\x0fFinishAuthority\x12 .cairn.v1.FinishAuthorityRequest\x1a!.cairn.v1.FinishAuthorityResponse2\xf9\x04\n" +
+	"\x0fFinishAuthority\x12 .cairn.v1.FinishAuthorityRequest\x1a!.cairn.v1.FinishAuthorityResponse\x12D\n" +
+	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xf9\x04\n" +
 	"\vNodeService\x12V\n" +
 	"\x0fCreateNodeToken\x12 .cairn.v1.CreateNodeTokenRequest\x1a!.cairn.v1.CreateNodeTokenResponse\x12S\n" +
 	"\x0eListNodeTokens\x12\x1f.cairn.v1.ListNodeTokensRequest\x1a .cairn.v1.ListNodeTokensResponse\x12V\n" +
@@ -4578,7 +4733,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -4645,116 +4800,123 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*DeletePoolObjectResponse)(nil),   // 62: cairn.v1.DeletePoolObjectResponse
 	(*PoolObject)(nil),                 // 63: cairn.v1.PoolObject
 	(*Orphan)(nil),                     // 64: cairn.v1.Orphan
-	nil,                                // 65: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 66: cairn.v1.Condition
-	(*Mutation)(nil),                   // 67: cairn.v1.Mutation
-	(*Task)(nil),                       // 68: cairn.v1.Task
-	(*Read)(nil),                       // 69: cairn.v1.Read
-	(*Fault)(nil),                      // 70: cairn.v1.Fault
+	(*ListZonesRequest)(nil),           // 65: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 66: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 67: cairn.v1.Zone
+	nil,                                // 68: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 69: cairn.v1.Condition
+	(*Mutation)(nil),                   // 70: cairn.v1.Mutation
+	(*Task)(nil),                       // 71: cairn.v1.Task
+	(*Read)(nil),                       // 72: cairn.v1.Read
+	(*Fault)(nil),                      // 73: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	66, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	69, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	67, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	15, // 5: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
 	16, // 6: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	19, // 7: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	24, // 8: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	67, // 9: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 9: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	24, // 10: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	68, // 11: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	69, // 12: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	71, // 11: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	72, // 12: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	27, // 13: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	67, // 14: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	67, // 15: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	65, // 16: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	66, // 17: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	67, // 18: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	69, // 19: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	70, // 14: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 15: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	68, // 16: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	69, // 17: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	70, // 18: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	72, // 19: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
 	37, // 20: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	67, // 21: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	69, // 22: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	70, // 21: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	72, // 22: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
 	32, // 23: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	69, // 24: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	72, // 24: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
 	32, // 25: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
 	50, // 26: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	67, // 27: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 27: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
 	32, // 28: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	67, // 29: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	70, // 30: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	66, // 31: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	69, // 32: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	70, // 29: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	73, // 30: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	69, // 31: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	72, // 32: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
 	50, // 33: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	69, // 34: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	72, // 34: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
 	50, // 35: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	67, // 36: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 36: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
 	50, // 37: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	67, // 38: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 38: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
 	50, // 39: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
 	63, // 40: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	67, // 41: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 41: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
 	63, // 42: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	68, // 43: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	71, // 43: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
 	64, // 44: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	2,  // 45: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 46: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 47: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 48: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 49: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 50: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	17, // 51: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	20, // 52: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	22, // 53: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	25, // 54: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	28, // 55: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	30, // 56: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	33, // 57: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	35, // 58: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	38, // 59: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	40, // 60: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	42, // 61: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	44, // 62: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	46, // 63: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	48, // 64: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	51, // 65: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	53, // 66: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	55, // 67: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	57, // 68: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	59, // 69: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	61, // 70: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 71: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 72: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 73: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 74: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 75: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 76: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	18, // 77: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	21, // 78: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	23, // 79: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	26, // 80: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	29, // 81: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	31, // 82: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	34, // 83: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	36, // 84: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	39, // 85: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	41, // 86: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	43, // 87: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	45, // 88: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	47, // 89: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	49, // 90: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	52, // 91: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	54, // 92: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	56, // 93: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	58, // 94: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	60, // 95: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	62, // 96: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	71, // [71:97] is the sub-list for method output_type
-	45, // [45:71] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	72, // 45: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	67, // 46: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	2,  // 47: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 48: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 49: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 50: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 51: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 52: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	17, // 53: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	20, // 54: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	22, // 55: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	25, // 56: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	28, // 57: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	30, // 58: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	65, // 59: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	33, // 60: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	35, // 61: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	38, // 62: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	40, // 63: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	42, // 64: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	44, // 65: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	46, // 66: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	48, // 67: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	51, // 68: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	53, // 69: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	55, // 70: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	57, // 71: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	59, // 72: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	61, // 73: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 74: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 75: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 76: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 77: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 78: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 79: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	18, // 80: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	21, // 81: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	23, // 82: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	26, // 83: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	29, // 84: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	31, // 85: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	66, // 86: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	34, // 87: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	36, // 88: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	39, // 89: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	41, // 90: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	43, // 91: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	45, // 92: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	47, // 93: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	49, // 94: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	52, // 95: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	54, // 96: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	56, // 97: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	58, // 98: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	60, // 99: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	62, // 100: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	74, // [74:101] is the sub-list for method output_type
+	47, // [47:74] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -4769,7 +4931,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   66,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -31,6 +31,7 @@ const (
 	ClusterService_GetAuthority_FullMethodName       = "/cairn.v1.ClusterService/GetAuthority"
 	ClusterService_ReplaceAuthority_FullMethodName   = "/cairn.v1.ClusterService/ReplaceAuthority"
 	ClusterService_FinishAuthority_FullMethodName    = "/cairn.v1.ClusterService/FinishAuthority"
+	ClusterService_ListZones_FullMethodName          = "/cairn.v1.ClusterService/ListZones"
 )
 
 // ClusterServiceClient is the client API for ClusterService service.
@@ -73,6 +74,8 @@ type ClusterServiceClient interface {
 	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
 	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(ctx context.Context, in *FinishAuthorityRequest, opts ...grpc.CallOption) (*FinishAuthorityResponse, error)
+	// ListZones returns the zones in which shares can be placed.
+	ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error)
 }
 
 type clusterServiceClient struct {
@@ -203,6 +206,16 @@ func (c *clusterServiceClient) FinishAuthority(ctx context.Context, in *FinishAu
 	return out, nil
 }
 
+func (c *clusterServiceClient) ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListZonesResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ListZones_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServiceServer is the server API for ClusterService service.
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
@@ -243,6 +256,8 @@ type ClusterServiceServer interface {
 	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
 	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(context.Context, *FinishAuthorityRequest) (*FinishAuthorityResponse, error)
+	// ListZones returns the zones in which shares can be placed.
+	ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }
 
@@ -288,6 +303,9 @@ func (UnimplementedClusterServiceServer) ReplaceAuthority(context.Context, *Repl
 }
 func (UnimplementedClusterServiceServer) FinishAuthority(context.Context, *FinishAuthorityRequest) (*FinishAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FinishAuthority not implemented")
+}
+func (UnimplementedClusterServiceServer) ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListZones not implemented")
 }
 func (UnimplementedClusterServiceServer) mustEmbedUnimplementedClusterServiceServer() {}
 func (UnimplementedClusterServiceServer) testEmbeddedByValue()                        {}
@@ -526,6 +544,24 @@ func _ClusterService_FinishAuthority_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_ListZones_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListZonesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ListZones(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ListZones_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ListZones(ctx, req.(*ListZonesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ClusterService_ServiceDesc is the grpc.ServiceDesc for ClusterService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -580,6 +616,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishAuthority",
 			Handler:    _ClusterService_FinishAuthority_Handler,
+		},
+		{
+			MethodName: "ListZones",
+			Handler:    _ClusterService_ListZones_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

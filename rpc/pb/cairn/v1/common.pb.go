@@ -392,7 +392,9 @@ type ExportLocation struct {
 	// True for the location that clients should try first.
 	Preferred bool `protobuf:"varint,2,opt,name=preferred,proto3" json:"preferred,omitempty"`
 	// True if the location is read-only.
-	ReadOnly      bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	ReadOnly bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Unique ID (UUID). It stays the same as long as the URL does.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -446,6 +448,13 @@ func (x *ExportLocation) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *ExportLocation) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
 }
 
 // Task is an operation that continues after its request is committed. An ended task is retained for
@@ -756,11 +765,12 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x14\n" +
 	"\x05since\x18\a \x01(\tR\x05since\x12!\n" +
 	"\flast_success\x18\b \x01(\tR\vlastSuccess\x12\x1b\n" +
-	"\tnext_step\x18\t \x01(\tR\bnextStep\"]\n" +
+	"\tnext_step\x18\t \x01(\tR\bnextStep\"m\n" +
 	"\x0eExportLocation\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\x9b\x05\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"\x9b\x05\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +

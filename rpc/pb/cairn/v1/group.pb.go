@@ -40,7 +40,13 @@ type Group struct {
 	CreatedAt string `protobuf:"bytes,7,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// The point from which a member continues when its active replica is lost: "newest" for the
 	// newest available data, or "snapshot" for the newest group snapshot.
-	Failover      string `protobuf:"bytes,8,opt,name=failover,proto3" json:"failover,omitempty"`
+	Failover string `protobuf:"bytes,8,opt,name=failover,proto3" json:"failover,omitempty"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,9,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The user who created it; empty if the cluster or an earlier version did.
+	Creator       string `protobuf:"bytes,11,opt,name=creator,proto3" json:"creator,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +133,27 @@ func (x *Group) GetCreatedAt() string {
 func (x *Group) GetFailover() string {
 	if x != nil {
 		return x.Failover
+	}
+	return ""
+}
+
+func (x *Group) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *Group) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *Group) GetCreator() string {
+	if x != nil {
+		return x.Creator
 	}
 	return ""
 }
@@ -222,8 +249,12 @@ type CreateGroupRequest struct {
 	// A group snapshot to create new members from, by ID or as GROUP/NAME. members must then be
 	// empty. In a new group shop2, the clone of share/docs is named share/shop2-docs.
 	SourceSnapshot string `protobuf:"bytes,7,opt,name=source_snapshot,json=sourceSnapshot,proto3" json:"source_snapshot,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,8,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations   map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateGroupRequest) Reset() {
@@ -303,6 +334,20 @@ func (x *CreateGroupRequest) GetSourceSnapshot() string {
 		return x.SourceSnapshot
 	}
 	return ""
+}
+
+func (x *CreateGroupRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *CreateGroupRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 // CreateGroupResponse holds the group. Members that are created from a snapshot are most likely
@@ -631,7 +676,9 @@ type UpdateGroupRequest struct {
 	// Members to remove, by ID or name. Their data and snapshots are not affected.
 	Remove []string `protobuf:"bytes,9,rep,name=remove,proto3" json:"remove,omitempty"`
 	// As in Group.
-	Failover      *string `protobuf:"bytes,10,opt,name=failover,proto3,oneof" json:"failover,omitempty"`
+	Failover *string `protobuf:"bytes,10,opt,name=failover,proto3,oneof" json:"failover,omitempty"`
+	// New display name, if set.
+	DisplayName   *string `protobuf:"bytes,11,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -732,6 +779,13 @@ func (x *UpdateGroupRequest) GetRemove() []string {
 func (x *UpdateGroupRequest) GetFailover() string {
 	if x != nil && x.Failover != nil {
 		return *x.Failover
+	}
+	return ""
+}
+
+func (x *UpdateGroupRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
 	}
 	return ""
 }
@@ -965,7 +1019,13 @@ type GroupSnapshot struct {
 	// When the snapshot was taken or, until then, when it was requested (RFC 3339).
 	CreatedAt string `protobuf:"bytes,11,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// The longest time for which clients were quiesced, in microseconds.
-	HeldUs        int64 `protobuf:"varint,12,opt,name=held_us,json=heldUs,proto3" json:"held_us,omitempty"`
+	HeldUs int64 `protobuf:"varint,12,opt,name=held_us,json=heldUs,proto3" json:"held_us,omitempty"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,13,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,14,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The user who created it; empty if the cluster or an earlier version did.
+	Creator       string `protobuf:"bytes,15,opt,name=creator,proto3" json:"creator,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1084,6 +1144,27 @@ func (x *GroupSnapshot) GetHeldUs() int64 {
 	return 0
 }
 
+func (x *GroupSnapshot) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *GroupSnapshot) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *GroupSnapshot) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
 // GroupSnapshotMember is the snapshot of one share.
 type GroupSnapshotMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1172,7 +1253,11 @@ type CreateGroupSnapshotRequest struct {
 	// Free-form description.
 	Description string `protobuf:"bytes,5,opt,name=description,proto3" json:"description,omitempty"`
 	// User-defined key-value pairs.
-	Metadata      map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations   map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1245,6 +1330,20 @@ func (x *CreateGroupSnapshotRequest) GetDescription() string {
 func (x *CreateGroupSnapshotRequest) GetMetadata() map[string]string {
 	if x != nil {
 		return x.Metadata
+	}
+	return nil
+}
+
+func (x *CreateGroupSnapshotRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *CreateGroupSnapshotRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
 	}
 	return nil
 }
@@ -2014,7 +2113,7 @@ var File_cairn_v1_group_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_group_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/group.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xcb\x02\n" +
+	"\x14cairn/v1/group.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xa2\x04\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2024,15 +2123,23 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\amembers\x18\x06 \x03(\v2\x15.cairn.v1.GroupMemberR\amembers\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\a \x01(\tR\tcreatedAt\x12\x1a\n" +
-	"\bfailover\x18\b \x01(\tR\bfailover\x1a;\n" +
+	"\bfailover\x18\b \x01(\tR\bfailover\x12&\n" +
+	"\fdisplay_name\x18\t \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12B\n" +
+	"\vannotations\x18\n" +
+	" \x03(\v2 .cairn.v1.Group.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\acreator\x18\v \x01(\tR\acreator\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"v\n" +
 	"\vGroupMember\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12%\n" +
-	"\x05fault\x18\x04 \x01(\v2\x0f.cairn.v1.FaultR\x05fault\"\xdc\x02\n" +
+	"\x05fault\x18\x04 \x01(\v2\x0f.cairn.v1.FaultR\x05fault\"\xa6\x04\n" +
 	"\x12CreateGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2040,10 +2147,16 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\amembers\x18\x04 \x03(\tR\amembers\x12 \n" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12F\n" +
 	"\bmetadata\x18\x06 \x03(\v2*.cairn.v1.CreateGroupRequest.MetadataEntryR\bmetadata\x12'\n" +
-	"\x0fsource_snapshot\x18\a \x01(\tR\x0esourceSnapshot\x1a;\n" +
+	"\x0fsource_snapshot\x18\a \x01(\tR\x0esourceSnapshot\x12&\n" +
+	"\fdisplay_name\x18\b \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
+	"\vannotations\x18\t \x03(\v2-.cairn.v1.CreateGroupRequest.AnnotationsEntryR\vannotations\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"v\n" +
 	"\x13CreateGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -2062,7 +2175,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"e\n" +
 	"\x12ListGroupsResponse\x12'\n" +
 	"\x06groups\x18\x01 \x03(\v2\x0f.cairn.v1.GroupR\x06groups\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xe0\x03\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x99\x04\n" +
 	"\x12UpdateGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -2074,13 +2187,15 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x03add\x18\b \x03(\tR\x03add\x12\x16\n" +
 	"\x06remove\x18\t \x03(\tR\x06remove\x12\x1f\n" +
 	"\bfailover\x18\n" +
-	" \x01(\tH\x02R\bfailover\x88\x01\x01\x1a>\n" +
+	" \x01(\tH\x02R\bfailover\x88\x01\x01\x12&\n" +
+	"\fdisplay_name\x18\v \x01(\tH\x03R\vdisplayName\x88\x01\x01\x1a>\n" +
 	"\x10SetMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
 	"\x05_nameB\x0e\n" +
 	"\f_descriptionB\v\n" +
-	"\t_failover\"<\n" +
+	"\t_failoverB\x0f\n" +
+	"\r_display_name\"<\n" +
 	"\x13UpdateGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\"\xac\x01\n" +
 	"\x12DeleteGroupRequest\x12.\n" +
@@ -2093,7 +2208,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\tR\amembers\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd4\x03\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb3\x05\n" +
 	"\rGroupSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1d\n" +
@@ -2109,25 +2224,38 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	" \x03(\v2\x1d.cairn.v1.GroupSnapshotMemberR\amembers\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\v \x01(\tR\tcreatedAt\x12\x17\n" +
-	"\aheld_us\x18\f \x01(\x03R\x06heldUs\x1a;\n" +
+	"\aheld_us\x18\f \x01(\x03R\x06heldUs\x12&\n" +
+	"\fdisplay_name\x18\r \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12J\n" +
+	"\vannotations\x18\x0e \x03(\v2(.cairn.v1.GroupSnapshot.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\acreator\x18\x0f \x01(\tR\acreator\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"q\n" +
 	"\x13GroupSnapshotMember\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12\x12\n" +
-	"\x04size\x18\x04 \x01(\x03R\x04size\"\xbf\x02\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\"\x91\x04\n" +
 	"\x1aCreateGroupSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12N\n" +
-	"\bmetadata\x18\x06 \x03(\v22.cairn.v1.CreateGroupSnapshotRequest.MetadataEntryR\bmetadata\x1a;\n" +
+	"\bmetadata\x18\x06 \x03(\v22.cairn.v1.CreateGroupSnapshotRequest.MetadataEntryR\bmetadata\x12&\n" +
+	"\fdisplay_name\x18\a \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12W\n" +
+	"\vannotations\x18\b \x03(\v25.cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntryR\vannotations\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\x8c\x01\n" +
 	"\x1bCreateGroupSnapshotResponse\x123\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x17.cairn.v1.GroupSnapshotR\bsnapshot\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -2205,7 +2333,7 @@ func file_cairn_v1_group_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_group_proto_rawDescData
 }
 
-var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_cairn_v1_group_proto_goTypes = []any{
 	(*Group)(nil),                       // 0: cairn.v1.Group
 	(*GroupMember)(nil),                 // 1: cairn.v1.GroupMember
@@ -2234,78 +2362,86 @@ var file_cairn_v1_group_proto_goTypes = []any{
 	(*PromoteGroupRequest)(nil),         // 24: cairn.v1.PromoteGroupRequest
 	(*PromoteGroupResponse)(nil),        // 25: cairn.v1.PromoteGroupResponse
 	nil,                                 // 26: cairn.v1.Group.MetadataEntry
-	nil,                                 // 27: cairn.v1.CreateGroupRequest.MetadataEntry
-	nil,                                 // 28: cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	nil,                                 // 29: cairn.v1.GroupSnapshot.MetadataEntry
-	nil,                                 // 30: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	(*Fault)(nil),                       // 31: cairn.v1.Fault
-	(*Mutation)(nil),                    // 32: cairn.v1.Mutation
-	(*Task)(nil),                        // 33: cairn.v1.Task
-	(*Read)(nil),                        // 34: cairn.v1.Read
+	nil,                                 // 27: cairn.v1.Group.AnnotationsEntry
+	nil,                                 // 28: cairn.v1.CreateGroupRequest.MetadataEntry
+	nil,                                 // 29: cairn.v1.CreateGroupRequest.AnnotationsEntry
+	nil,                                 // 30: cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	nil,                                 // 31: cairn.v1.GroupSnapshot.MetadataEntry
+	nil,                                 // 32: cairn.v1.GroupSnapshot.AnnotationsEntry
+	nil,                                 // 33: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	nil,                                 // 34: cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 35: cairn.v1.Fault
+	(*Mutation)(nil),                    // 36: cairn.v1.Mutation
+	(*Task)(nil),                        // 37: cairn.v1.Task
+	(*Read)(nil),                        // 38: cairn.v1.Read
 }
 var file_cairn_v1_group_proto_depIdxs = []int32{
 	26, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
 	1,  // 1: cairn.v1.Group.members:type_name -> cairn.v1.GroupMember
-	31, // 2: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
-	32, // 3: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 4: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
-	0,  // 5: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
-	33, // 6: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
-	34, // 7: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
-	0,  // 8: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
-	34, // 9: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
-	0,  // 10: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
-	32, // 11: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 12: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	0,  // 13: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
-	32, // 14: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	33, // 15: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
-	31, // 16: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
-	29, // 17: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
-	13, // 18: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
-	32, // 19: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	30, // 20: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	12, // 21: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	33, // 22: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	34, // 23: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
-	12, // 24: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	34, // 25: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
-	12, // 26: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
-	32, // 27: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	33, // 28: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	32, // 29: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 30: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
-	33, // 31: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
-	32, // 32: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 33: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
-	33, // 34: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
-	2,  // 35: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
-	4,  // 36: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
-	6,  // 37: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
-	8,  // 38: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
-	10, // 39: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
-	14, // 40: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
-	16, // 41: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
-	18, // 42: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
-	20, // 43: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
-	22, // 44: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
-	24, // 45: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
-	3,  // 46: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
-	5,  // 47: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
-	7,  // 48: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
-	9,  // 49: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
-	11, // 50: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
-	15, // 51: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
-	17, // 52: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
-	19, // 53: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
-	21, // 54: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
-	23, // 55: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
-	25, // 56: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
-	46, // [46:57] is the sub-list for method output_type
-	35, // [35:46] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	27, // 2: cairn.v1.Group.annotations:type_name -> cairn.v1.Group.AnnotationsEntry
+	35, // 3: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
+	36, // 4: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 5: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
+	29, // 6: cairn.v1.CreateGroupRequest.annotations:type_name -> cairn.v1.CreateGroupRequest.AnnotationsEntry
+	0,  // 7: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
+	37, // 8: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
+	38, // 9: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
+	0,  // 10: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
+	38, // 11: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
+	0,  // 12: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
+	36, // 13: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	30, // 14: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	0,  // 15: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
+	36, // 16: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	37, // 17: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
+	35, // 18: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
+	31, // 19: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
+	13, // 20: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
+	32, // 21: cairn.v1.GroupSnapshot.annotations:type_name -> cairn.v1.GroupSnapshot.AnnotationsEntry
+	36, // 22: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 23: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	34, // 24: cairn.v1.CreateGroupSnapshotRequest.annotations:type_name -> cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	12, // 25: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	37, // 26: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	38, // 27: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
+	12, // 28: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	38, // 29: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
+	12, // 30: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
+	36, // 31: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	37, // 32: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	36, // 33: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 34: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
+	37, // 35: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
+	36, // 36: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 37: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
+	37, // 38: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
+	2,  // 39: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
+	4,  // 40: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
+	6,  // 41: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
+	8,  // 42: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
+	10, // 43: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
+	14, // 44: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
+	16, // 45: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
+	18, // 46: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
+	20, // 47: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
+	22, // 48: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
+	24, // 49: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
+	3,  // 50: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
+	5,  // 51: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
+	7,  // 52: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
+	9,  // 53: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
+	11, // 54: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
+	15, // 55: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
+	17, // 56: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
+	19, // 57: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
+	21, // 58: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
+	23, // 59: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
+	25, // 60: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
+	50, // [50:61] is the sub-list for method output_type
+	39, // [39:50] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_group_proto_init() }
@@ -2314,14 +2450,18 @@ func file_cairn_v1_group_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_group_proto_msgTypes[0].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[2].OneofWrappers = []any{}
 	file_cairn_v1_group_proto_msgTypes[8].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[12].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_group_proto_rawDesc), len(file_cairn_v1_group_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,7 +33,9 @@ type AddReplicaRequest struct {
 	// Restricts placement to the nodes in this zone.
 	Zone string `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
 	// Only this pool, as "node/pool".
-	Pool          string `protobuf:"bytes,5,opt,name=pool,proto3" json:"pool,omitempty"`
+	Pool string `protobuf:"bytes,5,opt,name=pool,proto3" json:"pool,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations   map[string]string `protobuf:"bytes,6,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,6 +103,13 @@ func (x *AddReplicaRequest) GetPool() string {
 		return x.Pool
 	}
 	return ""
+}
+
+func (x *AddReplicaRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 // AddReplicaResponse holds the new replica, which is out of sync until its first transfer
@@ -1030,17 +1039,131 @@ func (x *DrillShareResponse) GetBytes() int64 {
 	return 0
 }
 
+// GetReplicaRequest names a replica.
+type GetReplicaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the replica.
+	Replica string `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetReplicaRequest) Reset() {
+	*x = GetReplicaRequest{}
+	mi := &file_cairn_v1_replica_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetReplicaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetReplicaRequest) ProtoMessage() {}
+
+func (x *GetReplicaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_replica_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetReplicaRequest.ProtoReflect.Descriptor instead.
+func (*GetReplicaRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_replica_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *GetReplicaRequest) GetReplica() string {
+	if x != nil {
+		return x.Replica
+	}
+	return ""
+}
+
+func (x *GetReplicaRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// GetReplicaResponse holds the replica.
+type GetReplicaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The replica.
+	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
+	// The share that it is a replica of.
+	Share         *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetReplicaResponse) Reset() {
+	*x = GetReplicaResponse{}
+	mi := &file_cairn_v1_replica_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetReplicaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetReplicaResponse) ProtoMessage() {}
+
+func (x *GetReplicaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_replica_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetReplicaResponse.ProtoReflect.Descriptor instead.
+func (*GetReplicaResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_replica_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GetReplicaResponse) GetReplica() *Replica {
+	if x != nil {
+		return x.Replica
+	}
+	return nil
+}
+
+func (x *GetReplicaResponse) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
 var File_cairn_v1_replica_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\n" +
-	"\x16cairn/v1/replica.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\x9b\x01\n" +
+	"\x16cairn/v1/replica.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xab\x02\n" +
 	"\x11AddReplicaRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x12\n" +
-	"\x04pool\x18\x05 \x01(\tR\x04pool\"{\n" +
+	"\x04pool\x18\x05 \x01(\tR\x04pool\x12N\n" +
+	"\vannotations\x18\x06 \x03(\v2,.cairn.v1.AddReplicaRequest.AnnotationsEntryR\vannotations\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
 	"\x12AddReplicaResponse\x12+\n" +
 	"\areplica\x18\x01 \x01(\v2\x11.cairn.v1.ReplicaR\areplica\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -1108,7 +1231,13 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\rsource_sha256\x18\n" +
 	" \x01(\tR\fsourceSha256\x12\x14\n" +
 	"\x05files\x18\v \x01(\x03R\x05files\x12\x14\n" +
-	"\x05bytes\x18\f \x01(\x03R\x05bytes2\xe4\x03\n" +
+	"\x05bytes\x18\f \x01(\x03R\x05bytes\"Q\n" +
+	"\x11GetReplicaRequest\x12\x18\n" +
+	"\areplica\x18\x01 \x01(\tR\areplica\x12\"\n" +
+	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"h\n" +
+	"\x12GetReplicaResponse\x12+\n" +
+	"\areplica\x18\x01 \x01(\v2\x11.cairn.v1.ReplicaR\areplica\x12%\n" +
+	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share2\xad\x04\n" +
 	"\x0eReplicaService\x12G\n" +
 	"\n" +
 	"AddReplica\x12\x1b.cairn.v1.AddReplicaRequest\x1a\x1c.cairn.v1.AddReplicaResponse\x12P\n" +
@@ -1117,7 +1246,9 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\rResyncReplica\x12\x1e.cairn.v1.ResyncReplicaRequest\x1a\x1f.cairn.v1.ResyncReplicaResponse\x12M\n" +
 	"\fPromoteShare\x12\x1d.cairn.v1.PromoteShareRequest\x1a\x1e.cairn.v1.PromoteShareResponse\x12G\n" +
 	"\n" +
-	"DrillShare\x12\x1b.cairn.v1.DrillShareRequest\x1a\x1c.cairn.v1.DrillShareResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"DrillShare\x12\x1b.cairn.v1.DrillShareRequest\x1a\x1c.cairn.v1.DrillShareResponse\x12G\n" +
+	"\n" +
+	"GetReplica\x12\x1b.cairn.v1.GetReplicaRequest\x1a\x1c.cairn.v1.GetReplicaResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_replica_proto_rawDescOnce sync.Once
@@ -1131,7 +1262,7 @@ func file_cairn_v1_replica_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_replica_proto_rawDescData
 }
 
-var file_cairn_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_cairn_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_cairn_v1_replica_proto_goTypes = []any{
 	(*AddReplicaRequest)(nil),     // 0: cairn.v1.AddReplicaRequest
 	(*AddReplicaResponse)(nil),    // 1: cairn.v1.AddReplicaResponse
@@ -1146,46 +1277,55 @@ var file_cairn_v1_replica_proto_goTypes = []any{
 	(*PromoteShareResponse)(nil),  // 10: cairn.v1.PromoteShareResponse
 	(*DrillShareRequest)(nil),     // 11: cairn.v1.DrillShareRequest
 	(*DrillShareResponse)(nil),    // 12: cairn.v1.DrillShareResponse
-	(*Mutation)(nil),              // 13: cairn.v1.Mutation
-	(*Replica)(nil),               // 14: cairn.v1.Replica
-	(*Task)(nil),                  // 15: cairn.v1.Task
-	(*Read)(nil),                  // 16: cairn.v1.Read
-	(*Snapshot)(nil),              // 17: cairn.v1.Snapshot
-	(*Share)(nil),                 // 18: cairn.v1.Share
+	(*GetReplicaRequest)(nil),     // 13: cairn.v1.GetReplicaRequest
+	(*GetReplicaResponse)(nil),    // 14: cairn.v1.GetReplicaResponse
+	nil,                           // 15: cairn.v1.AddReplicaRequest.AnnotationsEntry
+	(*Mutation)(nil),              // 16: cairn.v1.Mutation
+	(*Replica)(nil),               // 17: cairn.v1.Replica
+	(*Task)(nil),                  // 18: cairn.v1.Task
+	(*Read)(nil),                  // 19: cairn.v1.Read
+	(*Snapshot)(nil),              // 20: cairn.v1.Snapshot
+	(*Share)(nil),                 // 21: cairn.v1.Share
 }
 var file_cairn_v1_replica_proto_depIdxs = []int32{
-	13, // 0: cairn.v1.AddReplicaRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 1: cairn.v1.AddReplicaResponse.replica:type_name -> cairn.v1.Replica
-	15, // 2: cairn.v1.AddReplicaResponse.task:type_name -> cairn.v1.Task
-	13, // 3: cairn.v1.RemoveReplicaRequest.mutation:type_name -> cairn.v1.Mutation
-	15, // 4: cairn.v1.RemoveReplicaResponse.task:type_name -> cairn.v1.Task
-	16, // 5: cairn.v1.ListReplicasRequest.read:type_name -> cairn.v1.Read
-	6,  // 6: cairn.v1.ListReplicasResponse.replicas:type_name -> cairn.v1.ReplicaSync
-	17, // 7: cairn.v1.ListReplicasResponse.diverged:type_name -> cairn.v1.Snapshot
-	14, // 8: cairn.v1.ReplicaSync.replica:type_name -> cairn.v1.Replica
-	13, // 9: cairn.v1.ResyncReplicaRequest.mutation:type_name -> cairn.v1.Mutation
-	15, // 10: cairn.v1.ResyncReplicaResponse.task:type_name -> cairn.v1.Task
-	13, // 11: cairn.v1.PromoteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 12: cairn.v1.PromoteShareResponse.share:type_name -> cairn.v1.Share
-	15, // 13: cairn.v1.PromoteShareResponse.task:type_name -> cairn.v1.Task
-	14, // 14: cairn.v1.DrillShareResponse.replica:type_name -> cairn.v1.Replica
-	0,  // 15: cairn.v1.ReplicaService.AddReplica:input_type -> cairn.v1.AddReplicaRequest
-	2,  // 16: cairn.v1.ReplicaService.RemoveReplica:input_type -> cairn.v1.RemoveReplicaRequest
-	4,  // 17: cairn.v1.ReplicaService.ListReplicas:input_type -> cairn.v1.ListReplicasRequest
-	7,  // 18: cairn.v1.ReplicaService.ResyncReplica:input_type -> cairn.v1.ResyncReplicaRequest
-	9,  // 19: cairn.v1.ReplicaService.PromoteShare:input_type -> cairn.v1.PromoteShareRequest
-	11, // 20: cairn.v1.ReplicaService.DrillShare:input_type -> cairn.v1.DrillShareRequest
-	1,  // 21: cairn.v1.ReplicaService.AddReplica:output_type -> cairn.v1.AddReplicaResponse
-	3,  // 22: cairn.v1.ReplicaService.RemoveReplica:output_type -> cairn.v1.RemoveReplicaResponse
-	5,  // 23: cairn.v1.ReplicaService.ListReplicas:output_type -> cairn.v1.ListReplicasResponse
-	8,  // 24: cairn.v1.ReplicaService.ResyncReplica:output_type -> cairn.v1.ResyncReplicaResponse
-	10, // 25: cairn.v1.ReplicaService.PromoteShare:output_type -> cairn.v1.PromoteShareResponse
-	12, // 26: cairn.v1.ReplicaService.DrillShare:output_type -> cairn.v1.DrillShareResponse
-	21, // [21:27] is the sub-list for method output_type
-	15, // [15:21] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	16, // 0: cairn.v1.AddReplicaRequest.mutation:type_name -> cairn.v1.Mutation
+	15, // 1: cairn.v1.AddReplicaRequest.annotations:type_name -> cairn.v1.AddReplicaRequest.AnnotationsEntry
+	17, // 2: cairn.v1.AddReplicaResponse.replica:type_name -> cairn.v1.Replica
+	18, // 3: cairn.v1.AddReplicaResponse.task:type_name -> cairn.v1.Task
+	16, // 4: cairn.v1.RemoveReplicaRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 5: cairn.v1.RemoveReplicaResponse.task:type_name -> cairn.v1.Task
+	19, // 6: cairn.v1.ListReplicasRequest.read:type_name -> cairn.v1.Read
+	6,  // 7: cairn.v1.ListReplicasResponse.replicas:type_name -> cairn.v1.ReplicaSync
+	20, // 8: cairn.v1.ListReplicasResponse.diverged:type_name -> cairn.v1.Snapshot
+	17, // 9: cairn.v1.ReplicaSync.replica:type_name -> cairn.v1.Replica
+	16, // 10: cairn.v1.ResyncReplicaRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 11: cairn.v1.ResyncReplicaResponse.task:type_name -> cairn.v1.Task
+	16, // 12: cairn.v1.PromoteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 13: cairn.v1.PromoteShareResponse.share:type_name -> cairn.v1.Share
+	18, // 14: cairn.v1.PromoteShareResponse.task:type_name -> cairn.v1.Task
+	17, // 15: cairn.v1.DrillShareResponse.replica:type_name -> cairn.v1.Replica
+	19, // 16: cairn.v1.GetReplicaRequest.read:type_name -> cairn.v1.Read
+	17, // 17: cairn.v1.GetReplicaResponse.replica:type_name -> cairn.v1.Replica
+	21, // 18: cairn.v1.GetReplicaResponse.share:type_name -> cairn.v1.Share
+	0,  // 19: cairn.v1.ReplicaService.AddReplica:input_type -> cairn.v1.AddReplicaRequest
+	2,  // 20: cairn.v1.ReplicaService.RemoveReplica:input_type -> cairn.v1.RemoveReplicaRequest
+	4,  // 21: cairn.v1.ReplicaService.ListReplicas:input_type -> cairn.v1.ListReplicasRequest
+	7,  // 22: cairn.v1.ReplicaService.ResyncReplica:input_type -> cairn.v1.ResyncReplicaRequest
+	9,  // 23: cairn.v1.ReplicaService.PromoteShare:input_type -> cairn.v1.PromoteShareRequest
+	11, // 24: cairn.v1.ReplicaService.DrillShare:input_type -> cairn.v1.DrillShareRequest
+	13, // 25: cairn.v1.ReplicaService.GetReplica:input_type -> cairn.v1.GetReplicaRequest
+	1,  // 26: cairn.v1.ReplicaService.AddReplica:output_type -> cairn.v1.AddReplicaResponse
+	3,  // 27: cairn.v1.ReplicaService.RemoveReplica:output_type -> cairn.v1.RemoveReplicaResponse
+	5,  // 28: cairn.v1.ReplicaService.ListReplicas:output_type -> cairn.v1.ListReplicasResponse
+	8,  // 29: cairn.v1.ReplicaService.ResyncReplica:output_type -> cairn.v1.ResyncReplicaResponse
+	10, // 30: cairn.v1.ReplicaService.PromoteShare:output_type -> cairn.v1.PromoteShareResponse
+	12, // 31: cairn.v1.ReplicaService.DrillShare:output_type -> cairn.v1.DrillShareResponse
+	14, // 32: cairn.v1.ReplicaService.GetReplica:output_type -> cairn.v1.GetReplicaResponse
+	26, // [26:33] is the sub-list for method output_type
+	19, // [19:26] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_replica_proto_init() }
@@ -1202,7 +1342,7 @@ func file_cairn_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_replica_proto_rawDesc), len(file_cairn_v1_replica_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ const (
 	ReplicaService_ResyncReplica_FullMethodName = "/cairn.v1.ReplicaService/ResyncReplica"
 	ReplicaService_PromoteShare_FullMethodName  = "/cairn.v1.ReplicaService/PromoteShare"
 	ReplicaService_DrillShare_FullMethodName    = "/cairn.v1.ReplicaService/DrillShare"
+	ReplicaService_GetReplica_FullMethodName    = "/cairn.v1.ReplicaService/GetReplica"
 )
 
 // ReplicaServiceClient is the client API for ReplicaService service.
@@ -48,6 +49,8 @@ type ReplicaServiceClient interface {
 	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
 	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(ctx context.Context, in *DrillShareRequest, opts ...grpc.CallOption) (*DrillShareResponse, error)
+	// GetReplica returns one replica by its ID, with its share.
+	GetReplica(ctx context.Context, in *GetReplicaRequest, opts ...grpc.CallOption) (*GetReplicaResponse, error)
 }
 
 type replicaServiceClient struct {
@@ -118,6 +121,16 @@ func (c *replicaServiceClient) DrillShare(ctx context.Context, in *DrillShareReq
 	return out, nil
 }
 
+func (c *replicaServiceClient) GetReplica(ctx context.Context, in *GetReplicaRequest, opts ...grpc.CallOption) (*GetReplicaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetReplicaResponse)
+	err := c.cc.Invoke(ctx, ReplicaService_GetReplica_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ReplicaServiceServer is the server API for ReplicaService service.
 // All implementations must embed UnimplementedReplicaServiceServer
 // for forward compatibility.
@@ -139,6 +152,8 @@ type ReplicaServiceServer interface {
 	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
 	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(context.Context, *DrillShareRequest) (*DrillShareResponse, error)
+	// GetReplica returns one replica by its ID, with its share.
+	GetReplica(context.Context, *GetReplicaRequest) (*GetReplicaResponse, error)
 	mustEmbedUnimplementedReplicaServiceServer()
 }
 
@@ -166,6 +181,9 @@ func (UnimplementedReplicaServiceServer) PromoteShare(context.Context, *PromoteS
 }
 func (UnimplementedReplicaServiceServer) DrillShare(context.Context, *DrillShareRequest) (*DrillShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrillShare not implemented")
+}
+func (UnimplementedReplicaServiceServer) GetReplica(context.Context, *GetReplicaRequest) (*GetReplicaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetReplica not implemented")
 }
 func (UnimplementedReplicaServiceServer) mustEmbedUnimplementedReplicaServiceServer() {}
 func (UnimplementedReplicaServiceServer) testEmbeddedByValue()                        {}
@@ -296,6 +314,24 @@ func _ReplicaService_DrillShare_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ReplicaService_GetReplica_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetReplicaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ReplicaServiceServer).GetReplica(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ReplicaService_GetReplica_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ReplicaServiceServer).GetReplica(ctx, req.(*GetReplicaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ReplicaService_ServiceDesc is the grpc.ServiceDesc for ReplicaService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -326,6 +362,10 @@ var ReplicaService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DrillShare",
 			Handler:    _ReplicaService_DrillShare_Handler,
+		},
+		{
+			MethodName: "GetReplica",
+			Handler:    _ReplicaService_GetReplica_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -85,7 +85,24 @@ type Share struct {
 	// One of: healthy, degraded, at_risk, unavailable.
 	Health string `protobuf:"bytes,28,opt,name=health,proto3" json:"health,omitempty"`
 	// The reasons why the resource is not healthy, most severe first.
-	Conditions    []*Condition `protobuf:"bytes,29,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions []*Condition `protobuf:"bytes,29,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,30,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,31,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The user who created it; empty if the cluster or an earlier version did.
+	Creator string `protobuf:"bytes,32,opt,name=creator,proto3" json:"creator,omitempty"`
+	// ID of the share type.
+	TypeId string `protobuf:"bytes,33,opt,name=type_id,json=typeId,proto3" json:"type_id,omitempty"`
+	// Whether users of every project can read the share's record. It grants no access to the data.
+	// Only an operator can set it.
+	Public bool `protobuf:"varint,34,opt,name=public,proto3" json:"public,omitempty"`
+	// Zone of the active replica's node.
+	Zone string `protobuf:"bytes,35,opt,name=zone,proto3" json:"zone,omitempty"`
+	// ID of the share's group; empty if it is in none.
+	GroupId string `protobuf:"bytes,36,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
+	// Summary of the access rules or attachments: active, syncing or error; empty if there are none.
+	AccessState   string `protobuf:"bytes,37,opt,name=access_state,json=accessState,proto3" json:"access_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +340,62 @@ func (x *Share) GetConditions() []*Condition {
 	return nil
 }
 
+func (x *Share) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *Share) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *Share) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
+func (x *Share) GetTypeId() string {
+	if x != nil {
+		return x.TypeId
+	}
+	return ""
+}
+
+func (x *Share) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *Share) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *Share) GetGroupId() string {
+	if x != nil {
+		return x.GroupId
+	}
+	return ""
+}
+
+func (x *Share) GetAccessState() string {
+	if x != nil {
+		return x.AccessState
+	}
+	return ""
+}
+
 // Replica is one copy of a share on one pool.
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -346,7 +419,15 @@ type Replica struct {
 	Locations []*ExportLocation `protobuf:"bytes,8,rep,name=locations,proto3" json:"locations,omitempty"`
 	// Milliseconds since the standby was last known to match the active replica. Absent if it was not
 	// requested or is unknown.
-	LagMs         *int64 `protobuf:"varint,9,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
+	LagMs *int64 `protobuf:"varint,9,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Zone of the replica's node.
+	Zone string `protobuf:"bytes,11,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Creation time (RFC 3339).
+	CreatedAt string `protobuf:"bytes,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// creating, available or deleting.
+	Status        string `protobuf:"bytes,13,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,6 +525,34 @@ func (x *Replica) GetLagMs() int64 {
 	return 0
 }
 
+func (x *Replica) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *Replica) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *Replica) GetCreatedAt() string {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return ""
+}
+
+func (x *Replica) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
 // CreateShareRequest describes the share to create.
 type CreateShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -488,7 +597,16 @@ type CreateShareRequest struct {
 	Near []string `protobuf:"bytes,15,rep,name=near,proto3" json:"near,omitempty"`
 	// Anti-affinity: IDs or names of shares. No replica is placed on a node that has a replica of one
 	// of them. This applies only at creation.
-	ApartFrom     []string `protobuf:"bytes,16,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	ApartFrom []string `protobuf:"bytes,16,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,17,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,18,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether users of every project can read the share's record. It grants no access to the data.
+	// Only an operator can set it.
+	Public bool `protobuf:"varint,19,opt,name=public,proto3" json:"public,omitempty"`
+	// ID or name of a group that the share joins.
+	Group         string `protobuf:"bytes,20,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -635,6 +753,34 @@ func (x *CreateShareRequest) GetApartFrom() []string {
 	return nil
 }
 
+func (x *CreateShareRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *CreateShareRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *CreateShareRequest) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *CreateShareRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
 // CreateShareResponse holds the share as it is now, most likely still "creating".
 type CreateShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -725,7 +871,11 @@ type GetShareRequest struct {
 	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	// Also find a public share of another project, by its ID.
+	Public bool `protobuf:"varint,4,opt,name=public,proto3" json:"public,omitempty"`
+	// Also find a share in the recycle bin, by its ID.
+	Deleted       bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +929,20 @@ func (x *GetShareRequest) GetRead() *Read {
 		return x.Read
 	}
 	return nil
+}
+
+func (x *GetShareRequest) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *GetShareRequest) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
 }
 
 // GetShareResponse holds the share.
@@ -850,7 +1014,9 @@ type ListSharesRequest struct {
 	// "block" lists volumes, and "files" all others; empty means both.
 	Format string `protobuf:"bytes,5,opt,name=format,proto3" json:"format,omitempty"`
 	// List the deleted shares that can be restored, instead of those that exist.
-	Deleted       bool `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Also list the public shares of other projects.
+	Public        bool `protobuf:"varint,7,opt,name=public,proto3" json:"public,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -923,6 +1089,13 @@ func (x *ListSharesRequest) GetFormat() string {
 func (x *ListSharesRequest) GetDeleted() bool {
 	if x != nil {
 		return x.Deleted
+	}
+	return false
+}
+
+func (x *ListSharesRequest) GetPublic() bool {
+	if x != nil {
+		return x.Public
 	}
 	return false
 }
@@ -1590,9 +1763,18 @@ type UpdateShareRequest struct {
 	// Whether the volume is bootable, if set.
 	Bootable *bool `protobuf:"varint,8,opt,name=bootable,proto3,oneof" json:"bootable,omitempty"`
 	// Whether the share is protected from deletion, if set.
-	Protected     *bool `protobuf:"varint,9,opt,name=protected,proto3,oneof" json:"protected,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Protected *bool `protobuf:"varint,9,opt,name=protected,proto3,oneof" json:"protected,omitempty"`
+	// New display name, if set.
+	DisplayName *string `protobuf:"bytes,10,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Whether users of every project can read the share's record. It grants no access to the data.
+	// Only an operator can set it.
+	Public *bool `protobuf:"varint,11,opt,name=public,proto3,oneof" json:"public,omitempty"`
+	// Annotations to set.
+	SetAnnotations map[string]string `protobuf:"bytes,12,rep,name=set_annotations,json=setAnnotations,proto3" json:"set_annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Annotations to remove.
+	RemoveAnnotations []string `protobuf:"bytes,13,rep,name=remove_annotations,json=removeAnnotations,proto3" json:"remove_annotations,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *UpdateShareRequest) Reset() {
@@ -1686,6 +1868,34 @@ func (x *UpdateShareRequest) GetProtected() bool {
 		return *x.Protected
 	}
 	return false
+}
+
+func (x *UpdateShareRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *UpdateShareRequest) GetPublic() bool {
+	if x != nil && x.Public != nil {
+		return *x.Public
+	}
+	return false
+}
+
+func (x *UpdateShareRequest) GetSetAnnotations() map[string]string {
+	if x != nil {
+		return x.SetAnnotations
+	}
+	return nil
+}
+
+func (x *UpdateShareRequest) GetRemoveAnnotations() []string {
+	if x != nil {
+		return x.RemoveAnnotations
+	}
+	return nil
 }
 
 // UpdateShareResponse holds the changed share.
@@ -1878,7 +2088,21 @@ type ManageShareRequest struct {
 	// and "iscsi".
 	Protocol string `protobuf:"bytes,9,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// As in CreateShareRequest. The directory of a volume has one file, named disk.
-	Format        string `protobuf:"bytes,10,opt,name=format,proto3" json:"format,omitempty"`
+	Format string `protobuf:"bytes,10,opt,name=format,proto3" json:"format,omitempty"`
+	// Free-form description.
+	Description string `protobuf:"bytes,11,opt,name=description,proto3" json:"description,omitempty"`
+	// User-defined key-value pairs.
+	Metadata map[string]string `protobuf:"bytes,12,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,13,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,14,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether users of every project can read the share's record. It grants no access to the data.
+	// Only an operator can set it.
+	Public bool `protobuf:"varint,15,opt,name=public,proto3" json:"public,omitempty"`
+	// An unused UUID for the share, to retain the ID that another system gave it. Empty generates
+	// one.
+	Id            string `protobuf:"bytes,16,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1979,6 +2203,48 @@ func (x *ManageShareRequest) GetProtocol() string {
 func (x *ManageShareRequest) GetFormat() string {
 	if x != nil {
 		return x.Format
+	}
+	return ""
+}
+
+func (x *ManageShareRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *ManageShareRequest) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *ManageShareRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *ManageShareRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *ManageShareRequest) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *ManageShareRequest) GetId() string {
+	if x != nil {
+		return x.Id
 	}
 	return ""
 }
@@ -3104,7 +3370,8 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\x95\b\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xef\n" +
+	"\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3139,10 +3406,22 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06health\x18\x1c \x01(\tR\x06health\x123\n" +
 	"\n" +
 	"conditions\x18\x1d \x03(\v2\x13.cairn.v1.ConditionR\n" +
-	"conditions\x1a;\n" +
+	"conditions\x12&\n" +
+	"\fdisplay_name\x18\x1e \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12B\n" +
+	"\vannotations\x18\x1f \x03(\v2 .cairn.v1.Share.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\acreator\x18  \x01(\tR\acreator\x12\x17\n" +
+	"\atype_id\x18! \x01(\tR\x06typeId\x12\x16\n" +
+	"\x06public\x18\" \x01(\bR\x06public\x12\x12\n" +
+	"\x04zone\x18# \x01(\tR\x04zone\x12\x19\n" +
+	"\bgroup_id\x18$ \x01(\tR\agroupId\x12!\n" +
+	"\faccess_state\x18% \x01(\tR\vaccessState\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\xde\x03\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -3152,8 +3431,17 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\asettled\x18\x06 \x01(\bR\asettled\x12%\n" +
 	"\x05fault\x18\a \x01(\v2\x0f.cairn.v1.FaultR\x05fault\x126\n" +
 	"\tlocations\x18\b \x03(\v2\x18.cairn.v1.ExportLocationR\tlocations\x12\x1a\n" +
-	"\x06lag_ms\x18\t \x01(\x03H\x00R\x05lagMs\x88\x01\x01B\t\n" +
-	"\a_lag_ms\"\xcd\x04\n" +
+	"\x06lag_ms\x18\t \x01(\x03H\x00R\x05lagMs\x88\x01\x01\x12D\n" +
+	"\vannotations\x18\n" +
+	" \x03(\v2\".cairn.v1.Replica.AnnotationsEntryR\vannotations\x12\x12\n" +
+	"\x04zone\x18\v \x01(\tR\x04zone\x12\x1d\n" +
+	"\n" +
+	"created_at\x18\f \x01(\tR\tcreatedAt\x12\x16\n" +
+	"\x06status\x18\r \x01(\tR\x06status\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
+	"\a_lag_ms\"\xc5\x06\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3172,23 +3460,33 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\fsource_share\x18\x0e \x01(\tR\vsourceShare\x12\x12\n" +
 	"\x04near\x18\x0f \x03(\tR\x04near\x12\x1d\n" +
 	"\n" +
-	"apart_from\x18\x10 \x03(\tR\tapartFrom\x1a;\n" +
+	"apart_from\x18\x10 \x03(\tR\tapartFrom\x12&\n" +
+	"\fdisplay_name\x18\x11 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
+	"\vannotations\x18\x12 \x03(\v2-.cairn.v1.CreateShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
+	"\x06public\x18\x13 \x01(\bR\x06public\x12\x14\n" +
+	"\x05group\x18\x14 \x01(\tR\x05group\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\xa6\x01\n" +
 	"\x13CreateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\x14\n" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"e\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x97\x01\n" +
 	"\x0fGetShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
-	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"O\n" +
+	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
+	"\x06public\x18\x04 \x01(\bR\x06public\x12\x18\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\"O\n" +
 	"\x10GetShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xbf\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\"\xd7\x01\n" +
 	"\x11ListSharesRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -3196,7 +3494,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"page_token\x18\x03 \x01(\tR\tpageToken\x12\"\n" +
 	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
 	"\x06format\x18\x05 \x01(\tR\x06format\x12\x18\n" +
-	"\adeleted\x18\x06 \x01(\bR\adeleted\"e\n" +
+	"\adeleted\x18\x06 \x01(\bR\adeleted\x12\x16\n" +
+	"\x06public\x18\a \x01(\bR\x06public\"e\n" +
 	"\x12ListSharesResponse\x12'\n" +
 	"\x06shares\x18\x01 \x03(\v2\x0f.cairn.v1.ShareR\x06shares\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa4\x01\n" +
@@ -3240,7 +3539,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe7\x03\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x06\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -3250,15 +3549,25 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\fset_metadata\x18\x06 \x03(\v2-.cairn.v1.UpdateShareRequest.SetMetadataEntryR\vsetMetadata\x12'\n" +
 	"\x0fremove_metadata\x18\a \x03(\tR\x0eremoveMetadata\x12\x1f\n" +
 	"\bbootable\x18\b \x01(\bH\x02R\bbootable\x88\x01\x01\x12!\n" +
-	"\tprotected\x18\t \x01(\bH\x03R\tprotected\x88\x01\x01\x1a>\n" +
+	"\tprotected\x18\t \x01(\bH\x03R\tprotected\x88\x01\x01\x12&\n" +
+	"\fdisplay_name\x18\n" +
+	" \x01(\tH\x04R\vdisplayName\x88\x01\x01\x12\x1b\n" +
+	"\x06public\x18\v \x01(\bH\x05R\x06public\x88\x01\x01\x12Y\n" +
+	"\x0fset_annotations\x18\f \x03(\v20.cairn.v1.UpdateShareRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
+	"\x12remove_annotations\x18\r \x03(\tR\x11removeAnnotations\x1a>\n" +
 	"\x10SetMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
+	"\x13SetAnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
 	"\x05_nameB\x0e\n" +
 	"\f_descriptionB\v\n" +
 	"\t_bootableB\f\n" +
 	"\n" +
-	"_protected\"<\n" +
+	"_protectedB\x0f\n" +
+	"\r_display_nameB\t\n" +
+	"\a_public\"<\n" +
 	"\x13UpdateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xa3\x01\n" +
 	"\x18SetServiceAddressRequest\x12.\n" +
@@ -3267,7 +3576,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12'\n" +
 	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\"B\n" +
 	"\x19SetServiceAddressResponse\x12%\n" +
-	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\x8e\x02\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xa7\x05\n" +
 	"\x12ManageShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3279,7 +3588,20 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04type\x18\b \x01(\tR\x04type\x12\x1a\n" +
 	"\bprotocol\x18\t \x01(\tR\bprotocol\x12\x16\n" +
 	"\x06format\x18\n" +
-	" \x01(\tR\x06format\"v\n" +
+	" \x01(\tR\x06format\x12 \n" +
+	"\vdescription\x18\v \x01(\tR\vdescription\x12F\n" +
+	"\bmetadata\x18\f \x03(\v2*.cairn.v1.ManageShareRequest.MetadataEntryR\bmetadata\x12&\n" +
+	"\fdisplay_name\x18\r \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
+	"\vannotations\x18\x0e \x03(\v2-.cairn.v1.ManageShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
+	"\x06public\x18\x0f \x01(\bR\x06public\x12\x0e\n" +
+	"\x02id\x18\x10 \x01(\tR\x02id\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"v\n" +
 	"\x13ManageShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -3393,7 +3715,7 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                     // 0: cairn.v1.Share
 	(*Replica)(nil),                   // 1: cairn.v1.Replica
@@ -3432,114 +3754,126 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*CreateSharesRequest)(nil),       // 34: cairn.v1.CreateSharesRequest
 	(*CreateSharesResponse)(nil),      // 35: cairn.v1.CreateSharesResponse
 	nil,                               // 36: cairn.v1.Share.MetadataEntry
-	nil,                               // 37: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 38: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	(*Fault)(nil),                     // 39: cairn.v1.Fault
-	(*Task)(nil),                      // 40: cairn.v1.Task
-	(*ExportLocation)(nil),            // 41: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 42: cairn.v1.Usage
-	(*Condition)(nil),                 // 43: cairn.v1.Condition
-	(*Mutation)(nil),                  // 44: cairn.v1.Mutation
-	(*Read)(nil),                      // 45: cairn.v1.Read
-	(*NewPassword)(nil),               // 46: cairn.v1.NewPassword
+	nil,                               // 37: cairn.v1.Share.AnnotationsEntry
+	nil,                               // 38: cairn.v1.Replica.AnnotationsEntry
+	nil,                               // 39: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                               // 40: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                               // 41: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                               // 42: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                               // 43: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                               // 44: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                     // 45: cairn.v1.Fault
+	(*Task)(nil),                      // 46: cairn.v1.Task
+	(*ExportLocation)(nil),            // 47: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 48: cairn.v1.Usage
+	(*Condition)(nil),                 // 49: cairn.v1.Condition
+	(*Mutation)(nil),                  // 50: cairn.v1.Mutation
+	(*Read)(nil),                      // 51: cairn.v1.Read
+	(*NewPassword)(nil),               // 52: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	39, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	40, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	45, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	46, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
 	36, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	41, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	47, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	40, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	42, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	43, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	39, // 8: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	41, // 9: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	44, // 10: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	37, // 11: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	0,  // 12: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	40, // 13: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	45, // 14: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 15: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	45, // 16: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 17: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	44, // 18: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	40, // 19: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	44, // 20: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 21: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	40, // 22: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	44, // 23: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 24: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	40, // 25: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	44, // 26: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 27: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	40, // 28: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	44, // 29: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	38, // 30: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	0,  // 31: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	44, // 32: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 33: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	44, // 34: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 35: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	40, // 36: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	44, // 37: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	40, // 38: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	44, // 39: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 40: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	40, // 41: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	44, // 42: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 43: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	40, // 44: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	44, // 45: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 46: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 47: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	46, // 48: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	40, // 49: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	44, // 50: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 51: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	40, // 52: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	44, // 53: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	2,  // 54: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	3,  // 55: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	40, // 56: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	2,  // 57: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	34, // 58: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	4,  // 59: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	6,  // 60: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	8,  // 61: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	10, // 62: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	12, // 63: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	14, // 64: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	16, // 65: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	18, // 66: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	20, // 67: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	22, // 68: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	24, // 69: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	26, // 70: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	28, // 71: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	30, // 72: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	32, // 73: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	3,  // 74: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	35, // 75: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	5,  // 76: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	7,  // 77: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	9,  // 78: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	11, // 79: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	13, // 80: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	15, // 81: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	17, // 82: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	19, // 83: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	21, // 84: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	23, // 85: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	25, // 86: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	27, // 87: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	29, // 88: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	31, // 89: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	33, // 90: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	74, // [74:91] is the sub-list for method output_type
-	57, // [57:74] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	46, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	48, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	49, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	37, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	45, // 9: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	47, // 10: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	38, // 11: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	50, // 12: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	39, // 13: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	40, // 14: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 15: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	46, // 16: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	51, // 17: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 18: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	51, // 19: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 20: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	50, // 21: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 22: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	50, // 23: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 24: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	46, // 25: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	50, // 26: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 27: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	46, // 28: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	50, // 29: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 30: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	46, // 31: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	50, // 32: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 33: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	42, // 34: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 35: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	50, // 36: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 37: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	50, // 38: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 39: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	44, // 40: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 41: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	46, // 42: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	50, // 43: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 44: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	50, // 45: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 46: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	46, // 47: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	50, // 48: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 49: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	46, // 50: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	50, // 51: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	50, // 52: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 53: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	52, // 54: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	46, // 55: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	50, // 56: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 57: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	46, // 58: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	50, // 59: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	2,  // 60: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	3,  // 61: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	46, // 62: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	2,  // 63: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	34, // 64: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	4,  // 65: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	6,  // 66: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	8,  // 67: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	10, // 68: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	12, // 69: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	14, // 70: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	16, // 71: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	18, // 72: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	20, // 73: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	22, // 74: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	24, // 75: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	26, // 76: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	28, // 77: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	30, // 78: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	32, // 79: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	3,  // 80: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	35, // 81: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	5,  // 82: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	7,  // 83: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	9,  // 84: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	11, // 85: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	13, // 86: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	15, // 87: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	17, // 88: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	19, // 89: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	21, // 90: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	23, // 91: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	25, // 92: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	27, // 93: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	29, // 94: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	31, // 95: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	33, // 96: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	80, // [80:97] is the sub-list for method output_type
+	63, // [63:80] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -3549,15 +3883,18 @@ func file_cairn_v1_share_proto_init() {
 	}
 	file_cairn_v1_access_proto_init()
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_share_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[1].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[2].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[16].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -55,9 +55,19 @@ type Snapshot struct {
 	// deleted only with its group snapshot.
 	GroupSnapshot string `protobuf:"bytes,14,opt,name=group_snapshot,json=groupSnapshot,proto3" json:"group_snapshot,omitempty"`
 	// Space usage. Absent if it was not requested or is unknown.
-	Usage         *Usage `protobuf:"bytes,15,opt,name=usage,proto3" json:"usage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Usage *Usage `protobuf:"bytes,15,opt,name=usage,proto3" json:"usage,omitempty"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,16,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,17,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The user who created it; empty if the cluster or an earlier version did.
+	Creator string `protobuf:"bytes,18,opt,name=creator,proto3" json:"creator,omitempty"`
+	// Protocol of the share.
+	Protocol string `protobuf:"bytes,19,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// ID of the group snapshot that this snapshot belongs to, or empty.
+	GroupSnapshotId string `protobuf:"bytes,20,opt,name=group_snapshot_id,json=groupSnapshotId,proto3" json:"group_snapshot_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Snapshot) Reset() {
@@ -195,6 +205,41 @@ func (x *Snapshot) GetUsage() *Usage {
 	return nil
 }
 
+func (x *Snapshot) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *Snapshot) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *Snapshot) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
+func (x *Snapshot) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *Snapshot) GetGroupSnapshotId() string {
+	if x != nil {
+		return x.GroupSnapshotId
+	}
+	return ""
+}
+
 // CreateSnapshotRequest names the share and the new snapshot.
 type CreateSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -209,7 +254,11 @@ type CreateSnapshotRequest struct {
 	// Free-form description.
 	Description string `protobuf:"bytes,5,opt,name=description,proto3" json:"description,omitempty"`
 	// User-defined key-value pairs.
-	Metadata      map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations   map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +331,20 @@ func (x *CreateSnapshotRequest) GetDescription() string {
 func (x *CreateSnapshotRequest) GetMetadata() map[string]string {
 	if x != nil {
 		return x.Metadata
+	}
+	return nil
+}
+
+func (x *CreateSnapshotRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *CreateSnapshotRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
 	}
 	return nil
 }
@@ -766,7 +829,16 @@ type ManageSnapshotRequest struct {
 	// Name of the new snapshot; empty means that of the object.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
 	// Free-form description.
-	Description   string `protobuf:"bytes,6,opt,name=description,proto3" json:"description,omitempty"`
+	Description string `protobuf:"bytes,6,opt,name=description,proto3" json:"description,omitempty"`
+	// User-defined key-value pairs.
+	Metadata map[string]string `protobuf:"bytes,7,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
+	DisplayName *string `protobuf:"bytes,8,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
+	Annotations map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// An unused UUID for the snapshot, to retain the ID that another system gave it. Empty generates
+	// one.
+	Id            string `protobuf:"bytes,10,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -839,6 +911,34 @@ func (x *ManageSnapshotRequest) GetName() string {
 func (x *ManageSnapshotRequest) GetDescription() string {
 	if x != nil {
 		return x.Description
+	}
+	return ""
+}
+
+func (x *ManageSnapshotRequest) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *ManageSnapshotRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *ManageSnapshotRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *ManageSnapshotRequest) GetId() string {
+	if x != nil {
+		return x.Id
 	}
 	return ""
 }
@@ -1421,11 +1521,166 @@ func (x *ListSchedulesResponse) GetNextPageToken() string {
 	return ""
 }
 
+// UpdateSnapshotRequest changes the user-defined attributes of a snapshot.
+type UpdateSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the snapshot, or its name together with share.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the share. Required if snapshot is a name.
+	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// New display name, if set.
+	DisplayName *string `protobuf:"bytes,5,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// New description, if set.
+	Description *string `protobuf:"bytes,6,opt,name=description,proto3,oneof" json:"description,omitempty"`
+	// Metadata keys to set.
+	SetMetadata map[string]string `protobuf:"bytes,7,rep,name=set_metadata,json=setMetadata,proto3" json:"set_metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Metadata keys to remove.
+	RemoveMetadata []string `protobuf:"bytes,8,rep,name=remove_metadata,json=removeMetadata,proto3" json:"remove_metadata,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *UpdateSnapshotRequest) Reset() {
+	*x = UpdateSnapshotRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateSnapshotRequest) ProtoMessage() {}
+
+func (x *UpdateSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*UpdateSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *UpdateSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *UpdateSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *UpdateSnapshotRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *UpdateSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *UpdateSnapshotRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *UpdateSnapshotRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+func (x *UpdateSnapshotRequest) GetSetMetadata() map[string]string {
+	if x != nil {
+		return x.SetMetadata
+	}
+	return nil
+}
+
+func (x *UpdateSnapshotRequest) GetRemoveMetadata() []string {
+	if x != nil {
+		return x.RemoveMetadata
+	}
+	return nil
+}
+
+// UpdateSnapshotResponse holds the changed snapshot.
+type UpdateSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The snapshot.
+	Snapshot      *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateSnapshotResponse) Reset() {
+	*x = UpdateSnapshotResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateSnapshotResponse) ProtoMessage() {}
+
+func (x *UpdateSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*UpdateSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *UpdateSnapshotResponse) GetSnapshot() *Snapshot {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
 var File_cairn_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xae\x04\n" +
+	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xd0\x06\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x1d\n" +
@@ -1444,20 +1699,35 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"created_at\x18\f \x01(\tR\tcreatedAt\x12\x1a\n" +
 	"\bdiverged\x18\r \x01(\bR\bdiverged\x12%\n" +
 	"\x0egroup_snapshot\x18\x0e \x01(\tR\rgroupSnapshot\x12%\n" +
-	"\x05usage\x18\x0f \x01(\v2\x0f.cairn.v1.UsageR\x05usage\x1a;\n" +
+	"\x05usage\x18\x0f \x01(\v2\x0f.cairn.v1.UsageR\x05usage\x12&\n" +
+	"\fdisplay_name\x18\x10 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12E\n" +
+	"\vannotations\x18\x11 \x03(\v2#.cairn.v1.Snapshot.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\acreator\x18\x12 \x01(\tR\acreator\x12\x1a\n" +
+	"\bprotocol\x18\x13 \x01(\tR\bprotocol\x12*\n" +
+	"\x11group_snapshot_id\x18\x14 \x01(\tR\x0fgroupSnapshotId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb5\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\x82\x04\n" +
 	"\x15CreateSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12I\n" +
-	"\bmetadata\x18\x06 \x03(\v2-.cairn.v1.CreateSnapshotRequest.MetadataEntryR\bmetadata\x1a;\n" +
+	"\bmetadata\x18\x06 \x03(\v2-.cairn.v1.CreateSnapshotRequest.MetadataEntryR\bmetadata\x12&\n" +
+	"\fdisplay_name\x18\a \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12R\n" +
+	"\vannotations\x18\b \x03(\v20.cairn.v1.CreateSnapshotRequest.AnnotationsEntryR\vannotations\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\x82\x01\n" +
 	"\x16CreateSnapshotResponse\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -1488,14 +1758,26 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x16DeleteSnapshotResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc5\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xaa\x04\n" +
 	"\x15ManageSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x16\n" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12 \n" +
-	"\vdescription\x18\x06 \x01(\tR\vdescription\"\x82\x01\n" +
+	"\vdescription\x18\x06 \x01(\tR\vdescription\x12I\n" +
+	"\bmetadata\x18\a \x03(\v2-.cairn.v1.ManageSnapshotRequest.MetadataEntryR\bmetadata\x12&\n" +
+	"\fdisplay_name\x18\b \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12R\n" +
+	"\vannotations\x18\t \x03(\v20.cairn.v1.ManageSnapshotRequest.AnnotationsEntryR\vannotations\x12\x0e\n" +
+	"\x02id\x18\n" +
+	" \x01(\tR\x02id\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_name\"\x82\x01\n" +
 	"\x16ManageSnapshotResponse\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
@@ -1535,7 +1817,23 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\"q\n" +
 	"\x15ListSchedulesResponse\x120\n" +
 	"\tschedules\x18\x01 \x03(\v2\x12.cairn.v1.ScheduleR\tschedules\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken2\xa7\x05\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc1\x03\n" +
+	"\x15UpdateSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05share\x18\x03 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12&\n" +
+	"\fdisplay_name\x18\x05 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12%\n" +
+	"\vdescription\x18\x06 \x01(\tH\x01R\vdescription\x88\x01\x01\x12S\n" +
+	"\fset_metadata\x18\a \x03(\v20.cairn.v1.UpdateSnapshotRequest.SetMetadataEntryR\vsetMetadata\x12'\n" +
+	"\x0fremove_metadata\x18\b \x03(\tR\x0eremoveMetadata\x1a>\n" +
+	"\x10SetMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
+	"\r_display_nameB\x0e\n" +
+	"\f_description\"H\n" +
+	"\x16UpdateSnapshotResponse\x12.\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot2\xfc\x05\n" +
 	"\x0fSnapshotService\x12S\n" +
 	"\x0eCreateSnapshot\x12\x1f.cairn.v1.CreateSnapshotRequest\x1a .cairn.v1.CreateSnapshotResponse\x12J\n" +
 	"\vGetSnapshot\x12\x1c.cairn.v1.GetSnapshotRequest\x1a\x1d.cairn.v1.GetSnapshotResponse\x12P\n" +
@@ -1544,7 +1842,8 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x0eManageSnapshot\x12\x1f.cairn.v1.ManageSnapshotRequest\x1a .cairn.v1.ManageSnapshotResponse\x12Y\n" +
 	"\x10UnmanageSnapshot\x12!.cairn.v1.UnmanageSnapshotRequest\x1a\".cairn.v1.UnmanageSnapshotResponse\x12J\n" +
 	"\vSetSchedule\x12\x1c.cairn.v1.SetScheduleRequest\x1a\x1d.cairn.v1.SetScheduleResponse\x12P\n" +
-	"\rListSchedules\x12\x1e.cairn.v1.ListSchedulesRequest\x1a\x1f.cairn.v1.ListSchedulesResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\rListSchedules\x12\x1e.cairn.v1.ListSchedulesRequest\x1a\x1f.cairn.v1.ListSchedulesResponse\x12S\n" +
+	"\x0eUpdateSnapshot\x12\x1f.cairn.v1.UpdateSnapshotRequest\x1a .cairn.v1.UpdateSnapshotResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_snapshot_proto_rawDescOnce sync.Once
@@ -1558,7 +1857,7 @@ func file_cairn_v1_snapshot_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_snapshot_proto_rawDescData
 }
 
-var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_cairn_v1_snapshot_proto_goTypes = []any{
 	(*Snapshot)(nil),                 // 0: cairn.v1.Snapshot
 	(*CreateSnapshotRequest)(nil),    // 1: cairn.v1.CreateSnapshotRequest
@@ -1578,60 +1877,76 @@ var file_cairn_v1_snapshot_proto_goTypes = []any{
 	(*SetScheduleResponse)(nil),      // 15: cairn.v1.SetScheduleResponse
 	(*ListSchedulesRequest)(nil),     // 16: cairn.v1.ListSchedulesRequest
 	(*ListSchedulesResponse)(nil),    // 17: cairn.v1.ListSchedulesResponse
-	nil,                              // 18: cairn.v1.Snapshot.MetadataEntry
-	nil,                              // 19: cairn.v1.CreateSnapshotRequest.MetadataEntry
-	(*Fault)(nil),                    // 20: cairn.v1.Fault
-	(*ExportLocation)(nil),           // 21: cairn.v1.ExportLocation
-	(*Usage)(nil),                    // 22: cairn.v1.Usage
-	(*Mutation)(nil),                 // 23: cairn.v1.Mutation
-	(*Task)(nil),                     // 24: cairn.v1.Task
-	(*Read)(nil),                     // 25: cairn.v1.Read
+	(*UpdateSnapshotRequest)(nil),    // 18: cairn.v1.UpdateSnapshotRequest
+	(*UpdateSnapshotResponse)(nil),   // 19: cairn.v1.UpdateSnapshotResponse
+	nil,                              // 20: cairn.v1.Snapshot.MetadataEntry
+	nil,                              // 21: cairn.v1.Snapshot.AnnotationsEntry
+	nil,                              // 22: cairn.v1.CreateSnapshotRequest.MetadataEntry
+	nil,                              // 23: cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	nil,                              // 24: cairn.v1.ManageSnapshotRequest.MetadataEntry
+	nil,                              // 25: cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	nil,                              // 26: cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	(*Fault)(nil),                    // 27: cairn.v1.Fault
+	(*ExportLocation)(nil),           // 28: cairn.v1.ExportLocation
+	(*Usage)(nil),                    // 29: cairn.v1.Usage
+	(*Mutation)(nil),                 // 30: cairn.v1.Mutation
+	(*Task)(nil),                     // 31: cairn.v1.Task
+	(*Read)(nil),                     // 32: cairn.v1.Read
 }
 var file_cairn_v1_snapshot_proto_depIdxs = []int32{
-	20, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
-	18, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
-	21, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
-	22, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
-	23, // 4: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	19, // 5: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
-	0,  // 6: cairn.v1.CreateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	24, // 7: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
-	25, // 8: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
-	0,  // 9: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	25, // 10: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
-	0,  // 11: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
-	23, // 12: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	24, // 13: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
-	23, // 14: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 15: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	24, // 16: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
-	23, // 17: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	24, // 18: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
-	23, // 19: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 20: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
-	25, // 21: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
-	13, // 22: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
-	1,  // 23: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
-	3,  // 24: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
-	5,  // 25: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
-	7,  // 26: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
-	9,  // 27: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
-	11, // 28: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
-	14, // 29: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
-	16, // 30: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
-	2,  // 31: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
-	4,  // 32: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
-	6,  // 33: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
-	8,  // 34: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
-	10, // 35: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
-	12, // 36: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
-	15, // 37: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
-	17, // 38: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
-	31, // [31:39] is the sub-list for method output_type
-	23, // [23:31] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	27, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
+	20, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
+	28, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
+	29, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
+	21, // 4: cairn.v1.Snapshot.annotations:type_name -> cairn.v1.Snapshot.AnnotationsEntry
+	30, // 5: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	22, // 6: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
+	23, // 7: cairn.v1.CreateSnapshotRequest.annotations:type_name -> cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	0,  // 8: cairn.v1.CreateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	31, // 9: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
+	32, // 10: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
+	0,  // 11: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	32, // 12: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
+	0,  // 13: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
+	30, // 14: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	31, // 15: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
+	30, // 16: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	24, // 17: cairn.v1.ManageSnapshotRequest.metadata:type_name -> cairn.v1.ManageSnapshotRequest.MetadataEntry
+	25, // 18: cairn.v1.ManageSnapshotRequest.annotations:type_name -> cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	0,  // 19: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	31, // 20: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
+	30, // 21: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	31, // 22: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
+	30, // 23: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 24: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
+	32, // 25: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
+	13, // 26: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
+	30, // 27: cairn.v1.UpdateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	26, // 28: cairn.v1.UpdateSnapshotRequest.set_metadata:type_name -> cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	0,  // 29: cairn.v1.UpdateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	1,  // 30: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
+	3,  // 31: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
+	5,  // 32: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
+	7,  // 33: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
+	9,  // 34: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
+	11, // 35: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
+	14, // 36: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
+	16, // 37: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
+	18, // 38: cairn.v1.SnapshotService.UpdateSnapshot:input_type -> cairn.v1.UpdateSnapshotRequest
+	2,  // 39: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
+	4,  // 40: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
+	6,  // 41: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
+	8,  // 42: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
+	10, // 43: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
+	12, // 44: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
+	15, // 45: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
+	17, // 46: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
+	19, // 47: cairn.v1.SnapshotService.UpdateSnapshot:output_type -> cairn.v1.UpdateSnapshotResponse
+	39, // [39:48] is the sub-list for method output_type
+	30, // [30:39] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_snapshot_proto_init() }
@@ -1640,13 +1955,17 @@ func file_cairn_v1_snapshot_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_snapshot_proto_msgTypes[0].OneofWrappers = []any{}
+	file_cairn_v1_snapshot_proto_msgTypes[1].OneofWrappers = []any{}
+	file_cairn_v1_snapshot_proto_msgTypes[9].OneofWrappers = []any{}
+	file_cairn_v1_snapshot_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_snapshot_proto_rawDesc), len(file_cairn_v1_snapshot_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

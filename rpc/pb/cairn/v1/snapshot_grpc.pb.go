@@ -27,6 +27,7 @@ const (
 	SnapshotService_UnmanageSnapshot_FullMethodName = "/cairn.v1.SnapshotService/UnmanageSnapshot"
 	SnapshotService_SetSchedule_FullMethodName      = "/cairn.v1.SnapshotService/SetSchedule"
 	SnapshotService_ListSchedules_FullMethodName    = "/cairn.v1.SnapshotService/ListSchedules"
+	SnapshotService_UpdateSnapshot_FullMethodName   = "/cairn.v1.SnapshotService/UpdateSnapshot"
 )
 
 // SnapshotServiceClient is the client API for SnapshotService service.
@@ -54,6 +55,8 @@ type SnapshotServiceClient interface {
 	SetSchedule(ctx context.Context, in *SetScheduleRequest, opts ...grpc.CallOption) (*SetScheduleResponse, error)
 	// ListSchedules returns the schedules of a project's shares and groups, and those of types.
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
+	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
+	UpdateSnapshot(ctx context.Context, in *UpdateSnapshotRequest, opts ...grpc.CallOption) (*UpdateSnapshotResponse, error)
 }
 
 type snapshotServiceClient struct {
@@ -144,6 +147,16 @@ func (c *snapshotServiceClient) ListSchedules(ctx context.Context, in *ListSched
 	return out, nil
 }
 
+func (c *snapshotServiceClient) UpdateSnapshot(ctx context.Context, in *UpdateSnapshotRequest, opts ...grpc.CallOption) (*UpdateSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateSnapshotResponse)
+	err := c.cc.Invoke(ctx, SnapshotService_UpdateSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SnapshotServiceServer is the server API for SnapshotService service.
 // All implementations must embed UnimplementedSnapshotServiceServer
 // for forward compatibility.
@@ -169,6 +182,8 @@ type SnapshotServiceServer interface {
 	SetSchedule(context.Context, *SetScheduleRequest) (*SetScheduleResponse, error)
 	// ListSchedules returns the schedules of a project's shares and groups, and those of types.
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
+	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
+	UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error)
 	mustEmbedUnimplementedSnapshotServiceServer()
 }
 
@@ -202,6 +217,9 @@ func (UnimplementedSnapshotServiceServer) SetSchedule(context.Context, *SetSched
 }
 func (UnimplementedSnapshotServiceServer) ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSchedules not implemented")
+}
+func (UnimplementedSnapshotServiceServer) UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateSnapshot not implemented")
 }
 func (UnimplementedSnapshotServiceServer) mustEmbedUnimplementedSnapshotServiceServer() {}
 func (UnimplementedSnapshotServiceServer) testEmbeddedByValue()                         {}
@@ -368,6 +386,24 @@ func _SnapshotService_ListSchedules_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SnapshotService_UpdateSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotServiceServer).UpdateSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SnapshotService_UpdateSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotServiceServer).UpdateSnapshot(ctx, req.(*UpdateSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // SnapshotService_ServiceDesc is the grpc.ServiceDesc for SnapshotService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -406,6 +442,10 @@ var SnapshotService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSchedules",
 			Handler:    _SnapshotService_ListSchedules_Handler,
+		},
+		{
+			MethodName: "UpdateSnapshot",
+			Handler:    _SnapshotService_UpdateSnapshot_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1,0 +1,102 @@
+package resource
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Documents stores values of type T as documents of one kind, such as "cinder.transfer". Members can
+// write the documents of their project through Cairn's API, so a value must never grant anything.
+type Documents[T any] string
+
+// Document is a stored value.
+type Document[T any] struct {
+	*pb.Document
+	Value T
+}
+
+func (kind Documents[T]) decode(d *pb.Document) (Document[T], error) {
+	doc := Document[T]{Document: d}
+	if err := json.Unmarshal([]byte(d.GetData()), &doc.Value); err != nil {
+		return doc, rest.Conflict("%s %s: was changed outside this API and cannot be read; delete it: %v", kind, d.GetId(), err)
+	}
+	return doc, nil
+}
+
+// Put creates a document if its version is 0, and otherwise replaces that version.
+func (kind Documents[T]) Put(r *rest.Request, d *pb.Document, value T) (Document[T], error) {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return Document[T]{}, fmt.Errorf("%s: %w", kind, err)
+	}
+	d.Kind, d.Data = string(kind), string(data)
+	response, err := r.Annotations.PutDocument(r.Context(), &pb.PutDocumentRequest{Document: d})
+	return Document[T]{response.GetDocument(), value}, err
+}
+
+// Get returns the document with this ID.
+func (kind Documents[T]) Get(r *rest.Request, id string) (Document[T], error) {
+	if !IsID(id) {
+		return Document[T]{}, notFound(string(kind), id)
+	}
+	response, err := r.Annotations.GetDocument(r.Context(), &pb.GetDocumentRequest{Kind: string(kind), Id: id})
+	if err != nil {
+		return Document[T]{}, err
+	}
+	return kind.decode(response.GetDocument())
+}
+
+// Update changes a document. It calls change again if another request changed the document first.
+func (kind Documents[T]) Update(r *rest.Request, id string, change func(*Document[T]) error) (Document[T], error) {
+	for {
+		doc, err := kind.Get(r, id)
+		if err == nil {
+			err = change(&doc)
+		}
+		if err != nil {
+			return doc, err
+		}
+		if doc, err = kind.Put(r, doc.Document, doc.Value); !errors.Is(err, cairn.ErrStale) {
+			return doc, err
+		}
+	}
+}
+
+// Delete removes a document.
+func (kind Documents[T]) Delete(r *rest.Request, id string) error {
+	if !IsID(id) {
+		return notFound(string(kind), id)
+	}
+	_, err := r.Annotations.DeleteDocument(r.Context(), &pb.DeleteDocumentRequest{Kind: string(kind), Id: id})
+	return err
+}
+
+// List returns the documents of a project, or of all for rest.AllProjects.
+func (kind Documents[T]) List(r *rest.Request, project string) ([]Document[T], error) {
+	return kind.list(r, &pb.ListDocumentsRequest{Project: project})
+}
+
+// ListOwned returns the documents of a share or volume.
+func (kind Documents[T]) ListOwned(r *rest.Request, owner string) ([]Document[T], error) {
+	return kind.list(r, &pb.ListDocumentsRequest{Owner: owner})
+}
+
+// list omits documents that do not decode, and Get reports them. Otherwise one member could break an
+// administrator's list of all projects.
+func (kind Documents[T]) list(r *rest.Request, request *pb.ListDocumentsRequest) (docs []Document[T], _ error) {
+	stored, err := rest.AllPages(func(token string) (*pb.ListDocumentsResponse, error) {
+		request.Kind, request.PageToken = string(kind), token
+		return r.Annotations.ListDocuments(r.Context(), request)
+	}, (*pb.ListDocumentsResponse).GetDocuments)
+	for _, d := range stored {
+		if doc, err := kind.decode(d); err == nil {
+			docs = append(docs, doc)
+		}
+	}
+	return docs, err
+}

@@ -1,0 +1,43 @@
+package resource
+
+import (
+	"strings"
+
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Display is a value, such as a status, that an administrator can reset. A reset is stored in an
+// annotation, and changes only what is displayed. It ends when the real state changes.
+type Display struct {
+	Field string // such as "status"
+	Real  string
+	// Basis identifies the real state further, such as by the ID of the newest task. A reset must not
+	// come back when the resource returns to an earlier status.
+	Basis string
+}
+
+// Key returns the annotation that stores the reset.
+func (d Display) Key() string { return "openstack/reset/" + d.Field }
+
+func (d Display) prefix() string { return d.Real + " " + d.Basis + " " }
+
+// Value returns what clients see, given the annotations of the resource.
+func (d Display) Value(annotations map[string]string) string {
+	if text, ok := annotations[d.Key()]; ok {
+		if value, ok := strings.CutPrefix(text, d.prefix()); ok {
+			return value
+		}
+	}
+	return d.Real
+}
+
+// Reset makes the resource with this ID display the value.
+func (d Display) Reset(r *rest.Request, id, value string) error {
+	request := &pb.AnnotateRequest{Id: id, Set: map[string]string{d.Key(): d.prefix() + value}}
+	if value == d.Real {
+		request.Set, request.Remove = nil, []string{d.Key()}
+	}
+	_, err := r.Annotations.Annotate(r.Context(), request)
+	return err
+}
