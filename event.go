@@ -36,10 +36,11 @@ type Event struct {
 
 // Values of Event.Via: the front ends through which a request can reach the cluster.
 const (
-	ViaGRPC    = "grpc"
-	ViaWebDAV  = "webdav"
-	ViaConsole = "console"
-	ViaJSON    = "json"
+	ViaGRPC      = "grpc"
+	ViaWebDAV    = "webdav"
+	ViaConsole   = "console"
+	ViaJSON      = "json"
+	ViaOpenStack = "openstack"
 )
 
 // eventTexts maps each event kind, or "kind/variant", to its message template. %s prints an

@@ -77,6 +77,7 @@ var layers = map[string][]string{
 	"rpc/pb":                  {},
 	"rpc/peer":                {"", "fsm", "actors", "cluster/pools", "drivers", "history", "replication", "rpc", "usage"},
 	"rpc/jsonapi":             {"", "rpc"},
+	"rpc/openstack":           {"", "rpc"},
 	"rpc/errs":                {""},
 	"rpc/client":              {"", "rpc"},
 	"rpc/server":              {"", "audit", "fsm", "cluster/placement", "rpc", "schedule"},

@@ -50,13 +50,14 @@ type OutsideConfig struct {
 // ClientsConfig configures how clients access shares and volumes. It is embedded in Config, so its
 // sections are at the top level of the file.
 type ClientsConfig struct {
-	HTTPS   HTTPSConfig   `toml:"https"`
-	NFS     *NFSConfig    `toml:"nfs"`
-	SMB     *SMBConfig    `toml:"smb"`
-	NBD     *NBDConfig    `toml:"nbd"`
-	ISCSI   *ISCSIConfig  `toml:"iscsi"`
-	Gateway GatewayConfig `toml:"gateway"`
-	Metrics MetricsConfig `toml:"metrics"`
+	HTTPS     HTTPSConfig      `toml:"https"`
+	NFS       *NFSConfig       `toml:"nfs"`
+	SMB       *SMBConfig       `toml:"smb"`
+	NBD       *NBDConfig       `toml:"nbd"`
+	ISCSI     *ISCSIConfig     `toml:"iscsi"`
+	Gateway   GatewayConfig    `toml:"gateway"`
+	Metrics   MetricsConfig    `toml:"metrics"`
+	OpenStack *OpenStackConfig `toml:"openstack"`
 }
 
 // LogConfig configures the server log, the audit log and tracing.
@@ -180,6 +181,9 @@ func (c *Config) validate() []error {
 	}
 	if c.ISCSI != nil {
 		results = append(results, wrapWithConfigKey("iscsi", c.ISCSI.validate()))
+	}
+	if c.OpenStack != nil {
+		results = append(results, wrapWithConfigKey("openstack", c.OpenStack.validate()))
 	}
 	_, err := c.Metrics.allowedNetworks()
 	results = append(results, wrapWithConfigKey("metrics.allow", err))

@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/rpc/jsonapi"
+	"github.com/cairn-storage/cairn/rpc/openstack"
 )
 
 // headerTimeout limits how long a client may take to send its request line and headers. The
@@ -28,11 +29,12 @@ const headerTimeout = 20 * time.Second
 
 // httpHandlers holds the handlers of the HTTPS port, except for /healthz.
 type httpHandlers struct {
-	shares  *gateway.Gateway // serves shares and mounted snapshots
-	folders http.Handler     // serves the virtual folders that list the shares
-	metrics http.Handler
-	console *console.Console
-	api     http.Handler
+	shares    *gateway.Gateway // serves shares and mounted snapshots
+	folders   http.Handler     // serves the virtual folders that list the shares
+	metrics   http.Handler
+	console   *console.Console
+	api       http.Handler
+	openstack *openstack.Handler // nil if it is disabled
 }
 
 // newHTTPServer creates the server of the HTTPS port.
@@ -51,6 +53,8 @@ func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16,
 			admission.WithWriteTimeout(handlers.console).ServeHTTP(w, r)
 		case strings.HasPrefix(path, jsonapi.Path):
 			handlers.api.ServeHTTP(w, r)
+		case handlers.openstack != nil && handlers.openstack.Serves(path):
+			admission.WithWriteTimeout(handlers.openstack).ServeHTTP(w, r)
 		case path == "/healthz":
 			serveHealth(w, member)
 		default:

@@ -159,6 +159,9 @@ func optionalSectionDocs() []section {
 			{name: "key", example: `"/etc/cairn/files.key"`, description: "PEM file with the private key of `certificate`."},
 			{name: "oldest_tls", example: `"1.2"`, defaultValue: `"1.3"`, description: "Oldest TLS version that clients may use. Windows 10 needs 1.2, which sends the client's certificate unencrypted."},
 		}},
+		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
+			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog. Their URLs start with `https.url`, or else name the host that the client addressed."},
+		}},
 		{header: "[gateway]", description: "Forwarding of requests for shares on other nodes.", keys: []key{
 			{name: "wait", format: "a duration in quotes", defaultValue: strconv.Quote(gateway.DefaultWait.String()), description: "How long a request waits while no node serves its share, at most 5 minutes. `\"0s\"` does not wait."},
 		}},

@@ -278,6 +278,10 @@ func (n *Node) createComponents(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	openStack, err := newOpenStack(n, api)
+	if err != nil {
+		return prefixError("openstack", err)
+	}
 	options := admission.APIServerOptions(replication.ServerCodec())
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.WrapAPICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
@@ -288,7 +292,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
-	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI}, n.logger)
+	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, openStack}, n.logger)
 	n.http.RegisterOnShutdown(jsonAPI.Close)
 	return nil
 }
