@@ -19,6 +19,9 @@ type AccessRule struct {
 	// Project is the share's project, whose quota the rule counts against. It is empty for rules
 	// created before command version 8.
 	Project ProjectID `json:",omitempty" since:"8"`
+	// Metadata belongs to the user, and Annotations to programs. Neither affects access.
+	Metadata    map[string]string `json:",omitempty" since:"8"`
+	Annotations map[string]string `json:",omitempty" since:"8"`
 }
 
 // AccessKind specifies how an access rule identifies a client.

@@ -15,6 +15,12 @@ type Group struct {
 	Scheduled int64    `since:"3"`
 	// Failover selects the data from which a member resumes after losing its active replica.
 	Failover GroupFailover `since:"3"`
+	// DisplayName is free text that need not be unique. If it is nil, clients show Name.
+	DisplayName *string `json:",omitempty" since:"8"`
+	// Annotations are key-value pairs that programs keep apart from the user's metadata.
+	Annotations map[string]string `json:",omitempty" since:"8"`
+	// Creator is the user who created the group. It is empty if an earlier version created it.
+	Creator string `json:",omitempty" since:"8"`
 }
 
 // GroupFailover selects the data from which a group member resumes after losing its active replica.
@@ -57,6 +63,13 @@ type GroupSnapshot struct {
 	// Scheduled is true if the group's schedule created the group snapshot, and may therefore
 	// delete it.
 	Scheduled bool `since:"3"`
+	// DisplayName is free text that need not be unique. If it is nil, clients show Name.
+	DisplayName *string `json:",omitempty" since:"8"`
+	// Annotations are key-value pairs that programs keep apart from the user's metadata.
+	Annotations map[string]string `json:",omitempty" since:"8"`
+	// Creator is the user who requested the group snapshot. It is empty if the cluster or an earlier
+	// version created it.
+	Creator string `json:",omitempty" since:"8"`
 }
 
 // GroupSnapshotState is the progress of a group snapshot.

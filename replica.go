@@ -23,6 +23,8 @@ type Replica struct {
 	// Corrupt is the corruption that a failover test found on this standby. It stays set until the
 	// data is discarded or the replica is promoted by force.
 	Corrupt Fault `since:"8"`
+	// Annotations are key-value pairs that programs keep with the replica.
+	Annotations map[string]string `json:",omitempty" since:"8"`
 }
 
 // Settled reports whether the replica's node has reported the current generation without a fault.

@@ -47,6 +47,15 @@ type Share struct {
 	// the exporter chooses: LIO uses the sector size of a backing block device, and otherwise the
 	// size is 512.
 	SectorSize int64 `since:"8"`
+	// DisplayName is free text that need not be unique. If it is nil, clients show Name.
+	DisplayName *string `json:",omitempty" since:"8"`
+	// Annotations are key-value pairs that programs keep apart from the user's metadata.
+	Annotations map[string]string `json:",omitempty" since:"8"`
+	// Creator is the user who created the share or accepted its transfer. It is empty if the cluster or an earlier
+	// version created it.
+	Creator string `json:",omitempty" since:"8"`
+	// Public lets users of every project read this record. It grants no access to the data.
+	Public bool `json:",omitempty" since:"8"`
 }
 
 // Ref returns a reference to the share.

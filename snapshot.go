@@ -25,6 +25,13 @@ type Snapshot struct {
 	Scheduled bool `since:"3"`
 	// GroupSnapshot is the ID of the group snapshot that this snapshot belongs to, or "".
 	GroupSnapshot GroupSnapshotID `since:"3"`
+	// DisplayName is free text that need not be unique. If it is nil, clients show Name.
+	DisplayName *string `json:",omitempty" since:"8"`
+	// Annotations are key-value pairs that programs keep apart from the user's metadata.
+	Annotations map[string]string `json:",omitempty" since:"8"`
+	// Creator is the user who took the snapshot or accepted its transfer. It is empty if the cluster or an earlier
+	// version created it.
+	Creator string `json:",omitempty" since:"8"`
 }
 
 // Ref returns a reference to the snapshot.

@@ -271,6 +271,8 @@ type Meta struct {
 	Project cairn.ProjectID `since:"8"`
 	// Fingerprint is a hash of the request's values, or 0. A retry must have the same fingerprint.
 	Fingerprint uint64 `since:"8"`
+	// Creator is stored in the shares, snapshots, groups and documents that the command creates.
+	Creator string `since:"8"`
 }
 
 // KnownTo returns m without the fields that nodes of the given command version cannot decode.
@@ -283,6 +285,9 @@ func (m Meta) KnownTo(version uint32) Meta {
 	}
 	if version < tenancyVersion {
 		m.Project = ""
+	}
+	if version < annotationsVersion {
+		m.Creator = ""
 	}
 	return m
 }

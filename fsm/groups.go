@@ -60,7 +60,7 @@ func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	if tx.Group(row.ID) != nil {
 		return "", wrapf(cairn.ErrExists, "group %s: that identifier is taken", row.ID)
 	}
-	row.CreatedAt = tx.meta.At
+	row.CreatedAt, row.Creator = tx.meta.At, tx.meta.Creator
 	putRow(tx, tx.groups, &row)
 	tx.emitEvent("group.created", row.Project, row.Ref(), row.Name)
 	return string(row.ID), tx.addSharesToGroup(&row, c.Members)

@@ -92,7 +92,7 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	row.Project, row.State, row.Snapshots, row.CreatedAt = group.Project, cairn.GroupSnapshotCreating, nil, tx.meta.At
-	row.Cutter, row.Held, row.Fault = "", 0, cairn.Fault{}
+	row.Cutter, row.Held, row.Fault, row.Creator = "", 0, cairn.Fault{}, tx.meta.Creator
 	for _, m := range c.Members {
 		row.Snapshots = append(row.Snapshots, m.Snapshot)
 	}

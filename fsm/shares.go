@@ -78,10 +78,11 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	if err := c.checkType(tx, opts.fenced); err != nil {
 		return "", err
 	}
-	if err := tx.chargeQuota(&c.Share, cairn.Limits{Shares: 1}); err != nil {
+	row := c.Share
+	row.Creator = tx.meta.Creator
+	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {
 		return "", err
 	}
-	row := c.Share
 	row.Status, row.Fault, row.Active, row.CreatedAt = "", cairn.Fault{}, c.Replicas[0].ID, tx.meta.At
 	if err := c.setSectorSize(tx, &row); err != nil {
 		return "", err

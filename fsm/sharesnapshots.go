@@ -44,6 +44,7 @@ func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 
 // addSnapshot charges quota for a new snapshot, writes its row, and requests it on every replica.
 func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
+	row.Creator = tx.meta.Creator
 	if err := tx.chargeQuota(share, cairn.Limits{Snapshots: 1, SnapshotBytes: share.Size}); err != nil {
 		return err
 	}

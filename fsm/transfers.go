@@ -85,6 +85,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	}
 	row := *old
 	row.Project, row.Name, row.Offer = c.Project, cmp.Or(c.Name, old.Name), cairn.Offer{}
+	row.Creator = tx.meta.Creator
 	if err := tx.checkCanTransfer(old, row.Project); err != nil {
 		return "", err
 	}
@@ -178,7 +179,7 @@ func (tx *Tx) writeTransferredShare(row *cairn.Share) {
 	putRow(tx, tx.shares, row)
 	for _, old := range slices.Collect(tx.SnapshotsOf(row.ID)) {
 		snap := *old
-		snap.Project = row.Project
+		snap.Project, snap.Creator = row.Project, row.Creator
 		putRow(tx, tx.snapshots, &snap)
 	}
 	tx.moveTasksToNewProject(row)

@@ -74,6 +74,9 @@ type caller struct {
 	via        string // front end that received the request, such as gRPC
 }
 
+// creator returns the identity that is recorded as the creator of the caller's resources.
+func (c *caller) creator() string { return c.claim.user }
+
 type callerKey struct{}
 
 // callerOf returns the authenticated caller. In an API handler, the caller is always a user,

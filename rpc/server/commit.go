@@ -176,7 +176,7 @@ func (s *Server) commandMeta(ctx context.Context, m *pb.Mutation) (fsm.Meta, err
 		return fsm.Meta{}, fmt.Errorf("idempotency token: has %d characters, at most %d are allowed: %w", len(token), maxTokenLength, cairn.ErrInvalid)
 	}
 	who := callerOf(ctx)
-	meta := fsm.Meta{Token: token, At: s.nowNanos(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: requestHashOf(ctx)}
+	meta := fsm.Meta{Token: token, At: s.nowNanos(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: requestHashOf(ctx), Creator: who.creator()}
 	if who.isConfined {
 		meta.Project = who.rights.defaultProject
 	}
