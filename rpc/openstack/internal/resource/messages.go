@@ -1,0 +1,135 @@
+package resource
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Message reports a fault or a failed task of a share or volume. Messages are derived, not stored:
+// one exists as long as its share and its fault or task do.
+type Message struct {
+	ID    string
+	Share *pb.Share // may be unplaced
+	Task  *pb.Task  // nil if the fault belongs to no task
+	Fault *pb.Fault
+	// RequestID is known only for unplaced shares.
+	RequestID            string
+	CreatedAt, ExpiresAt rest.Time
+}
+
+const (
+	// messageRetention equals the retention of ended tasks.
+	messageRetention = 24 * time.Hour
+	// maxShareMessages limits the messages of a share, and so the annotations that hide them.
+	maxShareMessages = 16
+	hiddenPrefix     = "openstack/hidden-message/"
+)
+
+func newMessage(s *pb.Share, task *pb.Task, fault *pb.Fault) Message {
+	m := Message{Share: s, Task: task, Fault: fault, RequestID: s.GetAnnotations()[requestIDKey], ID: DerivedID("message", task.GetId())}
+	if task == nil {
+		m.ID = DerivedID("message", s.GetId(), fault.GetCode(), fault.GetAt())
+	}
+	if at, err := time.Parse(time.RFC3339Nano, cmp.Or(fault.GetAt(), task.GetEndedAt(), task.GetStartedAt(), s.GetCreatedAt())); err == nil {
+		m.CreatedAt, m.ExpiresAt = rest.NewTime(at), rest.NewTime(at.Add(messageRetention))
+	}
+	return m
+}
+
+// shareMessages returns the newest messages of a share, including hidden ones.
+func shareMessages(s *pb.Share, tasks []*pb.Task) (messages []Message) {
+	fault := s.GetFault()
+	for _, task := range tasks {
+		messages = append(messages, newMessage(s, task, task.GetFault()))
+		if task.GetState() == string(cairn.TaskRunning) && task.GetFault().GetMessage() == fault.GetMessage() {
+			fault = nil
+		}
+	}
+	if fault != nil {
+		messages = append(messages, newMessage(s, nil, fault))
+	}
+	slices.SortStableFunc(messages, func(a, b Message) int { return cmp.Compare(b.CreatedAt, a.CreatedAt) })
+	return messages[:min(len(messages), maxShareMessages)]
+}
+
+func allMessages(r *rest.Request, format cairn.Format, project string) (messages []Message, _ error) {
+	shares, err := ListSharesAndUnplaced(r, &pb.ListSharesRequest{Project: project, Format: string(format)})
+	if err != nil {
+		return nil, err
+	}
+	tasks, err := rest.AllPages(func(token string) (*pb.ListTasksResponse, error) {
+		return r.Tasks.ListTasks(r.Context(), &pb.ListTasksRequest{Project: project, All: true, PageToken: token})
+	}, (*pb.ListTasksResponse).GetTasks)
+	if err != nil {
+		return nil, err
+	}
+	faulty := map[string][]*pb.Task{}
+	for _, task := range tasks {
+		if state := cairn.TaskState(task.GetState()); task.GetFault() != nil && (state == cairn.TaskFailed || state == cairn.TaskRunning) {
+			faulty[task.GetShare()] = append(faulty[task.GetShare()], task)
+		}
+	}
+	for _, s := range shares {
+		// A member chooses the ID of a document, so it may equal that of another project's share.
+		if IsUnplaced(s) {
+			messages = append(messages, newMessage(s, nil, s.GetFault()))
+		} else {
+			messages = append(messages, shareMessages(s, faulty[s.GetId()])...)
+		}
+	}
+	return messages, nil
+}
+
+func (m Message) isHidden() bool { return m.Share.GetAnnotations()[hiddenPrefix+m.ID] != "" }
+
+// VisibleProjects returns the caller's project, or rest.AllProjects for an administrator.
+func VisibleProjects(r *rest.Request) string {
+	if r.Caller.Admin {
+		return rest.AllProjects
+	}
+	return r.Caller.Project
+}
+
+// ListMessages returns the messages of a project's shares or volumes.
+func ListMessages(r *rest.Request, format cairn.Format, project string) ([]Message, error) {
+	messages, err := allMessages(r, format, project)
+	return slices.DeleteFunc(messages, Message.isHidden), err
+}
+
+// GetMessage returns a message by its ID.
+func GetMessage(r *rest.Request, format cairn.Format, id string) (Message, error) {
+	m, _, err := findMessage(r, format, id)
+	return m, err
+}
+
+func findMessage(r *rest.Request, format cairn.Format, id string) (_ Message, all []Message, err error) {
+	if all, err = allMessages(r, format, VisibleProjects(r)); err != nil {
+		return Message{}, nil, err
+	}
+	at := slices.IndexFunc(all, func(m Message) bool { return m.ID == id && !m.isHidden() })
+	if at < 0 {
+		return Message{}, nil, notFound("message", id)
+	}
+	return all[at], all, nil
+}
+
+// DeleteMessage hides a message. The fault or task remains.
+func DeleteMessage(r *rest.Request, format cairn.Format, id string) error {
+	m, all, err := findMessage(r, format, id)
+	if err != nil {
+		return err
+	}
+	var expired []string
+	for key := range m.Share.GetAnnotations() {
+		if hidden, ok := strings.CutPrefix(key, hiddenPrefix); ok && !slices.ContainsFunc(all, func(m Message) bool { return m.ID == hidden }) {
+			expired = append(expired, key)
+		}
+	}
+	return AnnotateShare(r, m.Share, map[string]string{hiddenPrefix + id: "true"}, expired...)
+}
