@@ -198,6 +198,8 @@ var eventTexts = map[string]string{
 
 	"type.created": "type %s created",
 	"type.deleted": "type %s deleted",
+	"type.renamed": "type %s renamed to %s",
+	"type.updated": "type %s updated",
 
 	"user.created": "user %s created with role %s",
 	"user.deleted": "user %s deleted",

@@ -18,6 +18,8 @@ type (
 	GroupID    string
 	// GroupSnapshotID identifies a snapshot of an entire group.
 	GroupSnapshotID string
+	// TypeID identifies a share type. See ShareType.ID.
+	TypeID string
 	// ProjectID is a name that the operator chooses, not a UUID.
 	ProjectID string
 	// PoolID has the form "<node ID>/<pool name>". See MakePoolID.

@@ -1,6 +1,12 @@
 package cairn
 
-import "strconv"
+import (
+	"cmp"
+	"slices"
+	"strconv"
+
+	"github.com/google/uuid"
+)
 
 // ShareType is a named class of shares, defined by a set of extra specs. A support flag that is
 // false means that the feature is not offered.
@@ -27,6 +33,36 @@ type ShareType struct {
 	RebuildAfter int64 `since:"3"`
 	// Retired is true if the type was deleted and only shares in the recycle bin still use it.
 	Retired bool `since:"3"`
+	// Revision is the number of updates.
+	Revision uint64 `since:"8"`
+	// StoredID is set by the first update, so that the ID survives a rename. Use the method ID.
+	StoredID TypeID `since:"8"`
+	// DisplayName is free text. Empty means that clients show Name.
+	DisplayName string `since:"8"`
+	// Private restricts the type to Projects, which are sorted.
+	Private     bool              `since:"8"`
+	Projects    []ProjectID       `since:"8"`
+	Annotations map[string]string `since:"8"`
+	// OptionalReplicas is true if shares can have standbys although Replication is not set. A
+	// built-in type gets it with its first update.
+	OptionalReplicas bool `since:"8"`
+}
+
+// ID returns the type's unique ID. It is derived from the original name and the creation time, so
+// the types that earlier versions stored have one too.
+func (t *ShareType) ID() TypeID {
+	if t.StoredID != "" {
+		return t.StoredID
+	}
+	return TypeID(uuid.NewSHA1(uuid.NameSpaceOID, strconv.AppendInt([]byte("type/"+t.Name+"/"), t.CreatedAt, 10)).String())
+}
+
+// Label returns the display name, or the name if there is none. It is unique within a format.
+func (t *ShareType) Label() string { return cmp.Or(t.DisplayName, t.Name) }
+
+// IsOfferedTo reports whether the project can see the type and give it to shares.
+func (t *ShareType) IsOfferedTo(project ProjectID) bool {
+	return !t.Private || slices.Contains(t.Projects, project)
 }
 
 // NeedsNetworkFence reports whether shares of this type need the packet filter fence when served

@@ -116,6 +116,8 @@ const (
 
 	OpCreateShares Op = 136
 
+	OpUpdateType Op = 232
+
 	OpReportLoops Op = 185
 
 	OpStartBackup  Op = 200
@@ -147,6 +149,7 @@ var ops = map[Op]func() Command{
 	OpDeleteUser:       func() Command { return new(DeleteUser) },
 	OpCreateType:       func() Command { return new(CreateType) },
 	OpDeleteType:       func() Command { return new(DeleteType) },
+	OpUpdateType:       func() Command { return new(UpdateType) },
 	OpSetQuota:         func() Command { return new(SetQuota) },
 	OpChangeQuota:      func() Command { return new(ChangeQuota) },
 	OpCreateShare:      func() Command { return new(CreateShare) },

@@ -330,6 +330,9 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		return "", cairn.CauseTypeDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), row.Type),
 			row.Type)
 	}
+	if err := tx.checkTypeOffered(&row); err != nil {
+		return "", err
+	}
 	if err := tx.chargeQuota(&row, tx.quotaUsageOf(&row)); err != nil {
 		return "", err
 	}

@@ -35,7 +35,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	}
 	t := tx.OfferedType(c.Type)
 	switch {
-	case t == nil:
+	case t == nil || t.Name != share.Type && !t.IsOfferedTo(share.Project):
 		return "", notFoundError(cairn.KindType, c.Type)
 	case t.Name == share.Type:
 		return string(c.Share), nil
@@ -101,7 +101,7 @@ func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 	}
 	t := tx.OfferedType(m.Type)
 	err := notFoundError(cairn.KindType, m.Type)
-	if t != nil {
+	if t != nil && t.IsOfferedTo(share.Project) {
 		err = tx.checkTypeCompatible(share, t)
 	}
 	if err != nil {

@@ -210,7 +210,7 @@ func quoted[S ~string](s S) string { return strconv.Quote(string(s)) }
 func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	s, t := &c.Share, tx.OfferedType(c.Share.Type)
 	switch {
-	case t == nil:
+	case t == nil || !t.IsOfferedTo(s.Project):
 		return notFoundError(cairn.KindType, s.Type)
 	case t.Format != s.Format:
 		return wrapf(cairn.ErrInvalid, "share %s: type %s is for format %s, not %s", s.Name, t.Name, t.Format, s.Format)

@@ -148,7 +148,7 @@ func newView() *View {
 			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, nodeVersionIndexKey),
 			pools:       newTable(TablePools, func(p *cairn.Pool) string { return string(p.ID) }),
 			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
-			types:       newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name }),
+			types:       newTypeTable(),
 			quotas:      newTable(TableQuotas, func(q *cairn.Quota) string { return string(q.Project) }),
 			usage:       newTable(TableUsage, func(u *cairn.Usage) string { return string(u.Project) }),
 			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),

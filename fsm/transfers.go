@@ -89,6 +89,9 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if err := tx.checkCanTransfer(old, row.Project); err != nil {
 		return "", err
 	}
+	if err := tx.checkTypeOffered(&row); err != nil {
+		return "", err
+	}
 	if err := cairn.CheckName("share", row.Name); err != nil {
 		return "", err
 	}

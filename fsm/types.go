@@ -1,11 +1,65 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"slices"
+	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
 )
+
+// The indexes of the table of types.
+const (
+	typesByID    = 0
+	typesByLabel = 1
+)
+
+// Limits of a type. The display name's is in characters, as in OpenStack.
+const (
+	maxTypeDisplayName = 255
+	maxTypeProjects    = 4096
+)
+
+func newTypeTable() *table[cairn.ShareType] {
+	return newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name },
+		func(t *cairn.ShareType) string { return ownerKey(t.ID()) },
+		func(t *cairn.ShareType) string {
+			if t.Retired {
+				return ""
+			}
+			return typeLabelKey(t.Format, t.Label())
+		})
+}
+
+func typeLabelKey(format cairn.Format, label string) string {
+	return string(format) + "\x00" + label + "\x00"
+}
+
+// TypeByID returns the type with the ID, or nil if new shares cannot use it.
+func (v *View) TypeByID(id cairn.TypeID) *cairn.ShareType {
+	if t := firstRow(v.types.scanIndex(typesByID, ownerKey(id))); t != nil && !t.Retired && t.ID() == id {
+		return t
+	}
+	return nil
+}
+
+// TypeByLabel returns the type of a format with that display name, or nil. See ShareType.Label.
+func (v *View) TypeByLabel(format cairn.Format, label string) *cairn.ShareType {
+	if t := firstRow(v.types.scanIndex(typesByLabel, typeLabelKey(format, label))); t != nil && t.Label() == label {
+		return t
+	}
+	return nil
+}
+
+// FindType returns the type with that name or ID, or nil if new shares cannot use it.
+func (v *View) FindType(text string) *cairn.ShareType {
+	if t := v.OfferedType(text); t != nil {
+		return t
+	}
+	return v.TypeByID(cairn.TypeID(text))
+}
 
 // CreateType creates a share type. It is idempotent for an identical type.
 type CreateType struct{ Type cairn.ShareType }
@@ -26,13 +80,19 @@ func (c *CreateType) apply(tx *Tx) (string, error) {
 	}
 	row.CreatedAt = tx.meta.At
 	if old := tx.OfferedType(row.Name); old != nil {
-		if field := firstDifferingField(old, &row); field != "" {
+		if field := cmp.Or(firstDifferingField(old, &row), firstDifferingAttribute(old, &row)); field != "" {
 			return "", wrapf(cairn.ErrExists, "type %s: exists with another %s", row.Name, field)
 		}
 		return row.Name, nil
 	}
 	if row.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) && !tx.hasVolumePool() {
 		return "", wrapf(cairn.ErrNotSupported, "type %s: format block: no pool of this cluster holds volumes", row.Name)
+	}
+	if err := tx.checkTypeLabelFree(&row); err != nil {
+		return "", err
+	}
+	if other := tx.TypeByID(row.ID()); other != nil {
+		return "", wrapf(cairn.ErrExists, "type %s: type %s has its identifier; try again", row.Name, other.Name)
 	}
 	putRow(tx, tx.types, &row)
 	tx.emitEvent("type.created", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
@@ -77,7 +137,58 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
+	if err := checkTypeAttributes(t); err != nil {
+		return fmt.Errorf("type %s: %w", t.Name, err)
+	}
 	return checkMetadata(t.Specs)
+}
+
+// checkTypeAttributes validates the fields that do not affect the type's shares.
+func checkTypeAttributes(t *cairn.ShareType) error {
+	if n := utf8.RuneCountInString(t.DisplayName); n > maxTypeDisplayName {
+		return wrapf(cairn.ErrInvalid, "display name: has %d characters, at most %d are allowed", n, maxTypeDisplayName)
+	}
+	if err := checkText("display name", t.DisplayName, utf8.UTFMax*maxTypeDisplayName, false); err != nil {
+		return err
+	}
+	if len(t.Projects) > maxTypeProjects {
+		return wrapf(cairn.ErrInvalid, "has %d projects, at most %d are allowed", len(t.Projects), maxTypeProjects)
+	}
+	for _, project := range t.Projects {
+		if err := cairn.CheckName("project", string(project)); err != nil {
+			return err
+		}
+	}
+	if err := checkMetadata(t.Annotations); err != nil {
+		return fmt.Errorf("annotations: %w", err)
+	}
+	return nil
+}
+
+// checkTypeLabelFree returns an error if another type of the format has t's display name.
+func (tx *Tx) checkTypeLabelFree(t *cairn.ShareType) error {
+	if other := tx.TypeByLabel(t.Format, t.Label()); other != nil && other.ID() != t.ID() {
+		return wrapf(cairn.ErrExists, "type %q: type %s is displayed under this name; choose another one", t.Label(), other.Name)
+	}
+	return nil
+}
+
+// checkTypeOffered returns an error if the share's type is private to other projects.
+func (tx *Tx) checkTypeOffered(s *cairn.Share) error {
+	if tx.Type(s.Type).IsOfferedTo(s.Project) {
+		return nil
+	}
+	return wrapf(cairn.ErrPrecondition, "%s: its type %s is private, and project %s has no access; an administrator can grant it", s.Ref(), s.Type, s.Project)
+}
+
+func firstDifferingAttribute(a, b *cairn.ShareType) string {
+	switch {
+	case a.Label() != b.Label() && b.DisplayName != "":
+		return "display name"
+	case a.Private != b.Private || !slices.Equal(a.Projects, b.Projects):
+		return "project access"
+	}
+	return ""
 }
 
 func firstDifferingField(a, b *cairn.ShareType) string {
@@ -103,6 +214,9 @@ func firstDifferingField(a, b *cairn.ShareType) string {
 func (v *View) OffersReplicas(t *cairn.ShareType) bool {
 	if t.Replication != cairn.ReplicationNone {
 		return true
+	}
+	if t.Revision > 0 {
+		return t.OptionalReplicas
 	}
 	for _, first := range []cairn.ShareType{defaultShareType(), defaultVolumeType()} {
 		if t.Name == first.Name && t.Description == first.Description && firstDifferingField(t, &first) == "" {

@@ -77,6 +77,8 @@ func Version(c Command) uint32 {
 		introduced = ExpiryVersion
 	case OpCreateAPIToken, OpDeleteAPIToken, OpGrantRole, OpRevokeRole:
 		introduced = 8
+	case OpUpdateType:
+		introduced = 8
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

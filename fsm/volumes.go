@@ -23,7 +23,7 @@ func (tx *Tx) hasVolumePool() bool {
 
 // ensureDefaultVolumeType creates the default volume type as soon as a pool can serve volumes.
 func (tx *Tx) ensureDefaultVolumeType() error {
-	if !tx.hasVersion(volumesVersion) || tx.OfferedType(cairn.VolumeType) != nil || !tx.hasVolumePool() {
+	if !tx.hasVersion(volumesVersion) || tx.OfferedType(cairn.VolumeType) != nil || tx.TypeByLabel(cairn.FormatBlock, cairn.VolumeType) != nil || !tx.hasVolumePool() {
 		return nil
 	}
 	_, err := (&CreateType{defaultVolumeType()}).apply(tx)

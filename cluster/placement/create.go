@@ -162,11 +162,11 @@ func resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error)
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
 	}
-	kind := v.OfferedType(name)
+	kind := v.FindType(name)
 	switch {
 	case kind == nil && name == cairn.VolumeType:
 		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
-	case kind == nil:
+	case kind == nil || !kind.IsOfferedTo(share.Project):
 		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
 	case share.Format != "" && share.Format != kind.Format:
 		return nil, fmt.Errorf("type %s: is for format %s, not %s: %w", kind.Name, kind.Format, share.Format, cairn.ErrInvalid)

@@ -49,6 +49,9 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		out.SourceSnapshot = "" // Copying a share uses a temporary source snapshot, which is hidden from users.
 	}
 	out.Health, out.Conditions = healthPB(v.ShareConditions(s))
+	if t := v.Type(s.Type); t != nil {
+		out.TypeId = string(t.ID())
+	}
 	out.OfferedUntil = formatTimestamp(s.Offer.Until)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]

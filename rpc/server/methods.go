@@ -127,6 +127,7 @@ var methods = map[string]methodPolicy{
 	pb.TypeService_CreateType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.TypeService_ListTypes_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 	pb.TypeService_GetType_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.TypeService_UpdateType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.TypeService_DeleteType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
 	pb.QuotaService_GetQuota_FullMethodName:   {cairn.UserReader, scopeProject, localRead},

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
@@ -41,9 +40,9 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 	if err != nil {
 		return nil, err
 	}
-	shareType := v.OfferedType(cmp.Or(req.GetType(), cairn.DefaultType))
-	if shareType == nil {
-		return nil, fmt.Errorf("type %s: %w", strconv.Quote(req.GetType()), cairn.ErrNotFound)
+	shareType := v.FindType(cmp.Or(req.GetType(), cairn.DefaultType))
+	if shareType == nil || !callerOf(ctx).canSeeType(shareType) {
+		return nil, typeNotFoundError(req.GetType())
 	}
 	protocol, err := parseProtocol(v, req.GetProtocol(), shareType.Format)
 	if err != nil {

@@ -16,9 +16,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			shareType := v.OfferedType(req.GetType())
-			if shareType == nil {
-				return nil, fmt.Errorf("type %s: %w", quoteTruncated(req.GetType()), cairn.ErrNotFound)
+			shareType := v.FindType(req.GetType())
+			if shareType == nil || shareType.Name != share.Type && !shareType.IsOfferedTo(share.Project) {
+				return nil, typeNotFoundError(req.GetType())
 			}
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name}
 			why, err := s.retypeMoveReason(v, share, shareType)

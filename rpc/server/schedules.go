@@ -49,11 +49,11 @@ func (s *snapshotService) setTypeSchedule(ctx context.Context, m *pb.Mutation, n
 	if caller.boundProject() != "" || roleRank[caller.user.Role] < roleRank[cairn.UserAdmin] {
 		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoteTruncated(name), cairn.ErrDenied)
 	}
-	_, err := s.commitMutation(ctx, changeFromCommand(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
+	out, err := s.commitMutation(ctx, typeChange(m, name, func(name string) fsm.Command { return &fsm.SetSchedule{Type: name, Schedule: plan} }))
 	if err != nil {
 		return nil, err
 	}
-	return &pb.SetScheduleResponse{Schedule: typeSchedulePB(&cairn.ShareType{Name: name, Schedule: plan})}, nil
+	return &pb.SetScheduleResponse{Schedule: typeSchedulePB(&cairn.ShareType{Name: out.id, Schedule: plan})}, nil
 }
 
 // isGroupRef reports whether target has the form group/NAME.
@@ -202,7 +202,7 @@ type keyedSchedule struct {
 // on shares, then those of groups.
 func (s *snapshotService) allSchedules(v *fsm.View, caller *caller, project cairn.ProjectID) iter.Seq[keyedSchedule] {
 	return func(yield func(keyedSchedule) bool) {
-		for t := range v.Types() {
+		for t := range filter(v.Types(), caller.canSeeType) {
 			if found := typeSchedulePB(t); found != nil && !yield(keyedSchedule{"0" + t.Name, found}) {
 				return
 			}

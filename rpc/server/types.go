@@ -50,6 +50,13 @@ var boolSpecs = map[string]boolSpec{
 // parseShareType validates a share type and its extra specs, and converts it to its stored form.
 func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 	row := cairn.ShareType{Name: t.GetName(), Description: t.GetDescription(), Format: cairn.Format(t.GetFormat())}
+	row.DisplayName, row.Private, row.Annotations = t.GetDisplayName(), t.GetPrivate(), t.GetAnnotations()
+	for _, project := range slices.Compact(slices.Sorted(slices.Values(t.GetProjects()))) {
+		row.Projects = append(row.Projects, cairn.ProjectID(project))
+	}
+	if err := checkMetadata(row.Annotations); err != nil {
+		return row, fmt.Errorf("annotations: %w", err)
+	}
 	if err := checkName(cairn.KindType, row.Name); err != nil {
 		return row, err
 	}
@@ -195,7 +202,49 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	for key, flag := range boolSpecs {
 		specs[key] = strconv.FormatBool(*flag(t))
 	}
-	return &pb.ShareType{Name: t.Name, Description: t.Description, Format: string(t.Format), Specs: specs, CreatedAt: formatTimestamp(t.CreatedAt)}
+	out := &pb.ShareType{
+		Id: string(t.ID()), Name: t.Name, Description: t.Description, Format: string(t.Format), Specs: specs, CreatedAt: formatTimestamp(t.CreatedAt),
+		Private: t.Private, Annotations: maps.Clone(t.Annotations), Version: t.Revision + 1,
+	}
+	if t.DisplayName != "" {
+		out.DisplayName = new(t.DisplayName)
+	}
+	for _, project := range t.Projects {
+		out.Projects = append(out.Projects, string(project))
+	}
+	return out
+}
+
+func (c *caller) canSeeType(t *cairn.ShareType) bool {
+	return !t.Private || c.boundProject() == "" || slices.ContainsFunc(t.Projects, c.canSee)
+}
+
+// visibleTypePB is like typePB, but does not reveal which other projects can use the type.
+func (c *caller) visibleTypePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
+	out := typePB(v, t)
+	if c.boundProject() != "" {
+		out.Projects = nil
+	}
+	return out
+}
+
+func typeNotFoundError(text string) error {
+	return fmt.Errorf("type %s: %w", quoteTruncated(text), cairn.ErrNotFound)
+}
+
+// typeChange returns the change of a command that takes a type's name, given its name or ID. The
+// state machine reports a type that does not exist.
+func typeChange(m *pb.Mutation, text string, command func(name string) fsm.Command) change {
+	if !isID(text) {
+		return changeFromCommand(m, command(text))
+	}
+	return change{mutation: m, replay: command, build: func(v *fsm.View) (fsm.Command, error) {
+		t := v.FindType(text)
+		if t == nil {
+			return nil, typeNotFoundError(text)
+		}
+		return command(t.Name), nil
+	}}
 }
 
 // CreateType creates a share type.
@@ -234,15 +283,15 @@ func changeFromCommand(m *pb.Mutation, cmd fsm.Command) change {
 	return change{mutation: m, buildLocal: build, build: build, replay: func(string) fsm.Command { return cmd }}
 }
 
-// ListTypes returns all share types.
+// ListTypes returns the share types that the caller can see.
 func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (*pb.ListTypesResponse, error) {
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
 	response := &pb.ListTypesResponse{}
-	for t := range v.Types() {
-		response.Types = append(response.Types, typePB(v, t))
+	for t := range filter(v.Types(), callerOf(ctx).canSeeType) {
+		response.Types = append(response.Types, callerOf(ctx).visibleTypePB(v, t))
 	}
 	return response, nil
 }
@@ -253,11 +302,14 @@ func (s *typeService) GetType(ctx context.Context, req *pb.GetTypeRequest) (*pb.
 	if err != nil {
 		return nil, err
 	}
-	t := v.OfferedType(req.GetName())
-	if t == nil {
-		return nil, fmt.Errorf("type %s: %w", quoteTruncated(req.GetName()), cairn.ErrNotFound)
+	t := v.FindType(req.GetName())
+	if format := cairn.Format(req.GetFormat()); format != "" && (t == nil || t.Format != format || string(t.ID()) != req.GetName()) {
+		t = v.TypeByLabel(format, req.GetName())
 	}
-	return &pb.GetTypeResponse{Type: typePB(v, t)}, nil
+	if t == nil || !callerOf(ctx).canSeeType(t) {
+		return nil, typeNotFoundError(req.GetName())
+	}
+	return &pb.GetTypeResponse{Type: callerOf(ctx).visibleTypePB(v, t)}, nil
 }
 
 // DeleteType deletes a share type that is not in use.
@@ -265,6 +317,6 @@ func (s *typeService) DeleteType(ctx context.Context, req *pb.DeleteTypeRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("type: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteType{Name: req.GetName()}))
+	_, err := s.commitMutation(ctx, typeChange(req.GetMutation(), req.GetName(), func(name string) fsm.Command { return &fsm.DeleteType{Name: name} }))
 	return &pb.DeleteTypeResponse{}, err
 }

@@ -40,14 +40,17 @@ type ShareType struct {
 	CreatedAt string `protobuf:"bytes,5,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// Unique ID (UUID). Requests accept it wherever they accept the name.
 	Id string `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"`
-	// Free text of up to 255 characters. If absent, clients show the name.
+	// Free text of up to 255 characters. If absent, clients show the name. No two types of one format
+	// are displayed under the same name.
 	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	// True if only the listed projects can see and use the type.
 	Private bool `protobuf:"varint,8,opt,name=private,proto3" json:"private,omitempty"`
 	// The projects that can use a private type. Only callers who see all projects get this list.
 	Projects []string `protobuf:"bytes,9,rep,name=projects,proto3" json:"projects,omitempty"`
 	// Key-value pairs that programs keep with the type. Cairn does not interpret them.
-	Annotations   map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Starts at 1 and increases with every update.
+	Version       uint64 `protobuf:"varint,11,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,12 +155,19 @@ func (x *ShareType) GetAnnotations() map[string]string {
 	return nil
 }
 
+func (x *ShareType) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 // CreateTypeRequest describes the type.
 type CreateTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// The new type. Only name, description, format and specs are used.
+	// The new type. Its id, created_at and version are ignored.
 	Type          *ShareType `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -348,10 +358,12 @@ func (x *ListTypesResponse) GetTypes() []*ShareType {
 // GetTypeRequest names a type.
 type GetTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the type.
+	// Name or ID of the type.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	Read *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	// If set, name is the ID or the displayed name of a type of this format.
+	Format        string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -400,6 +412,13 @@ func (x *GetTypeRequest) GetRead() *Read {
 	return nil
 }
 
+func (x *GetTypeRequest) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 // GetTypeResponse holds the type.
 type GetTypeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -446,12 +465,221 @@ func (x *GetTypeResponse) GetType() *ShareType {
 	return nil
 }
 
+// UpdateTypeRequest names a type and the changes.
+type UpdateTypeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name or ID of the type.
+	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	// New name, if set. The type's shares keep the type.
+	Name *string `protobuf:"bytes,3,opt,name=name,proto3,oneof" json:"name,omitempty"`
+	// New display name, if set. Empty removes it.
+	DisplayName *string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// New description, if set.
+	Description *string `protobuf:"bytes,5,opt,name=description,proto3,oneof" json:"description,omitempty"`
+	// Whether only the type's projects can see and use it, if set. Existing shares keep the type.
+	Private *bool `protobuf:"varint,6,opt,name=private,proto3,oneof" json:"private,omitempty"`
+	// Extra specs to set.
+	SetSpecs map[string]string `protobuf:"bytes,7,rep,name=set_specs,json=setSpecs,proto3" json:"set_specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Extra specs to remove.
+	RemoveSpecs []string `protobuf:"bytes,8,rep,name=remove_specs,json=removeSpecs,proto3" json:"remove_specs,omitempty"`
+	// Projects that gain access.
+	AddProjects []string `protobuf:"bytes,9,rep,name=add_projects,json=addProjects,proto3" json:"add_projects,omitempty"`
+	// Projects that lose access.
+	RemoveProjects []string `protobuf:"bytes,10,rep,name=remove_projects,json=removeProjects,proto3" json:"remove_projects,omitempty"`
+	// Annotations to set.
+	SetAnnotations map[string]string `protobuf:"bytes,11,rep,name=set_annotations,json=setAnnotations,proto3" json:"set_annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Annotations to remove.
+	RemoveAnnotations []string `protobuf:"bytes,12,rep,name=remove_annotations,json=removeAnnotations,proto3" json:"remove_annotations,omitempty"`
+	// If not 0, the request fails as stale unless this is the type's current version.
+	Version uint64 `protobuf:"varint,13,opt,name=version,proto3" json:"version,omitempty"`
+	// Fail if any share has the type, even one in the recycle bin.
+	RequireUnused bool `protobuf:"varint,14,opt,name=require_unused,json=requireUnused,proto3" json:"require_unused,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateTypeRequest) Reset() {
+	*x = UpdateTypeRequest{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateTypeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateTypeRequest) ProtoMessage() {}
+
+func (x *UpdateTypeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateTypeRequest.ProtoReflect.Descriptor instead.
+func (*UpdateTypeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *UpdateTypeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *UpdateTypeRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *UpdateTypeRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *UpdateTypeRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+func (x *UpdateTypeRequest) GetPrivate() bool {
+	if x != nil && x.Private != nil {
+		return *x.Private
+	}
+	return false
+}
+
+func (x *UpdateTypeRequest) GetSetSpecs() map[string]string {
+	if x != nil {
+		return x.SetSpecs
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetRemoveSpecs() []string {
+	if x != nil {
+		return x.RemoveSpecs
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetAddProjects() []string {
+	if x != nil {
+		return x.AddProjects
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetRemoveProjects() []string {
+	if x != nil {
+		return x.RemoveProjects
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetSetAnnotations() map[string]string {
+	if x != nil {
+		return x.SetAnnotations
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetRemoveAnnotations() []string {
+	if x != nil {
+		return x.RemoveAnnotations
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *UpdateTypeRequest) GetRequireUnused() bool {
+	if x != nil {
+		return x.RequireUnused
+	}
+	return false
+}
+
+// UpdateTypeResponse holds the changed type.
+type UpdateTypeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The type.
+	Type          *ShareType `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateTypeResponse) Reset() {
+	*x = UpdateTypeResponse{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateTypeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateTypeResponse) ProtoMessage() {}
+
+func (x *UpdateTypeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateTypeResponse.ProtoReflect.Descriptor instead.
+func (*UpdateTypeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *UpdateTypeResponse) GetType() *ShareType {
+	if x != nil {
+		return x.Type
+	}
+	return nil
+}
+
 // DeleteTypeRequest names a type.
 type DeleteTypeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name of the type.
+	// Name or ID of the type.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -459,7 +687,7 @@ type DeleteTypeRequest struct {
 
 func (x *DeleteTypeRequest) Reset() {
 	*x = DeleteTypeRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[7]
+	mi := &file_cairn_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +699,7 @@ func (x *DeleteTypeRequest) String() string {
 func (*DeleteTypeRequest) ProtoMessage() {}
 
 func (x *DeleteTypeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[7]
+	mi := &file_cairn_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +712,7 @@ func (x *DeleteTypeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTypeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTypeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteTypeRequest) GetMutation() *Mutation {
@@ -510,7 +738,7 @@ type DeleteTypeResponse struct {
 
 func (x *DeleteTypeResponse) Reset() {
 	*x = DeleteTypeResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[8]
+	mi := &file_cairn_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +750,7 @@ func (x *DeleteTypeResponse) String() string {
 func (*DeleteTypeResponse) ProtoMessage() {}
 
 func (x *DeleteTypeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[8]
+	mi := &file_cairn_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +763,7 @@ func (x *DeleteTypeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTypeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTypeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 // Quota holds the limits and usage of one project.
@@ -562,7 +790,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[9]
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -574,7 +802,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[9]
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -587,7 +815,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Quota) GetProject() string {
@@ -653,7 +881,7 @@ type Footprint struct {
 
 func (x *Footprint) Reset() {
 	*x = Footprint{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +893,7 @@ func (x *Footprint) String() string {
 func (*Footprint) ProtoMessage() {}
 
 func (x *Footprint) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +906,7 @@ func (x *Footprint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Footprint.ProtoReflect.Descriptor instead.
 func (*Footprint) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Footprint) GetRecords() int64 {
@@ -712,7 +940,7 @@ type VolumeLimits struct {
 
 func (x *VolumeLimits) Reset() {
 	*x = VolumeLimits{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +952,7 @@ func (x *VolumeLimits) String() string {
 func (*VolumeLimits) ProtoMessage() {}
 
 func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +965,7 @@ func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLimits.ProtoReflect.Descriptor instead.
 func (*VolumeLimits) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeLimits) GetVolumes() int64 {
@@ -785,7 +1013,7 @@ type Amounts struct {
 
 func (x *Amounts) Reset() {
 	*x = Amounts{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -797,7 +1025,7 @@ func (x *Amounts) String() string {
 func (*Amounts) ProtoMessage() {}
 
 func (x *Amounts) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -810,7 +1038,7 @@ func (x *Amounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amounts.ProtoReflect.Descriptor instead.
 func (*Amounts) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Amounts) GetShares() int64 {
@@ -854,7 +1082,7 @@ type GetQuotaRequest struct {
 
 func (x *GetQuotaRequest) Reset() {
 	*x = GetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +1094,7 @@ func (x *GetQuotaRequest) String() string {
 func (*GetQuotaRequest) ProtoMessage() {}
 
 func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +1107,7 @@ func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*GetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetQuotaRequest) GetProject() string {
@@ -907,7 +1135,7 @@ type GetQuotaResponse struct {
 
 func (x *GetQuotaResponse) Reset() {
 	*x = GetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1147,7 @@ func (x *GetQuotaResponse) String() string {
 func (*GetQuotaResponse) ProtoMessage() {}
 
 func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1160,7 @@ func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*GetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetQuotaResponse) GetQuota() *Quota {
@@ -976,7 +1204,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1216,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1229,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetQuotaRequest) GetMutation() *Mutation {
@@ -1099,7 +1327,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1339,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1352,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -1145,7 +1373,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1385,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1398,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListQuotasRequest) GetRead() *Read {
@@ -1191,7 +1419,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1431,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1444,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1249,7 +1477,7 @@ type ListTasksRequest struct {
 
 func (x *ListTasksRequest) Reset() {
 	*x = ListTasksRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1489,7 @@ func (x *ListTasksRequest) String() string {
 func (*ListTasksRequest) ProtoMessage() {}
 
 func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1502,7 @@ func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListTasksRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListTasksRequest) GetProject() string {
@@ -1339,7 +1567,7 @@ type ListTasksResponse struct {
 
 func (x *ListTasksResponse) Reset() {
 	*x = ListTasksResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1579,7 @@ func (x *ListTasksResponse) String() string {
 func (*ListTasksResponse) ProtoMessage() {}
 
 func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1592,7 @@ func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListTasksResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTasksResponse) GetTasks() []*Task {
@@ -1398,7 +1626,7 @@ type GetTaskRequest struct {
 
 func (x *GetTaskRequest) Reset() {
 	*x = GetTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1638,7 @@ func (x *GetTaskRequest) String() string {
 func (*GetTaskRequest) ProtoMessage() {}
 
 func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1651,7 @@ func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskRequest.ProtoReflect.Descriptor instead.
 func (*GetTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetTaskRequest) GetShare() string {
@@ -1465,7 +1693,7 @@ type GetTaskResponse struct {
 
 func (x *GetTaskResponse) Reset() {
 	*x = GetTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1705,7 @@ func (x *GetTaskResponse) String() string {
 func (*GetTaskResponse) ProtoMessage() {}
 
 func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1718,7 @@ func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskResponse.ProtoReflect.Descriptor instead.
 func (*GetTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetTaskResponse) GetTask() *Task {
@@ -1517,7 +1745,7 @@ type WaitTaskRequest struct {
 
 func (x *WaitTaskRequest) Reset() {
 	*x = WaitTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1757,7 @@ func (x *WaitTaskRequest) String() string {
 func (*WaitTaskRequest) ProtoMessage() {}
 
 func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1770,7 @@ func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskRequest.ProtoReflect.Descriptor instead.
 func (*WaitTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WaitTaskRequest) GetId() string {
@@ -1577,7 +1805,7 @@ type WaitTaskResponse struct {
 
 func (x *WaitTaskResponse) Reset() {
 	*x = WaitTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1589,7 +1817,7 @@ func (x *WaitTaskResponse) String() string {
 func (*WaitTaskResponse) ProtoMessage() {}
 
 func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1602,7 +1830,7 @@ func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskResponse.ProtoReflect.Descriptor instead.
 func (*WaitTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitTaskResponse) GetTask() *Task {
@@ -1629,7 +1857,7 @@ type CancelTaskRequest struct {
 
 func (x *CancelTaskRequest) Reset() {
 	*x = CancelTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1869,7 @@ func (x *CancelTaskRequest) String() string {
 func (*CancelTaskRequest) ProtoMessage() {}
 
 func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1882,7 @@ func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskRequest.ProtoReflect.Descriptor instead.
 func (*CancelTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CancelTaskRequest) GetMutation() *Mutation {
@@ -1696,7 +1924,7 @@ type CancelTaskResponse struct {
 
 func (x *CancelTaskResponse) Reset() {
 	*x = CancelTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1708,7 +1936,7 @@ func (x *CancelTaskResponse) String() string {
 func (*CancelTaskResponse) ProtoMessage() {}
 
 func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1721,7 +1949,7 @@ func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskResponse.ProtoReflect.Descriptor instead.
 func (*CancelTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CancelTaskResponse) GetTask() *Task {
@@ -1748,7 +1976,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1988,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +2001,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *User) GetName() string {
@@ -1821,7 +2049,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1833,7 +2061,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1846,7 +2074,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CreateUserRequest) GetMutation() *Mutation {
@@ -1892,7 +2120,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2132,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2145,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CreateUserResponse) GetUser() *User {
@@ -1952,7 +2180,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2192,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2205,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListUsersRequest) GetRead() *Read {
@@ -1998,7 +2226,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2238,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2251,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -2046,7 +2274,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2286,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2299,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteUserRequest) GetMutation() *Mutation {
@@ -2097,7 +2325,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2337,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2350,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -2138,7 +2366,7 @@ type RefreshUserRequest struct {
 
 func (x *RefreshUserRequest) Reset() {
 	*x = RefreshUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2378,7 @@ func (x *RefreshUserRequest) String() string {
 func (*RefreshUserRequest) ProtoMessage() {}
 
 func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2391,7 @@ func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserRequest.ProtoReflect.Descriptor instead.
 func (*RefreshUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RefreshUserRequest) GetMutation() *Mutation {
@@ -2193,7 +2421,7 @@ type RefreshUserResponse struct {
 
 func (x *RefreshUserResponse) Reset() {
 	*x = RefreshUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2433,7 @@ func (x *RefreshUserResponse) String() string {
 func (*RefreshUserResponse) ProtoMessage() {}
 
 func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2446,7 @@ func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserResponse.ProtoReflect.Descriptor instead.
 func (*RefreshUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RefreshUserResponse) GetCertificate() string {
@@ -2244,7 +2472,7 @@ type CreateLoginRequest struct {
 
 func (x *CreateLoginRequest) Reset() {
 	*x = CreateLoginRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2484,7 @@ func (x *CreateLoginRequest) String() string {
 func (*CreateLoginRequest) ProtoMessage() {}
 
 func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2497,7 @@ func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginRequest.ProtoReflect.Descriptor instead.
 func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 // CreateLoginResponse holds the link, which is a secret.
@@ -2285,7 +2513,7 @@ type CreateLoginResponse struct {
 
 func (x *CreateLoginResponse) Reset() {
 	*x = CreateLoginResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2525,7 @@ func (x *CreateLoginResponse) String() string {
 func (*CreateLoginResponse) ProtoMessage() {}
 
 func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2538,7 @@ func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginResponse.ProtoReflect.Descriptor instead.
 func (*CreateLoginResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreateLoginResponse) GetUrl() string {
@@ -2358,7 +2586,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2598,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2611,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2488,7 +2716,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2500,7 +2728,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2513,7 +2741,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2584,7 +2812,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2824,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2837,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -2658,7 +2886,7 @@ type FollowEventsRequest struct {
 
 func (x *FollowEventsRequest) Reset() {
 	*x = FollowEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2898,7 @@ func (x *FollowEventsRequest) String() string {
 func (*FollowEventsRequest) ProtoMessage() {}
 
 func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2911,7 @@ func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsRequest.ProtoReflect.Descriptor instead.
 func (*FollowEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FollowEventsRequest) GetAfter() uint64 {
@@ -2727,7 +2955,7 @@ type FollowEventsResponse struct {
 
 func (x *FollowEventsResponse) Reset() {
 	*x = FollowEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2967,7 @@ func (x *FollowEventsResponse) String() string {
 func (*FollowEventsResponse) ProtoMessage() {}
 
 func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2980,7 @@ func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsResponse.ProtoReflect.Descriptor instead.
 func (*FollowEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FollowEventsResponse) GetEvent() *Event {
@@ -2773,7 +3001,7 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xef\x03\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x89\x04\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
@@ -2786,7 +3014,8 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\aprivate\x18\b \x01(\bR\aprivate\x12\x1a\n" +
 	"\bprojects\x18\t \x03(\tR\bprojects\x12F\n" +
 	"\vannotations\x18\n" +
-	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x1a8\n" +
+	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\aversion\x18\v \x01(\x04R\aversion\x1a8\n" +
 	"\n" +
 	"SpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2803,11 +3032,41 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x10ListTypesRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\">\n" +
 	"\x11ListTypesResponse\x12)\n" +
-	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\"H\n" +
+	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\"`\n" +
 	"\x0eGetTypeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
-	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\":\n" +
+	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
+	"\x06format\x18\x03 \x01(\tR\x06format\":\n" +
 	"\x0fGetTypeResponse\x12'\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\x95\x06\n" +
+	"\x11UpdateTypeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\x12\x17\n" +
+	"\x04name\x18\x03 \x01(\tH\x00R\x04name\x88\x01\x01\x12&\n" +
+	"\fdisplay_name\x18\x04 \x01(\tH\x01R\vdisplayName\x88\x01\x01\x12%\n" +
+	"\vdescription\x18\x05 \x01(\tH\x02R\vdescription\x88\x01\x01\x12\x1d\n" +
+	"\aprivate\x18\x06 \x01(\bH\x03R\aprivate\x88\x01\x01\x12F\n" +
+	"\tset_specs\x18\a \x03(\v2).cairn.v1.UpdateTypeRequest.SetSpecsEntryR\bsetSpecs\x12!\n" +
+	"\fremove_specs\x18\b \x03(\tR\vremoveSpecs\x12!\n" +
+	"\fadd_projects\x18\t \x03(\tR\vaddProjects\x12'\n" +
+	"\x0fremove_projects\x18\n" +
+	" \x03(\tR\x0eremoveProjects\x12X\n" +
+	"\x0fset_annotations\x18\v \x03(\v2/.cairn.v1.UpdateTypeRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
+	"\x12remove_annotations\x18\f \x03(\tR\x11removeAnnotations\x12\x18\n" +
+	"\aversion\x18\r \x01(\x04R\aversion\x12%\n" +
+	"\x0erequire_unused\x18\x0e \x01(\bR\rrequireUnused\x1a;\n" +
+	"\rSetSpecsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
+	"\x13SetAnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_nameB\x0f\n" +
+	"\r_display_nameB\x0e\n" +
+	"\f_descriptionB\n" +
+	"\n" +
+	"\b_private\"=\n" +
+	"\x12UpdateTypeResponse\x12'\n" +
 	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"W\n" +
 	"\x11DeleteTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
@@ -2978,12 +3237,14 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\bresource\x18\x04 \x01(\tR\bresource\"O\n" +
 	"\x14FollowEventsResponse\x12%\n" +
 	"\x05event\x18\x01 \x01(\v2\x0f.cairn.v1.EventR\x05event\x12\x10\n" +
-	"\x03seq\x18\x02 \x01(\x04R\x03seq2\xa5\x02\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq2\xee\x02\n" +
 	"\vTypeService\x12G\n" +
 	"\n" +
 	"CreateType\x12\x1b.cairn.v1.CreateTypeRequest\x1a\x1c.cairn.v1.CreateTypeResponse\x12D\n" +
 	"\tListTypes\x12\x1a.cairn.v1.ListTypesRequest\x1a\x1b.cairn.v1.ListTypesResponse\x12>\n" +
 	"\aGetType\x12\x18.cairn.v1.GetTypeRequest\x1a\x19.cairn.v1.GetTypeResponse\x12G\n" +
+	"\n" +
+	"UpdateType\x12\x1b.cairn.v1.UpdateTypeRequest\x1a\x1c.cairn.v1.UpdateTypeResponse\x12G\n" +
 	"\n" +
 	"DeleteType\x12\x1b.cairn.v1.DeleteTypeRequest\x1a\x1c.cairn.v1.DeleteTypeResponse2\xdd\x01\n" +
 	"\fQuotaService\x12A\n" +
@@ -3022,7 +3283,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -3031,129 +3292,139 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ListTypesResponse)(nil),    // 4: cairn.v1.ListTypesResponse
 	(*GetTypeRequest)(nil),       // 5: cairn.v1.GetTypeRequest
 	(*GetTypeResponse)(nil),      // 6: cairn.v1.GetTypeResponse
-	(*DeleteTypeRequest)(nil),    // 7: cairn.v1.DeleteTypeRequest
-	(*DeleteTypeResponse)(nil),   // 8: cairn.v1.DeleteTypeResponse
-	(*Quota)(nil),                // 9: cairn.v1.Quota
-	(*Footprint)(nil),            // 10: cairn.v1.Footprint
-	(*VolumeLimits)(nil),         // 11: cairn.v1.VolumeLimits
-	(*Amounts)(nil),              // 12: cairn.v1.Amounts
-	(*GetQuotaRequest)(nil),      // 13: cairn.v1.GetQuotaRequest
-	(*GetQuotaResponse)(nil),     // 14: cairn.v1.GetQuotaResponse
-	(*SetQuotaRequest)(nil),      // 15: cairn.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),     // 16: cairn.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),    // 17: cairn.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),   // 18: cairn.v1.ListQuotasResponse
-	(*ListTasksRequest)(nil),     // 19: cairn.v1.ListTasksRequest
-	(*ListTasksResponse)(nil),    // 20: cairn.v1.ListTasksResponse
-	(*GetTaskRequest)(nil),       // 21: cairn.v1.GetTaskRequest
-	(*GetTaskResponse)(nil),      // 22: cairn.v1.GetTaskResponse
-	(*WaitTaskRequest)(nil),      // 23: cairn.v1.WaitTaskRequest
-	(*WaitTaskResponse)(nil),     // 24: cairn.v1.WaitTaskResponse
-	(*CancelTaskRequest)(nil),    // 25: cairn.v1.CancelTaskRequest
-	(*CancelTaskResponse)(nil),   // 26: cairn.v1.CancelTaskResponse
-	(*User)(nil),                 // 27: cairn.v1.User
-	(*CreateUserRequest)(nil),    // 28: cairn.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),   // 29: cairn.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),     // 30: cairn.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 31: cairn.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 32: cairn.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 33: cairn.v1.DeleteUserResponse
-	(*RefreshUserRequest)(nil),   // 34: cairn.v1.RefreshUserRequest
-	(*RefreshUserResponse)(nil),  // 35: cairn.v1.RefreshUserResponse
-	(*CreateLoginRequest)(nil),   // 36: cairn.v1.CreateLoginRequest
-	(*CreateLoginResponse)(nil),  // 37: cairn.v1.CreateLoginResponse
-	(*Event)(nil),                // 38: cairn.v1.Event
-	(*ListEventsRequest)(nil),    // 39: cairn.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),   // 40: cairn.v1.ListEventsResponse
-	(*FollowEventsRequest)(nil),  // 41: cairn.v1.FollowEventsRequest
-	(*FollowEventsResponse)(nil), // 42: cairn.v1.FollowEventsResponse
-	nil,                          // 43: cairn.v1.ShareType.SpecsEntry
-	nil,                          // 44: cairn.v1.ShareType.AnnotationsEntry
-	(*Mutation)(nil),             // 45: cairn.v1.Mutation
-	(*Read)(nil),                 // 46: cairn.v1.Read
-	(*Task)(nil),                 // 47: cairn.v1.Task
+	(*UpdateTypeRequest)(nil),    // 7: cairn.v1.UpdateTypeRequest
+	(*UpdateTypeResponse)(nil),   // 8: cairn.v1.UpdateTypeResponse
+	(*DeleteTypeRequest)(nil),    // 9: cairn.v1.DeleteTypeRequest
+	(*DeleteTypeResponse)(nil),   // 10: cairn.v1.DeleteTypeResponse
+	(*Quota)(nil),                // 11: cairn.v1.Quota
+	(*Footprint)(nil),            // 12: cairn.v1.Footprint
+	(*VolumeLimits)(nil),         // 13: cairn.v1.VolumeLimits
+	(*Amounts)(nil),              // 14: cairn.v1.Amounts
+	(*GetQuotaRequest)(nil),      // 15: cairn.v1.GetQuotaRequest
+	(*GetQuotaResponse)(nil),     // 16: cairn.v1.GetQuotaResponse
+	(*SetQuotaRequest)(nil),      // 17: cairn.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),     // 18: cairn.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),    // 19: cairn.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),   // 20: cairn.v1.ListQuotasResponse
+	(*ListTasksRequest)(nil),     // 21: cairn.v1.ListTasksRequest
+	(*ListTasksResponse)(nil),    // 22: cairn.v1.ListTasksResponse
+	(*GetTaskRequest)(nil),       // 23: cairn.v1.GetTaskRequest
+	(*GetTaskResponse)(nil),      // 24: cairn.v1.GetTaskResponse
+	(*WaitTaskRequest)(nil),      // 25: cairn.v1.WaitTaskRequest
+	(*WaitTaskResponse)(nil),     // 26: cairn.v1.WaitTaskResponse
+	(*CancelTaskRequest)(nil),    // 27: cairn.v1.CancelTaskRequest
+	(*CancelTaskResponse)(nil),   // 28: cairn.v1.CancelTaskResponse
+	(*User)(nil),                 // 29: cairn.v1.User
+	(*CreateUserRequest)(nil),    // 30: cairn.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),   // 31: cairn.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),     // 32: cairn.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 33: cairn.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 34: cairn.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 35: cairn.v1.DeleteUserResponse
+	(*RefreshUserRequest)(nil),   // 36: cairn.v1.RefreshUserRequest
+	(*RefreshUserResponse)(nil),  // 37: cairn.v1.RefreshUserResponse
+	(*CreateLoginRequest)(nil),   // 38: cairn.v1.CreateLoginRequest
+	(*CreateLoginResponse)(nil),  // 39: cairn.v1.CreateLoginResponse
+	(*Event)(nil),                // 40: cairn.v1.Event
+	(*ListEventsRequest)(nil),    // 41: cairn.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),   // 42: cairn.v1.ListEventsResponse
+	(*FollowEventsRequest)(nil),  // 43: cairn.v1.FollowEventsRequest
+	(*FollowEventsResponse)(nil), // 44: cairn.v1.FollowEventsResponse
+	nil,                          // 45: cairn.v1.ShareType.SpecsEntry
+	nil,                          // 46: cairn.v1.ShareType.AnnotationsEntry
+	nil,                          // 47: cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	nil,                          // 48: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),             // 49: cairn.v1.Mutation
+	(*Read)(nil),                 // 50: cairn.v1.Read
+	(*Task)(nil),                 // 51: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
-	43, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	44, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	45, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	45, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
+	46, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
+	49, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 3: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 4: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	46, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	50, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 6: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	46, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	50, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
 	0,  // 8: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	45, // 9: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	12, // 10: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	12, // 11: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	11, // 12: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	12, // 13: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	10, // 14: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	10, // 15: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	46, // 16: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	9,  // 17: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	45, // 18: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 19: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	46, // 20: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	9,  // 21: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	46, // 22: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	47, // 23: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	46, // 24: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	47, // 25: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	47, // 26: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	45, // 27: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 28: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	45, // 29: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 30: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	27, // 31: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	46, // 32: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	27, // 33: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	45, // 34: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	45, // 35: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 36: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	38, // 37: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	38, // 38: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 39: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 40: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 41: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 42: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	13, // 43: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	15, // 44: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	17, // 45: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	19, // 46: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	21, // 47: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	23, // 48: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	25, // 49: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	28, // 50: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	30, // 51: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	32, // 52: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	36, // 53: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	34, // 54: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	39, // 55: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	41, // 56: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 57: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 58: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 59: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 60: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	14, // 61: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	16, // 62: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	18, // 63: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	20, // 64: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	22, // 65: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	24, // 66: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	26, // 67: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	29, // 68: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	31, // 69: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	33, // 70: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	37, // 71: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	35, // 72: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	40, // 73: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	42, // 74: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	57, // [57:75] is the sub-list for method output_type
-	39, // [39:57] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	49, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	48, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	0,  // 12: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
+	49, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	14, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	13, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	14, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	12, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	12, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	50, // 20: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	11, // 21: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	49, // 22: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	11, // 23: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	50, // 24: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	11, // 25: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	50, // 26: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	51, // 27: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	50, // 28: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	51, // 29: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	51, // 30: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	49, // 31: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 32: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	49, // 33: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 34: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	29, // 35: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	50, // 36: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	29, // 37: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	49, // 38: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	49, // 39: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	50, // 40: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	40, // 41: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	40, // 42: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 43: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 44: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 45: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 46: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
+	9,  // 47: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	15, // 48: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	17, // 49: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	19, // 50: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	21, // 51: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	23, // 52: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	25, // 53: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	27, // 54: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	30, // 55: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	32, // 56: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	34, // 57: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	38, // 58: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	36, // 59: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	41, // 60: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	43, // 61: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 62: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 63: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 64: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 65: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 66: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	16, // 67: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	18, // 68: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	20, // 69: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	22, // 70: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	24, // 71: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	26, // 72: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	28, // 73: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	31, // 74: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	33, // 75: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	35, // 76: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	39, // 77: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	37, // 78: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	42, // 79: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	44, // 80: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	62, // [62:81] is the sub-list for method output_type
+	43, // [43:62] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -3163,15 +3434,16 @@ func file_cairn_v1_admin_proto_init() {
 	}
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[11].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[15].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[7].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

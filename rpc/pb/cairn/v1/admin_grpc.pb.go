@@ -22,6 +22,7 @@ const (
 	TypeService_CreateType_FullMethodName = "/cairn.v1.TypeService/CreateType"
 	TypeService_ListTypes_FullMethodName  = "/cairn.v1.TypeService/ListTypes"
 	TypeService_GetType_FullMethodName    = "/cairn.v1.TypeService/GetType"
+	TypeService_UpdateType_FullMethodName = "/cairn.v1.TypeService/UpdateType"
 	TypeService_DeleteType_FullMethodName = "/cairn.v1.TypeService/DeleteType"
 )
 
@@ -34,10 +35,13 @@ type TypeServiceClient interface {
 	// CreateType adds a share type. Repeating it with the same name and content returns the existing
 	// type.
 	CreateType(ctx context.Context, in *CreateTypeRequest, opts ...grpc.CallOption) (*CreateTypeResponse, error)
-	// ListTypes returns the types in order of name.
+	// ListTypes returns the types that the caller can see, in order of name.
 	ListTypes(ctx context.Context, in *ListTypesRequest, opts ...grpc.CallOption) (*ListTypesResponse, error)
 	// GetType returns one type.
 	GetType(ctx context.Context, in *GetTypeRequest, opts ...grpc.CallOption) (*GetTypeResponse, error)
+	// UpdateType renames a type, or changes its attributes, extra specs or projects. New specs apply
+	// to the type's existing shares. A change that one of them does not allow is rejected.
+	UpdateType(ctx context.Context, in *UpdateTypeRequest, opts ...grpc.CallOption) (*UpdateTypeResponse, error)
 	// DeleteType removes a type that no share uses.
 	DeleteType(ctx context.Context, in *DeleteTypeRequest, opts ...grpc.CallOption) (*DeleteTypeResponse, error)
 }
@@ -80,6 +84,16 @@ func (c *typeServiceClient) GetType(ctx context.Context, in *GetTypeRequest, opt
 	return out, nil
 }
 
+func (c *typeServiceClient) UpdateType(ctx context.Context, in *UpdateTypeRequest, opts ...grpc.CallOption) (*UpdateTypeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateTypeResponse)
+	err := c.cc.Invoke(ctx, TypeService_UpdateType_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *typeServiceClient) DeleteType(ctx context.Context, in *DeleteTypeRequest, opts ...grpc.CallOption) (*DeleteTypeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteTypeResponse)
@@ -99,10 +113,13 @@ type TypeServiceServer interface {
 	// CreateType adds a share type. Repeating it with the same name and content returns the existing
 	// type.
 	CreateType(context.Context, *CreateTypeRequest) (*CreateTypeResponse, error)
-	// ListTypes returns the types in order of name.
+	// ListTypes returns the types that the caller can see, in order of name.
 	ListTypes(context.Context, *ListTypesRequest) (*ListTypesResponse, error)
 	// GetType returns one type.
 	GetType(context.Context, *GetTypeRequest) (*GetTypeResponse, error)
+	// UpdateType renames a type, or changes its attributes, extra specs or projects. New specs apply
+	// to the type's existing shares. A change that one of them does not allow is rejected.
+	UpdateType(context.Context, *UpdateTypeRequest) (*UpdateTypeResponse, error)
 	// DeleteType removes a type that no share uses.
 	DeleteType(context.Context, *DeleteTypeRequest) (*DeleteTypeResponse, error)
 	mustEmbedUnimplementedTypeServiceServer()
@@ -123,6 +140,9 @@ func (UnimplementedTypeServiceServer) ListTypes(context.Context, *ListTypesReque
 }
 func (UnimplementedTypeServiceServer) GetType(context.Context, *GetTypeRequest) (*GetTypeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetType not implemented")
+}
+func (UnimplementedTypeServiceServer) UpdateType(context.Context, *UpdateTypeRequest) (*UpdateTypeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateType not implemented")
 }
 func (UnimplementedTypeServiceServer) DeleteType(context.Context, *DeleteTypeRequest) (*DeleteTypeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteType not implemented")
@@ -202,6 +222,24 @@ func _TypeService_GetType_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TypeService_UpdateType_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateTypeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TypeServiceServer).UpdateType(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TypeService_UpdateType_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TypeServiceServer).UpdateType(ctx, req.(*UpdateTypeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _TypeService_DeleteType_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteTypeRequest)
 	if err := dec(in); err != nil {
@@ -238,6 +276,10 @@ var TypeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetType",
 			Handler:    _TypeService_GetType_Handler,
+		},
+		{
+			MethodName: "UpdateType",
+			Handler:    _TypeService_UpdateType_Handler,
 		},
 		{
 			MethodName: "DeleteType",

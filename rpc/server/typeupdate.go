@@ -1,0 +1,92 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// UpdateType changes a share type.
+func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest) (*pb.UpdateTypeResponse, error) {
+	update := change{
+		mutation: req.GetMutation(),
+		build:    func(v *fsm.View) (fsm.Command, error) { return buildTypeUpdate(v, req) },
+		replay:   func(id string) fsm.Command { return &fsm.UpdateType{ID: cairn.TypeID(id)} },
+	}
+	out, err := s.commitMutation(ctx, update)
+	// The command replaces the whole row, so build it again if another update came first.
+	for errors.Is(err, cairn.ErrStale) && req.GetVersion() == 0 && ctx.Err() == nil {
+		out, err = s.commitMutation(ctx, update)
+	}
+	if err != nil {
+		return nil, err
+	}
+	t := out.view.TypeByID(cairn.TypeID(out.id))
+	switch {
+	case t == nil:
+		return nil, objectDeletedError(cairn.KindType, out.id)
+	case out.isDryRun && !out.replayed:
+		t = new(out.cmd.(*fsm.UpdateType).Updated(t))
+	}
+	return &pb.UpdateTypeResponse{Type: typePB(out.view, t)}, nil
+}
+
+func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest) (fsm.Command, error) {
+	old := v.FindType(req.GetType())
+	if old == nil {
+		return nil, typeNotFoundError(req.GetType())
+	}
+	t := typePB(v, old)
+	if req.GetVersion() != 0 && req.GetVersion() != t.GetVersion() {
+		return nil, fmt.Errorf("type %s: has version %d, not %d; read it again: %w", old.Name, t.GetVersion(), req.GetVersion(), cairn.ErrStale)
+	}
+	applyTypeChanges(t, req)
+	row, err := parseShareType(t)
+	if err != nil {
+		return nil, err
+	}
+	// typePB shows optional replicas as replication_type=dr. Storing that would exclude the pools
+	// that cannot replicate.
+	isOptional := old.Replication == cairn.ReplicationNone && v.OffersReplicas(old)
+	if isOptional && row.Replication == cairn.ReplicationDR && row.Failover != cairn.FailoverAuto && row.RebuildAfter == 0 {
+		row.Replication, row.OptionalReplicas = cairn.ReplicationNone, true
+	}
+	row.Revision = old.Revision
+	return &fsm.UpdateType{ID: old.ID(), Type: row, RequireUnused: req.GetRequireUnused()}, nil
+}
+
+func applyTypeChanges(t *pb.ShareType, req *pb.UpdateTypeRequest) {
+	if req.Name != nil {
+		t.Name = req.GetName()
+	}
+	if req.DisplayName != nil {
+		t.DisplayName = req.DisplayName
+	}
+	if req.Description != nil {
+		t.Description = req.GetDescription()
+	}
+	if req.Private != nil {
+		t.Private = req.GetPrivate()
+	}
+	t.Projects = slices.DeleteFunc(t.Projects, func(project string) bool { return slices.Contains(req.GetRemoveProjects(), project) })
+	t.Projects = append(t.Projects, req.GetAddProjects()...)
+	t.Specs = withChangedKeys(t.Specs, req.GetSetSpecs(), req.GetRemoveSpecs())
+	t.Annotations = withChangedKeys(t.Annotations, req.GetSetAnnotations(), req.GetRemoveAnnotations())
+}
+
+// withChangedKeys returns a copy of old without the keys in remove, and then with the pairs in set.
+func withChangedKeys(old, set map[string]string, remove []string) map[string]string {
+	next := map[string]string{}
+	maps.Copy(next, old)
+	for _, key := range remove {
+		delete(next, key)
+	}
+	maps.Copy(next, set)
+	return next
+}
