@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -266,12 +267,21 @@ func (o *op) checkReleased(name string) error {
 	return o.checkAdoptable(name, cairn.MaxSize)
 }
 
-// Survey lists the directories and subvolumes that have no Cairn tag.
+// Survey lists the directories and subvolumes that have no Cairn tag, and unmanaged snapshots.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
 	found, err = runReadOnlyCall(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
 			return (&op{Pool: p, ctx: ctx}).sumApparentFileSizes(dir)
 		})
+		if err != nil {
+			return nil, err
+		}
+		snapshots, err := o.surveySnapshots()
+		if more && len(found) > 0 { // The next page starts after the last key, and must skip no directory.
+			snapshots = slices.DeleteFunc(snapshots, func(s drivers.Foreign) bool { return s.Key() > found[len(found)-1].Key() })
+		}
+		found, isCut := drivers.PageOf(append(found, snapshots...), after, limit)
+		more = more || isCut
 		return found, err
 	})
 	return found, more, err

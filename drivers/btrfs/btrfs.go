@@ -10,6 +10,7 @@
 //	<pool>/<replica>/.cairn-replica    the replica's tag and metadata: ID, epoch, size, state
 //	<pool>/<replica>/data              subvolume with files/ (Root, or its disk) and staging/
 //	<pool>/<replica>/snapshots/<id>    read-only snapshots of data
+//	<pool>/<replica>/snapshots/@<name> unmanaged snapshots
 //	<pool>/<replica>/aside             the next or the previous data subvolume
 //	<pool>/<replica>/receive/          destination of an incoming stream
 //	<pool>/<replica>/origin, out       data that is being adopted or released
@@ -82,17 +83,18 @@ type Pool struct {
 }
 
 var (
-	_ drivers.Pool          = (*Pool)(nil)
-	_ drivers.Resizer       = (*Pool)(nil)
-	_ drivers.Snapshotter   = (*Pool)(nil)
-	_ drivers.Reverter      = (*Pool)(nil)
-	_ drivers.Cloner        = (*Pool)(nil)
-	_ drivers.Adopter       = (*Pool)(nil)
-	_ drivers.UsageReporter = (*Pool)(nil)
-	_ drivers.Measurer      = (*Pool)(nil)
-	_ drivers.Sealer        = (*Pool)(nil)
-	_ drivers.Sender        = (*Pool)(nil)
-	_ drivers.Receiver      = (*Pool)(nil)
+	_ drivers.Pool            = (*Pool)(nil)
+	_ drivers.Resizer         = (*Pool)(nil)
+	_ drivers.Snapshotter     = (*Pool)(nil)
+	_ drivers.Reverter        = (*Pool)(nil)
+	_ drivers.Cloner          = (*Pool)(nil)
+	_ drivers.Adopter         = (*Pool)(nil)
+	_ drivers.SnapshotAdopter = (*Pool)(nil)
+	_ drivers.UsageReporter   = (*Pool)(nil)
+	_ drivers.Measurer        = (*Pool)(nil)
+	_ drivers.Sealer          = (*Pool)(nil)
+	_ drivers.Sender          = (*Pool)(nil)
+	_ drivers.Receiver        = (*Pool)(nil)
 )
 
 // Open opens the pool in cfg.Path, and initializes the directory as a pool if necessary. It enables

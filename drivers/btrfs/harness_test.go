@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"testing"
@@ -65,10 +66,15 @@ func (s storage) Plant(name string) (string, error) {
 	return root, runCommand("btrfs", "subvolume", "create", root)
 }
 
+func (s storage) PlantSnapshot(id cairn.ReplicaID, name string) error {
+	return runCommand("btrfs", "subvolume", "snapshot", "-r", filepath.Join(s.Path, string(id), "data"), filepath.Join(s.Path, string(id), "snapshots", "@"+name))
+}
+
 // Survey reports as debris every wrong limit, and every name that the layout in the package comment
 // does not allow. It allows the metadata's temporary file, because there is at most one and the
 // next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
+	snapshots := map[string]string{}
 	foreign, debris, err := s.ClassifyEntries(objects, func(object drivers.Object) (known, dirs []string) {
 		if !object.Ready {
 			return nil, nil
@@ -79,8 +85,16 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 				known = append(known, "snapshots/"+string(snap.ID))
 			}
 		}
+		unmanaged, _ := filepath.Glob(filepath.Join(s.Path, string(object.ID), "snapshots", "@*")) // The pattern is valid.
+		for _, path := range unmanaged {
+			known = append(known, "snapshots/"+filepath.Base(path))
+			snapshots[string(object.ID)+filepath.Base(path)] = filepath.Join(path, "files")
+		}
 		return known, []string{"", "data", "data/staging", "snapshots", "receive"}
 	})
+	if err == nil {
+		maps.Copy(foreign, snapshots)
+	}
 	for _, object := range objects {
 		if err != nil || !object.Ready {
 			continue

@@ -40,6 +40,9 @@ type metadata struct {
 	// Adopted is the external name before adoption, and Released the name after release.
 	Adopted  string `json:"adopted,omitempty"`
 	Released string `json:"released,omitempty"`
+	// Origins has the names that adopted snapshots had before. It may name snapshots that no longer
+	// exist.
+	Origins map[cairn.SnapshotID]string `json:"origins,omitempty"`
 }
 
 // newMetadata returns the metadata of a new replica.

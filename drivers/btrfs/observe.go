@@ -23,6 +23,7 @@ type observation struct {
 	hasData     bool
 	data        subvolume
 	snapshots   []snapshotEntry // sorted by ID; set only for a committed replica
+	unmanaged   []snapshotEntry // like snapshots; their IDs start with unmanagedPrefix
 	snapshotDir string
 }
 
@@ -143,6 +144,12 @@ func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
 		return f, err
 	}
 	f.snapshots, err = listSnapshots(f.snapshotDir)
+	for _, s := range f.snapshots {
+		if s.isUnmanaged() {
+			f.unmanaged = append(f.unmanaged, s)
+		}
+	}
+	f.snapshots = slices.DeleteFunc(f.snapshots, snapshotEntry.isUnmanaged)
 	return f, err
 }
 
@@ -197,7 +204,7 @@ func (o *op) cleanUpInterruptedCalls(f *observation) error {
 	if err != nil {
 		return err
 	}
-	for _, entry := range entries {
+	for _, entry := range slices.DeleteFunc(entries, snapshotEntry.isUnmanaged) {
 		s, err := f.statSnapshot(entry.id)
 		if err != nil {
 			return err
@@ -268,6 +275,9 @@ func (f observation) statSnapshot(id cairn.SnapshotID) (snapshot, error) {
 func (f observation) checkNoSnapshots() error {
 	if len(f.snapshots) > 0 {
 		return fmt.Errorf("has %d snapshots, the first is %s: %w", len(f.snapshots), f.snapshots[0].id, cairn.ErrInUse)
+	}
+	if len(f.unmanaged) > 0 {
+		return fmt.Errorf("has the unmanaged snapshot %s/%s; manage or remove it: %w", f.snapshotDir, f.unmanaged[0].id, cairn.ErrInUse)
 	}
 	return nil
 }
