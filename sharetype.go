@@ -75,6 +75,10 @@ func (t *ShareType) NeedsNetworkFence(p Protocol) bool {
 // MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.
 func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }
 
+// SpecMemberPromotion is the extra spec that, if it is "true", lets the members of a project do
+// planned promotions of its shares.
+const SpecMemberPromotion = "member_promotion"
+
 // ReplicationType is the replication mode of a share type, like Manila's replication_type.
 type ReplicationType string
 

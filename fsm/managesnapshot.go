@@ -15,7 +15,8 @@ type ManageSnapshot struct {
 }
 
 // UnmanageSnapshot removes a snapshot from Cairn but leaves it on the pool without the ownership
-// tag. The snapshot gets the name that it had before adoption, or else its Cairn name.
+// tag. The snapshot gets the name that it had before adoption, or else its Cairn name. It
+// also cancels an adoption that is not complete.
 type UnmanageSnapshot struct{ ID cairn.SnapshotID }
 
 func (*ManageSnapshot) opCode() Op { return OpManageSnapshot }
@@ -61,6 +62,9 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindSnapshot, c.ID)
 	case tx.isBeingUnmanaged(old):
 		return string(c.ID), nil
+	case old.Status == cairn.StatusCreating && tx.SnapshotOrigin(c.ID) != "" && tx.hasVersion(cancelAdoptionVersion):
+		// The adoption may complete at any moment, so deleting the snapshot would not be a safe way
+		// to cancel it.
 	case old.Status != cairn.StatusAvailable:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is %s, not available", old.Ref(), old.Status)
 	case old.Diverged:

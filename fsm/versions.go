@@ -47,6 +47,7 @@ const (
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
 	TransferSecretsVersion  uint32 = 8 // AcceptShare.Secrets may carry passwords for the new project
 	annotationsVersion             = 8 // rows have annotations and creators, and text limits count characters
+	cancelAdoptionVersion          = 8 // a snapshot can be unmanaged while it is being adopted
 	checkedRevertVersion           = 8 // a revert starts with a dry run, called the check phase
 	corruptVersion                 = 8 // a standby can be marked as corrupt
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case

@@ -160,6 +160,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 		Id: string(s.ID), Share: string(s.Share), Project: string(s.Project), Name: s.Name, Description: s.Description, Size: s.Size,
 		Status: string(s.Status), Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), Diverged: s.Diverged,
 	}
+	out.Origin = v.SnapshotOrigin(s.ID)
 	if groupSnap := v.GroupSnapshot(s.GroupSnapshot); groupSnap != nil {
 		out.GroupSnapshot = v.GroupSnapshotRef(groupSnap).Name
 	}

@@ -81,7 +81,7 @@ var methods = map[string]methodPolicy{
 	pb.ReplicaService_RemoveReplica_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_ListReplicas_FullMethodName:  {cairn.UserReader, scopeProject, leaderRead},
 	pb.ReplicaService_ResyncReplica_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
-	pb.ReplicaService_PromoteShare_FullMethodName:  {cairn.UserOperator, scopeProject, leaderChange},
+	pb.ReplicaService_PromoteShare_FullMethodName:  {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_DrillShare_FullMethodName:    {cairn.UserOperator, scopeProject, localRead},
 
 	pb.SnapshotService_CreateSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},

@@ -218,7 +218,12 @@ func replicaSyncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.Replic
 
 // PromoteShare makes a standby the share's active replica.
 func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
-	if req.GetForce() {
+	caller := callerOf(ctx)
+	isOperator := roleRank[caller.rights.cluster] >= roleRank[cairn.UserOperator]
+	switch {
+	case req.GetForce() && !isOperator:
+		return nil, fmt.Errorf("user %s: a forced promotion needs the role operator or higher: %w", caller.user.Name, cairn.ErrDenied)
+	case req.GetForce():
 		return s.forcePromotion(ctx, req)
 	}
 	task := &cairn.Task{ID: cairn.TaskID(newID()), Kind: cairn.TaskPromote}
@@ -227,6 +232,10 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	}
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+			if !isOperator && v.Type(share.Type).Specs[cairn.SpecMemberPromotion] != "true" {
+				return nil, fmt.Errorf("user %s: promoting %s needs the role operator or higher, or a type with %s=true: %w",
+					caller.user.Name, share.Ref(), cairn.SpecMemberPromotion, cairn.ErrDenied)
+			}
 			row, err := s.choosePromotionTarget(ctx, v, share, req.GetReplica())
 			if err != nil {
 				return nil, err

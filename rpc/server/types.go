@@ -113,6 +113,11 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 			return err
 		}
 	}
+	if key == cairn.SpecMemberPromotion {
+		if err := enumValidator("true", "false")(key, value); err != nil {
+			return err
+		}
+	}
 	if key == placement.SpecFilter || key == placement.SpecGoodness {
 		if err := placement.CheckSpec(key, value); err != nil {
 			return err
@@ -129,14 +134,14 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 			return err
 		}
 	}
-	if driver, name, qualified := strings.Cut(key, ":"); isVolumeSpec || key == cairn.SpecBin || qualified && driver != "" && name != "" {
+	if driver, name, qualified := strings.Cut(key, ":"); isVolumeSpec || key == cairn.SpecBin || key == cairn.SpecMemberPromotion || qualified && driver != "" && name != "" {
 		if row.Specs == nil {
 			row.Specs = map[string]string{}
 		}
 		row.Specs[key] = value
 		return nil
 	}
-	known := append(slices.Sorted(maps.Keys(stringSpecs)), specMaxRPO, specRebuildAfter, cairn.SpecBin)
+	known := append(slices.Sorted(maps.Keys(stringSpecs)), specMaxRPO, specRebuildAfter, cairn.SpecBin, cairn.SpecMemberPromotion)
 	known = append(known, slices.Sorted(maps.Keys(boolSpecs))...)
 	if row.Format == cairn.FormatBlock {
 		known = append(known, slices.Sorted(maps.Keys(volumeSpecs))...)

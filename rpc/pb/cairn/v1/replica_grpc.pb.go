@@ -44,7 +44,7 @@ type ReplicaServiceClient interface {
 	// in full.
 	ResyncReplica(ctx context.Context, in *ResyncReplicaRequest, opts ...grpc.CallOption) (*ResyncReplicaResponse, error)
 	// PromoteShare makes another replica active: without data loss, or by force if the active
-	// replica's node is down.
+	// replica's node is down. Members cannot force it, and need a type with member_promotion=true.
 	PromoteShare(ctx context.Context, in *PromoteShareRequest, opts ...grpc.CallOption) (*PromoteShareResponse, error)
 	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
 	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
@@ -147,7 +147,7 @@ type ReplicaServiceServer interface {
 	// in full.
 	ResyncReplica(context.Context, *ResyncReplicaRequest) (*ResyncReplicaResponse, error)
 	// PromoteShare makes another replica active: without data loss, or by force if the active
-	// replica's node is down.
+	// replica's node is down. Members cannot force it, and need a type with member_promotion=true.
 	PromoteShare(context.Context, *PromoteShareRequest) (*PromoteShareResponse, error)
 	// DrillShare tests a failover with a temporary clone on a standby's node. It changes no data. A
 	// standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.

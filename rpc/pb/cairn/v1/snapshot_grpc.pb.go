@@ -48,7 +48,7 @@ type SnapshotServiceClient interface {
 	// fails for pools that cannot adopt snapshots, and for shares with several replicas.
 	ManageSnapshot(ctx context.Context, in *ManageSnapshotRequest, opts ...grpc.CallOption) (*ManageSnapshotResponse, error)
 	// UnmanageSnapshot removes a snapshot from the cluster and leaves its data in the pool, under the
-	// name that it had before it was adopted.
+	// name that it had before it was adopted. It also cancels an adoption that is not complete.
 	UnmanageSnapshot(ctx context.Context, in *UnmanageSnapshotRequest, opts ...grpc.CallOption) (*UnmanageSnapshotResponse, error)
 	// SetSchedule sets the snapshot schedule and retention of a share, a group, or all shares of a
 	// type. A schedule never deletes manually created snapshots.
@@ -175,7 +175,7 @@ type SnapshotServiceServer interface {
 	// fails for pools that cannot adopt snapshots, and for shares with several replicas.
 	ManageSnapshot(context.Context, *ManageSnapshotRequest) (*ManageSnapshotResponse, error)
 	// UnmanageSnapshot removes a snapshot from the cluster and leaves its data in the pool, under the
-	// name that it had before it was adopted.
+	// name that it had before it was adopted. It also cancels an adoption that is not complete.
 	UnmanageSnapshot(context.Context, *UnmanageSnapshotRequest) (*UnmanageSnapshotResponse, error)
 	// SetSchedule sets the snapshot schedule and retention of a share, a group, or all shares of a
 	// type. A schedule never deletes manually created snapshots.
