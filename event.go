@@ -106,6 +106,9 @@ var eventTexts = map[string]string{
 	"pool.thawed":     "pool %s takes new replicas again",
 
 	"quota.set":         "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots",
+	"quota.set/count":   "%s: %s limited to %d",
+	"quota.set/default": "%s: limit on %s removed",
+	"quota.set/size":    "%s: %s limited to %b",
 	"quota.set/records": "quota of project %s set to %d records and %b of metadata",
 	"quota.set/volumes": "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots; for volumes alone %d, %b, %d snapshots, %b of snapshots",
 

@@ -88,13 +88,17 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		}
 		change = func(w *cairn.ReplicaWant) { w.Size = task.Size }
 	case fault.Code == cairn.FaultNoSpace && task.Fallback > 0 && task.Attempts < MaxAttempts:
-		if err := tx.withSavepoint(func() error { return tx.reserveSpaceForExtension(share, task.Fallback-share.Size) }); err != nil {
+		grown := *share
+		grown.Size = task.Fallback
+		grow := func() error {
+			err := tx.reserveSpaceForExtension(share, grown.Size-share.Size)
+			putRow(tx, tx.shares, &grown)
+			return err
+		}
+		if err := tx.withSavepoint(func() error { return tx.withinLimits(grow) }); err != nil {
 			fault.Message = truncateMessage("backup " + task.Backup + ": does not fit into " + cairn.FormatSize(share.Size) + ", and the share cannot be larger: " + err.Error())
 			return tx.failRestore(task, fault)
 		}
-		grown := *share
-		grown.Size = task.Fallback
-		putRow(tx, tx.shares, &grown)
 		row.Step, row.Fallback = RestoreCleaning, 0
 		change = func(w *cairn.ReplicaWant) { w.Presence, w.Size = cairn.Absent, grown.Size }
 	case c.Retry && task.Attempts < MaxAttempts:

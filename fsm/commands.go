@@ -32,6 +32,7 @@ const (
 	OpDeleteType       Op = 15
 	OpSetQuota         Op = 16
 	OpChangeQuota      Op = 17
+	OpSetLimits        Op = 244
 	OpCreateShare      Op = 20
 	OpDeleteShare      Op = 21
 	OpResizeShare      Op = 22
@@ -152,6 +153,7 @@ var ops = map[Op]func() Command{
 	OpUpdateType:       func() Command { return new(UpdateType) },
 	OpSetQuota:         func() Command { return new(SetQuota) },
 	OpChangeQuota:      func() Command { return new(ChangeQuota) },
+	OpSetLimits:        func() Command { return new(SetLimits) },
 	OpCreateShare:      func() Command { return new(CreateShare) },
 	OpDeleteShare:      func() Command { return new(DeleteShare) },
 	OpResizeShare:      func() Command { return new(ResizeShare) },

@@ -129,7 +129,7 @@ func (tx *Tx) applyWithMetadataLimits(c Command) (id string, err error) {
 	for i, project := range projects {
 		before[i] = tx.Footprint(project)
 	}
-	id, err = c.apply(tx)
+	id, err = tx.applyWithinLimits(c)
 	for i := 0; err == nil && i < len(projects); i++ {
 		err = tx.checkMetadataLimits(projects[i], before[i])
 	}

@@ -30,6 +30,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 		t.Error("the snapshot of a restored machine has other bytes")
 	}
 	checkIndexesMatchRebuilt(t, v, clone.View())
+	checkLedger(t, v, clone.View())
 }
 
 // recomputeDigest computes the digest from the rows alone.

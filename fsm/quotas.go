@@ -35,6 +35,7 @@ func (*ChangeQuota) opCode() Op                  { return OpChangeQuota }
 func (c *ChangeQuota) idempotencyTarget() string { return "quota/" + string(c.Project) }
 
 func (c *ChangeQuota) apply(tx *Tx) (string, error) {
+	c.replaceScopedLimits(tx)
 	return (&SetQuota{c.Change(tx.Quota(c.Project))}).apply(tx)
 }
 
@@ -174,6 +175,7 @@ func (tx *Tx) chargeQuota(s *cairn.Share, amounts cairn.Limits) error {
 			return cairn.CauseQuotaLimit.Wrap(wrapf(cairn.ErrQuota, "%s; an administrator can raise it", text), s.Project, b.flag, formatMinLimit(r.format, b.used+requested))
 		}
 	}
+	tx.requestsQuota = true
 	tx.adjustUsage(s, amounts, +1)
 	return nil
 }

@@ -22,6 +22,8 @@ type schema[R any] struct {
 	owner     func(*R) string   // returns the share or group snapshot whose tasks depend on the row; may be nil
 	layout    *layout
 
+	affectedCharges func(old, next *R) chargeSource // see withCharges; may be nil
+
 	versions atomic.Uint64 // source of unique version numbers for all clones
 	cache    [2048]atomic.Pointer[cachedRow[R]]
 }

@@ -139,7 +139,12 @@ func readState(r io.Reader) (*View, error) {
 		case err != nil:
 			return nil, err
 		case name == "":
-			return v, in.readTrailer(v)
+			if err := in.readTrailer(v); err != nil {
+				return nil, err
+			}
+			indexing.Wait()
+			v.ledger = v.deriveLedger()
+			return v, nil
 		case i < 0:
 			return nil, wrapf(cairn.ErrUpgrade, "row %d: table %q is not known to this version", in.rows, name)
 		case tables[i].len() > 0:

@@ -115,6 +115,17 @@ func (t *table[R]) scanFrom(prefix, from string) iter.Seq[*R] {
 	}
 }
 
+// scanKeys yields all primary keys in order, and reads no rows.
+func (t *table[R]) scanKeys() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for e := range t.rows.From("") {
+			if !yield(e.Key()) {
+				return
+			}
+		}
+	}
+}
+
 // scanIndex yields the rows whose key in index n starts with prefix, in the order of that index.
 func (t *table[R]) scanIndex(n int, prefix string) iter.Seq[*R] {
 	return t.scanIndexFrom(n, prefix, prefix)

@@ -18,6 +18,7 @@ const (
 	TableProvisioned    Table = "provisioned"
 	TableTypes          Table = "types"
 	TableQuotas         Table = "quotas"
+	TableLimits         Table = "limits"
 	TableUsage          Table = "usage"
 	TableUsers          Table = "users"
 	TableTokens         Table = "tokens"
@@ -51,6 +52,7 @@ type clusterTables struct {
 	provisioned *table[provision]
 	types       *table[cairn.ShareType]
 	quotas      *table[cairn.Quota]
+	limits      *table[cairn.ScopedLimit]
 	usage       *table[cairn.Usage]
 	users       *table[cairn.User]
 	tokens      *table[cairn.JoinToken]
@@ -150,6 +152,7 @@ func newView() *View {
 			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
 			types:       newTypeTable(),
 			quotas:      newTable(TableQuotas, func(q *cairn.Quota) string { return string(q.Project) }),
+			limits:      newLimitTable(),
 			usage:       newTable(TableUsage, func(u *cairn.Usage) string { return string(u.Project) }),
 			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),
 			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
@@ -158,6 +161,7 @@ func newView() *View {
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
+		ledger:        newLedger(),
 	}
 }
 
@@ -212,11 +216,13 @@ func newShareTables() shareTables {
 			},
 			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }).
 			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
+			withCharges(chargesAffectedByShare).
 			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync).
 			withTaskOwner(func(r *cairn.Replica) string { return string(r.Share) }).
+			withCharges(chargesAffectedByReplica).
 			withRowCountsByKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + sortableNumberKey(s.Order) },
@@ -225,6 +231,7 @@ func newShareTables() shareTables {
 			},
 			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged).
 			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
+			withCharges(chargesAffectedBySnapshot).
 			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }, replicaIndexKeyUnlessPlain),
@@ -244,14 +251,16 @@ func newShareTables() shareTables {
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
+			withOwnCharge(func(v *View) *table[cairn.Group] { return v.groups }, chargeOfGroup).
 			withProjectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
 			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
+			withOwnCharge(func(v *View) *table[cairn.GroupSnapshot] { return v.groupSnapshots }, chargeOfGroupSnapshot).
 			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
-			func(m *cairn.Move) string { return ownerKey(m.ID) }),
+			func(m *cairn.Move) string { return ownerKey(m.ID) }).withCharges(chargesAffectedByMove),
 		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) },
 			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
 	}
@@ -309,7 +318,7 @@ type anyTable interface {
 // tables returns all tables in the order in which snapshots store them.
 func (v *View) tables() []anyTable {
 	return []anyTable{
-		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
+		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.limits, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
 		v.events, v.requests, v.horizons, v.running, v.ended,
 	}
@@ -319,9 +328,9 @@ func (v *View) tables() []anyTable {
 // other.
 func (v *View) clone(mode cloneMode) *View {
 	return &View{
-		index: v.index, digest: v.digest,
+		index: v.index, digest: v.digest, ledger: v.ledger.clone(),
 		clusterTables: clusterTables{
-			v.clusters.clone(mode), v.nodes.clone(mode), v.pools.clone(mode), v.provisioned.clone(mode), v.types.clone(mode), v.quotas.clone(mode),
+			v.clusters.clone(mode), v.nodes.clone(mode), v.pools.clone(mode), v.provisioned.clone(mode), v.types.clone(mode), v.quotas.clone(mode), v.limits.clone(mode),
 			v.usage.clone(mode), v.users.clone(mode), v.tokens.clone(mode), v.apiTokens.clone(mode), v.grants.clone(mode),
 		},
 		shareTables: shareTables{

@@ -22,6 +22,9 @@ type Tx struct {
 	each    []error      // one error per part of a batch command, such as ReportReplicas; nil for success
 	task    cairn.TaskID // task that the command started or joined
 	touched []string     // shares and group snapshots whose running tasks may have ended
+	charges []charge     // what the command has added to the ledger
+	// requestsQuota is set if the command asks for resources, so that scoped limits apply to it.
+	requestsQuota bool
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -50,7 +53,7 @@ func removeRow[R any](tx *Tx, t *table[R], key string) { writeEntry(tx, t, key, 
 
 // writeEntry replaces a table entry, updates the digest, and records the change and how to undo it.
 func writeEntry[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
-	old, digest := t.replaceEntry(key, next, row), tx.digest
+	old, digest := replaceEntryAndCharges(tx, t, key, next, row), tx.digest
 	if old == next {
 		return
 	}

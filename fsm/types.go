@@ -247,6 +247,7 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 	}
 	row := *old
 	row.Retired = true
+	tx.removeLimits(func(s cairn.QuotaScope) bool { return s.Type == old.ID() })
 	putRow(tx, tx.types, &row)
 	tx.dropTypeIfUnused(c.Name)
 	tx.emitEvent("type.deleted", "", cairn.Ref{Kind: cairn.KindType, Name: c.Name}, c.Name)

@@ -80,6 +80,8 @@ func Version(c Command) uint32 {
 		introduced = 8
 	case OpUpdateType:
 		introduced = 8
+	case OpSetLimits:
+		introduced = 8
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

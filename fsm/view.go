@@ -21,6 +21,7 @@ type View struct {
 	clusterTables
 	shareTables
 	historyTables
+	ledger ledger
 }
 
 // Index returns the log index of the last entry applied to this state.

@@ -276,6 +276,7 @@ func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 			Volumes: optionalLimitPB(own.Volumes), Bytes: optionalLimitPB(own.Bytes), Snapshots: optionalLimitPB(own.Snapshots), SnapshotBytes: optionalLimitPB(own.SnapshotBytes),
 		},
 		FootprintLimits: metadataUsagePB(fsm.MaxFootprint(q)), Footprint: metadataUsagePB(v.Footprint(q.Project)),
+		ScopedLimits: limitsPB(v, v.ScopedLimits(q.Project)),
 	}
 }
 

@@ -132,6 +132,8 @@ var methods = map[string]methodPolicy{
 
 	pb.QuotaService_GetQuota_FullMethodName:   {cairn.UserReader, scopeProject, localRead},
 	pb.QuotaService_SetQuota_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.QuotaService_ListLimits_FullMethodName: {cairn.UserReader, scopeProject, localRead},
+	pb.QuotaService_SetLimits_FullMethodName:  {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.QuotaService_ListQuotas_FullMethodName: {cairn.UserReader, scopeCluster, localRead},
 
 	pb.EventService_ListEvents_FullMethodName:   {cairn.UserReader, scopeProject, localRead},

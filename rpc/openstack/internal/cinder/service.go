@@ -20,6 +20,9 @@ func New(host rest.Host) *rest.Service {
 		ProjectInPath: true, ErrorBody: rest.FaultBody, Host: host,
 		Routes: slices.Concat[[]rest.Route](
 			nil,
+			backendRoutes(),
+			extensionRoutes(),
+			quotaRoutes(),
 		),
 	}
 }

@@ -3,15 +3,13 @@ package manila
 import (
 	"hash/crc32"
 	"net/http"
-	"regexp"
-	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 )
 
-// backendRoutes returns the routes that describe the cluster: services, pools, zones and extensions.
+// backendRoutes returns the routes that describe the cluster: services, zones and extensions.
 func backendRoutes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET /os-services", Before: 7, Admin: true, Handle: listServices},
@@ -20,8 +18,6 @@ func backendRoutes() []rest.Route {
 		{Pattern: "PUT /services/enable", Since: 7, Admin: true, Handle: switchService(false)},
 		{Pattern: "PUT /os-services/disable", Before: 7, Admin: true, Handle: switchService(true)},
 		{Pattern: "PUT /services/disable", Since: 7, Admin: true, Handle: switchService(true)},
-		{Pattern: "GET /scheduler-stats/pools", Admin: true, Handle: listPools(false)},
-		{Pattern: "GET /scheduler-stats/pools/detail", Admin: true, Handle: listPools(true)},
 		{Pattern: "GET /os-availability-zone", Before: 7, Handle: listZones},
 		{Pattern: "GET /availability-zones", Since: 7, Handle: listZones},
 		// Manila has moved all its extensions into the API.
@@ -68,58 +64,6 @@ func switchService(disabled bool) rest.Handler {
 		}
 		return rest.Response{Status: http.StatusOK, Body: rest.Object{"host": s.Host, "binary": s.Binary, "disabled": disabled}}, err
 	}
-}
-
-type poolView struct {
-	Name         string         `json:"name"`
-	Host         string         `json:"host"`
-	Backend      string         `json:"backend"`
-	Pool         string         `json:"pool"`
-	Capabilities map[string]any `json:"capabilities,omitempty"`
-}
-
-func listPools(detail bool) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		var specs map[string]string
-		if name := r.Query.Get("share_type"); name != "" && r.Version >= 23 {
-			t, err := resource.FindType(r, cairn.FormatFiles, name)
-			if err != nil {
-				return rest.Response{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
-			}
-			specs = resource.ExtraSpecs(t)
-		}
-		pools, err := resource.ListSchedulablePools(r, cairn.FormatFiles)
-		if err != nil {
-			return rest.Response{}, err
-		}
-		var views []poolView
-		for _, p := range pools {
-			name, capabilities := resource.PoolName(p), resource.PoolCapabilities(p, cairn.FormatFiles)
-			v := poolView{Name: resource.Host(p.GetNode(), name), Host: p.GetNode(), Backend: name, Pool: name}
-			if detail {
-				v.Capabilities = capabilities
-			}
-			if resource.MatchesSpecs(capabilities, specs) {
-				views = append(views, v)
-			}
-		}
-		if views, err = filterPools(r, views); err != nil {
-			return rest.Response{}, err
-		}
-		return rest.OK("pools", views)
-	}
-}
-
-// filterPools applies the query's regular expressions, which match at the start of a value.
-func filterPools(r *rest.Request, views []poolView) ([]poolView, error) {
-	for i, key := range []string{"name", "host", "backend", "pool"} {
-		pattern, err := regexp.Compile("^(?:" + r.Query.Get(key) + ")")
-		if err != nil {
-			return nil, rest.BadRequest("%s %.60q: is not a regular expression", key, r.Query.Get(key))
-		}
-		views = slices.DeleteFunc(views, func(v poolView) bool { return !pattern.MatchString([]string{v.Name, v.Host, v.Backend, v.Pool}[i]) })
-	}
-	return views, nil
 }
 
 type zoneView struct {

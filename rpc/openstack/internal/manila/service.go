@@ -22,6 +22,8 @@ func New(host rest.Host) *rest.Service {
 		ProjectInPath: true, ErrorBody: rest.FaultBody, Host: host,
 		Routes: slices.Concat[[]rest.Route](
 			nil,
+			backendRoutes(),
+			quotaRoutes(),
 		),
 	}
 }

@@ -74,7 +74,9 @@ func (s Service) IsUp() bool {
 }
 
 // IsDisabled reports whether an operator has stopped the placement of new replicas on the back end.
-func (s Service) IsDisabled() bool { return s.Pool != nil && (s.Pool.GetFrozen() || s.Node.GetDraining()) }
+func (s Service) IsDisabled() bool {
+	return s.Pool != nil && (s.Pool.GetFrozen() || s.Node.GetDraining())
+}
 
 // ServiceView has the fields of a service that Manila and Cinder share.
 type ServiceView struct {

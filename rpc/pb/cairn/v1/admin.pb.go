@@ -783,7 +783,9 @@ type Quota struct {
 	// Limits on what the project may add to the replicated state; -1 means unlimited.
 	FootprintLimits *Footprint `protobuf:"bytes,6,opt,name=footprint_limits,json=footprintLimits,proto3" json:"footprint_limits,omitempty"`
 	// The project's current part of the replicated state.
-	Footprint     *Footprint `protobuf:"bytes,7,opt,name=footprint,proto3" json:"footprint,omitempty"`
+	Footprint *Footprint `protobuf:"bytes,7,opt,name=footprint,proto3" json:"footprint,omitempty"`
+	// The limits that also apply: defaults, and those that SetLimits has set.
+	ScopedLimits  []*Limit `protobuf:"bytes,8,rep,name=scoped_limits,json=scopedLimits,proto3" json:"scoped_limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -867,6 +869,374 @@ func (x *Quota) GetFootprint() *Footprint {
 	return nil
 }
 
+func (x *Quota) GetScopedLimits() []*Limit {
+	if x != nil {
+		return x.ScopedLimits
+	}
+	return nil
+}
+
+// Limit is the maximum of one resource in a project, or for one of its users or types.
+type Limit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For file shares: shares, size, logical-size, max-share-size, snapshots, snapshot-size, replicas,
+	// replica-size, groups or group-snapshots. For volumes: volumes, volume-size, volume-total-size,
+	// max-volume-size, volume-snapshots, volume-snapshot-size or volume-groups. For documents:
+	// documents:KIND or document-size:KIND. Sizes are in bytes.
+	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
+	// If set, only what this user created counts.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// If set, only the shares of the type with this ID count. A request may also give its name.
+	TypeId string `protobuf:"bytes,3,opt,name=type_id,json=typeId,proto3" json:"type_id,omitempty"`
+	// The maximum; -1 means unlimited. In a request, -2 removes the limit, so that its default applies.
+	Limit int64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The usage that counts against the limit. Ignored in a request.
+	Used int64 `protobuf:"varint,5,opt,name=used,proto3" json:"used,omitempty"`
+	// False if the limit is a default. Ignored in a request.
+	Own bool `protobuf:"varint,6,opt,name=own,proto3" json:"own,omitempty"`
+	// Name of the type. Ignored in a request.
+	Type          string `protobuf:"bytes,7,opt,name=type,proto3" json:"type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Limit) Reset() {
+	*x = Limit{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Limit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Limit) ProtoMessage() {}
+
+func (x *Limit) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Limit.ProtoReflect.Descriptor instead.
+func (*Limit) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Limit) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *Limit) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Limit) GetTypeId() string {
+	if x != nil {
+		return x.TypeId
+	}
+	return ""
+}
+
+func (x *Limit) GetLimit() int64 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *Limit) GetUsed() int64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *Limit) GetOwn() bool {
+	if x != nil {
+		return x.Own
+	}
+	return false
+}
+
+func (x *Limit) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+// ListLimitsRequest names a project, or selects the defaults.
+type ListLimitsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty means the caller's project.
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// List the defaults of all projects instead. Their usage is 0.
+	Defaults bool `protobuf:"varint,2,opt,name=defaults,proto3" json:"defaults,omitempty"`
+	// A user whose usage is listed even if the user has no limits.
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLimitsRequest) Reset() {
+	*x = ListLimitsRequest{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLimitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLimitsRequest) ProtoMessage() {}
+
+func (x *ListLimitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLimitsRequest.ProtoReflect.Descriptor instead.
+func (*ListLimitsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListLimitsRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ListLimitsRequest) GetDefaults() bool {
+	if x != nil {
+		return x.Defaults
+	}
+	return false
+}
+
+func (x *ListLimitsRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ListLimitsRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// ListLimitsResponse holds the limits.
+type ListLimitsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Those of the project first, then by type and by user. A resource that is absent is unused and
+	// has no limit.
+	Limits        []*Limit `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLimitsResponse) Reset() {
+	*x = ListLimitsResponse{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLimitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLimitsResponse) ProtoMessage() {}
+
+func (x *ListLimitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLimitsResponse.ProtoReflect.Descriptor instead.
+func (*ListLimitsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ListLimitsResponse) GetLimits() []*Limit {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// SetLimitsRequest holds the limits to change. The others stay as they are.
+type SetLimitsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The project; empty if defaults is set.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// Change the defaults, which apply to each project that has no such limit of its own.
+	Defaults bool `protobuf:"varint,3,opt,name=defaults,proto3" json:"defaults,omitempty"`
+	// Up to 4,096 limits. One of the project replaces the limit that SetQuota set for that resource.
+	// If volumes counted against the replaced limit, it becomes their own.
+	Limits []*Limit `protobuf:"bytes,4,rep,name=limits,proto3" json:"limits,omitempty"`
+	// Reject a limit that is already exceeded.
+	RejectBelowUsage bool `protobuf:"varint,5,opt,name=reject_below_usage,json=rejectBelowUsage,proto3" json:"reject_below_usage,omitempty"`
+	// Reject a limit of a user or type that is higher than the project's.
+	RejectAboveProject bool `protobuf:"varint,6,opt,name=reject_above_project,json=rejectAboveProject,proto3" json:"reject_above_project,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *SetLimitsRequest) Reset() {
+	*x = SetLimitsRequest{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLimitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLimitsRequest) ProtoMessage() {}
+
+func (x *SetLimitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLimitsRequest.ProtoReflect.Descriptor instead.
+func (*SetLimitsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SetLimitsRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *SetLimitsRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *SetLimitsRequest) GetDefaults() bool {
+	if x != nil {
+		return x.Defaults
+	}
+	return false
+}
+
+func (x *SetLimitsRequest) GetLimits() []*Limit {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+func (x *SetLimitsRequest) GetRejectBelowUsage() bool {
+	if x != nil {
+		return x.RejectBelowUsage
+	}
+	return false
+}
+
+func (x *SetLimitsRequest) GetRejectAboveProject() bool {
+	if x != nil {
+		return x.RejectAboveProject
+	}
+	return false
+}
+
+// SetLimitsResponse holds the result.
+type SetLimitsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ListLimitsResponse. After a dry run, these are the unchanged limits.
+	Limits        []*Limit `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetLimitsResponse) Reset() {
+	*x = SetLimitsResponse{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLimitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLimitsResponse) ProtoMessage() {}
+
+func (x *SetLimitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLimitsResponse.ProtoReflect.Descriptor instead.
+func (*SetLimitsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *SetLimitsResponse) GetLimits() []*Limit {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
 // Footprint is a project's part of the state that every node keeps in memory.
 type Footprint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -881,7 +1251,7 @@ type Footprint struct {
 
 func (x *Footprint) Reset() {
 	*x = Footprint{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +1263,7 @@ func (x *Footprint) String() string {
 func (*Footprint) ProtoMessage() {}
 
 func (x *Footprint) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +1276,7 @@ func (x *Footprint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Footprint.ProtoReflect.Descriptor instead.
 func (*Footprint) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Footprint) GetRecords() int64 {
@@ -940,7 +1310,7 @@ type VolumeLimits struct {
 
 func (x *VolumeLimits) Reset() {
 	*x = VolumeLimits{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1322,7 @@ func (x *VolumeLimits) String() string {
 func (*VolumeLimits) ProtoMessage() {}
 
 func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1335,7 @@ func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLimits.ProtoReflect.Descriptor instead.
 func (*VolumeLimits) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VolumeLimits) GetVolumes() int64 {
@@ -1013,7 +1383,7 @@ type Amounts struct {
 
 func (x *Amounts) Reset() {
 	*x = Amounts{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1395,7 @@ func (x *Amounts) String() string {
 func (*Amounts) ProtoMessage() {}
 
 func (x *Amounts) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1408,7 @@ func (x *Amounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amounts.ProtoReflect.Descriptor instead.
 func (*Amounts) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Amounts) GetShares() int64 {
@@ -1082,7 +1452,7 @@ type GetQuotaRequest struct {
 
 func (x *GetQuotaRequest) Reset() {
 	*x = GetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1464,7 @@ func (x *GetQuotaRequest) String() string {
 func (*GetQuotaRequest) ProtoMessage() {}
 
 func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1477,7 @@ func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*GetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetQuotaRequest) GetProject() string {
@@ -1135,7 +1505,7 @@ type GetQuotaResponse struct {
 
 func (x *GetQuotaResponse) Reset() {
 	*x = GetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1517,7 @@ func (x *GetQuotaResponse) String() string {
 func (*GetQuotaResponse) ProtoMessage() {}
 
 func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1530,7 @@ func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*GetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetQuotaResponse) GetQuota() *Quota {
@@ -1204,7 +1574,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1586,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1599,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetQuotaRequest) GetMutation() *Mutation {
@@ -1327,7 +1697,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1709,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1722,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -1373,7 +1743,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1755,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1768,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListQuotasRequest) GetRead() *Read {
@@ -1419,7 +1789,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1801,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1814,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1477,7 +1847,7 @@ type ListTasksRequest struct {
 
 func (x *ListTasksRequest) Reset() {
 	*x = ListTasksRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1859,7 @@ func (x *ListTasksRequest) String() string {
 func (*ListTasksRequest) ProtoMessage() {}
 
 func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1872,7 @@ func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListTasksRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListTasksRequest) GetProject() string {
@@ -1567,7 +1937,7 @@ type ListTasksResponse struct {
 
 func (x *ListTasksResponse) Reset() {
 	*x = ListTasksResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1579,7 +1949,7 @@ func (x *ListTasksResponse) String() string {
 func (*ListTasksResponse) ProtoMessage() {}
 
 func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1592,7 +1962,7 @@ func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListTasksResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListTasksResponse) GetTasks() []*Task {
@@ -1626,7 +1996,7 @@ type GetTaskRequest struct {
 
 func (x *GetTaskRequest) Reset() {
 	*x = GetTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +2008,7 @@ func (x *GetTaskRequest) String() string {
 func (*GetTaskRequest) ProtoMessage() {}
 
 func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +2021,7 @@ func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskRequest.ProtoReflect.Descriptor instead.
 func (*GetTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetTaskRequest) GetShare() string {
@@ -1693,7 +2063,7 @@ type GetTaskResponse struct {
 
 func (x *GetTaskResponse) Reset() {
 	*x = GetTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +2075,7 @@ func (x *GetTaskResponse) String() string {
 func (*GetTaskResponse) ProtoMessage() {}
 
 func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +2088,7 @@ func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskResponse.ProtoReflect.Descriptor instead.
 func (*GetTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetTaskResponse) GetTask() *Task {
@@ -1745,7 +2115,7 @@ type WaitTaskRequest struct {
 
 func (x *WaitTaskRequest) Reset() {
 	*x = WaitTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +2127,7 @@ func (x *WaitTaskRequest) String() string {
 func (*WaitTaskRequest) ProtoMessage() {}
 
 func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +2140,7 @@ func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskRequest.ProtoReflect.Descriptor instead.
 func (*WaitTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WaitTaskRequest) GetId() string {
@@ -1805,7 +2175,7 @@ type WaitTaskResponse struct {
 
 func (x *WaitTaskResponse) Reset() {
 	*x = WaitTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2187,7 @@ func (x *WaitTaskResponse) String() string {
 func (*WaitTaskResponse) ProtoMessage() {}
 
 func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2200,7 @@ func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskResponse.ProtoReflect.Descriptor instead.
 func (*WaitTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WaitTaskResponse) GetTask() *Task {
@@ -1857,7 +2227,7 @@ type CancelTaskRequest struct {
 
 func (x *CancelTaskRequest) Reset() {
 	*x = CancelTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +2239,7 @@ func (x *CancelTaskRequest) String() string {
 func (*CancelTaskRequest) ProtoMessage() {}
 
 func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +2252,7 @@ func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskRequest.ProtoReflect.Descriptor instead.
 func (*CancelTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CancelTaskRequest) GetMutation() *Mutation {
@@ -1924,7 +2294,7 @@ type CancelTaskResponse struct {
 
 func (x *CancelTaskResponse) Reset() {
 	*x = CancelTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2306,7 @@ func (x *CancelTaskResponse) String() string {
 func (*CancelTaskResponse) ProtoMessage() {}
 
 func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2319,7 @@ func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskResponse.ProtoReflect.Descriptor instead.
 func (*CancelTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CancelTaskResponse) GetTask() *Task {
@@ -1976,7 +2346,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2358,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2371,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *User) GetName() string {
@@ -2049,7 +2419,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2431,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2444,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateUserRequest) GetMutation() *Mutation {
@@ -2120,7 +2490,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2502,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2515,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateUserResponse) GetUser() *User {
@@ -2180,7 +2550,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2562,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2575,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListUsersRequest) GetRead() *Read {
@@ -2226,7 +2596,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2608,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2621,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -2274,7 +2644,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2286,7 +2656,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2299,7 +2669,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteUserRequest) GetMutation() *Mutation {
@@ -2325,7 +2695,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2707,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2720,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -2366,7 +2736,7 @@ type RefreshUserRequest struct {
 
 func (x *RefreshUserRequest) Reset() {
 	*x = RefreshUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2378,7 +2748,7 @@ func (x *RefreshUserRequest) String() string {
 func (*RefreshUserRequest) ProtoMessage() {}
 
 func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2391,7 +2761,7 @@ func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserRequest.ProtoReflect.Descriptor instead.
 func (*RefreshUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RefreshUserRequest) GetMutation() *Mutation {
@@ -2421,7 +2791,7 @@ type RefreshUserResponse struct {
 
 func (x *RefreshUserResponse) Reset() {
 	*x = RefreshUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2803,7 @@ func (x *RefreshUserResponse) String() string {
 func (*RefreshUserResponse) ProtoMessage() {}
 
 func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2816,7 @@ func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserResponse.ProtoReflect.Descriptor instead.
 func (*RefreshUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RefreshUserResponse) GetCertificate() string {
@@ -2472,7 +2842,7 @@ type CreateLoginRequest struct {
 
 func (x *CreateLoginRequest) Reset() {
 	*x = CreateLoginRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +2854,7 @@ func (x *CreateLoginRequest) String() string {
 func (*CreateLoginRequest) ProtoMessage() {}
 
 func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +2867,7 @@ func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginRequest.ProtoReflect.Descriptor instead.
 func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 // CreateLoginResponse holds the link, which is a secret.
@@ -2513,7 +2883,7 @@ type CreateLoginResponse struct {
 
 func (x *CreateLoginResponse) Reset() {
 	*x = CreateLoginResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2895,7 @@ func (x *CreateLoginResponse) String() string {
 func (*CreateLoginResponse) ProtoMessage() {}
 
 func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2908,7 @@ func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginResponse.ProtoReflect.Descriptor instead.
 func (*CreateLoginResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateLoginResponse) GetUrl() string {
@@ -2586,7 +2956,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2968,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2981,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2716,7 +3086,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +3098,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +3111,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2812,7 +3182,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +3194,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +3207,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -2886,7 +3256,7 @@ type FollowEventsRequest struct {
 
 func (x *FollowEventsRequest) Reset() {
 	*x = FollowEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[43]
+	mi := &file_cairn_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +3268,7 @@ func (x *FollowEventsRequest) String() string {
 func (*FollowEventsRequest) ProtoMessage() {}
 
 func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[43]
+	mi := &file_cairn_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3281,7 @@ func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsRequest.ProtoReflect.Descriptor instead.
 func (*FollowEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FollowEventsRequest) GetAfter() uint64 {
@@ -2955,7 +3325,7 @@ type FollowEventsResponse struct {
 
 func (x *FollowEventsResponse) Reset() {
 	*x = FollowEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[44]
+	mi := &file_cairn_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2967,7 +3337,7 @@ func (x *FollowEventsResponse) String() string {
 func (*FollowEventsResponse) ProtoMessage() {}
 
 func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[44]
+	mi := &file_cairn_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2980,7 +3350,7 @@ func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsResponse.ProtoReflect.Descriptor instead.
 func (*FollowEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FollowEventsResponse) GetEvent() *Event {
@@ -3071,7 +3441,7 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x11DeleteTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteTypeResponse\"\xdb\x02\n" +
+	"\x12DeleteTypeResponse\"\x91\x03\n" +
 	"\x05Quota\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12)\n" +
 	"\x06limits\x18\x02 \x01(\v2\x11.cairn.v1.AmountsR\x06limits\x12'\n" +
@@ -3079,7 +3449,32 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\rvolume_limits\x18\x04 \x01(\v2\x16.cairn.v1.VolumeLimitsR\fvolumeLimits\x124\n" +
 	"\fvolume_usage\x18\x05 \x01(\v2\x11.cairn.v1.AmountsR\vvolumeUsage\x12>\n" +
 	"\x10footprint_limits\x18\x06 \x01(\v2\x13.cairn.v1.FootprintR\x0ffootprintLimits\x121\n" +
-	"\tfootprint\x18\a \x01(\v2\x13.cairn.v1.FootprintR\tfootprint\"L\n" +
+	"\tfootprint\x18\a \x01(\v2\x13.cairn.v1.FootprintR\tfootprint\x124\n" +
+	"\rscoped_limits\x18\b \x03(\v2\x0f.cairn.v1.LimitR\fscopedLimits\"\xa0\x01\n" +
+	"\x05Limit\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x17\n" +
+	"\atype_id\x18\x03 \x01(\tR\x06typeId\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\x03R\x05limit\x12\x12\n" +
+	"\x04used\x18\x05 \x01(\x03R\x04used\x12\x10\n" +
+	"\x03own\x18\x06 \x01(\bR\x03own\x12\x12\n" +
+	"\x04type\x18\a \x01(\tR\x04type\"\x81\x01\n" +
+	"\x11ListLimitsRequest\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
+	"\bdefaults\x18\x02 \x01(\bR\bdefaults\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\"\n" +
+	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"=\n" +
+	"\x12ListLimitsResponse\x12'\n" +
+	"\x06limits\x18\x01 \x03(\v2\x0f.cairn.v1.LimitR\x06limits\"\x81\x02\n" +
+	"\x10SetLimitsRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1a\n" +
+	"\bdefaults\x18\x03 \x01(\bR\bdefaults\x12'\n" +
+	"\x06limits\x18\x04 \x03(\v2\x0f.cairn.v1.LimitR\x06limits\x12,\n" +
+	"\x12reject_below_usage\x18\x05 \x01(\bR\x10rejectBelowUsage\x120\n" +
+	"\x14reject_above_project\x18\x06 \x01(\bR\x12rejectAboveProject\"<\n" +
+	"\x11SetLimitsResponse\x12'\n" +
+	"\x06limits\x18\x01 \x03(\v2\x0f.cairn.v1.LimitR\x06limits\"L\n" +
 	"\tFootprint\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\x03R\arecords\x12%\n" +
 	"\x0emetadata_bytes\x18\x02 \x01(\x03R\rmetadataBytes\"\xce\x01\n" +
@@ -3246,12 +3641,15 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"UpdateType\x12\x1b.cairn.v1.UpdateTypeRequest\x1a\x1c.cairn.v1.UpdateTypeResponse\x12G\n" +
 	"\n" +
-	"DeleteType\x12\x1b.cairn.v1.DeleteTypeRequest\x1a\x1c.cairn.v1.DeleteTypeResponse2\xdd\x01\n" +
+	"DeleteType\x12\x1b.cairn.v1.DeleteTypeRequest\x1a\x1c.cairn.v1.DeleteTypeResponse2\xec\x02\n" +
 	"\fQuotaService\x12A\n" +
 	"\bGetQuota\x12\x19.cairn.v1.GetQuotaRequest\x1a\x1a.cairn.v1.GetQuotaResponse\x12A\n" +
 	"\bSetQuota\x12\x19.cairn.v1.SetQuotaRequest\x1a\x1a.cairn.v1.SetQuotaResponse\x12G\n" +
 	"\n" +
-	"ListQuotas\x12\x1b.cairn.v1.ListQuotasRequest\x1a\x1c.cairn.v1.ListQuotasResponse2\x9f\x02\n" +
+	"ListQuotas\x12\x1b.cairn.v1.ListQuotasRequest\x1a\x1c.cairn.v1.ListQuotasResponse\x12G\n" +
+	"\n" +
+	"ListLimits\x12\x1b.cairn.v1.ListLimitsRequest\x1a\x1c.cairn.v1.ListLimitsResponse\x12D\n" +
+	"\tSetLimits\x12\x1a.cairn.v1.SetLimitsRequest\x1a\x1b.cairn.v1.SetLimitsResponse2\x9f\x02\n" +
 	"\vTaskService\x12D\n" +
 	"\tListTasks\x12\x1a.cairn.v1.ListTasksRequest\x1a\x1b.cairn.v1.ListTasksResponse\x12>\n" +
 	"\aGetTask\x12\x18.cairn.v1.GetTaskRequest\x1a\x19.cairn.v1.GetTaskResponse\x12A\n" +
@@ -3283,7 +3681,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -3297,134 +3695,149 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*DeleteTypeRequest)(nil),    // 9: cairn.v1.DeleteTypeRequest
 	(*DeleteTypeResponse)(nil),   // 10: cairn.v1.DeleteTypeResponse
 	(*Quota)(nil),                // 11: cairn.v1.Quota
-	(*Footprint)(nil),            // 12: cairn.v1.Footprint
-	(*VolumeLimits)(nil),         // 13: cairn.v1.VolumeLimits
-	(*Amounts)(nil),              // 14: cairn.v1.Amounts
-	(*GetQuotaRequest)(nil),      // 15: cairn.v1.GetQuotaRequest
-	(*GetQuotaResponse)(nil),     // 16: cairn.v1.GetQuotaResponse
-	(*SetQuotaRequest)(nil),      // 17: cairn.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),     // 18: cairn.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),    // 19: cairn.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),   // 20: cairn.v1.ListQuotasResponse
-	(*ListTasksRequest)(nil),     // 21: cairn.v1.ListTasksRequest
-	(*ListTasksResponse)(nil),    // 22: cairn.v1.ListTasksResponse
-	(*GetTaskRequest)(nil),       // 23: cairn.v1.GetTaskRequest
-	(*GetTaskResponse)(nil),      // 24: cairn.v1.GetTaskResponse
-	(*WaitTaskRequest)(nil),      // 25: cairn.v1.WaitTaskRequest
-	(*WaitTaskResponse)(nil),     // 26: cairn.v1.WaitTaskResponse
-	(*CancelTaskRequest)(nil),    // 27: cairn.v1.CancelTaskRequest
-	(*CancelTaskResponse)(nil),   // 28: cairn.v1.CancelTaskResponse
-	(*User)(nil),                 // 29: cairn.v1.User
-	(*CreateUserRequest)(nil),    // 30: cairn.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),   // 31: cairn.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),     // 32: cairn.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 33: cairn.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 34: cairn.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 35: cairn.v1.DeleteUserResponse
-	(*RefreshUserRequest)(nil),   // 36: cairn.v1.RefreshUserRequest
-	(*RefreshUserResponse)(nil),  // 37: cairn.v1.RefreshUserResponse
-	(*CreateLoginRequest)(nil),   // 38: cairn.v1.CreateLoginRequest
-	(*CreateLoginResponse)(nil),  // 39: cairn.v1.CreateLoginResponse
-	(*Event)(nil),                // 40: cairn.v1.Event
-	(*ListEventsRequest)(nil),    // 41: cairn.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),   // 42: cairn.v1.ListEventsResponse
-	(*FollowEventsRequest)(nil),  // 43: cairn.v1.FollowEventsRequest
-	(*FollowEventsResponse)(nil), // 44: cairn.v1.FollowEventsResponse
-	nil,                          // 45: cairn.v1.ShareType.SpecsEntry
-	nil,                          // 46: cairn.v1.ShareType.AnnotationsEntry
-	nil,                          // 47: cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	nil,                          // 48: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	(*Mutation)(nil),             // 49: cairn.v1.Mutation
-	(*Read)(nil),                 // 50: cairn.v1.Read
-	(*Task)(nil),                 // 51: cairn.v1.Task
+	(*Limit)(nil),                // 12: cairn.v1.Limit
+	(*ListLimitsRequest)(nil),    // 13: cairn.v1.ListLimitsRequest
+	(*ListLimitsResponse)(nil),   // 14: cairn.v1.ListLimitsResponse
+	(*SetLimitsRequest)(nil),     // 15: cairn.v1.SetLimitsRequest
+	(*SetLimitsResponse)(nil),    // 16: cairn.v1.SetLimitsResponse
+	(*Footprint)(nil),            // 17: cairn.v1.Footprint
+	(*VolumeLimits)(nil),         // 18: cairn.v1.VolumeLimits
+	(*Amounts)(nil),              // 19: cairn.v1.Amounts
+	(*GetQuotaRequest)(nil),      // 20: cairn.v1.GetQuotaRequest
+	(*GetQuotaResponse)(nil),     // 21: cairn.v1.GetQuotaResponse
+	(*SetQuotaRequest)(nil),      // 22: cairn.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),     // 23: cairn.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),    // 24: cairn.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),   // 25: cairn.v1.ListQuotasResponse
+	(*ListTasksRequest)(nil),     // 26: cairn.v1.ListTasksRequest
+	(*ListTasksResponse)(nil),    // 27: cairn.v1.ListTasksResponse
+	(*GetTaskRequest)(nil),       // 28: cairn.v1.GetTaskRequest
+	(*GetTaskResponse)(nil),      // 29: cairn.v1.GetTaskResponse
+	(*WaitTaskRequest)(nil),      // 30: cairn.v1.WaitTaskRequest
+	(*WaitTaskResponse)(nil),     // 31: cairn.v1.WaitTaskResponse
+	(*CancelTaskRequest)(nil),    // 32: cairn.v1.CancelTaskRequest
+	(*CancelTaskResponse)(nil),   // 33: cairn.v1.CancelTaskResponse
+	(*User)(nil),                 // 34: cairn.v1.User
+	(*CreateUserRequest)(nil),    // 35: cairn.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),   // 36: cairn.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),     // 37: cairn.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 38: cairn.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 39: cairn.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 40: cairn.v1.DeleteUserResponse
+	(*RefreshUserRequest)(nil),   // 41: cairn.v1.RefreshUserRequest
+	(*RefreshUserResponse)(nil),  // 42: cairn.v1.RefreshUserResponse
+	(*CreateLoginRequest)(nil),   // 43: cairn.v1.CreateLoginRequest
+	(*CreateLoginResponse)(nil),  // 44: cairn.v1.CreateLoginResponse
+	(*Event)(nil),                // 45: cairn.v1.Event
+	(*ListEventsRequest)(nil),    // 46: cairn.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),   // 47: cairn.v1.ListEventsResponse
+	(*FollowEventsRequest)(nil),  // 48: cairn.v1.FollowEventsRequest
+	(*FollowEventsResponse)(nil), // 49: cairn.v1.FollowEventsResponse
+	nil,                          // 50: cairn.v1.ShareType.SpecsEntry
+	nil,                          // 51: cairn.v1.ShareType.AnnotationsEntry
+	nil,                          // 52: cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	nil,                          // 53: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),             // 54: cairn.v1.Mutation
+	(*Read)(nil),                 // 55: cairn.v1.Read
+	(*Task)(nil),                 // 56: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
-	45, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	46, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	49, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	50, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
+	51, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
+	54, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 3: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 4: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	50, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	55, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 6: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	50, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	55, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
 	0,  // 8: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	49, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	48, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	54, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	53, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
 	0,  // 12: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
-	49, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	14, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	13, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	14, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	12, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	12, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	50, // 20: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	11, // 21: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	49, // 22: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 23: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	50, // 24: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	11, // 25: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	50, // 26: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	51, // 27: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	50, // 28: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	51, // 29: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	51, // 30: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	49, // 31: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 32: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	49, // 33: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	29, // 34: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	29, // 35: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	50, // 36: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	29, // 37: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	49, // 38: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	49, // 39: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	50, // 40: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	40, // 41: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	40, // 42: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 43: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 44: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 45: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 46: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
-	9,  // 47: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	15, // 48: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	17, // 49: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	19, // 50: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	21, // 51: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	23, // 52: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	25, // 53: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	27, // 54: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	30, // 55: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	32, // 56: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	34, // 57: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	38, // 58: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	36, // 59: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	41, // 60: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	43, // 61: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 62: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 63: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 64: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 65: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
-	10, // 66: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	16, // 67: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	18, // 68: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	20, // 69: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	22, // 70: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	24, // 71: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	26, // 72: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	28, // 73: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	31, // 74: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	33, // 75: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	35, // 76: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	39, // 77: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	37, // 78: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	42, // 79: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	44, // 80: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	62, // [62:81] is the sub-list for method output_type
-	43, // [43:62] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	54, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	19, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	18, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	19, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	17, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	17, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	12, // 20: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
+	55, // 21: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
+	12, // 22: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
+	54, // 23: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
+	12, // 24: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
+	12, // 25: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
+	55, // 26: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	11, // 27: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	54, // 28: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	11, // 29: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	55, // 30: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	11, // 31: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	55, // 32: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	56, // 33: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	55, // 34: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	56, // 35: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	56, // 36: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	54, // 37: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	56, // 38: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	54, // 39: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	34, // 40: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	34, // 41: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	55, // 42: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	34, // 43: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	54, // 44: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	54, // 45: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	55, // 46: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	45, // 47: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	45, // 48: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 49: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 50: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 51: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 52: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
+	9,  // 53: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	20, // 54: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	22, // 55: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	24, // 56: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	13, // 57: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
+	15, // 58: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
+	26, // 59: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	28, // 60: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	30, // 61: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	32, // 62: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	35, // 63: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	37, // 64: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	39, // 65: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	43, // 66: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	41, // 67: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	46, // 68: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	48, // 69: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 70: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 71: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 72: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 73: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 74: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	21, // 75: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	23, // 76: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	25, // 77: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	14, // 78: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
+	16, // 79: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
+	27, // 80: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	29, // 81: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	31, // 82: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	33, // 83: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	36, // 84: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	38, // 85: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	40, // 86: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	44, // 87: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	42, // 88: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	47, // 89: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	49, // 90: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	70, // [70:91] is the sub-list for method output_type
+	49, // [49:70] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -3435,15 +3848,15 @@ func file_cairn_v1_admin_proto_init() {
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[7].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[17].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[18].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   49,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   5,
 		},
