@@ -1,0 +1,175 @@
+package manila
+
+import (
+	"cmp"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// shareLabels are the fields that the requests to create and to manage a share have in common.
+type shareLabels struct {
+	Name               string    `json:"name"`
+	DisplayName        string    `json:"display_name"`
+	Description        string    `json:"description"`
+	DisplayDescription string    `json:"display_description"`
+	Public             rest.Bool `json:"is_public"`
+	Type               string    `json:"share_type"`
+}
+
+func (l shareLabels) request(r *rest.Request) *pb.CreateShareRequest {
+	name := cmp.Or(l.Name, l.DisplayName)
+	return &pb.CreateShareRequest{
+		Project: r.Caller.Project, Name: resource.NewName(cairn.KindShare, name), DisplayName: &name,
+		Description: cmp.Or(l.Description, l.DisplayDescription), Public: bool(l.Public),
+	}
+}
+
+type shareCreation struct {
+	shareLabels
+	Size       rest.Int             `json:"size"`
+	Protocol   string               `json:"share_proto"`
+	VolumeType string               `json:"volume_type"`
+	Zone       string               `json:"availability_zone"`
+	Snapshot   string               `json:"snapshot_id"`
+	Network    string               `json:"share_network_id"`
+	Group      string               `json:"share_group_id"`
+	Metadata   map[string]rest.Text `json:"metadata"`
+	Hints      struct {
+		SameHost      string `json:"same_host"`
+		DifferentHost string `json:"different_host"`
+		OnlyHost      string `json:"only_host"`
+	} `json:"scheduler_hints"`
+}
+
+func createShare(r *rest.Request) (rest.Response, error) {
+	var c shareCreation
+	if err := decodeShare(r, &c); err != nil {
+		return rest.Response{}, err
+	}
+	request := c.request(r)
+	if err := c.setContent(r, request); err != nil {
+		return rest.Response{}, err
+	}
+	t, err := c.findType(r, request)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	if err := c.setPlacement(r, t, request); err != nil {
+		return rest.Response{}, err
+	}
+	s, err := resource.CreateShare(r, t, request)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	updateAffinityPeers(r, s, true)
+	return rest.OK("share", newShareView(r, s, t))
+}
+
+func (c *shareCreation) setContent(r *rest.Request, request *pb.CreateShareRequest) (err error) {
+	if request.Protocol, err = parseShareProtocol(c.Protocol); err != nil {
+		return err
+	}
+	if c.Size != 0 || c.Snapshot == "" {
+		if request.Size, err = resource.Bytes(c.Size); err != nil {
+			return err
+		}
+	}
+	request.Metadata = resource.TextMap(c.Metadata)
+	if err := checkAffinityKeys(r, request.GetMetadata(), nil); err != nil {
+		return err
+	}
+	return checkShareMetadata(request.GetMetadata())
+}
+
+// findType returns the type of the new share, and sets the source snapshot that it may depend on.
+func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest) (*pb.ShareType, error) {
+	if c.Type != "" && c.VolumeType != "" {
+		return nil, rest.BadRequest("share_type: cannot be combined with volume_type")
+	}
+	name := cmp.Or(c.Type, c.VolumeType)
+	if c.Snapshot == "" {
+		return resource.FindType(r, cairn.FormatFiles, name)
+	}
+	snapshot, err := resource.GetSnapshot(r, cairn.FormatFiles, c.Snapshot)
+	if err != nil {
+		return nil, err
+	}
+	parent, err := findShare(r, snapshot.GetShare())
+	if err != nil {
+		return nil, err
+	}
+	t, err := resource.FindType(r, cairn.FormatFiles, cmp.Or(name, parent.GetTypeId()))
+	if err == nil && t.GetId() != parent.GetTypeId() {
+		return nil, rest.BadRequest("share_type %.60q: must be the type of the snapshot's share", name)
+	}
+	request.SourceSnapshot, request.Size = snapshot.GetId(), cmp.Or(request.GetSize(), snapshot.GetSize())
+	return t, err
+}
+
+func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) (err error) {
+	if err := checkShareSize(t, request.GetSize()); err != nil {
+		return err
+	}
+	if c.Network != "" || needsShareServer(t) {
+		return noShareServersError()
+	}
+	if request.Zone, err = resource.FindZone(r, c.Zone); err != nil {
+		return err
+	}
+	if r.Version >= 31 && c.Group != "" {
+		if !resource.IsID(c.Group) {
+			return rest.NotFound("share group %.60q: %w", c.Group, cairn.ErrNotFound)
+		}
+		request.Group = c.Group
+	}
+	if r.Version < 65 {
+		return nil
+	}
+	if request.Near, err = parseAffinityHint(request, sameHostKey, c.Hints.SameHost); err != nil {
+		return err
+	}
+	request.ApartFrom, err = parseAffinityHint(request, differentHostKey, c.Hints.DifferentHost)
+	return err
+}
+
+func needsShareServer(t *pb.ShareType) bool {
+	needs, _ := rest.ParseBool(t.GetSpecs()["driver_handles_share_servers"])
+	return needs
+}
+
+func noShareServersError() error {
+	return rest.Errorf(http.StatusBadRequest, "share: no back end has share servers; use no share network, and a type with driver_handles_share_servers=False")
+}
+
+// checkShareSize applies the size range of a type.
+func checkShareSize(t *pb.ShareType, size int64) error {
+	gib := resource.GiB(size)
+	if limit, err := strconv.ParseInt(t.GetSpecs()["provisioning:min_share_size"], 10, 64); err == nil && gib < limit {
+		return rest.BadRequest("size %d: the share type needs at least %d GiB", gib, limit)
+	}
+	if limit, err := strconv.ParseInt(t.GetSpecs()["provisioning:max_share_size"], 10, 64); err == nil && gib > limit {
+		return rest.BadRequest("size %d: the share type allows at most %d GiB", gib, limit)
+	}
+	return nil
+}
+
+// parseAffinityHint returns the shares that a hint names, and records them in the metadata.
+func parseAffinityHint(request *pb.CreateShareRequest, key, hint string) ([]string, error) {
+	if hint == "" {
+		return nil, nil
+	}
+	ids := strings.Split(hint, ",")
+	for _, id := range ids {
+		if !resource.IsID(id) {
+			return nil, rest.BadRequest("scheduler hint %.60q: want the ID of a share", id)
+		}
+	}
+	request.Metadata[key] = hint
+	return ids, nil
+}
