@@ -79,6 +79,10 @@ var eventTexts = map[string]string{
 	"group.removed": "%s is no longer in group %s",
 	"group.renamed": "group %s is now %s",
 
+	"grouptype.created": "group type %s created",
+	"grouptype.deleted": "group type %s deleted",
+	"grouptype.updated": "group type %s changed",
+
 	"groupsnapshot.created":  "snapshot %s of group %s is available; clients waited for %t",
 	"groupsnapshot.creating": "snapshot %s of group %s is being created",
 	"groupsnapshot.deleted":  "snapshot %s of group %s is being deleted, on all members",

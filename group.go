@@ -21,6 +21,15 @@ type Group struct {
 	Annotations map[string]string `json:",omitempty" since:"8"`
 	// Creator is the user who created the group. It is empty if an earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
+	// Type is the group's type, or "". The remaining fields need one.
+	Type GroupTypeID `json:",omitempty" since:"8"`
+	// ShareTypes lists the IDs of the types that members may have. If it is empty, they may have those
+	// that the group's type allows.
+	ShareTypes []TypeID `json:",omitempty" since:"8"`
+	// Zone is the zone in which a share must be active to join, or "" for any.
+	Zone string `json:",omitempty" since:"8"`
+	// Pool is the preferred pool of the first member, or "". The pool may no longer exist.
+	Pool PoolID `json:",omitempty" since:"8"`
 }
 
 // GroupFailover selects the data from which a group member resumes after losing its active replica.

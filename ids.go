@@ -20,6 +20,8 @@ type (
 	GroupSnapshotID string
 	// TypeID identifies a share type. See ShareType.ID.
 	TypeID string
+	// GroupTypeID identifies a group type.
+	GroupTypeID string
 	// ProjectID is a name that the operator chooses, not a UUID.
 	ProjectID string
 	// PoolID has the form "<node ID>/<pool name>". See MakePoolID.
@@ -60,6 +62,7 @@ const (
 	KindSnapshot      Kind = "snapshot"
 	KindGroup         Kind = "group"
 	KindGroupSnapshot Kind = "groupsnapshot"
+	KindGroupType     Kind = "grouptype"
 	KindBackup        Kind = "backup"
 	KindRule          Kind = "access"
 	KindTask          Kind = "task"

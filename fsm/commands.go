@@ -103,6 +103,11 @@ const (
 	OpRevertGroup         Op = 88
 	OpCreateGroupFrom     Op = 89
 
+	OpCreateGroupType     Op = 248
+	OpUpdateGroupType     Op = 249
+	OpDeleteGroupType     Op = 250
+	OpUpdateGroupSnapshot Op = 251
+
 	OpCutScheduledGroup   Op = 96
 	OpExpireGroupSnapshot Op = 97
 	OpPromoteGroup        Op = 98
@@ -228,6 +233,11 @@ var ops = map[Op]func() Command{
 	OpDeleteGroupSnapshot: func() Command { return new(DeleteGroupSnapshot) },
 	OpRevertGroup:         func() Command { return new(RevertGroup) },
 	OpCreateGroupFrom:     func() Command { return new(CreateGroupFrom) },
+
+	OpCreateGroupType:     func() Command { return new(CreateGroupType) },
+	OpUpdateGroupType:     func() Command { return new(UpdateGroupType) },
+	OpDeleteGroupType:     func() Command { return new(DeleteGroupType) },
+	OpUpdateGroupSnapshot: func() Command { return new(UpdateGroupSnapshot) },
 
 	OpCutScheduledGroup:   func() Command { return new(CutScheduledGroup) },
 	OpExpireGroupSnapshot: func() Command { return new(ExpireGroupSnapshot) },

@@ -20,6 +20,8 @@ type DeleteShare struct {
 	// Binned, if not 0, purges the share from the recycle bin. It must equal the time at which the
 	// share entered the bin, so that a share that was restored in the meantime is not deleted.
 	Binned int64 `since:"3"`
+	// LeaveGroup removes the share from its group. Otherwise a member is not deleted.
+	LeaveGroup bool `since:"8"`
 }
 
 // RestoreShare restores a share from the recycle bin, under another name if Name is set.
@@ -56,6 +58,12 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	if old.Protected {
 		return "", cairn.CauseProtected.Wrap(wrapf(cairn.ErrPrecondition, "%s: is protected from deletion; to delete it, first remove the protection", old.Ref()),
 			old.Ref().Kind, old.Name, old.Project)
+	}
+	if c.LeaveGroup && old.Group != "" {
+		if err := tx.removeShareFromGroup(tx.Group(old.Group), c.ID); err != nil {
+			return "", err
+		}
+		old = tx.Share(c.ID)
 	}
 	if err := tx.checkNotInGroup(old); err != nil {
 		return "", err

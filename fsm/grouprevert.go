@@ -25,6 +25,8 @@ func (c *RevertGroup) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindGroupSnapshot, c.Snapshot)
 	case groupSnap.State != cairn.GroupSnapshotAvailable:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is %s, not available", tx.GroupSnapshotRef(groupSnap), groupSnap.State)
+	case len(groupSnap.Snapshots) == 0:
+		return "", wrapf(cairn.ErrPrecondition, "%s: has no members", tx.GroupSnapshotRef(groupSnap))
 	case len(c.Tasks) != len(groupSnap.Snapshots):
 		return "", wrapf(cairn.ErrInvalid, "%s: %d tasks for %d members", tx.GroupSnapshotRef(groupSnap), len(c.Tasks), len(groupSnap.Snapshots))
 	}

@@ -60,6 +60,10 @@ func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	if tx.Group(row.ID) != nil {
 		return "", wrapf(cairn.ErrExists, "group %s: that identifier is taken", row.ID)
 	}
+	row.ShareTypes = sortedSet(row.ShareTypes)
+	if err := tx.checkGroupRestrictions(&row); err != nil {
+		return "", err
+	}
 	row.CreatedAt, row.Creator = tx.meta.At, tx.meta.Creator
 	putRow(tx, tx.groups, &row)
 	tx.emitEvent("group.created", row.Project, row.Ref(), row.Name)
@@ -92,9 +96,11 @@ func (c *CreateGroup) checkMatchesExisting(tx *Tx, old *cairn.Group) error {
 	for s := range tx.Members(old.ID) {
 		members = append(members, s.ID)
 	}
-	switch requested := slices.Compact(slices.Sorted(slices.Values(c.Members))); {
+	switch requested := sortedSet(c.Members); {
 	case !slices.Equal(requested, members):
 		return wrapf(cairn.ErrExists, "%s: exists with other members", old.Ref())
+	case old.Type != c.Group.Type || old.Zone != c.Group.Zone || !slices.Equal(old.ShareTypes, sortedSet(c.Group.ShareTypes)):
+		return wrapf(cairn.ErrExists, "%s: exists with another type, zone or share types", old.Ref())
 	case !maps.Equal(old.Metadata, c.Group.Metadata):
 		return wrapf(cairn.ErrExists, "%s: exists with other metadata", old.Ref())
 	}
@@ -119,8 +125,8 @@ func (tx *Tx) addSharesToGroup(g *cairn.Group, ids []cairn.ShareID) error {
 	return nil
 }
 
-// checkCanJoinGroup returns an error unless the share can join the group and take part in its
-// snapshots.
+// checkCanJoinGroup returns an error unless the share can join the group. A group without a type
+// accepts only shares that can take part in its snapshots. For the others, the type decides.
 func (tx *Tx) checkCanJoinGroup(g *cairn.Group, s *cairn.Share) error {
 	if err := tx.checkNotInGroup(s); err != nil {
 		return err
@@ -132,6 +138,10 @@ func (tx *Tx) checkCanJoinGroup(g *cairn.Group, s *cairn.Share) error {
 		return wrapf(cairn.ErrPrecondition, "%s: is being deleted", s.Ref())
 	case tx.isRestoringOrImporting(s.ID):
 		return tx.busyError(s, tx.Task(s.ID))
+	case g.Zone != "" && tx.Node(tx.Replica(s.Active).Node).Zone != g.Zone:
+		return wrapf(cairn.ErrPrecondition, "%s: is not in zone %s, which group %s requires", s.Ref(), g.Zone, g.Name)
+	case g.Type != "":
+		return tx.checkGroupAllowsType(g, s, tx.Type(s.Type))
 	case !tx.Type(s.Type).Snapshots:
 		return wrapf(cairn.ErrNotSupported, "%s: cannot be in a group, because type %s does not offer snapshots", s.Ref(), s.Type)
 	}
@@ -180,19 +190,26 @@ func (c *UpdateGroup) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.groups, &row)
 	for _, id := range c.Remove {
-		share := tx.Share(id)
-		switch {
-		case share == nil:
-			return "", notFoundError(cairn.KindShare, id)
-		case share.Group != c.ID:
-			return "", wrapf(cairn.ErrNotFound, "%s: is not in group %s", share.Ref(), row.Name)
-		case tx.Task(id).Running() && tx.Task(id).Group == c.ID:
-			return "", tx.busyError(share, tx.Task(id))
+		if err := tx.removeShareFromGroup(&row, id); err != nil {
+			return "", err
 		}
-		tx.setGroup(share, "")
-		tx.emitEvent("group.removed", row.Project, share.Ref(), share.Ref(), row.Name)
 	}
 	return string(c.ID), tx.addSharesToGroup(&row, c.Add)
+}
+
+func (tx *Tx) removeShareFromGroup(g *cairn.Group, id cairn.ShareID) error {
+	share := tx.Share(id)
+	switch {
+	case share == nil:
+		return notFoundError(cairn.KindShare, id)
+	case share.Group != g.ID:
+		return wrapf(cairn.ErrNotFound, "%s: is not in group %s", share.Ref(), g.Name)
+	case tx.Task(id).Running() && tx.Task(id).Group == g.ID:
+		return tx.busyError(share, tx.Task(id))
+	}
+	tx.setGroup(share, "")
+	tx.emitEvent("group.removed", g.Project, share.Ref(), share.Ref(), g.Name)
+	return nil
 }
 
 func (c *DeleteGroup) apply(tx *Tx) (string, error) {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -65,6 +66,13 @@ type FailGroupSnapshot struct {
 	Fault cairn.Fault
 }
 
+// UpdateGroupSnapshot changes a group snapshot, but not its members. A nil field is left unchanged.
+type UpdateGroupSnapshot struct {
+	ID          cairn.GroupSnapshotID
+	DisplayName *string
+	Description *string
+}
+
 // DeleteGroupSnapshot deletes a group snapshot and the snapshots of all its members.
 type DeleteGroupSnapshot struct{ ID cairn.GroupSnapshotID }
 
@@ -82,6 +90,9 @@ func (c *CommitGroupSnapshot) idempotencyTarget() string { return "groupsnapshot
 func (*FailGroupSnapshot) opCode() Op                  { return OpFailGroupSnapshot }
 func (c *FailGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
+func (*UpdateGroupSnapshot) opCode() Op                  { return OpUpdateGroupSnapshot }
+func (c *UpdateGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
+
 func (*DeleteGroupSnapshot) opCode() Op                  { return OpDeleteGroupSnapshot }
 func (c *DeleteGroupSnapshot) idempotencyTarget() string { return "groupsnapshot/" + string(c.ID) }
 
@@ -95,6 +106,9 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 	row.Cutter, row.Held, row.Fault, row.Creator = "", 0, cairn.Fault{}, tx.meta.Creator
 	for _, m := range c.Members {
 		row.Snapshots = append(row.Snapshots, m.Snapshot)
+	}
+	if len(c.Members) == 0 {
+		row.State = cairn.GroupSnapshotAvailable
 	}
 	putRow(tx, tx.groupSnapshots, &row)
 	for _, m := range c.Members {
@@ -128,7 +142,13 @@ func (c *CreateGroupSnapshot) validate(tx *Tx) (*cairn.Group, error) {
 	for _, m := range c.Members {
 		requested = append(requested, m.Share)
 	}
-	if err := tx.checkMembersMatch(group, requested); err != nil {
+	// A group with a type exists before its members do, so its snapshots may be empty. The rows of
+	// the members' snapshots validate the texts of the others.
+	if group.Type != "" && len(requested) == 0 && firstRow(tx.Members(group.ID)) == nil {
+		if err := cmp.Or(cairn.CheckName("snapshot", row.Name), checkText("description", row.Description, maxDescription, true), checkMetadata(row.Metadata)); err != nil {
+			return nil, err
+		}
+	} else if err := tx.checkMembersMatch(group, requested); err != nil {
 		return nil, err
 	}
 	for old := range tx.GroupSnapshots(group.ID) {
@@ -142,6 +162,22 @@ func (c *CreateGroupSnapshot) validate(tx *Tx) (*cairn.Group, error) {
 		}
 	}
 	return group, nil
+}
+
+func (c *UpdateGroupSnapshot) apply(tx *Tx) (string, error) {
+	old := tx.GroupSnapshot(c.ID)
+	if old == nil {
+		return "", notFoundError(cairn.KindGroupSnapshot, c.ID)
+	}
+	row := *old
+	if c.DisplayName != nil {
+		row.DisplayName = c.DisplayName
+	}
+	if c.Description != nil {
+		row.Description = *c.Description
+	}
+	putRow(tx, tx.groupSnapshots, &row)
+	return string(c.ID), cmp.Or(checkGroupLabel(row.DisplayName), checkText("description", row.Description, maxDescription, true))
 }
 
 // isInNewGroupSnapshot reports whether the snapshot is a member of a group snapshot that is being

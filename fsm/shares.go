@@ -29,6 +29,8 @@ type CreateShare struct {
 	// Found is set if the adopted object is an orphan. Adopt is then the orphan's identifier, which
 	// the replica keeps.
 	Found Found `since:"3"`
+	// Group is the group that the share joins, or "".
+	Group cairn.GroupID `since:"8"`
 }
 
 // UpdateShare renames a share and changes its description and metadata. A nil field is left
@@ -110,7 +112,14 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	} else {
 		tx.emitEvent("share.creating", row.Project, row.Ref(), row.Name, row.Size, tx.poolLabel(pool))
 	}
-	return string(row.ID), nil
+	if c.Group == "" {
+		return string(row.ID), nil
+	}
+	group := tx.Group(c.Group)
+	if group == nil {
+		return "", notFoundError(cairn.KindGroup, c.Group)
+	}
+	return string(row.ID), tx.addSharesToGroup(group, []cairn.ShareID{row.ID})
 }
 
 // validate checks the fields of the command that do not depend on existing shares or pools.
@@ -199,6 +208,8 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 		return mismatchError("number of replicas", replicas, len(c.Replicas))
 	case active.Want.Adopt != c.Adopt:
 		return mismatchError("managed object", quoted(active.Want.Adopt), quoted(c.Adopt))
+	case c.Group != "" && old.Group != c.Group:
+		return mismatchError("group", quoted(old.Group), quoted(c.Group))
 	case !maps.Equal(old.Metadata, s.Metadata):
 		return wrapf(cairn.ErrExists, "%s: exists with other metadata", old.Ref())
 	}

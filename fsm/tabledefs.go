@@ -36,6 +36,7 @@ const (
 	TableAddresses      Table = "addresses"
 	TableGroups         Table = "groups"
 	TableGroupSnapshots Table = "groupsnapshots"
+	TableGroupTypes     Table = "grouptypes"
 	TableMoves          Table = "moves"
 	TableFailures       Table = "failures"
 	TableEvents         Table = "events"
@@ -75,6 +76,7 @@ type shareTables struct {
 	groupSnapshots *table[cairn.GroupSnapshot]
 	moves          *table[cairn.Move]
 	failures       *table[cairn.LoopFailure]
+	groupTypes     *table[cairn.GroupType]
 }
 
 // historyTables holds the tables of events, past requests and ended tasks.
@@ -258,6 +260,7 @@ func newShareTables() shareTables {
 			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
 			withOwnCharge(func(v *View) *table[cairn.GroupSnapshot] { return v.groupSnapshots }, chargeOfGroupSnapshot).
 			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+		groupTypes: newGroupTypeTable(),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
 			func(m *cairn.Move) string { return ownerKey(m.ID) }).withCharges(chargesAffectedByMove),
@@ -321,6 +324,7 @@ func (v *View) tables() []anyTable {
 		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.limits, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
 		v.events, v.requests, v.horizons, v.running, v.ended,
+		v.groupTypes,
 	}
 }
 
@@ -336,6 +340,7 @@ func (v *View) clone(mode cloneMode) *View {
 		shareTables: shareTables{
 			v.shares.clone(mode), v.replicas.clone(mode), v.snapshots.clone(mode), v.instances.clone(mode), v.origins.clone(mode), v.rules.clone(mode), v.tasks.clone(mode), v.running.clone(mode),
 			v.addresses.clone(mode), v.groups.clone(mode), v.groupSnapshots.clone(mode), v.moves.clone(mode), v.failures.clone(mode),
+			v.groupTypes.clone(mode),
 		},
 		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
 	}

@@ -245,6 +245,9 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 	if users > 0 {
 		return "", wrapf(cairn.ErrInUse, "type %s: %s", c.Name, plural(users, "share has it", "shares have it"))
 	}
+	if err := tx.checkTypeNotInGroups(old); err != nil {
+		return "", err
+	}
 	row := *old
 	row.Retired = true
 	tx.removeLimits(func(s cairn.QuotaScope) bool { return s.Type == old.ID() })

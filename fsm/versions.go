@@ -38,6 +38,7 @@ const (
 	recoveryVersion = 7
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
+	GroupTypesVersion              = 8 // groups may have a type, and a share can join a group when it is created
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
 	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
@@ -82,6 +83,8 @@ func Version(c Command) uint32 {
 		introduced = 8
 	case OpSetLimits:
 		introduced = 8
+	case OpCreateGroupType, OpUpdateGroupType, OpDeleteGroupType, OpUpdateGroupSnapshot:
+		introduced = GroupTypesVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -20,6 +20,7 @@ type Creation struct {
 	Replicas int
 	Address  string // service address of the share, or ""
 
+	Group     cairn.GroupID // the group that the share joins, or ""
 	Zone      string
 	Near, Far []string // affinity and anti-affinity: IDs or names of shares
 
@@ -72,7 +73,7 @@ func (c *Creation) ReplayCommand() fsm.Command {
 }
 
 func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Command {
-	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found}
+	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found, Group: c.Group}
 	for _, pool := range pools {
 		id := uuid.Must(uuid.NewV7()).String()
 		if c.Found.Epoch > 0 {
@@ -97,7 +98,11 @@ func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Com
 // existing share.
 func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command, error) {
 	share := c.Share
-	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (c.Zone != "" || len(c.Near)+len(c.Far) > 0)
+	zone, group := c.Zone, v.Group(c.Group)
+	if group != nil {
+		zone = cmp.Or(zone, group.Zone)
+	}
+	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (zone != "" || len(c.Near)+len(c.Far) > 0)
 	c.From = ""
 	origin, err := c.inheritFromSource(v, &share, names)
 	if err != nil {
@@ -129,7 +134,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if c.Exists = old != nil; c.Exists {
 		return c.buildCommand(share, make([]cairn.PoolID, c.Replicas)), nil
 	}
-	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: c.Zone}
+	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: zone}
 	if c.Adopt != "" {
 		pool, err := names.FindPool(v, c.Pool)
 		if err != nil {
@@ -147,6 +152,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
 	case c.Source != "":
 		pools, c.From, err = set.placeClone(req, v, cairn.SnapshotID(c.Source))
+	case group != nil:
+		pools, err = set.placeMember(req, v, group)
 	default:
 		pools, err = set.placeAllReplicas(req)
 	}

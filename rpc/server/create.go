@@ -16,6 +16,7 @@ import (
 type creation struct {
 	placement.Creation
 	caller *caller
+	group  string // ID or name of the group that the share joins, or ""
 }
 
 // CreateShare places and creates a share or volume.
@@ -53,7 +54,7 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 	c.Share = cairn.Share{
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 	}
-	c.Protocol = req.GetProtocol()
+	c.Protocol, c.group = req.GetProtocol(), req.GetGroup()
 	return c, c.validateAndAssignID(project)
 }
 
@@ -149,6 +150,13 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 var errNeedsCurrentState = errors.New("the node's local state may be stale")
 
 func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) {
+	if c.group != "" {
+		g, err := c.caller.findGroup(v, c.group, string(c.Share.Project))
+		if err != nil {
+			return nil, err
+		}
+		c.Group = g.ID
+	}
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	return planner.Create(v, &c.Creation, c)
 }

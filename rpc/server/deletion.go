@@ -32,7 +32,7 @@ func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareReque
 			if err != nil {
 				return nil, err
 			}
-			return &fsm.DeleteShare{ID: share.ID, Snapshots: req.GetSnapshots(), Recycle: shouldUseRecycleBin(v, req.GetNow())}, nil
+			return &fsm.DeleteShare{ID: share.ID, Snapshots: req.GetSnapshots(), Recycle: shouldUseRecycleBin(v, req.GetNow()), LeaveGroup: req.GetLeaveGroup() && share.Group != ""}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.DeleteShare{ID: cairn.ShareID(id)} },
 	})

@@ -29,6 +29,11 @@ func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.Crea
 			if err != nil {
 				return nil, err
 			}
+			source := v.Group(groupSnap.Group)
+			row.Type, row.ShareTypes, row.Zone = source.Type, source.ShareTypes, source.Zone
+			if err := s.restrictGroup(v, callerOf(ctx), req, &row); err != nil {
+				return nil, err
+			}
 			c := &fsm.CreateGroupFrom{Group: row, Snapshot: groupSnap.ID}
 			// If the group name is taken, skip placing the member shares. The state machine decides
 			// whether the request is a duplicate.
@@ -66,7 +71,7 @@ func (s *groupService) planMemberShareClone(ctx context.Context, v *fsm.View, id
 	if snap == nil {
 		return nil, fmt.Errorf("snapshot %s: the snapshot of a member was lost: %w", id, cairn.ErrPrecondition)
 	}
-	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1}}
+	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1, Zone: group.Zone}}
 	c.Share.Name = group.Name + "-" + v.Share(snap.Share).Name
 	if err := c.validateAndAssignID(string(group.Project)); err != nil {
 		return nil, err

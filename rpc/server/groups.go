@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -73,11 +74,24 @@ func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 		Id: string(g.ID), Project: string(g.Project), Name: g.Name, Description: g.Description, Metadata: g.Metadata, CreatedAt: formatTimestamp(g.CreatedAt),
 		Failover: cmp.Or(string(g.Failover), failoverNewest),
 	}
+	out.Status, out.Zone, out.ShareTypes = string(cairn.StatusAvailable), g.Zone, convertStrings[string](v.MemberTypes(g))
+	if t := v.GroupType(g.Type); t != nil {
+		out.TypeId, out.Format = string(t.ID), string(t.Format)
+	}
+	if pool := placement.GroupPool(v, g); pool != nil {
+		node := v.Node(pool.Node)
+		out.Pool = &pb.GroupPool{Node: node.Name, Pool: pool.Name, Zone: node.Zone}
+	}
 	slices.SortFunc(members, func(a, b *cairn.Share) int { return cmp.Compare(a.ID, b.ID) })
 	for _, s := range slices.CompactFunc(members, func(a, b *cairn.Share) bool { return a.ID == b.ID }) {
 		out.Members = append(out.Members, &pb.GroupMember{
 			Share: string(s.ID), Name: s.Ref().String(), Status: cairn.ManilaStatus(s, v.Task(s.ID)), Fault: faultPB(s.Fault),
+			TypeId: string(v.Type(s.Type).ID()),
 		})
+		// One command creates a group from a snapshot and its members, so they have the same time.
+		if s.Status == cairn.StatusCreating && s.Source != "" && s.CreatedAt == g.CreatedAt {
+			out.Status = string(cairn.StatusCreating)
+		}
 	}
 	return out
 }
@@ -116,6 +130,9 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
+			if err := s.restrictGroup(v, caller, req, &row); err != nil {
+				return nil, err
+			}
 			members, err = caller.findMemberShares(v, req.GetMembers(), string(project))
 			return &fsm.CreateGroup{Group: row, Members: shareIDs(members)}, err
 		},

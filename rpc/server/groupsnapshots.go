@@ -50,6 +50,9 @@ func (c *caller) findPendingMemberSnapshot(v *fsm.View, text, group, project str
 		}
 		first = cmp.Or(first, snap)
 	}
+	if first == nil && groupSnap.Fault.Healthy() {
+		return nil, fmt.Errorf("%s: has no members: %w", v.GroupSnapshotRef(groupSnap), cairn.ErrPrecondition)
+	}
 	if first == nil {
 		return nil, fmt.Errorf("%s: failed and was not kept: %s: %w", v.GroupSnapshotRef(groupSnap), groupSnap.Fault.Message, cairn.ErrPrecondition)
 	}
@@ -71,6 +74,7 @@ func groupSnapshotPB(v *fsm.View, s *cairn.GroupSnapshot) *pb.GroupSnapshot {
 		member := &pb.GroupSnapshotMember{Snapshot: string(id)}
 		if snap := v.Snapshot(id); snap != nil && snap.GroupSnapshot == s.ID {
 			member.Name, member.Status, member.Size = v.Share(snap.Share).Ref().String(), string(snap.Status), snap.Size
+			member.Share, member.Protocol = string(snap.Share), string(v.Share(snap.Share).Protocol)
 			out.Fault = cmp.Or(out.GetFault(), faultPB(snap.Fault))
 		} else if s.State == cairn.GroupSnapshotAvailable {
 			out.Fault = faultPB(cairn.Fault{Code: cairn.FaultMissing, Message: "the snapshot of a member was lost"})
@@ -182,6 +186,31 @@ func groupSnapshotsOf(v *fsm.View, groups iter.Seq[*cairn.Group]) iter.Seq[*cair
 			}
 		}
 	}
+}
+
+// UpdateGroupSnapshot changes the display name and description of a group snapshot.
+func (s *groupService) UpdateGroupSnapshot(ctx context.Context, req *pb.UpdateGroupSnapshotRequest) (*pb.UpdateGroupSnapshotResponse, error) {
+	if err := checkDescription(req.GetDescription()); err != nil {
+		return nil, err
+	}
+	command := func(id string) fsm.Command {
+		return &fsm.UpdateGroupSnapshot{ID: cairn.GroupSnapshotID(id), DisplayName: req.DisplayName, Description: req.Description}
+	}
+	out, err := s.commitMutation(ctx, change{mutation: req.GetMutation(), replay: command, build: func(v *fsm.View) (fsm.Command, error) {
+		groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
+		if err != nil {
+			return nil, err
+		}
+		return command(string(groupSnap.ID)), nil
+	}})
+	if err != nil {
+		return nil, err
+	}
+	groupSnap := out.view.GroupSnapshot(cairn.GroupSnapshotID(out.id))
+	if groupSnap == nil {
+		return nil, objectDeletedError(cairn.KindGroupSnapshot, out.id)
+	}
+	return &pb.UpdateGroupSnapshotResponse{Snapshot: groupSnapshotPB(out.view, groupSnap)}, nil
 }
 
 // DeleteGroupSnapshot deletes a group snapshot and its member snapshots.

@@ -102,9 +102,16 @@ var methods = map[string]methodPolicy{
 	pb.GroupService_CreateGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_GetGroupSnapshot_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
 	pb.GroupService_ListGroupSnapshots_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.GroupService_UpdateGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_DeleteGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_RevertGroup_FullMethodName:         {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_PromoteGroup_FullMethodName:        {cairn.UserOperator, scopeProject, leaderChange},
+
+	pb.GroupTypeService_CreateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.GroupTypeService_GetGroupType_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.GroupTypeService_ListGroupTypes_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
 	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.BackupService_ListBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, localRead},

@@ -257,6 +257,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterReplicaServiceServer(g, &replicaService{Server: s})
 	pb.RegisterSnapshotServiceServer(g, &snapshotService{Server: s})
 	pb.RegisterGroupServiceServer(g, &groupService{Server: s})
+	pb.RegisterGroupTypeServiceServer(g, &groupTypeService{Server: s})
 	pb.RegisterBackupServiceServer(g, &backupService{Server: s})
 	pb.RegisterAccessServiceServer(g, &accessService{Server: s})
 	pb.RegisterTaskServiceServer(g, &taskService{Server: s})

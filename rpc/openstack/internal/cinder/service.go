@@ -23,6 +23,9 @@ func New(host rest.Host) *rest.Service {
 			backendRoutes(),
 			extensionRoutes(),
 			quotaRoutes(),
+			groupTypeRoutes(),
+			groupRoutes(),
+			groupSnapshotRoutes(),
 		),
 	}
 }

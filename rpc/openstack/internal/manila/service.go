@@ -25,6 +25,9 @@ func New(host rest.Host) *rest.Service {
 			backendRoutes(),
 			quotaRoutes(),
 			shareRoutes(),
+			groupTypeRoutes(),
+			groupRoutes(),
+			groupSnapshotRoutes(),
 		),
 	}
 }

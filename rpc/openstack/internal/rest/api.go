@@ -25,6 +25,7 @@ type API struct {
 	Cluster     pb.ClusterServiceClient
 	Events      pb.EventServiceClient
 	Groups      pb.GroupServiceClient
+	GroupTypes  pb.GroupTypeServiceClient
 	Nodes       pb.NodeServiceClient
 	Pools       pb.PoolServiceClient
 	Quotas      pb.QuotaServiceClient
@@ -40,7 +41,7 @@ func newAPI(conn grpc.ClientConnInterface) API {
 	c := retryingConn{conn}
 	return API{
 		c, pb.NewAccessServiceClient(c), pb.NewAnnotationServiceClient(c), pb.NewBackupServiceClient(c), pb.NewClusterServiceClient(c),
-		pb.NewEventServiceClient(c), pb.NewGroupServiceClient(c), pb.NewNodeServiceClient(c), pb.NewPoolServiceClient(c),
+		pb.NewEventServiceClient(c), pb.NewGroupServiceClient(c), pb.NewGroupTypeServiceClient(c), pb.NewNodeServiceClient(c), pb.NewPoolServiceClient(c),
 		pb.NewQuotaServiceClient(c), pb.NewReplicaServiceClient(c), pb.NewShareServiceClient(c), pb.NewSnapshotServiceClient(c),
 		pb.NewTaskServiceClient(c), pb.NewTypeServiceClient(c), pb.NewVolumeServiceClient(c),
 	}

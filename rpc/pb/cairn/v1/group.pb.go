@@ -46,7 +46,19 @@ type Group struct {
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
 	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The user who created it; empty if the cluster or an earlier version did.
-	Creator       string `protobuf:"bytes,11,opt,name=creator,proto3" json:"creator,omitempty"`
+	Creator string `protobuf:"bytes,11,opt,name=creator,proto3" json:"creator,omitempty"`
+	// ID of the group type; empty if the group has none.
+	TypeId string `protobuf:"bytes,12,opt,name=type_id,json=typeId,proto3" json:"type_id,omitempty"`
+	// Format of the group type: files or block. A group without a type has none, and accepts both.
+	Format string `protobuf:"bytes,13,opt,name=format,proto3" json:"format,omitempty"`
+	// IDs of the types that members may have; empty if they may have any.
+	ShareTypes []string `protobuf:"bytes,14,rep,name=share_types,json=shareTypes,proto3" json:"share_types,omitempty"`
+	// The zone in which a share must be active to join; empty for any.
+	Zone string `protobuf:"bytes,15,opt,name=zone,proto3" json:"zone,omitempty"`
+	// The pool that new members prefer; absent if there is none.
+	Pool *GroupPool `protobuf:"bytes,16,opt,name=pool,proto3" json:"pool,omitempty"`
+	// creating while its members are being created from a group snapshot, and otherwise available.
+	Status        string `protobuf:"bytes,17,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -158,6 +170,112 @@ func (x *Group) GetCreator() string {
 	return ""
 }
 
+func (x *Group) GetTypeId() string {
+	if x != nil {
+		return x.TypeId
+	}
+	return ""
+}
+
+func (x *Group) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
+func (x *Group) GetShareTypes() []string {
+	if x != nil {
+		return x.ShareTypes
+	}
+	return nil
+}
+
+func (x *Group) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *Group) GetPool() *GroupPool {
+	if x != nil {
+		return x.Pool
+	}
+	return nil
+}
+
+func (x *Group) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+// GroupPool is the pool of a group's oldest member. An empty group with a type has one too.
+type GroupPool struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the node.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Name of the pool.
+	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
+	// Zone of the node.
+	Zone          string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupPool) Reset() {
+	*x = GroupPool{}
+	mi := &file_cairn_v1_group_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupPool) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupPool) ProtoMessage() {}
+
+func (x *GroupPool) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_group_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupPool.ProtoReflect.Descriptor instead.
+func (*GroupPool) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *GroupPool) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *GroupPool) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *GroupPool) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
 // GroupMember is a share or volume of a group. Each is in one group at most.
 type GroupMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -168,14 +286,16 @@ type GroupMember struct {
 	// The status that Manila would show, as in Share.
 	Status string `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// The current fault; absent if healthy.
-	Fault         *Fault `protobuf:"bytes,4,opt,name=fault,proto3" json:"fault,omitempty"`
+	Fault *Fault `protobuf:"bytes,4,opt,name=fault,proto3" json:"fault,omitempty"`
+	// ID of the share's type.
+	TypeId        string `protobuf:"bytes,5,opt,name=type_id,json=typeId,proto3" json:"type_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_cairn_v1_group_proto_msgTypes[1]
+	mi := &file_cairn_v1_group_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -187,7 +307,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[1]
+	mi := &file_cairn_v1_group_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -200,7 +320,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{1}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GroupMember) GetShare() string {
@@ -231,6 +351,13 @@ func (x *GroupMember) GetFault() *Fault {
 	return nil
 }
 
+func (x *GroupMember) GetTypeId() string {
+	if x != nil {
+		return x.TypeId
+	}
+	return ""
+}
+
 // CreateGroupRequest describes the new group.
 type CreateGroupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -252,14 +379,22 @@ type CreateGroupRequest struct {
 	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
 	DisplayName *string `protobuf:"bytes,8,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
-	Annotations   map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// ID or name of a group type. A group from a snapshot inherits this field and the next two from
+	// the snapshot's group, unless they are set.
+	Type string `protobuf:"bytes,10,opt,name=type,proto3" json:"type,omitempty"`
+	// IDs or names of the types that members may have: some of those that the group type allows.
+	// Empty selects all of those.
+	ShareTypes []string `protobuf:"bytes,11,rep,name=share_types,json=shareTypes,proto3" json:"share_types,omitempty"`
+	// The zone in which a share must be active to join. It needs a group type.
+	Zone          string `protobuf:"bytes,12,opt,name=zone,proto3" json:"zone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateGroupRequest) Reset() {
 	*x = CreateGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[2]
+	mi := &file_cairn_v1_group_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +406,7 @@ func (x *CreateGroupRequest) String() string {
 func (*CreateGroupRequest) ProtoMessage() {}
 
 func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[2]
+	mi := &file_cairn_v1_group_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +419,7 @@ func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupRequest.ProtoReflect.Descriptor instead.
 func (*CreateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateGroupRequest) GetMutation() *Mutation {
@@ -350,6 +485,27 @@ func (x *CreateGroupRequest) GetAnnotations() map[string]string {
 	return nil
 }
 
+func (x *CreateGroupRequest) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *CreateGroupRequest) GetShareTypes() []string {
+	if x != nil {
+		return x.ShareTypes
+	}
+	return nil
+}
+
+func (x *CreateGroupRequest) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
 // CreateGroupResponse holds the group. Members that are created from a snapshot are most likely
 // still "creating".
 type CreateGroupResponse struct {
@@ -367,7 +523,7 @@ type CreateGroupResponse struct {
 
 func (x *CreateGroupResponse) Reset() {
 	*x = CreateGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[3]
+	mi := &file_cairn_v1_group_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +535,7 @@ func (x *CreateGroupResponse) String() string {
 func (*CreateGroupResponse) ProtoMessage() {}
 
 func (x *CreateGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[3]
+	mi := &file_cairn_v1_group_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +548,7 @@ func (x *CreateGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupResponse.ProtoReflect.Descriptor instead.
 func (*CreateGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateGroupResponse) GetGroup() *Group {
@@ -431,7 +587,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[4]
+	mi := &file_cairn_v1_group_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -443,7 +599,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[4]
+	mi := &file_cairn_v1_group_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -456,7 +612,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetGroupRequest) GetGroup() string {
@@ -491,7 +647,7 @@ type GetGroupResponse struct {
 
 func (x *GetGroupResponse) Reset() {
 	*x = GetGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[5]
+	mi := &file_cairn_v1_group_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +659,7 @@ func (x *GetGroupResponse) String() string {
 func (*GetGroupResponse) ProtoMessage() {}
 
 func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[5]
+	mi := &file_cairn_v1_group_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +672,7 @@ func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupResponse.ProtoReflect.Descriptor instead.
 func (*GetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetGroupResponse) GetGroup() *Group {
@@ -543,7 +699,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[6]
+	mi := &file_cairn_v1_group_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +711,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[6]
+	mi := &file_cairn_v1_group_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +724,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListGroupsRequest) GetProject() string {
@@ -612,7 +768,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[7]
+	mi := &file_cairn_v1_group_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +780,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[7]
+	mi := &file_cairn_v1_group_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +793,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -685,7 +841,7 @@ type UpdateGroupRequest struct {
 
 func (x *UpdateGroupRequest) Reset() {
 	*x = UpdateGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[8]
+	mi := &file_cairn_v1_group_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -697,7 +853,7 @@ func (x *UpdateGroupRequest) String() string {
 func (*UpdateGroupRequest) ProtoMessage() {}
 
 func (x *UpdateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[8]
+	mi := &file_cairn_v1_group_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -710,7 +866,7 @@ func (x *UpdateGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateGroupRequest.ProtoReflect.Descriptor instead.
 func (*UpdateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UpdateGroupRequest) GetMutation() *Mutation {
@@ -801,7 +957,7 @@ type UpdateGroupResponse struct {
 
 func (x *UpdateGroupResponse) Reset() {
 	*x = UpdateGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[9]
+	mi := &file_cairn_v1_group_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +969,7 @@ func (x *UpdateGroupResponse) String() string {
 func (*UpdateGroupResponse) ProtoMessage() {}
 
 func (x *UpdateGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[9]
+	mi := &file_cairn_v1_group_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +982,7 @@ func (x *UpdateGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateGroupResponse.ProtoReflect.Descriptor instead.
 func (*UpdateGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UpdateGroupResponse) GetGroup() *Group {
@@ -855,7 +1011,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[10]
+	mi := &file_cairn_v1_group_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +1023,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[10]
+	mi := &file_cairn_v1_group_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +1036,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeleteGroupRequest) GetMutation() *Mutation {
@@ -936,7 +1092,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[11]
+	mi := &file_cairn_v1_group_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1104,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[11]
+	mi := &file_cairn_v1_group_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1117,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteGroupResponse) GetId() string {
@@ -1032,7 +1188,7 @@ type GroupSnapshot struct {
 
 func (x *GroupSnapshot) Reset() {
 	*x = GroupSnapshot{}
-	mi := &file_cairn_v1_group_proto_msgTypes[12]
+	mi := &file_cairn_v1_group_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1200,7 @@ func (x *GroupSnapshot) String() string {
 func (*GroupSnapshot) ProtoMessage() {}
 
 func (x *GroupSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[12]
+	mi := &file_cairn_v1_group_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1213,7 @@ func (x *GroupSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSnapshot.ProtoReflect.Descriptor instead.
 func (*GroupSnapshot) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GroupSnapshot) GetId() string {
@@ -1175,14 +1331,18 @@ type GroupSnapshotMember struct {
 	// creating, available or deleting; empty if it is lost.
 	Status string `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// Size of the share in bytes when the snapshot was taken.
-	Size          int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	// ID of the share; empty if the snapshot is lost.
+	Share string `protobuf:"bytes,5,opt,name=share,proto3" json:"share,omitempty"`
+	// Protocol of the share; empty if the snapshot is lost.
+	Protocol      string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupSnapshotMember) Reset() {
 	*x = GroupSnapshotMember{}
-	mi := &file_cairn_v1_group_proto_msgTypes[13]
+	mi := &file_cairn_v1_group_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1354,7 @@ func (x *GroupSnapshotMember) String() string {
 func (*GroupSnapshotMember) ProtoMessage() {}
 
 func (x *GroupSnapshotMember) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[13]
+	mi := &file_cairn_v1_group_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1367,7 @@ func (x *GroupSnapshotMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSnapshotMember.ProtoReflect.Descriptor instead.
 func (*GroupSnapshotMember) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GroupSnapshotMember) GetSnapshot() string {
@@ -1238,6 +1398,20 @@ func (x *GroupSnapshotMember) GetSize() int64 {
 	return 0
 }
 
+func (x *GroupSnapshotMember) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *GroupSnapshotMember) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
 // CreateGroupSnapshotRequest names the group and the new snapshot.
 type CreateGroupSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1264,7 +1438,7 @@ type CreateGroupSnapshotRequest struct {
 
 func (x *CreateGroupSnapshotRequest) Reset() {
 	*x = CreateGroupSnapshotRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[14]
+	mi := &file_cairn_v1_group_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1450,7 @@ func (x *CreateGroupSnapshotRequest) String() string {
 func (*CreateGroupSnapshotRequest) ProtoMessage() {}
 
 func (x *CreateGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[14]
+	mi := &file_cairn_v1_group_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1463,7 @@ func (x *CreateGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CreateGroupSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CreateGroupSnapshotRequest) GetMutation() *Mutation {
@@ -1363,7 +1537,7 @@ type CreateGroupSnapshotResponse struct {
 
 func (x *CreateGroupSnapshotResponse) Reset() {
 	*x = CreateGroupSnapshotResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[15]
+	mi := &file_cairn_v1_group_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1549,7 @@ func (x *CreateGroupSnapshotResponse) String() string {
 func (*CreateGroupSnapshotResponse) ProtoMessage() {}
 
 func (x *CreateGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[15]
+	mi := &file_cairn_v1_group_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1562,7 @@ func (x *CreateGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*CreateGroupSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CreateGroupSnapshotResponse) GetSnapshot() *GroupSnapshot {
@@ -1429,7 +1603,7 @@ type GetGroupSnapshotRequest struct {
 
 func (x *GetGroupSnapshotRequest) Reset() {
 	*x = GetGroupSnapshotRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[16]
+	mi := &file_cairn_v1_group_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1441,7 +1615,7 @@ func (x *GetGroupSnapshotRequest) String() string {
 func (*GetGroupSnapshotRequest) ProtoMessage() {}
 
 func (x *GetGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[16]
+	mi := &file_cairn_v1_group_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1454,7 +1628,7 @@ func (x *GetGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetGroupSnapshotRequest) GetSnapshot() string {
@@ -1496,7 +1670,7 @@ type GetGroupSnapshotResponse struct {
 
 func (x *GetGroupSnapshotResponse) Reset() {
 	*x = GetGroupSnapshotResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[17]
+	mi := &file_cairn_v1_group_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1682,7 @@ func (x *GetGroupSnapshotResponse) String() string {
 func (*GetGroupSnapshotResponse) ProtoMessage() {}
 
 func (x *GetGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[17]
+	mi := &file_cairn_v1_group_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1695,7 @@ func (x *GetGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*GetGroupSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetGroupSnapshotResponse) GetSnapshot() *GroupSnapshot {
@@ -1550,7 +1724,7 @@ type ListGroupSnapshotsRequest struct {
 
 func (x *ListGroupSnapshotsRequest) Reset() {
 	*x = ListGroupSnapshotsRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[18]
+	mi := &file_cairn_v1_group_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1736,7 @@ func (x *ListGroupSnapshotsRequest) String() string {
 func (*ListGroupSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListGroupSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[18]
+	mi := &file_cairn_v1_group_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1749,7 @@ func (x *ListGroupSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListGroupSnapshotsRequest) GetGroup() string {
@@ -1626,7 +1800,7 @@ type ListGroupSnapshotsResponse struct {
 
 func (x *ListGroupSnapshotsResponse) Reset() {
 	*x = ListGroupSnapshotsResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[19]
+	mi := &file_cairn_v1_group_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +1812,7 @@ func (x *ListGroupSnapshotsResponse) String() string {
 func (*ListGroupSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListGroupSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[19]
+	mi := &file_cairn_v1_group_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +1825,7 @@ func (x *ListGroupSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListGroupSnapshotsResponse) GetSnapshots() []*GroupSnapshot {
@@ -1666,6 +1840,143 @@ func (x *ListGroupSnapshotsResponse) GetNextPageToken() string {
 		return x.NextPageToken
 	}
 	return ""
+}
+
+// UpdateGroupSnapshotRequest names a snapshot of a group, and the changes.
+type UpdateGroupSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the group snapshot, or its name together with group.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the group. Required if snapshot is a name.
+	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// New display name, if set.
+	DisplayName *string `protobuf:"bytes,5,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
+	// New description, if set.
+	Description   *string `protobuf:"bytes,6,opt,name=description,proto3,oneof" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateGroupSnapshotRequest) Reset() {
+	*x = UpdateGroupSnapshotRequest{}
+	mi := &file_cairn_v1_group_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateGroupSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateGroupSnapshotRequest) ProtoMessage() {}
+
+func (x *UpdateGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_group_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateGroupSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*UpdateGroupSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *UpdateGroupSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *UpdateGroupSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *UpdateGroupSnapshotRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *UpdateGroupSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *UpdateGroupSnapshotRequest) GetDisplayName() string {
+	if x != nil && x.DisplayName != nil {
+		return *x.DisplayName
+	}
+	return ""
+}
+
+func (x *UpdateGroupSnapshotRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+// UpdateGroupSnapshotResponse holds the snapshot.
+type UpdateGroupSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The changed snapshot. In a dry run, it is unchanged.
+	Snapshot      *GroupSnapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateGroupSnapshotResponse) Reset() {
+	*x = UpdateGroupSnapshotResponse{}
+	mi := &file_cairn_v1_group_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateGroupSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateGroupSnapshotResponse) ProtoMessage() {}
+
+func (x *UpdateGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_group_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateGroupSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*UpdateGroupSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *UpdateGroupSnapshotResponse) GetSnapshot() *GroupSnapshot {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
 }
 
 // DeleteGroupSnapshotRequest names the snapshot to delete.
@@ -1685,7 +1996,7 @@ type DeleteGroupSnapshotRequest struct {
 
 func (x *DeleteGroupSnapshotRequest) Reset() {
 	*x = DeleteGroupSnapshotRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[20]
+	mi := &file_cairn_v1_group_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +2008,7 @@ func (x *DeleteGroupSnapshotRequest) String() string {
 func (*DeleteGroupSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[20]
+	mi := &file_cairn_v1_group_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +2021,7 @@ func (x *DeleteGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteGroupSnapshotRequest) GetMutation() *Mutation {
@@ -1759,7 +2070,7 @@ type DeleteGroupSnapshotResponse struct {
 
 func (x *DeleteGroupSnapshotResponse) Reset() {
 	*x = DeleteGroupSnapshotResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[21]
+	mi := &file_cairn_v1_group_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +2082,7 @@ func (x *DeleteGroupSnapshotResponse) String() string {
 func (*DeleteGroupSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[21]
+	mi := &file_cairn_v1_group_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +2095,7 @@ func (x *DeleteGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteGroupSnapshotResponse) GetId() string {
@@ -1835,7 +2146,7 @@ type RevertGroupRequest struct {
 
 func (x *RevertGroupRequest) Reset() {
 	*x = RevertGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[22]
+	mi := &file_cairn_v1_group_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +2158,7 @@ func (x *RevertGroupRequest) String() string {
 func (*RevertGroupRequest) ProtoMessage() {}
 
 func (x *RevertGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[22]
+	mi := &file_cairn_v1_group_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +2171,7 @@ func (x *RevertGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertGroupRequest.ProtoReflect.Descriptor instead.
 func (*RevertGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RevertGroupRequest) GetMutation() *Mutation {
@@ -1913,7 +2224,7 @@ type RevertGroupResponse struct {
 
 func (x *RevertGroupResponse) Reset() {
 	*x = RevertGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[23]
+	mi := &file_cairn_v1_group_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +2236,7 @@ func (x *RevertGroupResponse) String() string {
 func (*RevertGroupResponse) ProtoMessage() {}
 
 func (x *RevertGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[23]
+	mi := &file_cairn_v1_group_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +2249,7 @@ func (x *RevertGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertGroupResponse.ProtoReflect.Descriptor instead.
 func (*RevertGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RevertGroupResponse) GetGroup() *Group {
@@ -1980,7 +2291,7 @@ type PromoteGroupRequest struct {
 
 func (x *PromoteGroupRequest) Reset() {
 	*x = PromoteGroupRequest{}
-	mi := &file_cairn_v1_group_proto_msgTypes[24]
+	mi := &file_cairn_v1_group_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2303,7 @@ func (x *PromoteGroupRequest) String() string {
 func (*PromoteGroupRequest) ProtoMessage() {}
 
 func (x *PromoteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[24]
+	mi := &file_cairn_v1_group_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2316,7 @@ func (x *PromoteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteGroupRequest.ProtoReflect.Descriptor instead.
 func (*PromoteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PromoteGroupRequest) GetMutation() *Mutation {
@@ -2053,7 +2364,7 @@ type PromoteGroupResponse struct {
 
 func (x *PromoteGroupResponse) Reset() {
 	*x = PromoteGroupResponse{}
-	mi := &file_cairn_v1_group_proto_msgTypes[25]
+	mi := &file_cairn_v1_group_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2065,7 +2376,7 @@ func (x *PromoteGroupResponse) String() string {
 func (*PromoteGroupResponse) ProtoMessage() {}
 
 func (x *PromoteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_group_proto_msgTypes[25]
+	mi := &file_cairn_v1_group_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2078,7 +2389,7 @@ func (x *PromoteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteGroupResponse.ProtoReflect.Descriptor instead.
 func (*PromoteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_group_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PromoteGroupResponse) GetGroup() *Group {
@@ -2113,7 +2424,7 @@ var File_cairn_v1_group_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_group_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/group.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xa2\x04\n" +
+	"\x14cairn/v1/group.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xc9\x05\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2127,19 +2438,31 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\fdisplay_name\x18\t \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12B\n" +
 	"\vannotations\x18\n" +
 	" \x03(\v2 .cairn.v1.Group.AnnotationsEntryR\vannotations\x12\x18\n" +
-	"\acreator\x18\v \x01(\tR\acreator\x1a;\n" +
+	"\acreator\x18\v \x01(\tR\acreator\x12\x17\n" +
+	"\atype_id\x18\f \x01(\tR\x06typeId\x12\x16\n" +
+	"\x06format\x18\r \x01(\tR\x06format\x12\x1f\n" +
+	"\vshare_types\x18\x0e \x03(\tR\n" +
+	"shareTypes\x12\x12\n" +
+	"\x04zone\x18\x0f \x01(\tR\x04zone\x12'\n" +
+	"\x04pool\x18\x10 \x01(\v2\x13.cairn.v1.GroupPoolR\x04pool\x12\x16\n" +
+	"\x06status\x18\x11 \x01(\tR\x06status\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"v\n" +
+	"\r_display_name\"G\n" +
+	"\tGroupPool\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x12\n" +
+	"\x04zone\x18\x03 \x01(\tR\x04zone\"\x8f\x01\n" +
 	"\vGroupMember\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12%\n" +
-	"\x05fault\x18\x04 \x01(\v2\x0f.cairn.v1.FaultR\x05fault\"\xa6\x04\n" +
+	"\x05fault\x18\x04 \x01(\v2\x0f.cairn.v1.FaultR\x05fault\x12\x17\n" +
+	"\atype_id\x18\x05 \x01(\tR\x06typeId\"\xef\x04\n" +
 	"\x12CreateGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2149,7 +2472,12 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\bmetadata\x18\x06 \x03(\v2*.cairn.v1.CreateGroupRequest.MetadataEntryR\bmetadata\x12'\n" +
 	"\x0fsource_snapshot\x18\a \x01(\tR\x0esourceSnapshot\x12&\n" +
 	"\fdisplay_name\x18\b \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
-	"\vannotations\x18\t \x03(\v2-.cairn.v1.CreateGroupRequest.AnnotationsEntryR\vannotations\x1a;\n" +
+	"\vannotations\x18\t \x03(\v2-.cairn.v1.CreateGroupRequest.AnnotationsEntryR\vannotations\x12\x12\n" +
+	"\x04type\x18\n" +
+	" \x01(\tR\x04type\x12\x1f\n" +
+	"\vshare_types\x18\v \x03(\tR\n" +
+	"shareTypes\x12\x12\n" +
+	"\x04zone\x18\f \x01(\tR\x04zone\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -2234,12 +2562,14 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"q\n" +
+	"\r_display_name\"\xa3\x01\n" +
 	"\x13GroupSnapshotMember\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12\x12\n" +
-	"\x04size\x18\x04 \x01(\x03R\x04size\"\x91\x04\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x14\n" +
+	"\x05share\x18\x05 \x01(\tR\x05share\x12\x1a\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"\x91\x04\n" +
 	"\x1aCreateGroupSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -2276,7 +2606,18 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\"{\n" +
 	"\x1aListGroupSnapshotsResponse\x125\n" +
 	"\tsnapshots\x18\x01 \x03(\v2\x17.cairn.v1.GroupSnapshotR\tsnapshots\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x98\x01\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x88\x02\n" +
+	"\x1aUpdateGroupSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12&\n" +
+	"\fdisplay_name\x18\x05 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12%\n" +
+	"\vdescription\x18\x06 \x01(\tH\x01R\vdescription\x88\x01\x01B\x0f\n" +
+	"\r_display_nameB\x0e\n" +
+	"\f_description\"R\n" +
+	"\x1bUpdateGroupSnapshotResponse\x123\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x17.cairn.v1.GroupSnapshotR\bsnapshot\"\x98\x01\n" +
 	"\x1aDeleteGroupSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
@@ -2306,7 +2647,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\tR\amembers\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x9d\a\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x81\b\n" +
 	"\fGroupService\x12J\n" +
 	"\vCreateGroup\x12\x1c.cairn.v1.CreateGroupRequest\x1a\x1d.cairn.v1.CreateGroupResponse\x12A\n" +
 	"\bGetGroup\x12\x19.cairn.v1.GetGroupRequest\x1a\x1a.cairn.v1.GetGroupResponse\x12G\n" +
@@ -2317,6 +2658,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x13CreateGroupSnapshot\x12$.cairn.v1.CreateGroupSnapshotRequest\x1a%.cairn.v1.CreateGroupSnapshotResponse\x12Y\n" +
 	"\x10GetGroupSnapshot\x12!.cairn.v1.GetGroupSnapshotRequest\x1a\".cairn.v1.GetGroupSnapshotResponse\x12_\n" +
 	"\x12ListGroupSnapshots\x12#.cairn.v1.ListGroupSnapshotsRequest\x1a$.cairn.v1.ListGroupSnapshotsResponse\x12b\n" +
+	"\x13UpdateGroupSnapshot\x12$.cairn.v1.UpdateGroupSnapshotRequest\x1a%.cairn.v1.UpdateGroupSnapshotResponse\x12b\n" +
 	"\x13DeleteGroupSnapshot\x12$.cairn.v1.DeleteGroupSnapshotRequest\x1a%.cairn.v1.DeleteGroupSnapshotResponse\x12J\n" +
 	"\vRevertGroup\x12\x1c.cairn.v1.RevertGroupRequest\x1a\x1d.cairn.v1.RevertGroupResponse\x12M\n" +
 	"\fPromoteGroup\x12\x1d.cairn.v1.PromoteGroupRequest\x1a\x1e.cairn.v1.PromoteGroupResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -2333,115 +2675,123 @@ func file_cairn_v1_group_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_group_proto_rawDescData
 }
 
-var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_cairn_v1_group_proto_goTypes = []any{
 	(*Group)(nil),                       // 0: cairn.v1.Group
-	(*GroupMember)(nil),                 // 1: cairn.v1.GroupMember
-	(*CreateGroupRequest)(nil),          // 2: cairn.v1.CreateGroupRequest
-	(*CreateGroupResponse)(nil),         // 3: cairn.v1.CreateGroupResponse
-	(*GetGroupRequest)(nil),             // 4: cairn.v1.GetGroupRequest
-	(*GetGroupResponse)(nil),            // 5: cairn.v1.GetGroupResponse
-	(*ListGroupsRequest)(nil),           // 6: cairn.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),          // 7: cairn.v1.ListGroupsResponse
-	(*UpdateGroupRequest)(nil),          // 8: cairn.v1.UpdateGroupRequest
-	(*UpdateGroupResponse)(nil),         // 9: cairn.v1.UpdateGroupResponse
-	(*DeleteGroupRequest)(nil),          // 10: cairn.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),         // 11: cairn.v1.DeleteGroupResponse
-	(*GroupSnapshot)(nil),               // 12: cairn.v1.GroupSnapshot
-	(*GroupSnapshotMember)(nil),         // 13: cairn.v1.GroupSnapshotMember
-	(*CreateGroupSnapshotRequest)(nil),  // 14: cairn.v1.CreateGroupSnapshotRequest
-	(*CreateGroupSnapshotResponse)(nil), // 15: cairn.v1.CreateGroupSnapshotResponse
-	(*GetGroupSnapshotRequest)(nil),     // 16: cairn.v1.GetGroupSnapshotRequest
-	(*GetGroupSnapshotResponse)(nil),    // 17: cairn.v1.GetGroupSnapshotResponse
-	(*ListGroupSnapshotsRequest)(nil),   // 18: cairn.v1.ListGroupSnapshotsRequest
-	(*ListGroupSnapshotsResponse)(nil),  // 19: cairn.v1.ListGroupSnapshotsResponse
-	(*DeleteGroupSnapshotRequest)(nil),  // 20: cairn.v1.DeleteGroupSnapshotRequest
-	(*DeleteGroupSnapshotResponse)(nil), // 21: cairn.v1.DeleteGroupSnapshotResponse
-	(*RevertGroupRequest)(nil),          // 22: cairn.v1.RevertGroupRequest
-	(*RevertGroupResponse)(nil),         // 23: cairn.v1.RevertGroupResponse
-	(*PromoteGroupRequest)(nil),         // 24: cairn.v1.PromoteGroupRequest
-	(*PromoteGroupResponse)(nil),        // 25: cairn.v1.PromoteGroupResponse
-	nil,                                 // 26: cairn.v1.Group.MetadataEntry
-	nil,                                 // 27: cairn.v1.Group.AnnotationsEntry
-	nil,                                 // 28: cairn.v1.CreateGroupRequest.MetadataEntry
-	nil,                                 // 29: cairn.v1.CreateGroupRequest.AnnotationsEntry
-	nil,                                 // 30: cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	nil,                                 // 31: cairn.v1.GroupSnapshot.MetadataEntry
-	nil,                                 // 32: cairn.v1.GroupSnapshot.AnnotationsEntry
-	nil,                                 // 33: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	nil,                                 // 34: cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
-	(*Fault)(nil),                       // 35: cairn.v1.Fault
-	(*Mutation)(nil),                    // 36: cairn.v1.Mutation
-	(*Task)(nil),                        // 37: cairn.v1.Task
-	(*Read)(nil),                        // 38: cairn.v1.Read
+	(*GroupPool)(nil),                   // 1: cairn.v1.GroupPool
+	(*GroupMember)(nil),                 // 2: cairn.v1.GroupMember
+	(*CreateGroupRequest)(nil),          // 3: cairn.v1.CreateGroupRequest
+	(*CreateGroupResponse)(nil),         // 4: cairn.v1.CreateGroupResponse
+	(*GetGroupRequest)(nil),             // 5: cairn.v1.GetGroupRequest
+	(*GetGroupResponse)(nil),            // 6: cairn.v1.GetGroupResponse
+	(*ListGroupsRequest)(nil),           // 7: cairn.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),          // 8: cairn.v1.ListGroupsResponse
+	(*UpdateGroupRequest)(nil),          // 9: cairn.v1.UpdateGroupRequest
+	(*UpdateGroupResponse)(nil),         // 10: cairn.v1.UpdateGroupResponse
+	(*DeleteGroupRequest)(nil),          // 11: cairn.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),         // 12: cairn.v1.DeleteGroupResponse
+	(*GroupSnapshot)(nil),               // 13: cairn.v1.GroupSnapshot
+	(*GroupSnapshotMember)(nil),         // 14: cairn.v1.GroupSnapshotMember
+	(*CreateGroupSnapshotRequest)(nil),  // 15: cairn.v1.CreateGroupSnapshotRequest
+	(*CreateGroupSnapshotResponse)(nil), // 16: cairn.v1.CreateGroupSnapshotResponse
+	(*GetGroupSnapshotRequest)(nil),     // 17: cairn.v1.GetGroupSnapshotRequest
+	(*GetGroupSnapshotResponse)(nil),    // 18: cairn.v1.GetGroupSnapshotResponse
+	(*ListGroupSnapshotsRequest)(nil),   // 19: cairn.v1.ListGroupSnapshotsRequest
+	(*ListGroupSnapshotsResponse)(nil),  // 20: cairn.v1.ListGroupSnapshotsResponse
+	(*UpdateGroupSnapshotRequest)(nil),  // 21: cairn.v1.UpdateGroupSnapshotRequest
+	(*UpdateGroupSnapshotResponse)(nil), // 22: cairn.v1.UpdateGroupSnapshotResponse
+	(*DeleteGroupSnapshotRequest)(nil),  // 23: cairn.v1.DeleteGroupSnapshotRequest
+	(*DeleteGroupSnapshotResponse)(nil), // 24: cairn.v1.DeleteGroupSnapshotResponse
+	(*RevertGroupRequest)(nil),          // 25: cairn.v1.RevertGroupRequest
+	(*RevertGroupResponse)(nil),         // 26: cairn.v1.RevertGroupResponse
+	(*PromoteGroupRequest)(nil),         // 27: cairn.v1.PromoteGroupRequest
+	(*PromoteGroupResponse)(nil),        // 28: cairn.v1.PromoteGroupResponse
+	nil,                                 // 29: cairn.v1.Group.MetadataEntry
+	nil,                                 // 30: cairn.v1.Group.AnnotationsEntry
+	nil,                                 // 31: cairn.v1.CreateGroupRequest.MetadataEntry
+	nil,                                 // 32: cairn.v1.CreateGroupRequest.AnnotationsEntry
+	nil,                                 // 33: cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	nil,                                 // 34: cairn.v1.GroupSnapshot.MetadataEntry
+	nil,                                 // 35: cairn.v1.GroupSnapshot.AnnotationsEntry
+	nil,                                 // 36: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	nil,                                 // 37: cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 38: cairn.v1.Fault
+	(*Mutation)(nil),                    // 39: cairn.v1.Mutation
+	(*Task)(nil),                        // 40: cairn.v1.Task
+	(*Read)(nil),                        // 41: cairn.v1.Read
 }
 var file_cairn_v1_group_proto_depIdxs = []int32{
-	26, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
-	1,  // 1: cairn.v1.Group.members:type_name -> cairn.v1.GroupMember
-	27, // 2: cairn.v1.Group.annotations:type_name -> cairn.v1.Group.AnnotationsEntry
-	35, // 3: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
-	36, // 4: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 5: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
-	29, // 6: cairn.v1.CreateGroupRequest.annotations:type_name -> cairn.v1.CreateGroupRequest.AnnotationsEntry
-	0,  // 7: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
-	37, // 8: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
-	38, // 9: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
-	0,  // 10: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
-	38, // 11: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
-	0,  // 12: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
-	36, // 13: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	30, // 14: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	0,  // 15: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
-	36, // 16: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	37, // 17: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
-	35, // 18: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
-	31, // 19: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
-	13, // 20: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
-	32, // 21: cairn.v1.GroupSnapshot.annotations:type_name -> cairn.v1.GroupSnapshot.AnnotationsEntry
-	36, // 22: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	33, // 23: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	34, // 24: cairn.v1.CreateGroupSnapshotRequest.annotations:type_name -> cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
-	12, // 25: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	37, // 26: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	38, // 27: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
-	12, // 28: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	38, // 29: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
-	12, // 30: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
-	36, // 31: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	37, // 32: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	36, // 33: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 34: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
-	37, // 35: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
-	36, // 36: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 37: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
-	37, // 38: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
-	2,  // 39: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
-	4,  // 40: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
-	6,  // 41: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
-	8,  // 42: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
-	10, // 43: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
-	14, // 44: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
-	16, // 45: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
-	18, // 46: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
-	20, // 47: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
-	22, // 48: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
-	24, // 49: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
-	3,  // 50: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
-	5,  // 51: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
-	7,  // 52: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
-	9,  // 53: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
-	11, // 54: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
-	15, // 55: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
-	17, // 56: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
-	19, // 57: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
-	21, // 58: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
-	23, // 59: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
-	25, // 60: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
-	50, // [50:61] is the sub-list for method output_type
-	39, // [39:50] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	29, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
+	2,  // 1: cairn.v1.Group.members:type_name -> cairn.v1.GroupMember
+	30, // 2: cairn.v1.Group.annotations:type_name -> cairn.v1.Group.AnnotationsEntry
+	1,  // 3: cairn.v1.Group.pool:type_name -> cairn.v1.GroupPool
+	38, // 4: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
+	39, // 5: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	31, // 6: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
+	32, // 7: cairn.v1.CreateGroupRequest.annotations:type_name -> cairn.v1.CreateGroupRequest.AnnotationsEntry
+	0,  // 8: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
+	40, // 9: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
+	41, // 10: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
+	0,  // 11: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
+	41, // 12: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
+	0,  // 13: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
+	39, // 14: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 15: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	0,  // 16: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
+	39, // 17: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	40, // 18: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
+	38, // 19: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
+	34, // 20: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
+	14, // 21: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
+	35, // 22: cairn.v1.GroupSnapshot.annotations:type_name -> cairn.v1.GroupSnapshot.AnnotationsEntry
+	39, // 23: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 24: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	37, // 25: cairn.v1.CreateGroupSnapshotRequest.annotations:type_name -> cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	13, // 26: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	40, // 27: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	41, // 28: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
+	13, // 29: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	41, // 30: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
+	13, // 31: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
+	39, // 32: cairn.v1.UpdateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 33: cairn.v1.UpdateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	39, // 34: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	40, // 35: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	39, // 36: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 37: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
+	40, // 38: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
+	39, // 39: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 40: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
+	40, // 41: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
+	3,  // 42: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
+	5,  // 43: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
+	7,  // 44: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
+	9,  // 45: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
+	11, // 46: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
+	15, // 47: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
+	17, // 48: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
+	19, // 49: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
+	21, // 50: cairn.v1.GroupService.UpdateGroupSnapshot:input_type -> cairn.v1.UpdateGroupSnapshotRequest
+	23, // 51: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
+	25, // 52: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
+	27, // 53: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
+	4,  // 54: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
+	6,  // 55: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
+	8,  // 56: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
+	10, // 57: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
+	12, // 58: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
+	16, // 59: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
+	18, // 60: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
+	20, // 61: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
+	22, // 62: cairn.v1.GroupService.UpdateGroupSnapshot:output_type -> cairn.v1.UpdateGroupSnapshotResponse
+	24, // 63: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
+	26, // 64: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
+	28, // 65: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
+	54, // [54:66] is the sub-list for method output_type
+	42, // [42:54] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_group_proto_init() }
@@ -2451,17 +2801,18 @@ func file_cairn_v1_group_proto_init() {
 	}
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_group_proto_msgTypes[0].OneofWrappers = []any{}
-	file_cairn_v1_group_proto_msgTypes[2].OneofWrappers = []any{}
-	file_cairn_v1_group_proto_msgTypes[8].OneofWrappers = []any{}
-	file_cairn_v1_group_proto_msgTypes[12].OneofWrappers = []any{}
-	file_cairn_v1_group_proto_msgTypes[14].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[3].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[9].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[13].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[15].OneofWrappers = []any{}
+	file_cairn_v1_group_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_group_proto_rawDesc), len(file_cairn_v1_group_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

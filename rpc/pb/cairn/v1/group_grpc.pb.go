@@ -27,6 +27,7 @@ const (
 	GroupService_CreateGroupSnapshot_FullMethodName = "/cairn.v1.GroupService/CreateGroupSnapshot"
 	GroupService_GetGroupSnapshot_FullMethodName    = "/cairn.v1.GroupService/GetGroupSnapshot"
 	GroupService_ListGroupSnapshots_FullMethodName  = "/cairn.v1.GroupService/ListGroupSnapshots"
+	GroupService_UpdateGroupSnapshot_FullMethodName = "/cairn.v1.GroupService/UpdateGroupSnapshot"
 	GroupService_DeleteGroupSnapshot_FullMethodName = "/cairn.v1.GroupService/DeleteGroupSnapshot"
 	GroupService_RevertGroup_FullMethodName         = "/cairn.v1.GroupService/RevertGroup"
 	GroupService_PromoteGroup_FullMethodName        = "/cairn.v1.GroupService/PromoteGroup"
@@ -60,6 +61,8 @@ type GroupServiceClient interface {
 	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest
 	// first.
 	ListGroupSnapshots(ctx context.Context, in *ListGroupSnapshotsRequest, opts ...grpc.CallOption) (*ListGroupSnapshotsResponse, error)
+	// UpdateGroupSnapshot changes the display name and description of a group snapshot.
+	UpdateGroupSnapshot(ctx context.Context, in *UpdateGroupSnapshotRequest, opts ...grpc.CallOption) (*UpdateGroupSnapshotResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error)
 	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
@@ -157,6 +160,16 @@ func (c *groupServiceClient) ListGroupSnapshots(ctx context.Context, in *ListGro
 	return out, nil
 }
 
+func (c *groupServiceClient) UpdateGroupSnapshot(ctx context.Context, in *UpdateGroupSnapshotRequest, opts ...grpc.CallOption) (*UpdateGroupSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateGroupSnapshotResponse)
+	err := c.cc.Invoke(ctx, GroupService_UpdateGroupSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *groupServiceClient) DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteGroupSnapshotResponse)
@@ -215,6 +228,8 @@ type GroupServiceServer interface {
 	// ListGroupSnapshots returns the snapshots of a group, or of all groups of a project, oldest
 	// first.
 	ListGroupSnapshots(context.Context, *ListGroupSnapshotsRequest) (*ListGroupSnapshotsResponse, error)
+	// UpdateGroupSnapshot changes the display name and description of a group snapshot.
+	UpdateGroupSnapshot(context.Context, *UpdateGroupSnapshotRequest) (*UpdateGroupSnapshotResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error)
 	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
@@ -255,6 +270,9 @@ func (UnimplementedGroupServiceServer) GetGroupSnapshot(context.Context, *GetGro
 }
 func (UnimplementedGroupServiceServer) ListGroupSnapshots(context.Context, *ListGroupSnapshotsRequest) (*ListGroupSnapshotsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListGroupSnapshots not implemented")
+}
+func (UnimplementedGroupServiceServer) UpdateGroupSnapshot(context.Context, *UpdateGroupSnapshotRequest) (*UpdateGroupSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateGroupSnapshot not implemented")
 }
 func (UnimplementedGroupServiceServer) DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroupSnapshot not implemented")
@@ -430,6 +448,24 @@ func _GroupService_ListGroupSnapshots_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _GroupService_UpdateGroupSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateGroupSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupServiceServer).UpdateGroupSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: GroupService_UpdateGroupSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupServiceServer).UpdateGroupSnapshot(ctx, req.(*UpdateGroupSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _GroupService_DeleteGroupSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteGroupSnapshotRequest)
 	if err := dec(in); err != nil {
@@ -522,6 +558,10 @@ var GroupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListGroupSnapshots",
 			Handler:    _GroupService_ListGroupSnapshots_Handler,
+		},
+		{
+			MethodName: "UpdateGroupSnapshot",
+			Handler:    _GroupService_UpdateGroupSnapshot_Handler,
 		},
 		{
 			MethodName: "DeleteGroupSnapshot",

@@ -605,7 +605,7 @@ type CreateShareRequest struct {
 	// Whether users of every project can read the share's record. It grants no access to the data.
 	// Only an operator can set it.
 	Public bool `protobuf:"varint,19,opt,name=public,proto3" json:"public,omitempty"`
-	// ID or name of a group that the share joins.
+	// ID or name of a group that the share joins. If it can, the share uses the pool of the group.
 	Group         string `protobuf:"bytes,20,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1168,7 +1168,9 @@ type DeleteShareRequest struct {
 	Snapshots bool `protobuf:"varint,4,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// Erase the data immediately, so that RestoreShare cannot recover it. This also works for a share
 	// in the recycle bin.
-	Now           bool `protobuf:"varint,5,opt,name=now,proto3" json:"now,omitempty"`
+	Now bool `protobuf:"varint,5,opt,name=now,proto3" json:"now,omitempty"`
+	// Remove the share from its group. Otherwise the request fails if it is in one.
+	LeaveGroup    bool `protobuf:"varint,6,opt,name=leave_group,json=leaveGroup,proto3" json:"leave_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1234,6 +1236,13 @@ func (x *DeleteShareRequest) GetSnapshots() bool {
 func (x *DeleteShareRequest) GetNow() bool {
 	if x != nil {
 		return x.Now
+	}
+	return false
+}
+
+func (x *DeleteShareRequest) GetLeaveGroup() bool {
+	if x != nil {
+		return x.LeaveGroup
 	}
 	return false
 }
@@ -3498,13 +3507,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06public\x18\a \x01(\bR\x06public\"e\n" +
 	"\x12ListSharesResponse\x12'\n" +
 	"\x06shares\x18\x01 \x03(\v2\x0f.cairn.v1.ShareR\x06shares\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa4\x01\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc5\x01\n" +
 	"\x12DeleteShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1c\n" +
 	"\tsnapshots\x18\x04 \x01(\bR\tsnapshots\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\bR\x03now\"_\n" +
+	"\x03now\x18\x05 \x01(\bR\x03now\x12\x1f\n" +
+	"\vleave_group\x18\x06 \x01(\bR\n" +
+	"leaveGroup\"_\n" +
 	"\x13DeleteShareResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +

@@ -1,0 +1,247 @@
+package manila
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+const (
+	groups = resource.Groups(cairn.FormatFiles)
+	// groupConsistencySpec is the group spec that requests consistent snapshots within a pool or host.
+	// Cairn's are consistent in the whole cluster, so it meets both values.
+	groupConsistencySpec = "consistent_snapshot_support"
+	// groupUnsupportedKey marks a group whose type asked for another value. Manila's scheduler finds no
+	// back end for such a group, and its status is "error".
+	groupUnsupportedKey = "openstack/unsupported-spec"
+)
+
+func groupRoutes() []rest.Route {
+	return withGroupVersions([]rest.Route{
+		{Pattern: "GET /share-groups", Handle: listGroups("id", "name", "links")},
+		{Pattern: "GET /share-groups/detail", Handle: listGroups()},
+		{Pattern: "POST /share-groups", Handle: createGroup},
+		{Pattern: "GET /share-groups/{group}", Handle: withGroup(showGroup)},
+		{Pattern: "PUT /share-groups/{group}", Handle: withGroup(updateGroup)},
+		{Pattern: "DELETE /share-groups/{group}", Handle: withGroup(deleteGroup)},
+		{Pattern: "POST /share-groups/{group}/action", Action: "force_delete", Admin: true, Handle: withGroup(deleteGroup)},
+		{Pattern: "POST /share-groups/{group}/action", Action: "reset_status", Admin: true, Handle: withGroup(func(r *rest.Request, g *pb.Group) (rest.Response, error) {
+			return resetGroupStatus(r, g.GetId(), groupStatus(g))
+		})},
+	})
+}
+
+func withGroup(handle func(*rest.Request, *pb.Group) (rest.Response, error)) rest.Handler {
+	return func(r *rest.Request) (rest.Response, error) {
+		g, err := groups.Get(r, r.Param("group"))
+		if err != nil {
+			return rest.Response{}, err
+		}
+		return handle(r, g)
+	}
+}
+
+type groupView struct {
+	ID             string        `json:"id"`
+	Name           rest.Nullable `json:"name"`
+	Description    rest.Nullable `json:"description"`
+	Status         string        `json:"status"`
+	CreatedAt      rest.Time     `json:"created_at"`
+	Project        string        `json:"project_id"`
+	User           string        `key:"user_id"`
+	Host           rest.Nullable `json:"host"`
+	Type           rest.Nullable `json:"share_group_type_id" key:"group_type_id"`
+	ShareTypes     []string      `json:"share_types"`
+	SourceSnapshot rest.Nullable `json:"source_share_group_snapshot_id"`
+	Network        rest.Nullable `json:"share_network_id"`
+	Server         rest.Nullable `json:"share_server_id" admin:"true"`
+	Zone           string        `json:"availability_zone" since:"34"`
+	Consistency    string        `json:"consistent_snapshot_support" since:"34"`
+	Links          []rest.Link   `json:"links"`
+}
+
+func groupStatus(g *pb.Group) resource.Display {
+	if g.GetAnnotations()[groupUnsupportedKey] != "" {
+		return resource.Display{Field: "status", Real: "error"}
+	}
+	return resource.Display{Field: "status", Real: g.GetStatus()}
+}
+
+func newGroupView(r *rest.Request, g *pb.Group) groupView {
+	v := groupView{
+		ID: g.GetId(), Name: rest.Nullable(resource.DisplayName(g.GetName(), g.DisplayName)), Description: rest.Nullable(g.GetDescription()),
+		Status: groupStatus(g).Value(g.GetAnnotations()), CreatedAt: rest.TimeOf(g.GetCreatedAt()), Project: g.GetProject(), User: g.GetCreator(),
+		Type: rest.Nullable(g.GetTypeId()), ShareTypes: groups.MemberTypes(g), SourceSnapshot: rest.Nullable(g.GetAnnotations()[resource.SourceGroupSnapshotKey]),
+		Zone: resource.GroupZone(g), Consistency: "host", Links: r.Links("share-groups", g.GetId()),
+	}
+	if pool := g.GetPool(); pool != nil {
+		v.Host = rest.Nullable(resource.Host(pool.GetNode(), pool.GetPool()))
+	}
+	return v
+}
+
+func showGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
+	return rest.OK("share_group", newGroupView(r, g))
+}
+
+func listGroups(summary ...string) rest.Handler {
+	return func(r *rest.Request) (rest.Response, error) {
+		all, err := groups.List(r)
+		if err != nil {
+			return rest.Response{}, err
+		}
+		var views []groupView
+		for _, g := range all {
+			views = append(views, newGroupView(r, g))
+		}
+		keys := []string{
+			"id", "name", "description", "status", "created_at", "project_id", "user_id", "host", "share_group_type_id", "group_type_id",
+			"source_share_group_snapshot_id", "share_network_id", "share_server_id", "consistent_snapshot_support",
+		}
+		list := rest.List{Name: "share_groups", Filters: keys, Sorts: append(slices.Clone(keys), "updated_at"), Summary: summary}
+		if r.Version >= 36 {
+			list.Filters = append(list.Filters, "name~", "description~")
+		}
+		return rest.Respond(r, list, views)
+	}
+}
+
+// decodeGroupBody is like DecodeKey, but rejects fields other than the allowed ones.
+func decodeGroupBody(r *rest.Request, key string, into any, allowed ...string) error {
+	var fields map[string]json.RawMessage
+	if err := r.DecodeKey(key, &fields); err != nil {
+		return err
+	}
+	for name := range fields {
+		if !slices.Contains(allowed, name) {
+			return rest.BadRequest("%s: has the field %.40q; want only %s", key, name, strings.Join(allowed, ", "))
+		}
+	}
+	return r.DecodeKey(key, into)
+}
+
+type groupCreation struct {
+	Name           string   `json:"name"`
+	Description    string   `json:"description"`
+	ShareTypes     []string `json:"share_types"`
+	Type           string   `json:"share_group_type_id"`
+	SourceSnapshot string   `json:"source_share_group_snapshot_id"`
+	Network        string   `json:"share_network_id"`
+	Zone           string   `json:"availability_zone"`
+}
+
+func createGroup(r *rest.Request) (rest.Response, error) {
+	var body groupCreation
+	err := decodeGroupBody(r, "share_group", &body, "name", "description", "share_types", "share_group_type_id", "source_share_group_snapshot_id", "share_network_id", "availability_zone")
+	if err != nil {
+		return rest.Response{}, err
+	}
+	request := &pb.CreateGroupRequest{Description: body.Description, Annotations: map[string]string{}}
+	if request.Zone, err = resource.FindZone(r, body.Zone); err != nil {
+		return rest.Response{}, err
+	}
+	var response *pb.CreateGroupResponse
+	if err = body.resolve(r, request); err == nil {
+		response, err = resource.CreateGroup(r, body.Name, request)
+	}
+	if err != nil {
+		return rest.Response{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
+	}
+	return rest.Reply(http.StatusAccepted, "share_group", newGroupView(r, response.GetGroup()))
+}
+
+// resolve sets the source and the types of the request.
+func (body *groupCreation) resolve(r *rest.Request, request *pb.CreateGroupRequest) (err error) {
+	switch {
+	case body.Network != "":
+		return rest.BadRequest("share_network_id: must be empty, because no back end handles share servers")
+	case slices.ContainsFunc(body.ShareTypes, func(id string) bool { return !resource.IsID(id) }):
+		return rest.BadRequest("share_types: want a list of IDs")
+	case body.SourceSnapshot != "" && (len(body.ShareTypes) > 0 || body.Zone != ""):
+		return rest.BadRequest("share_group: inherits share_types and availability_zone from its source snapshot; omit them")
+	case body.SourceSnapshot != "":
+		source, err := groups.GetSnapshot(r, body.SourceSnapshot)
+		if err != nil {
+			return err
+		}
+		if err := checkGroupStatus("share group snapshot", source.Status().Value(source.GetAnnotations()), "available"); err != nil {
+			return err
+		}
+		request.SourceSnapshot, request.Annotations[resource.SourceGroupSnapshotKey] = source.GetId(), source.GetId()
+		if body.Type == "" {
+			return nil
+		}
+	}
+	t, err := groupTypes.Find(r, cmp.Or(body.Type, resource.DefaultGroupType))
+	if err != nil {
+		return err
+	}
+	if want := t.GetSpecs()[groupConsistencySpec]; want != "" && want != "pool" && want != "host" {
+		request.Annotations[groupUnsupportedKey] = groupConsistencySpec
+	}
+	request.Type, request.ShareTypes = t.GetId(), body.ShareTypes
+	return nil
+}
+
+// groupUpdate is the body that changes a group or a group snapshot.
+type groupUpdate struct {
+	Name        rest.Optional[string] `json:"name"`
+	Description rest.Optional[string] `json:"description"`
+}
+
+func updateGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
+	var body groupUpdate
+	if err := decodeGroupBody(r, "share_group", &body, "name", "description"); err != nil {
+		return rest.Response{}, err
+	}
+	if !body.Name.Set && !body.Description.Set {
+		return showGroup(r, g)
+	}
+	response, err := r.Groups.UpdateGroup(r.Context(), &pb.UpdateGroupRequest{Group: g.GetId(), DisplayName: body.Name.Pointer(), Description: body.Description.Pointer()})
+	if err != nil {
+		return rest.Response{}, err
+	}
+	return showGroup(r, response.GetGroup())
+}
+
+func checkGroupStatus(what, status string, allowed ...string) error {
+	return groupConflict(resource.CheckGroupStatus(what, status, allowed...))
+}
+
+// groupConflict returns Manila's status for a group or snapshot whose state forbids an operation.
+func groupConflict(err error) error {
+	return rest.Remap(err, http.StatusBadRequest, http.StatusConflict)
+}
+
+// deleteGroup also serves force_delete, which ignores the status. Neither deletes shares.
+func deleteGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
+	if err := checkGroupStatus("share group", groupStatus(g).Value(g.GetAnnotations()), "available", "error"); err != nil && r.Action == "" {
+		return rest.Response{}, err
+	}
+	_, err := r.Groups.DeleteGroup(r.Context(), &pb.DeleteGroupRequest{Group: g.GetId()})
+	return rest.Empty(http.StatusAccepted, groupConflict(err))
+}
+
+func resetGroupStatus(r *rest.Request, id string, status resource.Display) (rest.Response, error) {
+	return rest.Empty(http.StatusAccepted, resource.ResetGroupStatus(r, id, status, "creating", "available", "deleting", "error", "error_deleting"))
+}
+
+// checkGroupAcceptsShare returns an error unless a new share can join the group with this ID. zone is
+// the availability zone that the request names, if any.
+func checkGroupAcceptsShare(r *rest.Request, id, zone string) error {
+	g, err := groups.Get(r, id)
+	switch {
+	case err != nil:
+		return err
+	case zone != "" && g.GetTypeId() != "" && zone != resource.GroupZone(g):
+		return rest.BadRequest("availability zone %.60q: differs from %s, which the share group has", zone, resource.GroupZone(g))
+	}
+	return resource.CheckGroupStatus("share group", groupStatus(g).Value(g.GetAnnotations()), "available")
+}
