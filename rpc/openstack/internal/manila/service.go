@@ -28,6 +28,10 @@ func New(host rest.Host) *rest.Service {
 			groupTypeRoutes(),
 			groupRoutes(),
 			groupSnapshotRoutes(),
+			snapshotRoutes(),
+			snapshotInstanceRoutes(),
+			ruleRoutes(),
+			replicaRoutes(),
 		),
 	}
 }
