@@ -70,6 +70,7 @@ const (
 	KindToken         Kind = "token"
 	KindUser          Kind = "user"
 	KindAPIToken      Kind = "apitoken"
+	KindDocument      Kind = "document"
 )
 
 // Ref identifies a resource in messages and events by its kind, its ID and, if it has one, its

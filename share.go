@@ -70,6 +70,9 @@ func (s *Share) Ref() Ref {
 // or its data may still be being removed.
 func (s *Share) Deleted() bool { return s.Status == StatusDeleting || s.Bin.At != 0 }
 
+// IsPublished reports whether other projects can read the share's record now.
+func (s *Share) IsPublished() bool { return s.Public && s.Bin.At == 0 }
+
 // IsVolume reports whether hosts attach the share as a block device. It returns false for
 // block-format shares that the first release created: those have no protocol and are directories
 // that are never exported.

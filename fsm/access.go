@@ -9,8 +9,12 @@ import (
 
 // AllowAccess adds an access rule to a share, or to its snapshot if Rule.Snapshot is set. If the
 // client already has a rule, that rule gets the new level and keeps its ID and secret, and the
-// command returns its ID.
-type AllowAccess struct{ Rule cairn.AccessRule }
+// command returns its ID. The metadata and annotations are then added to its own.
+type AllowAccess struct {
+	Rule cairn.AccessRule
+	// Exclusive rejects the command if the client has a rule that is not being denied.
+	Exclusive bool `since:"8"`
+}
 
 // DenyAccess revokes an access rule. The row is removed once the node reports that it enforces the
 // revocation.
@@ -153,6 +157,9 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	old := tx.findRule(to, &rule)
+	if c.Exclusive && old != nil && !old.State.Denied() {
+		return "", wrapf(cairn.ErrExists, "%s: has a rule for %s %s", to.ref(), rule.Kind, rule.Who)
+	}
 	if old != nil && !old.State.Denied() && old.Level != rule.Level && !tx.hasVersion(levelVersion) {
 		return "", wrapf(cairn.ErrExists, "%s: %s %s has %s; its level can be changed when every node is upgraded", to.ref(), rule.Kind, rule.Who, old.Level)
 	}
@@ -163,6 +170,13 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	}
 	if changed {
 		tx.updateAllDesiredStates(to.share.ID, nil)
+	}
+	if len(rule.Metadata)+len(rule.Annotations) > 0 {
+		row := *tx.Rule(id)
+		row.Metadata, row.Annotations = updatedPairs(row.Metadata, rule.Metadata, nil), updatedPairs(row.Annotations, rule.Annotations, nil)
+		if err := tx.putRuleWithPairs(&row); err != nil {
+			return "", err
+		}
 	}
 	return string(id), tx.checkRulesPerShareLimit(to.share, count)
 }

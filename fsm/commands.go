@@ -91,6 +91,12 @@ const (
 	OpGrantRole      Op = 222
 	OpRevokeRole     Op = 223
 
+	OpAnnotate       Op = 236
+	OpPutDocument    Op = 237
+	OpDeleteDocument Op = 238
+	OpUpdateSnapshot Op = 239
+	OpUpdateAccess   Op = 240
+
 	OpCreateGroup Op = 80
 	OpUpdateGroup Op = 81
 	OpDeleteGroup Op = 82
@@ -238,6 +244,11 @@ var ops = map[Op]func() Command{
 	OpUpdateGroupType:     func() Command { return new(UpdateGroupType) },
 	OpDeleteGroupType:     func() Command { return new(DeleteGroupType) },
 	OpUpdateGroupSnapshot: func() Command { return new(UpdateGroupSnapshot) },
+	OpAnnotate:            func() Command { return new(Annotate) },
+	OpPutDocument:         func() Command { return new(PutDocument) },
+	OpDeleteDocument:      func() Command { return new(DeleteDocument) },
+	OpUpdateSnapshot:      func() Command { return new(UpdateSnapshot) },
+	OpUpdateAccess:        func() Command { return new(UpdateAccess) },
 
 	OpCutScheduledGroup:   func() Command { return new(CutScheduledGroup) },
 	OpExpireGroupSnapshot: func() Command { return new(ExpireGroupSnapshot) },

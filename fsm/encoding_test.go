@@ -234,7 +234,7 @@ func newSmallMachine(t rapid.TB) *Machine {
 	mustApply(t, m, newCreateShareCommand("s1", 1<<30))
 	mustApply(t, m, &ReportReplica{Node: "n1", Replica: "r-s1", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 1 << 30}})
 	mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}})
-	mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "a1", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
+	mustApply(t, m, &AllowAccess{Rule: cairn.AccessRule{ID: "a1", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 	return m
 }
 

@@ -8,9 +8,9 @@ import (
 
 // Every node keeps all rows in memory. A user with the member role can therefore create only a
 // limited number of rows, even in a project without a quota. The counted rows are called records:
-// shares and volumes (including recycled ones), snapshots, access rules, attachments, groups and
-// group snapshots. Every other row of a project belongs to a record, and each record has a bounded
-// number of such rows.
+// shares and volumes (including recycled ones), snapshots, access rules, attachments, groups,
+// group snapshots and documents. Every other row of a project belongs to a record, and each record
+// has a bounded number of such rows.
 
 // Default limits on a project's number of records and bytes of metadata, for a project whose quota
 // does not set them.
@@ -26,13 +26,14 @@ const maxRulesPerShare = 4096
 // Footprint is the size of a project in the replicated state, or the limit on that size.
 type Footprint struct {
 	Records int64
-	// MetadataBytes is the length of the names, descriptions and metadata of the records.
+	// MetadataBytes is the length of the records' names, descriptions, metadata, annotations and
+	// document contents.
 	MetadataBytes int64
 }
 
 // Footprint returns the project's current number of records and bytes of metadata.
 func (v *View) Footprint(project cairn.ProjectID) (f Footprint) {
-	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally} {
+	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally, v.documents.tally} {
 		c := t.get(string(project))
 		f.Records, f.MetadataBytes = f.Records+int64(c.rows), f.MetadataBytes+int64(c.bytes)
 	}
@@ -51,9 +52,16 @@ func MaxFootprint(q cairn.Quota) Footprint {
 	return limits
 }
 
-func metadataBytes(name, description string, metadata map[string]string) int {
-	n := len(name) + len(description)
-	for key, value := range metadata {
+func metadataBytes(name string, displayName *string, description string, metadata, annotations map[string]string) int {
+	n := len(name) + len(description) + pairBytes(metadata) + pairBytes(annotations)
+	if displayName != nil {
+		n += len(*displayName)
+	}
+	return n
+}
+
+func pairBytes(pairs map[string]string) (n int) {
+	for key, value := range pairs {
 		n += len(key) + len(value)
 	}
 	return n

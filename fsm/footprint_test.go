@@ -53,7 +53,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 		{"share", member, newCreateShareCommand("s2", 1<<30), true},
 		{"snapshot", member, &CreateSnapshot{snapshot}, true},
 		{"scheduled snapshot", node, &CutScheduled{Node: "n1", Snapshot: snapshot}, true},
-		{"rule", member, &AllowAccess{newIPRule(1)}, true},
+		{"rule", member, &AllowAccess{Rule: newIPRule(1)}, true},
 		{"set of rules", member, &SetAccess{Share: "s1", Rules: []cairn.AccessRule{newIPRule(1)}}, true},
 		{"group", member, &CreateGroup{Group: cairn.Group{ID: "g2", Project: "web", Name: "g2"}}, true},
 		{"group snapshot", member, &CreateGroupSnapshot{together, members}, true},
@@ -142,12 +142,12 @@ func TestRulesPerShareAreLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	one := newIPRule(maxRulesPerShare)
-	for _, c := range []Command{&AllowAccess{one}, &SetAccess{Share: "s1", Rules: []cairn.AccessRule{one}}} {
+	for _, c := range []Command{&AllowAccess{Rule: one}, &SetAccess{Share: "s1", Rules: []cairn.AccessRule{one}}} {
 		if err := tryApply(t, m, member, c).Err; !errors.Is(err, cairn.ErrQuota) {
 			t.Errorf("%T: %v", c, err)
 		}
 	}
-	mustApply(t, m, &AllowAccess{one})
+	mustApply(t, m, &AllowAccess{Rule: one})
 	if err := tryApply(t, m, member, &SetAccess{Share: "s1"}).Err; err != nil {
 		t.Errorf("remove all: %v", err)
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -25,6 +26,7 @@ type UpdateGroup struct {
 	Add            []cairn.ShareID
 	Remove         []cairn.ShareID
 	Failover       *cairn.GroupFailover `since:"3"`
+	DisplayName    *string              `since:"8"`
 }
 
 // DeleteGroup deletes a group. It rejects a group with members unless Members is set, in which case
@@ -51,7 +53,7 @@ func (c *DeleteGroup) idempotencyTarget() string { return "group/" + string(c.ID
 
 func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	row := c.Group
-	if err := checkGroup(&row); err != nil {
+	if err := tx.checkGroup(&row); err != nil {
 		return "", err
 	}
 	if old := tx.GroupByName(row.Project, row.Name); old != nil {
@@ -70,7 +72,7 @@ func (c *CreateGroup) apply(tx *Tx) (string, error) {
 	return string(row.ID), tx.addSharesToGroup(&row, c.Members)
 }
 
-func checkGroup(g *cairn.Group) error {
+func (tx *Tx) checkGroup(g *cairn.Group) error {
 	if err := checkID(cairn.KindGroup, g.ID); err != nil {
 		return err
 	}
@@ -80,13 +82,10 @@ func checkGroup(g *cairn.Group) error {
 	if err := cairn.CheckName("group", g.Name); err != nil {
 		return err
 	}
-	if err := checkText("description", g.Description, maxDescription, true); err != nil {
-		return err
-	}
 	if g.Failover != cairn.GroupFailoverNewest && g.Failover != cairn.GroupFailoverSnapshot {
 		return wrapf(cairn.ErrInvalid, "%s: failover %q: want newest or snapshot", g.Ref(), g.Failover)
 	}
-	return checkMetadata(g.Metadata)
+	return tx.checkDetails(g.DisplayName, g.Description, g.Metadata, g.Annotations)
 }
 
 // checkMatchesExisting returns an error unless the existing group of the same name matches the
@@ -182,10 +181,11 @@ func (c *UpdateGroup) apply(tx *Tx) (string, error) {
 	if len(c.SetMetadata)+len(c.RemoveMetadata) > 0 {
 		row.Metadata = updatedMetadata(old.Metadata, c.SetMetadata, c.RemoveMetadata)
 	}
+	row.DisplayName = cmp.Or(c.DisplayName, old.DisplayName)
 	if c.Failover != nil {
 		row.Failover = *c.Failover
 	}
-	if err := checkGroup(&row); err != nil {
+	if err := tx.checkGroup(&row); err != nil {
 		return "", err
 	}
 	putRow(tx, tx.groups, &row)

@@ -116,7 +116,9 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 		if node := tx.Node(tx.Replica(share.Active).Node); node.State != cairn.NodeUp {
 			return "", wrapf(cairn.ErrPrecondition, "%s: node %s, which has it, is %s", share.Ref(), node.Name, node.State)
 		}
-		one := CreateSnapshot{cairn.Snapshot{ID: m.Snapshot, Share: m.Share, Name: row.Name, Description: row.Description, Metadata: row.Metadata, GroupSnapshot: row.ID}}
+		one := CreateSnapshot{cairn.Snapshot{
+			ID: m.Snapshot, Share: m.Share, Name: row.Name, DisplayName: row.DisplayName, Description: row.Description, Metadata: row.Metadata, GroupSnapshot: row.ID,
+		}}
 		if _, err := one.apply(tx); err != nil {
 			return "", err
 		}
@@ -137,6 +139,9 @@ func (c *CreateGroupSnapshot) validate(tx *Tx) (*cairn.Group, error) {
 	}
 	if tx.GroupSnapshot(row.ID) != nil {
 		return nil, wrapf(cairn.ErrExists, "group snapshot %s: that identifier is taken", row.ID)
+	}
+	if err := checkAnnotations(row.Annotations, MaxAnnotationBytes); err != nil {
+		return nil, err
 	}
 	var requested []cairn.ShareID
 	for _, m := range c.Members {

@@ -106,7 +106,7 @@ func TestTaskLocksMatchDocumentation(t *testing.T) {
 				cairn.TaskRevert:     &RevertShare{ID: id, Snapshot: "p", Task: "u"},
 				cairn.TaskPromote:    &PromoteShare{Share: id, Replica: "r-s1-3", Task: "u"},
 				cairn.TaskSnapshot:   &CreateSnapshot{cairn.Snapshot{ID: "q", Share: id, Name: "q"}},
-				cairn.TaskAddReplica: &AddReplica{id, Placement{"r-more", "n2/slow"}},
+				cairn.TaskAddReplica: &AddReplica{Share: id, Replica: Placement{"r-more", "n2/slow"}},
 				cairn.TaskMove:       &MoveShare{Share: id, Task: "u", From: "r-s1-2", To: Placement{"r-more", "n2/slow"}},
 				cairn.TaskRetype:     &RetypeShare{Share: id, Type: "disks"},
 				cairn.TaskUnmanage:   &UnmanageShare{ID: id, Task: "u", Release: "x"},

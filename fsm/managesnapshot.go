@@ -29,7 +29,7 @@ func (c *UnmanageSnapshot) idempotencyTarget() string { return "snapshot/" + str
 
 func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
-	if err := checkSnapshot(&row); err != nil {
+	if err := tx.checkSnapshot(&row); err != nil {
 		return "", err
 	}
 	if err := cairn.CheckObjectName("object", c.Object); err != nil {
@@ -37,6 +37,9 @@ func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	}
 	share, err := tx.checkCanCreateSnapshot(&row)
 	if err != nil {
+		return "", err
+	}
+	if err := tx.checkIDUnused(cairn.KindSnapshot, string(row.ID)); err != nil {
 		return "", err
 	}
 	if err := tx.checkCanAdoptSnapshots(share); err != nil {

@@ -54,7 +54,7 @@ func (c *CreateShare) adoptsOrphan() bool { return c.Found.Epoch > 0 }
 func wasAdoptedFromOrphan(r *cairn.Replica) bool { return r.Want.Adopt == string(r.ID) }
 
 // checkOrphanAdoption validates the fields that describe an adopted orphan.
-func (c *CreateShare) checkOrphanAdoption() error {
+func (c *CreateShare) checkOrphanAdoption(tx *Tx) error {
 	switch {
 	case !c.adoptsOrphan() && len(c.Found.Snapshots) > 0:
 		return wrapf(cairn.ErrInvalid, "share %s: snapshots were found, but no object", c.Share.Name)
@@ -64,7 +64,7 @@ func (c *CreateShare) checkOrphanAdoption() error {
 		return wrapf(cairn.ErrInvalid, "share %s: an orphan keeps its identifier", c.Share.Name)
 	}
 	for _, s := range c.Found.Snapshots {
-		if err := checkSnapshot(&cairn.Snapshot{ID: s.ID, Name: s.Name}); err != nil {
+		if err := tx.checkSnapshot(&cairn.Snapshot{ID: s.ID, Name: s.Name}); err != nil {
 			return err
 		}
 	}

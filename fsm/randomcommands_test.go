@@ -48,7 +48,7 @@ func (h *history) randomCommand() Command {
 		return h.randomReplicationCommand()
 	}
 	if h.withProbability(15) {
-		return &AllowAccess{h.randomAttachment()}
+		return &AllowAccess{Rule: h.randomAttachment()}
 	}
 	if h.withProbability(15) {
 		return h.randomCopyCommand()
@@ -96,7 +96,7 @@ func (h *history) randomCommand() Command {
 	case 8:
 		return &DeleteSnapshot{ID: h.randomSnapshot()}
 	case 9:
-		return &AllowAccess{h.randomRule()}
+		return &AllowAccess{Rule: h.randomRule()}
 	case 10:
 		return &DenyAccess{Rule: cairn.RuleID(h.uniqueID("a"))}
 	case 11:

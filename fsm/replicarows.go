@@ -58,6 +58,9 @@ func (tx *Tx) dropShare(s *cairn.Share) {
 	for _, rule := range slices.Collect(tx.allRulesOf(s.ID)) {
 		removeRow(tx, tx.rules, string(rule.ID))
 	}
+	for _, d := range tx.allDocumentsOf(s.ID) {
+		removeRow(tx, tx.documents, documentKey(d.Kind, d.ID))
+	}
 	tx.endTaskOfRemovedShare(s.ID)
 	removeRow(tx, tx.tasks, string(s.ID))
 	removeRow(tx, tx.moves, string(s.ID))

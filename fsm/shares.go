@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -43,6 +44,11 @@ type UpdateShare struct {
 	RemoveMetadata []string
 	Bootable       *bool `since:"3"` // new value of Share.Bootable; valid only for volumes
 	Protected      *bool `since:"3"`
+
+	DisplayName       *string           `since:"8"`
+	Public            *bool             `since:"8"`
+	SetAnnotations    map[string]string `since:"8"`
+	RemoveAnnotations []string          `since:"8"`
 }
 
 func (*CreateShare) opCode() Op { return OpCreateShare }
@@ -76,6 +82,11 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	}
 	if tx.Share(c.Share.ID) != nil {
 		return "", wrapf(cairn.ErrExists, "share %s: that identifier is taken", c.Share.ID)
+	}
+	if c.Adopt != "" {
+		if err := tx.checkIDUnused(cairn.KindShare, string(c.Share.ID)); err != nil {
+			return "", err
+		}
 	}
 	if err := c.checkType(tx, opts.fenced); err != nil {
 		return "", err
@@ -134,10 +145,7 @@ func (c *CreateShare) validate(tx *Tx) error {
 	if err := cairn.CheckName("share", s.Name); err != nil {
 		return err
 	}
-	if err := checkText("description", s.Description, maxDescription, true); err != nil {
-		return err
-	}
-	if err := checkMetadata(s.Metadata); err != nil {
+	if err := tx.checkDetails(s.DisplayName, s.Description, s.Metadata, s.Annotations); err != nil {
 		return err
 	}
 	if err := cairn.CheckSize(s.Size); err != nil {
@@ -174,7 +182,7 @@ func (c *CreateShare) validate(tx *Tx) error {
 			return err
 		}
 	}
-	return c.checkOrphanAdoption()
+	return c.checkOrphanAdoption(tx)
 }
 
 // checkMatchesExisting returns an error unless the existing share of the same name matches the
@@ -212,6 +220,10 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 		return mismatchError("group", quoted(old.Group), quoted(c.Group))
 	case !maps.Equal(old.Metadata, s.Metadata):
 		return wrapf(cairn.ErrExists, "%s: exists with other metadata", old.Ref())
+	case s.Public && !old.Public:
+		return wrapf(cairn.ErrExists, "%s: exists and is not public", old.Ref())
+	case s.DisplayName != nil && (old.DisplayName == nil || *old.DisplayName != *s.DisplayName):
+		return wrapf(cairn.ErrExists, "%s: exists with another display name", old.Ref())
 	}
 	return nil
 }
@@ -390,9 +402,6 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		tx.emitEvent("share.renamed", row.Project, row.Ref(), old.Name, row.Name)
 	}
 	if c.Description != nil {
-		if err := checkText("description", *c.Description, maxDescription, true); err != nil {
-			return "", err
-		}
 		row.Description = *c.Description
 	}
 	if c.Bootable != nil {
@@ -406,9 +415,14 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 	}
 	if len(c.SetMetadata)+len(c.RemoveMetadata) > 0 {
 		row.Metadata = updatedMetadata(old.Metadata, c.SetMetadata, c.RemoveMetadata)
-		if err := checkMetadata(row.Metadata); err != nil {
-			return "", err
-		}
+	}
+	if c.Public != nil {
+		row.Public = *c.Public
+	}
+	row.DisplayName = cmp.Or(c.DisplayName, old.DisplayName)
+	row.Annotations = updatedPairs(old.Annotations, c.SetAnnotations, c.RemoveAnnotations)
+	if err := tx.checkDetails(row.DisplayName, row.Description, row.Metadata, row.Annotations); err != nil {
+		return "", err
 	}
 	putRow(tx, tx.shares, &row)
 	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -15,6 +16,19 @@ type CreateSnapshot struct{ Snapshot cairn.Snapshot }
 // DeleteSnapshot deletes a snapshot. It succeeds for a snapshot that is already being deleted.
 type DeleteSnapshot struct{ ID cairn.SnapshotID }
 
+// UpdateSnapshot changes the display name, description and metadata of a snapshot. A nil field is
+// left unchanged.
+type UpdateSnapshot struct {
+	ID             cairn.SnapshotID
+	DisplayName    *string
+	Description    *string
+	SetMetadata    map[string]string
+	RemoveMetadata []string
+}
+
+func (*UpdateSnapshot) opCode() Op                  { return OpUpdateSnapshot }
+func (c *UpdateSnapshot) idempotencyTarget() string { return "snapshot/" + string(c.ID) }
+
 func (*CreateSnapshot) opCode() Op { return OpCreateSnapshot }
 func (c *CreateSnapshot) idempotencyTarget() string {
 	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name
@@ -25,7 +39,7 @@ func (c *DeleteSnapshot) idempotencyTarget() string { return "snapshot/" + strin
 
 func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
-	if err := checkSnapshot(&row); err != nil {
+	if err := tx.checkSnapshot(&row); err != nil {
 		return "", err
 	}
 	share, err := tx.checkCanCreateSnapshot(&row)
@@ -83,17 +97,29 @@ func (tx *Tx) checkCanCreateSnapshot(row *cairn.Snapshot) (*cairn.Share, error) 
 	return share, nil
 }
 
-func checkSnapshot(s *cairn.Snapshot) error {
+func (tx *Tx) checkSnapshot(s *cairn.Snapshot) error {
 	if err := checkID(cairn.KindSnapshot, s.ID); err != nil {
 		return err
 	}
 	if err := cairn.CheckName("snapshot", s.Name); err != nil {
 		return err
 	}
-	if err := checkText("description", s.Description, maxDescription, true); err != nil {
-		return err
+	return tx.checkDetails(s.DisplayName, s.Description, s.Metadata, s.Annotations)
+}
+
+func (c *UpdateSnapshot) apply(tx *Tx) (string, error) {
+	old := tx.Snapshot(c.ID)
+	switch {
+	case old == nil:
+		return "", notFoundError(cairn.KindSnapshot, c.ID)
+	case old.Status == cairn.StatusDeleting:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
 	}
-	return checkMetadata(s.Metadata)
+	row := *old
+	row.DisplayName, row.Description = cmp.Or(c.DisplayName, old.DisplayName), *cmp.Or(c.Description, &old.Description)
+	row.Metadata = updatedPairs(old.Metadata, c.SetMetadata, c.RemoveMetadata)
+	putRow(tx, tx.snapshots, &row)
+	return string(c.ID), tx.checkDetails(row.DisplayName, row.Description, row.Metadata, nil)
 }
 
 // nextSnapshotOrder returns the Order for the share's next snapshot.

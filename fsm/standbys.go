@@ -12,8 +12,9 @@ const MaxReplicas = 8
 // AddReplica adds a standby to a share. The standby receives the data and existing snapshots from
 // the active replica.
 type AddReplica struct {
-	Share   cairn.ShareID
-	Replica Placement
+	Share       cairn.ShareID
+	Replica     Placement
+	Annotations map[string]string `since:"8"`
 }
 
 // RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
@@ -56,6 +57,11 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	}
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
 		return "", err
+	}
+	if len(c.Annotations) > 0 {
+		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: c.Annotations}).apply(tx); err != nil {
+			return "", err
+		}
 	}
 	tx.emitEvent("replica.adding", share.Project, cairn.Ref{Kind: cairn.KindReplica, ID: string(c.Replica.ID)}, share.Name, tx.poolLabelByID(c.Replica.Pool))
 	return string(c.Replica.ID), nil

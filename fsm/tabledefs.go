@@ -39,6 +39,7 @@ const (
 	TableGroupTypes     Table = "grouptypes"
 	TableMoves          Table = "moves"
 	TableFailures       Table = "failures"
+	TableDocuments      Table = "documents"
 	TableEvents         Table = "events"
 	TableRequests       Table = "requests"
 	TableHorizons       Table = "horizons"
@@ -77,6 +78,7 @@ type shareTables struct {
 	moves          *table[cairn.Move]
 	failures       *table[cairn.LoopFailure]
 	groupTypes     *table[cairn.GroupType]
+	documents      *table[cairn.Document]
 }
 
 // historyTables holds the tables of events, past requests and ended tasks.
@@ -110,6 +112,7 @@ const (
 	sharesInBin    = 3
 	sharesCreating = 4
 	sharesFaulty   = 5
+	sharesPublic   = 6
 
 	replicasByShare   = 0
 	replicasByPool    = 1
@@ -126,6 +129,7 @@ const (
 	rulesByLogin          = 1
 	rulesByFoldedLogin    = 2
 	rulesByUID            = 3
+	rulesNotActive        = 4
 	tasksByProject        = 0
 	tasksByID             = 1
 	tasksByParent         = 2
@@ -216,10 +220,12 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }).
+			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished).
 			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
 			withCharges(chargesAffectedByShare).
-			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {
+				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
+			}),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync).
@@ -234,7 +240,9 @@ func newShareTables() shareTables {
 			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged).
 			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
 			withCharges(chargesAffectedBySnapshot).
-			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int {
+				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
+			}),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }, replicaIndexKeyUnlessPlain),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
@@ -242,9 +250,11 @@ func newShareTables() shareTables {
 			func(r *cairn.AccessRule) string {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
-			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey)).
+			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive).
 			withTaskOwner(func(r *cairn.AccessRule) string { return string(r.Share) }).
-			withProjectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
+			withProjectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
+				return len(r.Who) + len(r.Initiator) + pairBytes(r.Metadata) + pairBytes(r.Annotations)
+			}),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
 			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentTaskIndexKey),
@@ -254,18 +264,23 @@ func newShareTables() shareTables {
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
 			withOwnCharge(func(v *View) *table[cairn.Group] { return v.groups }, chargeOfGroup).
-			withProjectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int {
+				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
+			}),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
 			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
 			withOwnCharge(func(v *View) *table[cairn.GroupSnapshot] { return v.groupSnapshots }, chargeOfGroupSnapshot).
-			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int {
+				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
+			}),
 		groupTypes: newGroupTypeTable(),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
 			func(m *cairn.Move) string { return ownerKey(m.ID) }).withCharges(chargesAffectedByMove),
 		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) },
 			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
+		documents: newDocumentTable(),
 	}
 }
 
@@ -280,6 +295,24 @@ func nodeVersionIndexKey(n *cairn.Node) string {
 
 func shareNameKey(project cairn.ProjectID, format cairn.Format, name string) string {
 	return string(project) + "\x00" + name + "\x00" + string(format) + "\x00"
+}
+
+func shareNameKeyIfPublished(s *cairn.Share) string {
+	if !s.IsPublished() {
+		return ""
+	}
+	return shareNameKey(s.Project, s.Format, s.Name)
+}
+
+// ruleIndexKeyUnlessActive sorts the failed rules of a target before its pending ones.
+func ruleIndexKeyUnlessActive(r *cairn.AccessRule) string {
+	switch r.State {
+	case cairn.RuleActive:
+		return ""
+	case cairn.RuleError:
+		return ruleTargetKey(r.Share, r.Snapshot) + "error"
+	}
+	return ruleTargetKey(r.Share, r.Snapshot) + "pending"
 }
 
 func instanceKey(snapshot cairn.SnapshotID, replica cairn.ReplicaID) string {
@@ -322,7 +355,7 @@ type anyTable interface {
 func (v *View) tables() []anyTable {
 	return []anyTable{
 		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.limits, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
-		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
+		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures, v.documents,
 		v.events, v.requests, v.horizons, v.running, v.ended,
 		v.groupTypes,
 	}
@@ -340,7 +373,7 @@ func (v *View) clone(mode cloneMode) *View {
 		shareTables: shareTables{
 			v.shares.clone(mode), v.replicas.clone(mode), v.snapshots.clone(mode), v.instances.clone(mode), v.origins.clone(mode), v.rules.clone(mode), v.tasks.clone(mode), v.running.clone(mode),
 			v.addresses.clone(mode), v.groups.clone(mode), v.groupSnapshots.clone(mode), v.moves.clone(mode), v.failures.clone(mode),
-			v.groupTypes.clone(mode),
+			v.groupTypes.clone(mode), v.documents.clone(mode),
 		},
 		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
 	}

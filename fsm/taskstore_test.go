@@ -21,7 +21,7 @@ func applyRequest(t *testing.T, m *Machine, c Command) cairn.TaskID {
 
 func TestRequestTasksEndInExpectedState(t *testing.T) {
 	snapshot := &CreateSnapshot{cairn.Snapshot{ID: "p", Share: "s1", Name: "p"}}
-	allow := &AllowAccess{cairn.AccessRule{ID: "a", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}}
+	allow := &AllowAccess{Rule: cairn.AccessRule{ID: "a", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}}
 	promote := &PromoteGroup{"g1", []MemberPromotion{{"s1", "r-s1-2", "t1"}, {"v1", "r-v1-2", "t2"}}}
 	failover := &FailoverShares{[]Failover{{Share: "s1", Replica: "r-s1-2", Epoch: 1, Snapshot: "sync", Keep: "kept", Forced: true}}}
 	for _, c := range []struct {
@@ -39,7 +39,7 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 		{"allow, then deny", allow, &DenyAccess{"a"}, "allow failed the rule or attachment was removed meanwhile"},
 		{"extend", &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "t"}, nil, "extend succeeded "},
 		{"failover", failover, nil, "failover succeeded "},
-		{"add a replica", &AddReplica{"v1", Placement{"r-new", "n3/fast"}}, nil, "add-replica succeeded "},
+		{"add a replica", &AddReplica{Share: "v1", Replica: Placement{"r-new", "n3/fast"}}, nil, "add-replica succeeded "},
 		{"remove a replica", &RemoveReplica{Replica: "r-s1-3"}, nil, "remove-replica succeeded "},
 		{"promote a group", promote, nil, "promote succeeded "},
 		{"cancel a member's promotion", promote, &StopTask{Share: "v1", Task: "t2"}, "promote cancelled "},

@@ -85,7 +85,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	}
 	row := *old
 	row.Project, row.Name, row.Offer = c.Project, cmp.Or(c.Name, old.Name), cairn.Offer{}
-	row.Creator = tx.meta.Creator
+	row.Creator, row.Public = tx.meta.Creator, false // The new project did not ask to be listed.
 	if err := tx.checkCanTransfer(old, row.Project); err != nil {
 		return "", err
 	}
@@ -107,6 +107,9 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 		row.Schedule, row.Backups = cairn.Schedule{}, cairn.BackupPlan{}
 	}
 	tx.writeTransferredShare(&row)
+	if err := tx.transferDocuments(&row); err != nil {
+		return "", err
+	}
 	if c.Closed {
 		for _, rule := range slices.Collect(tx.allRulesOf(row.ID)) {
 			if !rule.State.Denied() {

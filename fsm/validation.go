@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -15,6 +16,7 @@ import (
 // Limits on user input. The metadata limits match Manila's.
 const (
 	maxID            = 64
+	maxDisplayName   = 255
 	maxDescription   = 1024
 	maxMetadataKey   = 255
 	maxMetadataValue = 1023
@@ -57,18 +59,48 @@ func checkObjectName(name string) error {
 	return checkText("object name", name, cairn.MaxNameLength, false)
 }
 
-func checkMetadata(metadata map[string]string) error {
-	if len(metadata) > maxMetadata {
-		return wrapf(cairn.ErrInvalid, "metadata: has %d keys, at most %d are allowed", len(metadata), maxMetadata)
+// checkCharacters is like checkText, but its limit counts characters, as OpenStack's limits do.
+func checkCharacters(field, text string, limit int, multiline bool) error {
+	switch n := utf8.RuneCountInString(text); {
+	case n <= limit:
+		limit = len(text)
+	case n < len(text):
+		return wrapf(cairn.ErrInvalid, "%s: has %d characters, at most %d are allowed", field, n, limit)
 	}
-	for _, key := range sortedKeys(metadata) {
-		if key == "" {
-			return wrapf(cairn.ErrInvalid, "metadata: a key is empty")
-		}
-		if err := checkText("metadata key", key, maxMetadataKey, false); err != nil {
+	return checkText(field, text, limit, multiline)
+}
+
+// checkDetails validates the fields that describe a resource to users and programs.
+func (tx *Tx) checkDetails(displayName *string, description string, metadata, annotations map[string]string) error {
+	check := checkText
+	if tx.hasVersion(annotationsVersion) {
+		check = checkCharacters
+	}
+	if displayName != nil {
+		if err := checkCharacters("display name", *displayName, maxDisplayName, false); err != nil {
 			return err
 		}
-		if err := checkText(fmt.Sprintf("metadata value of %q", key), metadata[key], maxMetadataValue, true); err != nil {
+	}
+	return cmp.Or(check("description", description, maxDescription, true), checkPairs("metadata", metadata, check), checkAnnotations(annotations, MaxAnnotationBytes))
+}
+
+func checkMetadata(metadata map[string]string) error {
+	return checkPairs("metadata", metadata, checkText)
+}
+
+// checkPairs validates metadata or annotations. check is checkText or checkCharacters.
+func checkPairs(field string, pairs map[string]string, check func(field, text string, limit int, multiline bool) error) error {
+	if len(pairs) > maxMetadata {
+		return wrapf(cairn.ErrInvalid, "%s: has %d keys, at most %d are allowed", field, len(pairs), maxMetadata)
+	}
+	for _, key := range sortedKeys(pairs) {
+		if key == "" {
+			return wrapf(cairn.ErrInvalid, "%s: a key is empty", field)
+		}
+		if err := check(field+" key", key, maxMetadataKey, false); err != nil {
+			return err
+		}
+		if err := check(fmt.Sprintf("%s value of %q", field, key), pairs[key], maxMetadataValue, true); err != nil {
 			return err
 		}
 	}

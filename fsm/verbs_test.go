@@ -249,7 +249,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"report":  (*story).buildReplicaReport,
 	"reports": (*story).buildReportBatch,
 	"add-replica": func(s *story, a *args) Command {
-		return &AddReplica{cairn.ShareID(a.positionalArg(0)), Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}}
+		return &AddReplica{Share: cairn.ShareID(a.positionalArg(0)), Replica: Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}}
 	},
 	"remove-replica": func(s *story, a *args) Command {
 		return &RemoveReplica{cairn.ReplicaID(a.positionalArg(0)), a.hasFlag("force")}

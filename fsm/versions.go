@@ -85,6 +85,8 @@ func Version(c Command) uint32 {
 		introduced = 8
 	case OpCreateGroupType, OpUpdateGroupType, OpDeleteGroupType, OpUpdateGroupSnapshot:
 		introduced = GroupTypesVersion
+	case OpAnnotate, OpPutDocument, OpDeleteDocument, OpUpdateSnapshot, OpUpdateAccess:
+		introduced = annotationsVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -53,6 +53,9 @@ func (v *View) SharesStartingAt(project, from cairn.ProjectID, name string) iter
 	return v.shares.scanIndexFrom(sharesByName, projectPrefix(project), projectPrefix(from)+name)
 }
 
+// PublicShares yields the shares whose records every project can read, ordered by project and name.
+func (v *View) PublicShares() iter.Seq[*cairn.Share] { return v.shares.scanIndex(sharesPublic, "") }
+
 // SharesFrom yields the shares that were created from the snapshot.
 func (v *View) SharesFrom(id cairn.SnapshotID) iter.Seq[*cairn.Share] {
 	return v.shares.scanIndex(sharesBySource, string(id)+"\x00")
@@ -167,6 +170,20 @@ func (v *View) Rule(id cairn.RuleID) *cairn.AccessRule { return v.rules.get(stri
 // and client.
 func (v *View) RulesOf(share cairn.ShareID, snapshot cairn.SnapshotID) iter.Seq[*cairn.AccessRule] {
 	return v.rules.scanIndex(rulesByTarget, ruleTargetKey(share, snapshot))
+}
+
+// WorstRuleState returns RuleError if a rule of the share has failed, else the state of a rule with
+// a pending change, else RuleActive. It returns "" for a share without rules, and reads at most one
+// row.
+func (v *View) WorstRuleState(share cairn.ShareID) cairn.RuleState {
+	target := ruleTargetKey(share, "")
+	for range v.rules.scanIndexKeys(rulesByTarget, target) {
+		if rule := firstRow(v.rules.scanIndex(rulesNotActive, target)); rule != nil {
+			return rule.State
+		}
+		return cairn.RuleActive
+	}
+	return ""
 }
 
 func (v *View) allRulesOf(share cairn.ShareID) iter.Seq[*cairn.AccessRule] {

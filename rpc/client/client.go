@@ -155,6 +155,11 @@ func (c *Client) Types() pb.TypeServiceClient { return pb.NewTypeServiceClient(c
 // Quotas returns a QuotaService client.
 func (c *Client) Quotas() pb.QuotaServiceClient { return pb.NewQuotaServiceClient(c.conn) }
 
+// Annotations returns an AnnotationService client.
+func (c *Client) Annotations() pb.AnnotationServiceClient {
+	return pb.NewAnnotationServiceClient(c.conn)
+}
+
 // Tasks returns a TaskService client.
 func (c *Client) Tasks() pb.TaskServiceClient { return pb.NewTaskServiceClient(c.conn) }
 

@@ -65,9 +65,10 @@ func ensureIdempotencyToken(m *pb.Mutation) *pb.Mutation {
 // AllowAccess adds an access rule, or changes the level of an existing one.
 func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequest) (*pb.AllowAccessResponse, error) {
 	rule, err := parseAccessRule(req.GetKind(), req.GetWho(), req.GetLevel(), req.GetTarget().GetSnapshot() != "")
-	if err != nil {
+	if err = cmp.Or(err, checkDetails("", "", req.GetMetadata(), req.GetAnnotations())); err != nil {
 		return nil, err
 	}
+	rule.Metadata, rule.Annotations = nilIfEmpty(req.GetMetadata()), nilIfEmpty(req.GetAnnotations())
 	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
 	var password string
@@ -79,7 +80,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 				return nil, err
 			}
 			password = s.setRuleTargetAndSecret(&rule, mutation, target, v.Share(target.share).Protocol)
-			return &fsm.AllowAccess{Rule: rule}, nil
+			return &fsm.AllowAccess{Rule: rule, Exclusive: req.GetExclusive()}, nil
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
 	})
@@ -96,7 +97,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 		return nil, objectDeletedError(cairn.KindRule, out.id)
 	case out.isDryRun:
 		changed := *row
-		changed.Level = rule.Level
+		changed.Level, changed.Metadata, changed.Annotations = rule.Level, updatedPairs(row.Metadata, rule.Metadata, nil), updatedPairs(row.Annotations, rule.Annotations, nil)
 		row = &changed
 	case row.Secret.Matches(password):
 		response.Password = newPasswordPB(row, password)
@@ -247,4 +248,54 @@ func (s *accessService) ListAccess(ctx context.Context, req *pb.ListAccessReques
 		return nil, err
 	}
 	return &pb.ListAccessResponse{Rules: rulesPB(v, target.share, target.snapshot)}, nil
+}
+
+// findRuleByID finds an access rule or an attachment of a share that the caller may see.
+func (c *caller) findRuleByID(v *fsm.View, id string) (*cairn.AccessRule, error) {
+	if rule := v.Rule(cairn.RuleID(strings.ToLower(id))); rule != nil && c.canFindShare(v.Share(rule.Share)) {
+		return rule, nil
+	}
+	return nil, fmt.Errorf("access rule %s: %w", quoteTruncated(id), cairn.ErrNotFound)
+}
+
+// GetAccess returns one access rule.
+func (s *accessService) GetAccess(ctx context.Context, req *pb.GetAccessRequest) (*pb.GetAccessResponse, error) {
+	v, err := s.viewForRead(ctx, req.GetRead())
+	if err != nil {
+		return nil, err
+	}
+	rule, err := callerOf(ctx).findRuleByID(v, req.GetRule())
+	if err != nil {
+		return nil, err
+	}
+	target := &pb.AccessTarget{Share: string(rule.Share), Snapshot: string(rule.Snapshot), Project: string(v.Share(rule.Share).Project)}
+	return &pb.GetAccessResponse{Rule: rulePB(rule), Target: target}, nil
+}
+
+// UpdateAccess changes the metadata of an access rule.
+func (s *accessService) UpdateAccess(ctx context.Context, req *pb.UpdateAccessRequest) (*pb.UpdateAccessResponse, error) {
+	if err := checkPairsUpdate("metadata", req.GetSetMetadata(), req.GetRemoveMetadata()); err != nil {
+		return nil, err
+	}
+	cmd := &fsm.UpdateAccess{Rule: cairn.RuleID(strings.ToLower(req.GetRule())), SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata()}
+	out, err := s.commitMutation(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			_, err := callerOf(ctx).findRuleByID(v, req.GetRule())
+			return cmd, err
+		},
+		replay: func(string) fsm.Command { return cmd },
+	})
+	if err != nil {
+		return nil, err
+	}
+	row := out.view.Rule(cmd.Rule)
+	if row == nil {
+		return nil, objectDeletedError(cairn.KindRule, out.id)
+	}
+	rule := rulePB(row)
+	if out.isDryRun {
+		rule.Metadata = updatedPairs(row.Metadata, cmd.SetMetadata, cmd.RemoveMetadata)
+	}
+	return &pb.UpdateAccessResponse{Rule: rule}, nil
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -26,10 +28,14 @@ func faultPB(f cairn.Fault) *pb.Fault {
 	return &pb.Fault{Code: string(f.Code), Message: f.Message, At: formatTimestamp(f.At)}
 }
 
+func exportLocationPB(l cairn.ExportLocation) *pb.ExportLocation {
+	return &pb.ExportLocation{Id: uuid.NewSHA1(uuid.NameSpaceURL, []byte(l.URL)).String(), Url: l.URL, Preferred: l.Preferred, ReadOnly: l.ReadOnly}
+}
+
 func exportLocationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
 	var out []*pb.ExportLocation
 	for _, l := range locations {
-		out = append(out, &pb.ExportLocation{Url: l.URL, Preferred: l.Preferred, ReadOnly: l.ReadOnly})
+		out = append(out, exportLocationPB(l))
 	}
 	return out
 }
@@ -44,6 +50,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
 		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.DisplayStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
 		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: formatTimestamp(s.CreatedAt),
+		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator, Public: s.Public, GroupId: string(s.Group), AccessState: accessState(v, s.ID),
 	}
 	if s.CopyOf != "" {
 		out.SourceSnapshot = "" // Copying a share uses a temporary source snapshot, which is hidden from users.
@@ -65,13 +72,24 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	}
 	replicas := slices.SortedStableFunc(v.ReplicasOf(s.ID), func(a, b *cairn.Replica) int { return cmp.Compare(a.Role, b.Role) })
 	for _, r := range replicas {
-		out.Replicas = append(out.Replicas, replicaPB(v, r))
+		replica := replicaPB(v, r)
+		out.Replicas = append(out.Replicas, replica)
 		if r.ID == s.Active {
+			out.Zone = replica.GetZone()
 			at := activeExportLocations(r)
 			out.Locations = append(exportLocationsPB(at), d.proxiedExportLocations(r.Node, s.Protocol, at)...)
 		}
 	}
 	return out
+}
+
+// accessState summarises the access rules or attachments of a share.
+func accessState(v *fsm.View, id cairn.ShareID) string {
+	switch state := v.WorstRuleState(id); state {
+	case "", cairn.RuleActive, cairn.RuleError:
+		return string(state)
+	}
+	return "syncing"
 }
 
 // maxProxyNodes limits the number of proxy nodes in a share's export locations. The active
@@ -113,7 +131,7 @@ func (d proxyNodes) proxiedExportLocations(node cairn.NodeID, protocol cairn.Pro
 			continue
 		}
 		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // Escape the zone of an IPv6 address.
-		out = append(out, &pb.ExportLocation{Url: scheme + "://" + host + "/" + path, ReadOnly: served[0].ReadOnly})
+		out = append(out, exportLocationPB(cairn.ExportLocation{URL: scheme + "://" + host + "/" + path, ReadOnly: served[0].ReadOnly}))
 	}
 	return out
 }
@@ -130,10 +148,25 @@ func lookUpSharePB(v *fsm.View, id string) (*pb.Share, error) {
 
 func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	_, pool := r.Pool.Split()
-	return &pb.Replica{
+	out := &pb.Replica{
 		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.State), Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
-		Locations: exportLocationsPB(standbyExportLocations(r)),
+		Locations: exportLocationsPB(standbyExportLocations(r)), Annotations: r.Annotations, CreatedAt: formatTimestamp(r.CreatedAt), Status: string(replicaStatus(r)),
 	}
+	if node := v.Node(r.Node); node != nil {
+		out.Zone = node.Zone
+	}
+	return out
+}
+
+// replicaStatus reports a replica as creating until its pool has it.
+func replicaStatus(r *cairn.Replica) cairn.Status {
+	switch {
+	case r.Want.Presence == cairn.Absent || r.Want.Presence == cairn.Released:
+		return cairn.StatusDeleting
+	case r.Have.Presence != cairn.Present:
+		return cairn.StatusCreating
+	}
+	return cairn.StatusAvailable
 }
 
 // standbyExportLocations returns the read-only export locations of a standby. It ignores locations
@@ -159,13 +192,14 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 	out := &pb.Snapshot{
 		Id: string(s.ID), Share: string(s.Share), Project: string(s.Project), Name: s.Name, Description: s.Description, Size: s.Size,
 		Status: string(s.Status), Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), Diverged: s.Diverged,
+		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator,
 	}
 	out.Origin = v.SnapshotOrigin(s.ID)
 	if groupSnap := v.GroupSnapshot(s.GroupSnapshot); groupSnap != nil {
-		out.GroupSnapshot = v.GroupSnapshotRef(groupSnap).Name
+		out.GroupSnapshot, out.GroupSnapshotId = v.GroupSnapshotRef(groupSnap).Name, string(groupSnap.ID)
 	}
 	if share := v.Share(s.Share); share != nil {
-		out.ShareName = qualifiedShareName(share)
+		out.ShareName, out.Protocol = qualifiedShareName(share), string(share.Protocol)
 		for instance := range v.InstancesOf(s.ID) {
 			if instance.Replica == share.Active || s.Diverged {
 				out.Locations = exportLocationsPB(instance.Locations)
@@ -184,6 +218,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 func rulePB(r *cairn.AccessRule) *pb.AccessRule {
 	rule := &pb.AccessRule{
 		Id: string(r.ID), Kind: string(r.Kind), Who: r.Who, Level: string(r.Level), State: string(r.State), CreatedAt: formatTimestamp(r.CreatedAt),
+		Metadata: r.Metadata, Annotations: r.Annotations,
 	}
 	if r.Kind == cairn.AccessUser {
 		rule.Login = r.Initiator

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,6 +54,7 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 	}
 	c.Share = cairn.Share{
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
 	}
 	c.Protocol, c.group = req.GetProtocol(), req.GetGroup()
 	return c, c.validateAndAssignID(project)
@@ -71,7 +73,10 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{
 		Replicas: 1, Adoption: placement.Adoption{Pool: req.GetNode() + "/" + req.GetPool(), Adopt: req.GetObject(), Task: cairn.TaskID(newID())},
 	}}
-	c.Share = cairn.Share{Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Format: cairn.Format(req.GetFormat())}
+	c.Share = cairn.Share{
+		ID: cairn.ShareID(req.GetId()), Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(),
+		Format: cairn.Format(req.GetFormat()), DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
+	}
 	c.Protocol = req.GetProtocol()
 	if err := checkPoolObjectName(c.Adopt); err != nil {
 		return nil, err
@@ -88,6 +93,9 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	if err != nil {
 		return nil, err
 	}
+	if req.GetId() != "" && out.id != string(c.Share.ID) {
+		return nil, fmt.Errorf("share %s: exists with another ID: %w", c.Share.Name, cairn.ErrExists)
+	}
 	share, err := s.createdSharePB(out)
 	if err != nil {
 		return nil, err
@@ -96,7 +104,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 }
 
 // validateAndAssignID runs the checks that do not depend on the state, and sets the share's project
-// and ID.
+// and, unless the request chose one, its ID.
 func (c *creation) validateAndAssignID(project string) (err error) {
 	if c.Share.Project, err = c.caller.resolveProject(project); err != nil {
 		return err
@@ -118,11 +126,10 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 	if _, err := parseFormat(string(c.Share.Format)); err != nil {
 		return err
 	}
-	if err := checkDescription(c.Share.Description); err != nil {
-		return err
-	}
-	c.Share.ID = cairn.ShareID(newID())
-	return checkMetadata(c.Share.Metadata)
+	id, err := parseOrGenerateID(cairn.KindShare, string(c.Share.ID))
+	c.Share.ID = cairn.ShareID(id)
+	return cmp.Or(err, c.caller.checkMayPublish(c.Share.Public),
+		checkDetails(*cmp.Or(c.Share.DisplayName, new("")), c.Share.Description, c.Share.Metadata, c.Share.Annotations))
 }
 
 func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 type fingerprintKey struct{}
@@ -28,6 +29,10 @@ func addRequestHash(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 		if field := values.Descriptor().Fields().ByName(name); field != nil {
 			values.Clear(field)
 		}
+	}
+	// The hash is stored unencrypted, and would let a reader of the state guess the secret.
+	if put, ok := values.Interface().(*pb.PutDocumentRequest); ok && put.GetDocument() != nil {
+		put.Document.Secret = ""
 	}
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(values.Interface())
 	if err != nil {

@@ -72,7 +72,7 @@ const failoverNewest = "newest"
 func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 	out := &pb.Group{
 		Id: string(g.ID), Project: string(g.Project), Name: g.Name, Description: g.Description, Metadata: g.Metadata, CreatedAt: formatTimestamp(g.CreatedAt),
-		Failover: cmp.Or(string(g.Failover), failoverNewest),
+		Failover: cmp.Or(string(g.Failover), failoverNewest), DisplayName: g.DisplayName, Annotations: g.Annotations, Creator: g.Creator,
 	}
 	out.Status, out.Zone, out.ShareTypes = string(cairn.StatusAvailable), g.Zone, convertStrings[string](v.MemberTypes(g))
 	if t := v.GroupType(g.Type); t != nil {
@@ -116,13 +116,13 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 	if err := checkName(cairn.KindGroup, req.GetName()); err != nil {
 		return nil, err
 	}
-	if err := checkDescription(req.GetDescription()); err != nil {
+	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
-	if err := checkMetadata(req.GetMetadata()); err != nil {
-		return nil, err
+	row := cairn.Group{
+		ID: cairn.GroupID(newID()), Project: project, Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata(),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
 	}
-	row := cairn.Group{ID: cairn.GroupID(newID()), Project: project, Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
 	if req.GetSourceSnapshot() != "" {
 		return s.createGroupFromSnapshot(ctx, req, row)
 	}
@@ -200,7 +200,7 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 	command := func(id cairn.GroupID) fsm.Command {
 		return &fsm.UpdateGroup{
 			ID: id, Name: req.Name, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(),
-			Add: shareIDs(joining), Remove: shareIDs(leaving), Failover: failover,
+			Add: shareIDs(joining), Remove: shareIDs(leaving), Failover: failover, DisplayName: req.DisplayName,
 		}
 	}
 	out, err := s.commitMutation(ctx, change{
@@ -225,6 +225,7 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 	if out.isDryRun && found != nil {
 		row := *found
 		row.Name, row.Metadata = cmp.Or(req.GetName(), row.Name), applyMetadataUpdate(found.Metadata, req)
+		row.DisplayName = cmp.Or(req.DisplayName, found.DisplayName)
 		if req.Description != nil {
 			row.Description = req.GetDescription()
 		}

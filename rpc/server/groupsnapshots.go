@@ -63,6 +63,7 @@ func groupSnapshotPB(v *fsm.View, s *cairn.GroupSnapshot) *pb.GroupSnapshot {
 	out := &pb.GroupSnapshot{
 		Id: string(s.ID), Group: string(s.Group), Project: string(s.Project), Name: s.Name, Description: s.Description, Status: string(s.State),
 		Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), HeldUs: s.Held / 1000,
+		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator,
 	}
 	if g := v.Group(s.Group); g != nil {
 		out.GroupName = g.Name
@@ -89,13 +90,13 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 	if err := checkName(cairn.KindSnapshot, req.GetName()); err != nil {
 		return nil, err
 	}
-	if err := checkDescription(req.GetDescription()); err != nil {
+	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
-	if err := checkMetadata(req.GetMetadata()); err != nil {
-		return nil, err
+	row := cairn.GroupSnapshot{
+		ID: cairn.GroupSnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata(),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
 	}
-	row := cairn.GroupSnapshot{ID: cairn.GroupSnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {

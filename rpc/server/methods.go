@@ -79,6 +79,7 @@ var methods = map[string]methodPolicy{
 
 	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_RemoveReplica_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.ReplicaService_GetReplica_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
 	pb.ReplicaService_ListReplicas_FullMethodName:  {cairn.UserReader, scopeProject, leaderRead},
 	pb.ReplicaService_ResyncReplica_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_PromoteShare_FullMethodName:  {cairn.UserMember, scopeProject, leaderChange},
@@ -87,6 +88,7 @@ var methods = map[string]methodPolicy{
 	pb.SnapshotService_CreateSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_GetSnapshot_FullMethodName:      {cairn.UserReader, scopeProject, localRead},
 	pb.SnapshotService_ListSnapshots_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.SnapshotService_UpdateSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_DeleteSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_ManageSnapshot_FullMethodName:   {cairn.UserOperator, scopeProject, leaderChange},
 	pb.SnapshotService_UnmanageSnapshot_FullMethodName: {cairn.UserOperator, scopeProject, leaderChange},
@@ -125,6 +127,14 @@ var methods = map[string]methodPolicy{
 	pb.AccessService_SetAccess_FullMethodName:     {cairn.UserMember, scopeProject, leaderChange},
 	pb.AccessService_ResetPassword_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.AccessService_ListAccess_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.AccessService_GetAccess_FullMethodName:     {cairn.UserReader, scopeProject, localRead},
+	pb.AccessService_UpdateAccess_FullMethodName:  {cairn.UserMember, scopeProject, leaderChange},
+
+	pb.AnnotationService_Annotate_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
+	pb.AnnotationService_PutDocument_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
+	pb.AnnotationService_GetDocument_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.AnnotationService_ListDocuments_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.AnnotationService_DeleteDocument_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 
 	pb.TaskService_ListTasks_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 	pb.TaskService_GetTask_FullMethodName:    {cairn.UserReader, scopeProject, localRead},

@@ -40,11 +40,14 @@ func findShareReplica(v *fsm.View, share *cairn.Share, text string) (*cairn.Repl
 
 // AddReplica adds a standby replica to a share.
 func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaRequest) (*pb.AddReplicaResponse, error) {
+	if err := checkPairs("annotation", req.GetAnnotations()); err != nil {
+		return nil, err
+	}
 	id := cairn.ReplicaID(newID())
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
-			return &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}}, err
+			return &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}, Annotations: nilIfEmpty(req.GetAnnotations())}, err
 		},
 		func(share cairn.ShareID) fsm.Command {
 			return &fsm.AddReplica{Share: share, Replica: fsm.Placement{ID: id}}
@@ -57,7 +60,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 	case row == nil && out.isDryRun:
 		pool := out.cmd.(*fsm.AddReplica).Replica.Pool
 		node, _ := pool.Split()
-		row = &cairn.Replica{ID: id, Node: node, Pool: pool, State: cairn.ReplicaOutOfSync}
+		row = &cairn.Replica{ID: id, Node: node, Pool: pool, State: cairn.ReplicaOutOfSync, Annotations: req.GetAnnotations()}
 	case row == nil:
 		return nil, objectDeletedError(cairn.KindReplica, out.id)
 	}
@@ -131,6 +134,19 @@ func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplic
 	}
 	row := out.view.Replica(cairn.ReplicaID(out.id))
 	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy(), Task: out.taskPB()}, nil
+}
+
+// GetReplica returns one replica with its share.
+func (s *replicaService) GetReplica(ctx context.Context, req *pb.GetReplicaRequest) (*pb.GetReplicaResponse, error) {
+	v, err := s.viewForRead(ctx, req.GetRead())
+	if err != nil {
+		return nil, err
+	}
+	row := v.Replica(cairn.ReplicaID(strings.ToLower(req.GetReplica())))
+	if row == nil || !callerOf(ctx).canFindShare(v.Share(row.Share)) {
+		return nil, fmt.Errorf("replica %s: %w", quoteTruncated(req.GetReplica()), cairn.ErrNotFound)
+	}
+	return &pb.GetReplicaResponse{Replica: replicaPB(v, row), Share: sharePB(v, v.Share(row.Share), v.Task(row.Share))}, nil
 }
 
 // ListReplicas returns a share's replicas with their replication lag. It also returns the snapshots

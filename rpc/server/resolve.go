@@ -27,6 +27,9 @@ func (c *caller) canSee(project cairn.ProjectID) bool {
 func (c *caller) canSeeShare(s *cairn.Share) bool { return c.canSee(s.Project) }
 func (c *caller) canSeeGroup(g *cairn.Group) bool { return c.canSee(g.Project) }
 
+// canFindShare reports whether the caller sees the share, and the recycle bin does not hide it.
+func (c *caller) canFindShare(s *cairn.Share) bool { return !s.Bin.Closed && c.canSee(s.Project) }
+
 // resolveProject returns the requested project, or the caller's default project, and checks that
 // the caller has access to it.
 func (c *caller) resolveProject(requested string) (cairn.ProjectID, error) {
@@ -88,7 +91,7 @@ func (c *caller) findShare(v *fsm.View, text, project string) (*cairn.Share, err
 		return nil, fmt.Errorf("%s: name or ID is missing: %w", kind, cairn.ErrInvalid)
 	}
 	if isID(text) {
-		if s := v.Share(cairn.ShareID(strings.ToLower(text))); s != nil && !s.Bin.Closed && c.canSee(s.Project) && (s.IsVolume() || !volume) {
+		if s := v.Share(cairn.ShareID(strings.ToLower(text))); s != nil && c.canFindShare(s) && (s.IsVolume() || !volume) {
 			return s, nil
 		}
 		return nil, fmt.Errorf("%s %s: %w", kind, text, cairn.ErrNotFound)

@@ -260,6 +260,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterGroupTypeServiceServer(g, &groupTypeService{Server: s})
 	pb.RegisterBackupServiceServer(g, &backupService{Server: s})
 	pb.RegisterAccessServiceServer(g, &accessService{Server: s})
+	pb.RegisterAnnotationServiceServer(g, &annotationService{Server: s})
 	pb.RegisterTaskServiceServer(g, &taskService{Server: s})
 	pb.RegisterTypeServiceServer(g, &typeService{Server: s})
 	pb.RegisterQuotaServiceServer(g, &quotaService{Server: s})

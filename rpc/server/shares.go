@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -22,12 +23,14 @@ func (s *shareService) GetShare(ctx context.Context, req *pb.GetShareRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	share, err := callerOf(ctx).findShare(v, req.GetShare(), req.GetProject())
+	share, err := callerOf(ctx).findShareToRead(v, req)
 	if err != nil {
 		return nil, err
 	}
 	response := &pb.GetShareResponse{Share: sharePB(v, share, v.Task(share.ID)), Event: v.LastEvent()}
-	s.addShareUsage(ctx, v, req.GetRead(), response.GetShare())
+	if callerOf(ctx).canSeeShare(share) {
+		s.addShareUsage(ctx, v, req.GetRead(), response.GetShare())
+	}
 	return response, nil
 }
 
@@ -51,9 +54,13 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	all := sharesFromPageToken(v, project, req.GetPageToken())
 	if req.GetDeleted() {
 		all = v.InBin(project)
+	} else if req.GetPublic() && project != "" {
+		all = withPublicShares(v, project, all)
 	}
+	who := callerOf(ctx)
+	isVisible := func(s *cairn.Share) bool { return who.canSeeShare(s) || req.GetPublic() && s.IsPublished() }
 	rows := func(yield func(*cairn.Share) bool) {
-		for share := range filter(all, callerOf(ctx).canSeeShare) {
+		for share := range filter(all, isVisible) {
 			if (format == "" || share.IsVolume() == (format == cairn.FormatBlock)) && !yield(share) {
 				return
 			}
@@ -62,7 +69,8 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	relays := findProxyNodes(v)
 	shares, next, err := paginate(rows, req.GetPageSize(), req.GetPageToken(), key,
 		func(share *cairn.Share) *pb.Share { return relays.sharePB(v, share, v.Task(share.ID)) })
-	s.addShareUsage(ctx, v, req.GetRead(), shares...)
+	own := slices.DeleteFunc(slices.Clone(shares), func(s *pb.Share) bool { return !who.canSee(cairn.ProjectID(s.GetProject())) })
+	s.addShareUsage(ctx, v, req.GetRead(), own...)
 	return &pb.ListSharesResponse{Shares: shares, NextPageToken: next}, err
 }
 
@@ -156,12 +164,16 @@ func (s *shareService) RevertShare(ctx context.Context, req *pb.RevertShareReque
 
 // UpdateShare changes a share's name, description, metadata or flags.
 func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareRequest) (*pb.UpdateShareResponse, error) {
-	if err := checkUpdateRequest(cairn.KindShare, req); err != nil {
+	err := cmp.Or(checkUpdateRequest(cairn.KindShare, req), checkPairsUpdate("annotation", req.GetSetAnnotations(), req.GetRemoveAnnotations()),
+		callerOf(ctx).checkMayPublish(req.GetPublic()))
+	if err != nil {
 		return nil, err
 	}
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.UpdateShare{
 			ID: id, Name: req.Name, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(), Bootable: req.Bootable, Protected: req.Protected,
+			DisplayName: req.DisplayName, Public: req.Public,
+			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
 		}
 	}
 	var found *cairn.Share
@@ -193,6 +205,7 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 // updateRequest is a request that changes the name, description or metadata of a resource.
 type updateRequest interface {
 	GetName() string
+	GetDisplayName() string
 	GetDescription() string
 	GetSetMetadata() map[string]string
 	GetRemoveMetadata() []string
@@ -204,13 +217,7 @@ func checkUpdateRequest(kind cairn.Kind, req updateRequest) error {
 			return err
 		}
 	}
-	if err := checkDescription(req.GetDescription()); err != nil {
-		return err
-	}
-	if len(req.GetRemoveMetadata()) > maxMetadata {
-		return fmt.Errorf("metadata: %d keys to remove, at most %d are allowed: %w", len(req.GetRemoveMetadata()), maxMetadata, cairn.ErrInvalid)
-	}
-	return checkMetadata(req.GetSetMetadata())
+	return cmp.Or(checkDetails(req.GetDisplayName(), req.GetDescription(), nil, nil), checkPairsUpdate("metadata", req.GetSetMetadata(), req.GetRemoveMetadata()))
 }
 
 // previewUpdatedShare returns the share as it would be after the update, for a dry run.
@@ -228,18 +235,23 @@ func previewUpdatedShare(v *fsm.View, share *cairn.Share, req *pb.UpdateShareReq
 	if req.Protected != nil {
 		response.Protected = req.GetProtected()
 	}
+	response.DisplayName, response.Public = cmp.Or(req.DisplayName, share.DisplayName), *cmp.Or(req.Public, &share.Public)
+	response.Annotations = updatedPairs(share.Annotations, req.GetSetAnnotations(), req.GetRemoveAnnotations())
 	response.Metadata = applyMetadataUpdate(share.Metadata, req)
 	return response
 }
 
 func applyMetadataUpdate(old map[string]string, req updateRequest) map[string]string {
-	metadata := maps.Clone(old)
-	maps.DeleteFunc(metadata, func(key, _ string) bool { return slices.Contains(req.GetRemoveMetadata(), key) })
-	if metadata == nil {
-		metadata = map[string]string{}
-	}
-	maps.Copy(metadata, req.GetSetMetadata())
-	return metadata
+	return updatedPairs(old, req.GetSetMetadata(), req.GetRemoveMetadata())
+}
+
+// updatedPairs returns a copy of old without the keys in remove, and then with the pairs in set.
+func updatedPairs(old, set map[string]string, remove []string) map[string]string {
+	pairs := make(map[string]string, len(old)+len(set))
+	maps.Copy(pairs, old)
+	maps.DeleteFunc(pairs, func(key, _ string) bool { return slices.Contains(remove, key) })
+	maps.Copy(pairs, set)
+	return pairs
 }
 
 // SetServiceAddress sets or removes the IP address that follows a share's active replica.

@@ -21,13 +21,13 @@ func (s *snapshotService) CreateSnapshot(ctx context.Context, req *pb.CreateSnap
 	if err := checkName(cairn.KindSnapshot, req.GetName()); err != nil {
 		return nil, err
 	}
-	if err := checkDescription(req.GetDescription()); err != nil {
+	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
-	if err := checkMetadata(req.GetMetadata()); err != nil {
-		return nil, err
+	row := cairn.Snapshot{
+		ID: cairn.SnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata(),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
 	}
-	row := cairn.Snapshot{ID: cairn.SnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
 	command := func(id cairn.ShareID) fsm.Command {
 		snap := row
 		snap.Share = id
@@ -112,6 +112,42 @@ func snapshotsOf(v *fsm.View, shares iter.Seq[*cairn.Share]) iter.Seq[*cairn.Sna
 	}
 }
 
+// UpdateSnapshot changes a snapshot's display name, description or metadata.
+func (s *snapshotService) UpdateSnapshot(ctx context.Context, req *pb.UpdateSnapshotRequest) (*pb.UpdateSnapshotResponse, error) {
+	if err := cmp.Or(checkDetails(req.GetDisplayName(), req.GetDescription(), nil, nil), checkPairsUpdate("metadata", req.GetSetMetadata(), req.GetRemoveMetadata())); err != nil {
+		return nil, err
+	}
+	command := func(id string) fsm.Command {
+		return &fsm.UpdateSnapshot{
+			ID: cairn.SnapshotID(id), DisplayName: req.DisplayName, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(),
+		}
+	}
+	out, err := s.commitMutation(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			snap, err := callerOf(ctx).findSnapshot(v, req.GetSnapshot(), req.GetShare(), req.GetProject())
+			if err != nil {
+				return nil, err
+			}
+			return command(string(snap.ID)), nil
+		},
+		replay: command,
+	})
+	if err != nil {
+		return nil, err
+	}
+	snap := out.view.Snapshot(cairn.SnapshotID(out.id))
+	if snap == nil {
+		return nil, objectDeletedError(cairn.KindSnapshot, out.id)
+	}
+	row := *snap
+	if out.isDryRun {
+		row.DisplayName, row.Description = cmp.Or(req.DisplayName, snap.DisplayName), *cmp.Or(req.Description, &snap.Description)
+		row.Metadata = updatedPairs(snap.Metadata, req.GetSetMetadata(), req.GetRemoveMetadata())
+	}
+	return &pb.UpdateSnapshotResponse{Snapshot: snapshotPB(out.view, &row)}, nil
+}
+
 // DeleteSnapshot starts deleting a snapshot.
 func (s *snapshotService) DeleteSnapshot(ctx context.Context, req *pb.DeleteSnapshotRequest) (*pb.DeleteSnapshotResponse, error) {
 	caller := callerOf(ctx)
@@ -141,10 +177,17 @@ func (s *snapshotService) ManageSnapshot(ctx context.Context, req *pb.ManageSnap
 	if err := checkName(cairn.KindSnapshot, name); err != nil {
 		return nil, err
 	}
-	if err := checkDescription(req.GetDescription()); err != nil {
+	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
-	row := cairn.Snapshot{ID: cairn.SnapshotID(newID()), Name: name, Description: req.GetDescription()}
+	id, err := parseOrGenerateID(cairn.KindSnapshot, req.GetId())
+	if err != nil {
+		return nil, err
+	}
+	row := cairn.Snapshot{
+		ID: cairn.SnapshotID(id), Name: name, Description: req.GetDescription(), Metadata: req.GetMetadata(),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
+	}
 	command := func(id cairn.ShareID) fsm.Command {
 		snap := row
 		snap.Share = id

@@ -1,11 +1,13 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -14,6 +16,7 @@ import (
 // Size limits of user input. Package fsm enforces them too, but checking here keeps oversized
 // commands out of the Raft log.
 const (
+	maxDisplayName   = 255
 	maxDescription   = 1024
 	maxMetadata      = 128
 	maxMetadataKey   = 255
@@ -33,28 +36,79 @@ func checkName(kind cairn.Kind, name string) error {
 	return nil
 }
 
-func checkDescription(text string) error {
-	if len(text) > maxDescription {
-		return fmt.Errorf("description: has %d bytes, at most %d are allowed: %w", len(text), maxDescription, cairn.ErrInvalid)
+// parseOrGenerateID returns the canonical form of an ID that the caller chose, or a new ID for "".
+func parseOrGenerateID(kind cairn.Kind, id string) (string, error) {
+	switch {
+	case id == "":
+		return newID(), nil
+	case !isID(id):
+		return "", fmt.Errorf("%s ID %s: want a UUID: %w", kind, quoteTruncated(id), cairn.ErrInvalid)
+	}
+	return strings.ToLower(id), nil
+}
+
+func checkBytes(field, text string, limit int) error {
+	if len(text) > limit {
+		return fmt.Errorf("%s: has %d bytes, at most %d are allowed: %w", field, len(text), limit, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-func checkMetadata(metadata map[string]string) error {
-	if len(metadata) > maxMetadata {
-		return fmt.Errorf("metadata: has %d keys, at most %d are allowed: %w", len(metadata), maxMetadata, cairn.ErrInvalid)
+// checkCharacters limits the number of characters. Before command version 8, package fsm applies
+// the same limits to the number of bytes.
+func checkCharacters(field, text string, limit int) error {
+	switch n := utf8.RuneCountInString(text); {
+	case n == len(text):
+		return checkBytes(field, text, limit)
+	case n > limit:
+		return fmt.Errorf("%s: has %d characters, at most %d are allowed: %w", field, n, limit, cairn.ErrInvalid)
 	}
-	for key, value := range metadata {
-		switch {
-		case key == "":
-			return fmt.Errorf("metadata: a key is empty: %w", cairn.ErrInvalid)
-		case len(key) > maxMetadataKey:
-			return fmt.Errorf("metadata key %s: has %d bytes, at most %d are allowed: %w", quoteTruncated(key), len(key), maxMetadataKey, cairn.ErrInvalid)
-		case len(value) > maxMetadataValue:
-			return fmt.Errorf("metadata value of %s: has %d bytes, at most %d are allowed: %w", quoteTruncated(key), len(value), maxMetadataValue, cairn.ErrInvalid)
+	return nil
+}
+
+// checkDetails validates the fields that describe a resource to users and programs.
+func checkDetails(displayName, description string, metadata, annotations map[string]string) error {
+	return cmp.Or(checkCharacters("display name", displayName, maxDisplayName), checkDescription(description), checkMetadata(metadata), checkPairs("annotation", annotations))
+}
+
+func checkDescription(text string) error {
+	return checkCharacters("description", text, maxDescription)
+}
+
+func checkMetadata(metadata map[string]string) error { return checkPairs("metadata", metadata) }
+
+// checkPairs validates metadata or annotations.
+func checkPairs(field string, pairs map[string]string) error {
+	if len(pairs) > maxMetadata {
+		return fmt.Errorf("%s: has %d keys, at most %d are allowed: %w", field, len(pairs), maxMetadata, cairn.ErrInvalid)
+	}
+	for key, value := range pairs {
+		if key == "" {
+			return fmt.Errorf("%s: a key is empty: %w", field, cairn.ErrInvalid)
+		}
+		quoted := quoteTruncated(key)
+		if err := cmp.Or(checkCharacters(field+" key "+quoted, key, maxMetadataKey), checkCharacters(field+" value of "+quoted, value, maxMetadataValue)); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// checkPairsUpdate validates a change of metadata or annotations.
+func checkPairsUpdate(field string, set map[string]string, remove []string) error {
+	if len(remove) > maxMetadata {
+		return fmt.Errorf("%s: %d keys to remove, at most %d are allowed: %w", field, len(remove), maxMetadata, cairn.ErrInvalid)
+	}
+	return checkPairs(field, set)
+}
+
+// nilIfEmpty returns nil for an empty map. An empty map in a new field of a command would make the
+// command require a newer version.
+func nilIfEmpty(pairs map[string]string) map[string]string {
+	if len(pairs) == 0 {
+		return nil
+	}
+	return pairs
 }
 
 // checkPoolObjectName validates the name of a storage object in a pool. The name must be a single
