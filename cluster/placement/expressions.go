@@ -27,6 +27,7 @@ const (
 type exprEnv struct {
 	Size     int64    `expr:"size"`
 	Protocol string   `expr:"protocol"`
+	Zone     string   `expr:"zone"`
 	Pool     poolFact `expr:"pool"`
 	Node     nodeFact `expr:"node"`
 	MiB      int64    `expr:"MiB"`
@@ -35,11 +36,13 @@ type exprEnv struct {
 }
 
 type poolFact struct {
-	Name     string `expr:"name"`
-	Driver   string `expr:"driver"`
-	Total    int64  `expr:"total"`
-	Promised int64  `expr:"promised"`
-	Free     int64  `expr:"free"`
+	Name         string   `expr:"name"`
+	Driver       string   `expr:"driver"`
+	Total        int64    `expr:"total"`
+	Promised     int64    `expr:"promised"`
+	Free         int64    `expr:"free"`
+	Capabilities []string `expr:"capabilities"`
+	Protocols    []string `expr:"protocols"`
 }
 
 type nodeFact struct {
@@ -51,8 +54,14 @@ type nodeFact struct {
 
 func newExprEnv(req Request, c Candidate) exprEnv {
 	f := exprEnv{
-		Size: req.Size, Protocol: string(req.Protocol), MiB: 1 << 20, GiB: 1 << 30, TiB: 1 << 40,
+		Size: req.Size, Protocol: string(req.Protocol), Zone: req.Zone, MiB: 1 << 20, GiB: 1 << 30, TiB: 1 << 40,
 		Pool: poolFact{Name: c.Pool.Name, Driver: c.Pool.Driver, Total: c.Pool.Total, Promised: c.Provisioned, Free: c.Free},
+	}
+	for _, capability := range c.Pool.Capabilities {
+		f.Pool.Capabilities = append(f.Pool.Capabilities, string(capability))
+	}
+	for _, protocol := range c.Pool.Protocols {
+		f.Pool.Protocols = append(f.Pool.Protocols, string(protocol))
 	}
 	if c.Node != nil {
 		f.Node = nodeFact{Name: c.Node.Name, Zone: c.Node.Zone, Labels: c.Node.Labels, Active: c.Leaders}

@@ -191,7 +191,7 @@ func listRulesByAction(r *rest.Request) (rest.Response, error) {
 }
 
 func listRulesByQuery(r *rest.Request) (rest.Response, error) {
-	metadata, err := queryDictionary(r, "metadata")
+	metadata, err := r.QueryDict("metadata")
 	if err != nil {
 		return rest.Response{}, err
 	}

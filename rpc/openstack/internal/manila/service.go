@@ -24,6 +24,7 @@ func New(host rest.Host) *rest.Service {
 			nil,
 			backendRoutes(),
 			quotaRoutes(),
+			typeRoutes(),
 			shareRoutes(),
 			groupTypeRoutes(),
 			groupRoutes(),

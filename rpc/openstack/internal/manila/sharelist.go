@@ -1,7 +1,6 @@
 package manila
 
 import (
-	"encoding/json"
 	"slices"
 	"strings"
 
@@ -38,11 +37,11 @@ func selectShareViews(r *rest.Request) ([]shareView, error) {
 			return nil, rest.Forbidden("filter %s: needs the role admin", name)
 		}
 	}
-	metadata, err := queryDictionary(r, "metadata")
+	metadata, err := r.QueryDict("metadata")
 	if err != nil {
 		return nil, err
 	}
-	specs, err := queryDictionary(r, "extra_specs")
+	specs, err := r.QueryDict("extra_specs")
 	if err != nil {
 		return nil, err
 	}
@@ -96,42 +95,4 @@ func containsEntries(all, wanted map[string]string, ignoreCase bool) bool {
 		}
 	}
 	return true
-}
-
-// queryDictionary parses a filter that is a JSON object, or a dictionary as Python prints it.
-func queryDictionary(r *rest.Request, name string) (map[string]string, error) {
-	if !r.Query.Has(name) {
-		return nil, nil
-	}
-	var entries map[string]rest.Text
-	if err := json.Unmarshal(doubleQuoted(r.Query.Get(name)), &entries); err != nil {
-		return nil, rest.BadRequest("%s: want a dictionary such as {'key': 'value'}", name)
-	}
-	return resource.TextMap(entries), nil
-}
-
-// doubleQuoted converts the strings and booleans of a Python literal to JSON.
-func doubleQuoted(text string) (out []byte) {
-	var quote byte
-	for i := 0; i < len(text); i++ {
-		switch c := text[i]; {
-		case quote == 0 && (c == '\'' || c == '"'):
-			quote, out = c, append(out, '"')
-		case quote == 0 && (c == 'T' || c == 'F'):
-			out = append(out, c+'a'-'A')
-		case quote == 0:
-			out = append(out, c)
-		case c == quote:
-			quote, out = 0, append(out, '"')
-		case strings.HasPrefix(text[i:], `\'`):
-			i, out = i+1, append(out, '\'')
-		case c == '\\' && i+1 < len(text):
-			i, out = i+1, append(out, c, text[i+1])
-		case c == '"':
-			out = append(out, '\\', c)
-		default:
-			out = append(out, c)
-		}
-	}
-	return out
 }

@@ -121,7 +121,7 @@ func listSnapshots(summary ...string) rest.Handler {
 		var metadata map[string]string
 		project, err := r.ListProject()
 		if err == nil && r.Version >= 73 {
-			metadata, err = queryDictionary(r, "metadata")
+			metadata, err = r.QueryDict("metadata")
 		}
 		if err != nil {
 			return rest.Response{}, err

@@ -68,30 +68,6 @@ func ListSnapshots(r *rest.Request, format cairn.Format, request *pb.ListSnapsho
 	return slices.DeleteFunc(all, func(s *pb.Snapshot) bool { return FormatOf(s.GetProtocol()) != format }), err
 }
 
-// ListTypes returns the types of a format that the caller can see.
-func ListTypes(r *rest.Request, format cairn.Format) ([]*pb.ShareType, error) {
-	response, err := r.Types.ListTypes(r.Context(), &pb.ListTypesRequest{})
-	return slices.DeleteFunc(response.GetTypes(), func(t *pb.ShareType) bool { return t.GetFormat() != string(format) }), err
-}
-
-// FindType returns a type by its ID or display name. The empty string selects the default type.
-func FindType(r *rest.Request, format cairn.Format, text string) (*pb.ShareType, error) {
-	types, err := ListTypes(r, format)
-	if err != nil {
-		return nil, err
-	}
-	defaultName := cairn.DefaultType
-	if format == cairn.FormatBlock {
-		defaultName = cairn.VolumeType
-	}
-	for _, t := range types {
-		if text == "" && t.GetName() == defaultName || text != "" && (t.GetId() == text || DisplayName(t.GetName(), t.DisplayName) == text) {
-			return t, nil
-		}
-	}
-	return nil, notFound(string(KindOf(format))+" type", text)
-}
-
 // FindZone returns the zone that restricts a placement to an availability zone. The result is empty,
 // which is no restriction, if the name is empty or is that of the nodes without a zone.
 func FindZone(r *rest.Request, name string) (string, error) {

@@ -15,12 +15,14 @@ import (
 // kind, such as "share", replaces a display name that has no usable character.
 func NewName(kind cairn.Kind, displayName string) string {
 	const maxStem, suffixLength = 40, 10
-	words := strings.FieldsFunc(displayName, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9')
-	})
+	words := strings.FieldsFunc(displayName, func(r rune) bool { return !isAlphanumeric(r) })
 	stem := cmp.Or(strings.Join(words, "-"), string(kind))
 	id := uuid.NewString()
 	return stem[:min(len(stem), maxStem)] + "-" + id[len(id)-suffixLength:]
+}
+
+func isAlphanumeric(r rune) bool {
+	return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
 }
 
 // DisplayName returns the name that OpenStack's clients see.

@@ -1,0 +1,195 @@
+package resource
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// capability is a property of a pool that an extra spec can require.
+type capability struct {
+	// value returns what clients see, or nil if the pool lacks the capability.
+	value func(*pb.Pool) any
+	// condition returns the placement expression that selects the pools that meet a requirement. An
+	// expression, unlike a list of pools, also covers the pools that are added later.
+	condition func(requirement) string
+}
+
+// The conditions that do not depend on the pool.
+const (
+	everyPool = "true"
+	noPool    = "false"
+)
+
+const vendorName = "Cairn"
+
+func capabilitiesOf(format cairn.Format) map[string]capability {
+	name := textCapability("pool.name", PoolName)
+	all := map[string]capability{
+		"pool_name":               name,
+		"driver":                  textCapability("pool.driver", (*pb.Pool).GetDriver),
+		"vendor_name":             constantCapability(vendorName),
+		"driver_version":          constantCapability("1.0"),
+		"storage_protocol":        protocolCapability(format),
+		"total_capacity_gb":       sizeCapability("pool.total", (*pb.Pool).GetTotal),
+		"free_capacity_gb":        sizeCapability("pool.free", (*pb.Pool).GetFree),
+		"provisioned_capacity_gb": sizeCapability("pool.promised", (*pb.Pool).GetProvisioned),
+		"allocated_capacity_gb":   sizeCapability("pool.promised", (*pb.Pool).GetProvisioned),
+		"compression":             constantCapability(false),
+		"dedupe":                  constantCapability(false),
+
+		"snapshot_support":                   driverCapability(cairn.CapSnapshot, true, false),
+		"create_share_from_snapshot_support": driverCapability(cairn.CapClone, true, false),
+		"revert_to_snapshot_support":         driverCapability(cairn.CapRevert, true, false),
+		"mount_snapshot_support":             driverCapability(cairn.CapSnapshot, format == cairn.FormatFiles, false),
+		"thin_provisioning":                  driverCapability(cairn.CapThick, false, true),
+	}
+	if format == cairn.FormatBlock {
+		all["volume_backend_name"] = name
+		all["thin_provisioning_support"] = all["thin_provisioning"]
+		all["thick_provisioning_support"] = driverCapability(cairn.CapThick, true, false)
+		all["replication_enabled"] = driverCapability(cairn.CapReplicate, true, false)
+		all["replication_type"] = driverCapability(cairn.CapReplicate, string(cairn.ReplicationDR), nil)
+		all["consistent_group_snapshot_enabled"] = driverCapability(cairn.CapGroupSnapshot, true, false)
+		all["multiattach"] = constantCapability(true)
+		all["online_extend_support"] = constantCapability(true)
+		all["QoS_support"] = constantCapability(true)
+		all["cacheable"] = constantCapability(false)
+		return all
+	}
+	all["share_backend_name"] = name
+	all["replication_type"] = driverCapability(cairn.CapReplicate, string(cairn.ReplicationReadable), nil)
+	// All replicas of a share are on pools with one driver.
+	all["replication_domain"] = all["driver"]
+	all["sg_consistent_snapshot_support"] = driverCapability(cairn.CapGroupSnapshot, "host", nil)
+	all["driver_handles_share_servers"] = constantCapability(false)
+	all["qos"] = constantCapability(false)
+	all["ipv4_support"] = constantCapability(true)
+	all["ipv6_support"] = constantCapability(true)
+	return all
+}
+
+func constantCapability(value any) capability {
+	return capability{
+		value:     func(*pb.Pool) any { return value },
+		condition: func(q requirement) string { return strconv.FormatBool(q.isMetBy(value)) },
+	}
+}
+
+// driverCapability has one value for the pools whose driver has a feature, and one for the others.
+func driverCapability(feature cairn.Capability, with, without any) capability {
+	value := func(p *pb.Pool) any {
+		if slices.Contains(p.GetCapabilities(), string(feature)) {
+			return with
+		}
+		return without
+	}
+	return capability{value, func(q requirement) string {
+		switch a, b := q.isMetBy(with), q.isMetBy(without); {
+		case a == b:
+			return strconv.FormatBool(a)
+		case a:
+			return fmt.Sprintf("%q in pool.capabilities", feature)
+		}
+		return fmt.Sprintf("%q not in pool.capabilities", feature)
+	}}
+}
+
+func textCapability(variable string, value func(*pb.Pool) string) capability {
+	return capability{
+		value:     func(p *pb.Pool) any { return value(p) },
+		condition: func(q requirement) string { return q.textCondition("lower(" + variable + ")") },
+	}
+}
+
+func sizeCapability(variable string, bytes func(*pb.Pool) int64) capability {
+	value := func(p *pb.Pool) any {
+		if bytes(p) < 0 {
+			return "unknown"
+		}
+		return math.Floor(float64(bytes(p))/gib*100) / 100
+	}
+	return capability{value, func(q requirement) string { return q.numberCondition(variable + " / GiB") }}
+}
+
+// protocolNames returns the protocols of a format, the preferred one first, with OpenStack's names.
+func protocolNames(format cairn.Format) (protocols []cairn.Protocol, names []string) {
+	if format == cairn.FormatBlock {
+		return []cairn.Protocol{cairn.ProtocolISCSI, cairn.ProtocolNBD}, []string{"iSCSI", "nbd"}
+	}
+	return []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}, []string{"NFS", "CIFS", "WEBDAV"}
+}
+
+// protocolCapability is a list such as NFS_CIFS in Manila, and the volume's protocol in Cinder.
+func protocolCapability(format cairn.Format) capability {
+	protocols, names := protocolNames(format)
+	value := func(p *pb.Pool) any {
+		var served []string
+		for i, protocol := range protocols {
+			if slices.Contains(p.GetProtocols(), string(protocol)) && (format == cairn.FormatFiles || served == nil) {
+				served = append(served, names[i])
+			}
+		}
+		return strings.Join(served, "_")
+	}
+	return capability{value, func(q requirement) string {
+		var conditions []string
+		for _, subset := range subsetsOf(names) {
+			if !q.matches(strings.Join(subset, "_")) {
+				continue
+			}
+			var parts []string
+			for _, name := range subset {
+				protocol := protocols[slices.Index(names, name)]
+				if format == cairn.FormatBlock {
+					parts = append(parts, fmt.Sprintf("protocol == %q", protocol))
+				} else {
+					parts = append(parts, fmt.Sprintf("%q in pool.protocols", protocol))
+				}
+			}
+			conditions = append(conditions, strings.Join(parts, " && "))
+		}
+		if conditions == nil {
+			return noPool
+		}
+		return strings.Join(conditions, " || ")
+	}}
+}
+
+// subsetsOf returns the non-empty subsets of a short list. Each keeps the list's order.
+func subsetsOf(items []string) (subsets [][]string) {
+	for _, item := range items {
+		for _, subset := range subsets {
+			subsets = append(subsets, slices.Concat(subset, []string{item}))
+		}
+		subsets = append(subsets, []string{item})
+	}
+	return subsets
+}
+
+// PoolCapabilities returns what a pool offers for shares or for volumes, in the scheduler's terms.
+func PoolCapabilities(p *pb.Pool, format cairn.Format) map[string]any {
+	values := map[string]any{
+		"reserved_percentage":         p.GetReservedPercent(),
+		"max_over_subscription_ratio": float64(p.GetOverSubscriptionPercent()) / 100,
+	}
+	for key, c := range capabilitiesOf(format) {
+		values[key] = c.value(p)
+	}
+	return values
+}
+
+// MatchesSpecs reports whether the result of PoolCapabilities meets all extra specs of a type.
+func MatchesSpecs(capabilities map[string]any, specs map[string]string) bool {
+	for key, text := range specs {
+		if q, ok := parseRequirement(key, text); ok && !q.isMetBy(capabilities[q.capability]) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,254 @@
+package resource
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Clients expect their extra specs back verbatim, so a type keeps them in annotations. Its real specs
+// are derived from its annotations by translateSpecs, in the same update.
+const (
+	specPrefix = "openstack/spec/"
+	// filterKey has the placement filter that was derived last. It tells a filter that was set
+	// through Cairn's API from one that another version derived.
+	filterKey = "openstack/filter"
+	// EncryptionKey has the encryption record of a volume type, as JSON.
+	EncryptionKey = "openstack/encryption"
+	// QoSKey has the ID of the QoS specs of a volume type.
+	QoSKey = "openstack/qos"
+	// QoSPrefix starts the keys of a copy of those specs, with their consumer.
+	QoSPrefix = "openstack/qos/"
+)
+
+// Extra specs with a special meaning.
+const (
+	ShareServersSpec = "driver_handles_share_servers"
+	SnapshotsSpec    = "snapshot_support"
+	manilaZonesSpec  = "availability_zones"
+	cinderZonesSpec  = "RESKEY:availability_zones"
+	filterSpec       = "placement:filter"
+	replicationSpec  = "replication_type"
+)
+
+// FeatureSpecs returns the boolean specs that both Manila and Cairn have. The others need the first.
+func FeatureSpecs() []string {
+	return []string{SnapshotsSpec, "create_share_from_snapshot_support", "revert_to_snapshot_support", "mount_snapshot_support"}
+}
+
+// RateSpecs returns the keys of the rate limits that Cairn knows.
+func RateSpecs() []string { return []string{cairn.SpecOperations, cairn.SpecBytes, cairn.SpecConsumer} }
+
+// isSetting reports whether an extra spec is one of Cairn's, which needs no translation.
+func isSetting(key string) bool {
+	if scope, _, isScoped := strings.Cut(key, ":"); isScoped {
+		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
+	}
+	return slices.Contains(RateSpecs(), key) ||
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecSectorSize}, key)
+}
+
+// ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
+func ParseBoolSpec(text string) (value, ok bool) {
+	return rest.ParseBool(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(text)), "<is>"))
+}
+
+// WithPrefix returns the annotations whose keys start with a prefix, without that prefix.
+func WithPrefix(annotations map[string]string, prefix string) map[string]string {
+	found := map[string]string{}
+	for key, value := range annotations {
+		if name, ok := strings.CutPrefix(key, prefix); ok {
+			found[name] = value
+		}
+	}
+	return found
+}
+
+// ExtraSpecs returns the extra specs of a type as OpenStack's administrators see them: those that they
+// set, corrected by what was set through Cairn's API.
+func ExtraSpecs(t *pb.ShareType) map[string]string {
+	format, specs := cairn.Format(t.GetFormat()), WithPrefix(t.GetAnnotations(), specPrefix)
+	derived := translateSettings(format, specs, t.GetAnnotations())
+	derived[filterSpec] = t.GetAnnotations()[filterKey]
+	for _, keys := range []map[string]string{derived, t.GetSpecs()} {
+		for key := range keys {
+			switch value := t.GetSpecs()[key]; {
+			case isSameSetting(value, derived[key]):
+			case value == "":
+				delete(specs, key)
+				if key == replicationSpec {
+					delete(specs, "replication_enabled")
+				}
+			case key == "multiattach" && value == "true":
+				specs[key] = "<is> True"
+			case value == "true" || value == "false":
+				specs[key] = strings.ToUpper(value[:1]) + value[1:]
+				if strings.Contains(key, ":") {
+					specs[key] = value
+				}
+			default:
+				specs[key] = value
+			}
+		}
+	}
+	if format == cairn.FormatFiles && specs[ShareServersSpec] == "" {
+		specs[ShareServersSpec] = "False"
+	}
+	return specs
+}
+
+// isSameSetting compares two values of a spec. Cairn reformats durations.
+func isSameSetting(a, b string) bool {
+	x, errX := time.ParseDuration(a)
+	y, errY := time.ParseDuration(b)
+	return a == b || errX == nil && errY == nil && x == y
+}
+
+// translateSpecs returns the real specs of a type.
+func translateSpecs(format cairn.Format, specs, annotations map[string]string) map[string]string {
+	settings := translateSettings(format, specs, annotations)
+	settings[filterSpec] = placementFilter(format, specs, annotations)
+	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })
+	return settings
+}
+
+// translateSettings returns the real specs of a type, without the filter for its capabilities.
+func translateSettings(format cairn.Format, specs, annotations map[string]string) map[string]string {
+	settings := maps.Clone(specs)
+	maps.DeleteFunc(settings, func(key, _ string) bool { return !isSetting(key) })
+	isOn := func(key string, otherwise bool) bool {
+		if value, ok := ParseBoolSpec(specs[key]); ok {
+			return value
+		}
+		return otherwise
+	}
+	// Cinder has no specs for these features: every volume has them.
+	isVolume := format == cairn.FormatBlock
+	for _, key := range FeatureSpecs() {
+		isDefault := isVolume && key != "mount_snapshot_support"
+		settings[key] = strconv.FormatBool(isOn(key, isDefault) && isOn(SnapshotsSpec, isVolume))
+	}
+	switch kind := cairn.ReplicationType(specs[replicationSpec]); {
+	case kind == cairn.ReplicationDR || kind == cairn.ReplicationReadable && !isVolume:
+		settings[replicationSpec] = string(kind)
+	case isVolume && isOn("replication_enabled", false):
+		settings[replicationSpec] = string(cairn.ReplicationDR)
+	}
+	if value, ok := ParseBoolSpec(specs["multiattach"]); ok && isVolume {
+		settings["multiattach"] = strconv.FormatBool(value)
+	}
+	if annotations[QoSKey] != "" {
+		qos := WithPrefix(annotations, QoSPrefix)
+		for _, key := range RateSpecs() {
+			if settings[key] = qos[key]; qos[key] == "0" {
+				settings[key] = "" // 0 is no limit.
+			}
+		}
+		// A limit that the hosts enforce needs no second enforcement.
+		if qos[cairn.SpecConsumer] == "both" {
+			settings[cairn.SpecConsumer] = cairn.ConsumerFrontEnd
+		}
+	}
+	return settings
+}
+
+// placementFilter returns the expression that selects the pools that meet a type's requirements, or
+// "" if all do. Users see the expression if no pool does, so a comment says why.
+func placementFilter(format cairn.Format, specs, annotations map[string]string) string {
+	if annotations[EncryptionKey] != "" {
+		return noPool + " // Cairn does not encrypt volumes; use a type without encryption"
+	}
+	var conditions []string
+	capabilities := capabilitiesOf(format)
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		q, ok := parseRequirement(key, specs[key])
+		if !ok {
+			continue
+		}
+		condition := noPool
+		if c, isKnown := capabilities[q.capability]; isKnown {
+			condition = c.condition(q)
+		}
+		// Placement checks the real specs itself, and an expression would slow it down.
+		isChecked := key == "driver" || key == replicationSpec && q.operator == "" || slices.Contains(FeatureSpecs(), key)
+		switch {
+		case condition == noPool:
+			return fmt.Sprintf("%s // no pool meets the extra spec %q", noPool, key)
+		case condition != everyPool && !isChecked:
+			conditions = append(conditions, condition)
+		}
+	}
+	if zones := zonesOf(format, specs); zones != nil {
+		if slices.Contains(zones, DefaultZone) {
+			zones = append(zones, "")
+		}
+		// A zone in the request takes precedence, because Manila ignores the spec before 2.48. From
+		// then on, the front end rejects a zone that the type does not allow.
+		conditions = append(conditions, `zone != "" || node.zone in `+listLiteral(zones))
+	}
+	if own := specs[filterSpec]; own != "" {
+		conditions = append(conditions, own)
+	}
+	if len(conditions) > 1 {
+		return "(" + strings.Join(conditions, ") && (") + ")"
+	}
+	return strings.Join(conditions, "")
+}
+
+// ZonesSpec returns the key of the extra spec that restricts a type to availability zones.
+func ZonesSpec(format cairn.Format) string {
+	if format == cairn.FormatBlock {
+		return cinderZonesSpec
+	}
+	return manilaZonesSpec
+}
+
+// SplitList returns the trimmed items of a list with commas.
+func SplitList(text string) []string {
+	items := strings.Split(text, ",")
+	for i := range items {
+		items[i] = strings.TrimSpace(items[i])
+	}
+	return items
+}
+
+func zonesOf(format cairn.Format, specs map[string]string) []string {
+	if text := specs[ZonesSpec(format)]; text != "" {
+		return slices.DeleteFunc(SplitList(text), func(zone string) bool { return zone == "" })
+	}
+	return nil
+}
+
+// TypeAllowsZone reports whether a type can be used in an availability zone. It accepts the empty
+// name, for which placement chooses one of the type's zones.
+func TypeAllowsZone(t *pb.ShareType, zone string) bool {
+	format := cairn.Format(t.GetFormat())
+	zones := zonesOf(format, WithPrefix(t.GetAnnotations(), specPrefix))
+	return zone == "" || zones == nil || slices.Contains(zones, zone)
+}
+
+// CheckTypeSize returns an error if a size in bytes is outside the range that a type's extra specs set.
+func CheckTypeSize(t *pb.ShareType, bytes int64) error {
+	suffix := "_share_size"
+	if t.GetFormat() == string(cairn.FormatBlock) {
+		suffix = "_vol_size"
+	}
+	// A limit that is absent or is not a number is 0.
+	lowest, _ := strconv.ParseInt(t.GetAnnotations()[specPrefix+"provisioning:min"+suffix], 10, 64)
+	highest, _ := strconv.ParseInt(t.GetAnnotations()[specPrefix+"provisioning:max"+suffix], 10, 64)
+	switch size := GiB(bytes); {
+	case size < lowest:
+		return rest.BadRequest("size %d: type %q needs at least %d GiB", size, TypeName(t), lowest)
+	case size > cmp.Or(highest, size):
+		return rest.BadRequest("size %d: type %q allows at most %d GiB", size, TypeName(t), highest)
+	}
+	return nil
+}
