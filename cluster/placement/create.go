@@ -34,7 +34,7 @@ type Creation struct {
 
 // Adoption names an existing storage object, such as a dataset, that becomes the new share.
 type Adoption struct {
-	Pool  string // the object's pool, as "node/pool"
+	Pool  string // the object's pool, as "node/pool"; without Adopt, the pool to create it in, or ""
 	Adopt string // name of the storage object to adopt; "" creates a new object
 	// Found is the observed state of the storage object, if it is an orphan (on disk but unknown to
 	// the cluster).
@@ -102,7 +102,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if group != nil {
 		zone = cmp.Or(zone, group.Zone)
 	}
-	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (zone != "" || len(c.Near)+len(c.Far) > 0)
+	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (zone != "" || len(c.Near)+len(c.Far) > 0 || c.Pool != "" && c.Adopt == "")
 	c.From = ""
 	origin, err := c.inheritFromSource(v, &share, names)
 	if err != nil {
@@ -136,11 +136,14 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	}
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: zone}
 	if c.Adopt != "" {
+		req.Needs = []cairn.Capability{cairn.CapAdopt}
+	}
+	if c.Pool != "" {
 		pool, err := names.FindPool(v, c.Pool)
 		if err != nil {
 			return nil, err
 		}
-		req.Pool, req.Needs = pool.ID, []cairn.Capability{cairn.CapAdopt}
+		req.Pool = pool.ID
 	}
 	if err := req.AddNeighbours(v, c.Near, c.Far, names.FindShare); err != nil {
 		return nil, err

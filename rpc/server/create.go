@@ -52,6 +52,14 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 			return nil, err
 		}
 	}
+	if c.Pool = req.GetPool(); c.Pool != "" {
+		if err := checkUserMayCall(c.caller.user, pb.ShareService_MoveShare_FullMethodName); err != nil {
+			return nil, err
+		}
+		if c.IsClone() {
+			return nil, fmt.Errorf("pool %s: cannot be chosen for a clone; move the clone afterwards: %w", quoteTruncated(c.Pool), cairn.ErrInvalid)
+		}
+	}
 	c.Share = cairn.Share{
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),

@@ -13,6 +13,11 @@ import (
 
 // RetypeShare changes a share's type, and moves the share if the new type requires that.
 func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareRequest) (*pb.RetypeShareResponse, error) {
+	if req.GetPool() != "" || req.GetHold() {
+		if err := checkUserMayCall(callerOf(ctx).user, pb.ShareService_MoveShare_FullMethodName); err != nil {
+			return nil, err
+		}
+	}
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
@@ -22,6 +27,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			}
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name}
 			why, err := s.retypeMoveReason(v, share, shareType)
+			if why == "" && req.GetPool() != "" {
+				why = "the request names a pool"
+			}
 			response.Why = why
 			if err != nil || why == "" {
 				return c, err
@@ -29,10 +37,10 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if req.GetStay() {
 				return nil, fmt.Errorf("%s: would have to move to get type %s: %s: %w", share.Ref(), shareType.Name, why, cairn.ErrPrecondition)
 			}
-			if c.To.Pool, err = s.choosePoolForRetype(v, share, shareType); err != nil {
+			if c.To.Pool, err = s.choosePoolForRetype(v, share, shareType, req.GetPool()); err != nil {
 				return nil, fmt.Errorf("%s: cannot change to type %s in its current pool (%s), nor by a move: %w", share.Ref(), shareType.Name, why, err)
 			}
-			c.Task, c.To.ID = task, replica
+			c.Task, c.To.ID, c.Held = task, replica, req.GetHold()
 			return c, nil
 		},
 		func(id cairn.ShareID) fsm.Command { return &fsm.RetypeShare{Share: id} })
@@ -74,12 +82,27 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 }
 
 // choosePoolForRetype chooses another pool that supports the new type for a share's only replica.
-// The pool may be on the same node.
-func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType) (cairn.PoolID, error) {
+// The pool may be on the same node. If text is not empty, it names the only candidate.
+func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType, text string) (cairn.PoolID, error) {
 	from := v.Replica(share.Active)
 	want := placement.MoveRequest(v, share, from)
 	want.Type, want.Apart = shareType, nil
-	pool, err := placement.Place(want, slices.DeleteFunc(s.placementCandidates(v), func(c placement.Candidate) bool { return c.Pool.ID == from.Pool }))
+	candidates := slices.DeleteFunc(s.placementCandidates(v), func(c placement.Candidate) bool { return c.Pool.ID == from.Pool })
+	if text != "" {
+		named, err := findPool(v, text)
+		if err != nil {
+			return "", err
+		}
+		// The state machine explains why a move to the share's own pool is rejected.
+		if named.ID == from.Pool {
+			return named.ID, nil
+		}
+		if fsm.CanMoveAcrossDrivers(v.Pool(from.Pool), named) {
+			want.Driver = named.Driver
+		}
+		candidates = slices.DeleteFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID != named.ID })
+	}
+	pool, err := placement.Place(want, candidates)
 	if err != nil {
 		return "", err
 	}

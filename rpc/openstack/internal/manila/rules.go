@@ -214,7 +214,7 @@ func listShareRules(r *rest.Request, id string, metadata map[string]string) (res
 			return rest.Response{}, err
 		}
 		for _, rule := range response.GetRules() {
-			if containsEntries(rule.GetMetadata(), metadata, false) {
+			if containsEntries(rule.GetMetadata(), metadata) {
 				views = append(views, newRuleView(r, rule))
 			}
 		}

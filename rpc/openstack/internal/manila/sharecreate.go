@@ -2,8 +2,6 @@ package manila
 
 import (
 	"cmp"
-	"net/http"
-	"strconv"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -94,11 +92,14 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 	}
 	name := cmp.Or(c.Type, c.VolumeType)
 	if c.Snapshot == "" {
-		return resource.FindType(r, cairn.FormatFiles, name)
+		return findTypeLocally(r, name)
 	}
 	snapshot, err := resource.GetSnapshot(r, cairn.FormatFiles, c.Snapshot)
 	if err != nil {
 		return nil, err
+	}
+	if status := snapshotStatus(snapshot); status != "available" {
+		return nil, rest.BadRequest("snapshot %s: has the status %.40q, but must be available", snapshot.GetId(), status)
 	}
 	parent, err := findShare(r, snapshot.GetShare())
 	if err != nil {
@@ -112,8 +113,21 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 	return t, err
 }
 
+// findTypeLocally is like resource.FindType, but first tries this node's state, which saves a round
+// trip to a majority. The creation checks again that the type exists and that the project may use it.
+func findTypeLocally(r *rest.Request, name string) (*pb.ShareType, error) {
+	request := &pb.GetTypeRequest{Name: name, Format: string(cairn.FormatFiles), Read: &pb.Read{Stale: true}}
+	if name == "" {
+		request.Name, request.Format = cairn.DefaultType, ""
+	}
+	if response, err := r.Types.GetType(r.Context(), request); err == nil && (name != "" || resource.IsBuiltInType(response.GetType())) {
+		return response.GetType(), nil
+	}
+	return resource.FindType(r, cairn.FormatFiles, name)
+}
+
 func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) (err error) {
-	if err := checkShareSize(t, request.GetSize()); err != nil {
+	if err := resource.CheckTypeSize(t, request.GetSize()); err != nil {
 		return err
 	}
 	if c.Network != "" || needsShareServer(t) {
@@ -122,14 +136,25 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 	if request.Zone, err = resource.FindZone(r, c.Zone); err != nil {
 		return err
 	}
+	if err := checkShareZone(t, c.Zone); err != nil {
+		return err
+	}
 	if r.Version >= 31 && c.Group != "" {
-		if !resource.IsID(c.Group) {
-			return rest.NotFound("share group %.60q: %w", c.Group, cairn.ErrNotFound)
+		if err := checkGroupAcceptsShare(r, c.Group, c.Zone); err != nil {
+			return err
 		}
 		request.Group = c.Group
 	}
 	if r.Version < 65 {
 		return nil
+	}
+	// Manila ignores this hint from other callers.
+	if r.Version >= 67 && r.Caller.Admin && c.Hints.OnlyHost != "" {
+		node, pool, ok := resource.ParseHost(c.Hints.OnlyHost)
+		if !ok {
+			return rest.BadRequest("only_host %.100q: want node@pool#pool", c.Hints.OnlyHost)
+		}
+		request.Pool = node + "/" + pool
 	}
 	if request.Near, err = parseAffinityHint(request, sameHostKey, c.Hints.SameHost); err != nil {
 		return err
@@ -139,22 +164,17 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 }
 
 func needsShareServer(t *pb.ShareType) bool {
-	needs, _ := rest.ParseBool(t.GetSpecs()["driver_handles_share_servers"])
+	needs, _ := resource.ParseBoolSpec(resource.ExtraSpecs(t)[resource.ShareServersSpec])
 	return needs
 }
 
 func noShareServersError() error {
-	return rest.Errorf(http.StatusBadRequest, "share: no back end has share servers; use no share network, and a type with driver_handles_share_servers=False")
+	return rest.BadRequest("share: no back end has share servers; use no share network, and a type with driver_handles_share_servers=False")
 }
 
-// checkShareSize applies the size range of a type.
-func checkShareSize(t *pb.ShareType, size int64) error {
-	gib := resource.GiB(size)
-	if limit, err := strconv.ParseInt(t.GetSpecs()["provisioning:min_share_size"], 10, 64); err == nil && gib < limit {
-		return rest.BadRequest("size %d: the share type needs at least %d GiB", gib, limit)
-	}
-	if limit, err := strconv.ParseInt(t.GetSpecs()["provisioning:max_share_size"], 10, 64); err == nil && gib > limit {
-		return rest.BadRequest("size %d: the share type allows at most %d GiB", gib, limit)
+func checkShareZone(t *pb.ShareType, zone string) error {
+	if !resource.TypeAllowsZone(t, zone) {
+		return rest.BadRequest("availability zone %.60q: the share type does not allow it", zone)
 	}
 	return nil
 }

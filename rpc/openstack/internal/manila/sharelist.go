@@ -2,7 +2,6 @@ package manila
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
@@ -60,11 +59,13 @@ func selectShareViews(r *rest.Request) ([]shareView, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(specs) > 0 {
+		shares = slices.DeleteFunc(shares, func(s *pb.Share) bool { return !containsEntries(resource.ExtraSpecs(types[s.GetTypeId()]), specs) })
+	}
 	views := make([]shareView, 0, len(shares))
 	for _, s := range shares {
-		t := types[s.GetTypeId()]
-		if containsEntries(s.GetMetadata(), metadata, false) && containsEntries(t.GetSpecs(), specs, true) && matchesLocationFilter(r, s.GetLocations()) {
-			views = append(views, newShareView(r, s, t))
+		if containsEntries(s.GetMetadata(), metadata) && matchesLocationFilter(r, s.GetLocations()) {
+			views = append(views, newShareView(r, s, types[s.GetTypeId()]))
 		}
 	}
 	return views, nil
@@ -88,9 +89,9 @@ func matchesLocationFilter(r *rest.Request, locations []*pb.ExportLocation) bool
 	})
 }
 
-func containsEntries(all, wanted map[string]string, ignoreCase bool) bool {
+func containsEntries(all, wanted map[string]string) bool {
 	for key, want := range wanted {
-		if has, ok := all[key]; !ok || has != want && !(ignoreCase && strings.EqualFold(has, want)) {
+		if has, ok := all[key]; !ok || has != want {
 			return false
 		}
 	}

@@ -29,7 +29,7 @@ func shareRoutes() []rest.Route {
 		withLegacyAction(rest.Route{Pattern: shareAction, Action: "shrink", Handle: shrinkShare}),
 		withLegacyAction(rest.Route{Pattern: shareAction, Action: "reset_status", Admin: true, Handle: resetShareStatus}),
 		withLegacyAction(rest.Route{Pattern: shareAction, Action: "force_delete", Admin: true, Handle: forceDeleteShare}),
-		shareMetadataRoutes(),
+		shareMetadataRoutes(), shareManageRoutes(), shareInstanceRoutes(), shareLocationRoutes(), migrationRoutes(), messageRoutes(),
 	)
 }
 
@@ -199,7 +199,7 @@ func removeShare(r *rest.Request, s *pb.Share) error {
 			return err
 		}
 	}
-	if err := resource.DeleteShare(r, s, &pb.DeleteShareRequest{Now: isSoftDeleted(s)}); err != nil {
+	if err := resource.DeleteShare(r, s, &pb.DeleteShareRequest{Now: isSoftDeleted(s), LeaveGroup: s.GetGroupId() != ""}); err != nil {
 		return rest.Remap(err, http.StatusBadRequest, http.StatusForbidden)
 	}
 	updateAffinityPeers(r, s, false)
@@ -289,7 +289,7 @@ func resizeShare(r *rest.Request, shrink bool) error {
 	if err != nil {
 		return err
 	}
-	if err := checkShareSize(t, size); err != nil {
+	if err := resource.CheckTypeSize(t, size); err != nil {
 		return err
 	}
 	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: s.GetId(), Size: size, Shrink: shrink})

@@ -53,7 +53,7 @@ type shareView struct {
 func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 	specs, typeName := t.GetSpecs(), s.GetType()
 	if t != nil {
-		typeName = resource.DisplayName(t.GetName(), t.DisplayName)
+		typeName = resource.TypeName(t)
 	}
 	v := shareView{
 		ID: s.GetId(), Name: rest.Nullable(resource.DisplayName(s.GetName(), s.DisplayName)), Description: rest.Nullable(s.GetDescription()),

@@ -132,7 +132,7 @@ func listSnapshots(summary ...string) rest.Handler {
 		}
 		var views []snapshotView
 		for _, s := range snaps {
-			if containsEntries(s.GetMetadata(), metadata, false) {
+			if containsEntries(s.GetMetadata(), metadata) {
 				views = append(views, newSnapshotView(r, s))
 			}
 		}

@@ -29,6 +29,8 @@ const (
 	// maxShareMessages limits the messages of a share, and so the annotations that hide them.
 	maxShareMessages = 16
 	hiddenPrefix     = "openstack/hidden-message/"
+	// rejectionKey holds the time and the cause of the newest request that ReportRejection recorded.
+	rejectionKey = "openstack/rejection"
 )
 
 func newMessage(s *pb.Share, task *pb.Task, fault *pb.Fault) Message {
@@ -54,8 +56,19 @@ func shareMessages(s *pb.Share, tasks []*pb.Task) (messages []Message) {
 	if fault != nil {
 		messages = append(messages, newMessage(s, nil, fault))
 	}
+	if at, cause, ok := strings.Cut(s.GetAnnotations()[rejectionKey], " "); ok {
+		messages = append(messages, newMessage(s, nil, &pb.Fault{Code: string(cairn.FaultUnsupport), Message: cause, At: at}))
+	}
 	slices.SortStableFunc(messages, func(a, b Message) int { return cmp.Compare(b.CreatedAt, a.CreatedAt) })
 	return messages[:min(len(messages), maxShareMessages)]
+}
+
+// ReportRejection turns the error of a request into a message of the share. It is for requests that
+// OpenStack's clients expect to be accepted and to fail later.
+func ReportRejection(r *rest.Request, s *pb.Share, cause error) error {
+	const maxBytes = 1000 // below the limit of an annotation
+	text := time.Now().UTC().Format(time.RFC3339Nano) + " " + cause.Error()
+	return AnnotateShare(r, s, map[string]string{rejectionKey: strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")})
 }
 
 func allMessages(r *rest.Request, format cairn.Format, project string) (messages []Message, _ error) {

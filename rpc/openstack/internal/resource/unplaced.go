@@ -28,6 +28,7 @@ type unplaced struct {
 	Bootable    bool              `json:"bootable"`
 	Metadata    map[string]string `json:"metadata"`
 	Annotations map[string]string `json:"annotations"`
+	Adoption    bool              `json:"adoption"`
 	Reason      string            `json:"reason"`
 }
 
@@ -45,10 +46,13 @@ func unplacedOf(format cairn.Format) Documents[unplaced] {
 func IsUnplaced(s *pb.Share) bool { return s.GetStatus() == statusUnplaced }
 
 func unplacedShare(format cairn.Format, d Document[unplaced]) *pb.Share {
-	u := d.Value
+	u, status := d.Value, "error"
+	if u.Adoption {
+		status = "manage_error"
+	}
 	return &pb.Share{
 		Id: d.GetId(), Project: d.GetProject(), Creator: d.GetCreator(), CreatedAt: d.GetCreatedAt(), Format: string(format),
-		Status: statusUnplaced, ManilaStatus: "error", Fault: &pb.Fault{Code: string(cairn.FaultNoSpace), Message: u.Reason, At: d.GetCreatedAt()},
+		Status: statusUnplaced, ManilaStatus: status, Fault: &pb.Fault{Code: string(cairn.FaultNoSpace), Message: u.Reason, At: d.GetCreatedAt()},
 		DisplayName: &u.DisplayName, Description: u.Description, Protocol: u.Protocol, Type: u.Type, TypeId: u.TypeID, Size: u.Size, Zone: u.Zone,
 		SourceSnapshot: u.Snapshot, SourceShare: u.Source, GroupId: u.Group, Public: u.Public, Bootable: u.Bootable, Metadata: u.Metadata, Annotations: u.Annotations,
 	}
@@ -67,12 +71,21 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	if !IsPlacementError(err) {
 		return response.GetShare(), err
 	}
+	return putUnplaced(r, t, request, err, false)
+}
+
+// RecordFailedAdoption returns a new unplaced share in the status "manage_error".
+func RecordFailedAdoption(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest, cause error) (*pb.Share, error) {
+	return putUnplaced(r, t, request, cause, true)
+}
+
+func putUnplaced(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest, cause error, adoption bool) (*pb.Share, error) {
 	format := cairn.Format(t.GetFormat())
 	d, err := unplacedOf(format).Put(r, &pb.Document{Project: request.GetProject()}, unplaced{
 		DisplayName: request.GetDisplayName(), Description: request.GetDescription(), Protocol: request.GetProtocol(),
 		Type: t.GetName(), TypeID: t.GetId(), Size: request.GetSize(), Zone: request.GetZone(), Snapshot: request.GetSourceSnapshot(),
 		Source: request.GetSourceShare(), Group: request.GetGroup(), Public: request.GetPublic(), Metadata: request.GetMetadata(),
-		Annotations: patched(request.GetAnnotations(), map[string]string{requestIDKey: r.ID}, nil), Reason: err.Error(),
+		Annotations: patched(request.GetAnnotations(), map[string]string{requestIDKey: r.ID}, nil), Adoption: adoption, Reason: cause.Error(),
 	})
 	if err != nil {
 		return nil, err

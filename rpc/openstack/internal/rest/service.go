@@ -172,6 +172,10 @@ func (s *Service) authenticateAndMatch(r *Request, segments []string) (routes []
 		return nil, authErr
 	}
 	r.Caller, r.API = caller, newAPI(caller.Conn)
+	// Manila and Cinder read "shares/" as a share with an empty ID, not as the list.
+	if s.ProjectInPath && strings.HasSuffix(r.HTTP.URL.EscapedPath(), "/") {
+		return nil, NotFound("path: ends with an empty ID")
+	}
 	if StatusOf(err) != http.StatusNotFound || !s.ProjectInPath {
 		return routes, err
 	}

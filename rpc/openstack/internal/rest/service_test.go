@@ -99,6 +99,7 @@ func TestRequests(t *testing.T) {
 		"versions need no token":     {"GET /", "", "X-Auth-Token:", 300, `"version":"2.9"`},
 		"unknown path without token": {"GET /v2/nothing", "", "X-Auth-Token:", 401, "unauthorized"},
 		"unknown path":               {"GET /v2/nothing", "", "", 404, "itemNotFound"},
+		"empty ID":                   {"GET /v2/things/", "", "", 404, "empty ID"},
 		"unknown method":             {"PUT /v2/things", "", "", 405, "badMethod"},
 		"own project in the path":    {"GET /v2/p/things/x", "", "", 200, `{"show":"x"}`},
 		"other project in the path":  {"GET /v2/q/things/x", "", "", 400, `project \"q\"`},

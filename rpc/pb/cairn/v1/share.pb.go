@@ -598,6 +598,9 @@ type CreateShareRequest struct {
 	// Anti-affinity: IDs or names of shares. No replica is placed on a node that has a replica of one
 	// of them. This applies only at creation.
 	ApartFrom []string `protobuf:"bytes,16,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	// Restricts the active replica to this pool, as "node/pool". It needs the right to call
+	// MoveShare, and cannot be combined with a source.
+	Pool string `protobuf:"bytes,22,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
 	DisplayName *string `protobuf:"bytes,17,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
@@ -751,6 +754,13 @@ func (x *CreateShareRequest) GetApartFrom() []string {
 		return x.ApartFrom
 	}
 	return nil
+}
+
+func (x *CreateShareRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
 }
 
 func (x *CreateShareRequest) GetDisplayName() string {
@@ -2653,7 +2663,12 @@ type RetypeShareRequest struct {
 	// Name of the share type.
 	Type string `protobuf:"bytes,4,opt,name=type,proto3" json:"type,omitempty"`
 	// Fail if the share would have to move.
-	Stay          bool `protobuf:"varint,5,opt,name=stay,proto3" json:"stay,omitempty"`
+	Stay bool `protobuf:"varint,5,opt,name=stay,proto3" json:"stay,omitempty"`
+	// Move the share to this pool, as "node/pool", even if it could stay. It needs the right to call
+	// MoveShare.
+	Pool string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	// As in MoveShareRequest, if the share moves. It needs the right to call MoveShare.
+	Hold          bool `protobuf:"varint,7,opt,name=hold,proto3" json:"hold,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2719,6 +2734,20 @@ func (x *RetypeShareRequest) GetType() string {
 func (x *RetypeShareRequest) GetStay() bool {
 	if x != nil {
 		return x.Stay
+	}
+	return false
+}
+
+func (x *RetypeShareRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *RetypeShareRequest) GetHold() bool {
+	if x != nil {
+		return x.Hold
 	}
 	return false
 }
@@ -3450,7 +3479,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_lag_ms\"\xc5\x06\n" +
+	"\a_lag_ms\"\xd9\x06\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3469,7 +3498,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\fsource_share\x18\x0e \x01(\tR\vsourceShare\x12\x12\n" +
 	"\x04near\x18\x0f \x03(\tR\x04near\x12\x1d\n" +
 	"\n" +
-	"apart_from\x18\x10 \x03(\tR\tapartFrom\x12&\n" +
+	"apart_from\x18\x10 \x03(\tR\tapartFrom\x12\x12\n" +
+	"\x04pool\x18\x16 \x01(\tR\x04pool\x12&\n" +
 	"\fdisplay_name\x18\x11 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
 	"\vannotations\x18\x12 \x03(\v2-.cairn.v1.CreateShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
 	"\x06public\x18\x13 \x01(\bR\x06public\x12\x14\n" +
@@ -3639,13 +3669,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x9c\x01\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc4\x01\n" +
 	"\x12RetypeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04type\x18\x04 \x01(\tR\x04type\x12\x12\n" +
-	"\x04stay\x18\x05 \x01(\bR\x04stay\"\x9c\x01\n" +
+	"\x04stay\x18\x05 \x01(\bR\x04stay\x12\x12\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x12\n" +
+	"\x04hold\x18\a \x01(\bR\x04hold\"\x9c\x01\n" +
 	"\x13RetypeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
