@@ -214,6 +214,19 @@ var eventTexts = map[string]string{
 	"user.renewed": "certificate of user %s renewed",
 	"user.revoked": "role of user %s in project %s revoked",
 
+	"user.created/account":    "user %s created without a certificate",
+	"user.granted/assignment": "user %s was assigned role %s in project %s",
+	"user.granted/cluster":    "user %s was assigned role %s in the cluster",
+	"user.revoked/assignment": "user %s lost role %s in project %s",
+	"user.revoked/cluster":    "user %s lost role %s in the cluster",
+	"user.updated":            "user %s updated",
+	"user.updated/disabled":   "user %s disabled",
+	"user.updated/password":   "password of user %s changed",
+
+	"project.created": "project %s created",
+	"project.deleted": "project %s deleted",
+	"project.updated": "project %s updated",
+
 	"apitoken.created": "API token %s of user %s created",
 	"apitoken.deleted": "API token %s of user %s deleted",
 }

@@ -69,6 +69,7 @@ const (
 	KindQuota         Kind = "quota"
 	KindToken         Kind = "token"
 	KindUser          Kind = "user"
+	KindProject       Kind = "project"
 	KindAPIToken      Kind = "apitoken"
 	KindDocument      Kind = "document"
 )

@@ -14,6 +14,11 @@ type APIToken struct {
 	Parent    TokenID
 	ExpiresAt int64
 	CreatedAt int64
+	// DisplayName and Description are free text.
+	DisplayName string `since:"8"`
+	Description string `since:"8"`
+	// DefaultProject is the project of the token's sessions, if Project is empty.
+	DefaultProject ProjectID `since:"8"`
 }
 
 // JoinToken is a single-use credential that lets one machine join the cluster as the named node

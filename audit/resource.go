@@ -24,7 +24,7 @@ func collectResourceFields(message protoreflect.Message, found map[string]string
 		}
 		found[name] = message.Get(f).String()
 	}
-	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document"} {
+	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document", "project"} {
 		if f := known.ByName(part); f != nil && !f.IsList() && f.Message() != nil && message.Has(f) {
 			collectResourceFields(message.Get(f).Message(), found)
 		}

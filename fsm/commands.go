@@ -90,6 +90,14 @@ const (
 	OpDeleteAPIToken Op = 221
 	OpGrantRole      Op = 222
 	OpRevokeRole     Op = 223
+	OpCreateAccount  Op = 224
+	OpUpdateAccount  Op = 225
+	OpAssignRole     Op = 226
+	OpUnassignRole   Op = 227
+	OpRevokeSession  Op = 228
+	OpCreateProject  Op = 229
+	OpUpdateProject  Op = 230
+	OpDeleteProject  Op = 231
 
 	OpAnnotate       Op = 236
 	OpPutDocument    Op = 237
@@ -227,6 +235,14 @@ var ops = map[Op]func() Command{
 	OpDeleteAPIToken: func() Command { return new(DeleteAPIToken) },
 	OpGrantRole:      func() Command { return new(GrantRole) },
 	OpRevokeRole:     func() Command { return new(RevokeRole) },
+	OpCreateAccount:  func() Command { return new(CreateAccount) },
+	OpUpdateAccount:  func() Command { return new(UpdateAccount) },
+	OpAssignRole:     func() Command { return new(AssignRole) },
+	OpUnassignRole:   func() Command { return new(UnassignRole) },
+	OpRevokeSession:  func() Command { return new(RevokeSession) },
+	OpCreateProject:  func() Command { return new(CreateProject) },
+	OpUpdateProject:  func() Command { return new(UpdateProject) },
+	OpDeleteProject:  func() Command { return new(DeleteProject) },
 
 	OpCreateGroup: func() Command { return new(CreateGroup) },
 	OpUpdateGroup: func() Command { return new(UpdateGroup) },

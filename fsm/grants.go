@@ -40,21 +40,30 @@ func (c *GrantRole) apply(tx *Tx) (string, error) {
 	switch {
 	case row.Role != cairn.UserMember && row.Role != cairn.UserReader:
 		return "", wrapf(cairn.ErrInvalid, "user %s: role %.60q: want member or reader in a project", row.User, row.Role)
-	case user.Project == "" && (user.Role != cairn.UserReader || row.Role == cairn.UserReader):
+	case user.Project == "" && user.Role != "" && (user.Role != cairn.UserReader || row.Role == cairn.UserReader):
 		return "", wrapf(cairn.ErrPrecondition, "user %s: has role %s in every project already", row.User, user.Role)
-	case old != nil && *old == row, user.Project == row.Project && user.Role == row.Role:
+	case old != nil && *old == row && user.Project != row.Project, old == nil && user.Project == row.Project && user.Role == row.Role:
 		return row.User, nil
 	case user.Project == row.Project:
 		changed := *user
 		changed.Role = row.Role
 		putRow(tx, tx.users, &changed)
-	case old == nil && len(slices.Collect(tx.Grants(row.User))) >= maxGrants:
-		return "", wrapf(cairn.ErrQuota, "user %s: has roles in %d further projects, which is the limit; revoke one first", row.User, maxGrants)
+		removeRow(tx, tx.grants, grantKey(row.User, row.Project))
+	case old == nil && tx.hasMaxGrants(row.User):
+		return "", maxGrantsError(row.User)
 	default:
 		putRow(tx, tx.grants, &row)
 	}
 	tx.emitEvent("user.granted", row.Project, cairn.Ref{Kind: cairn.KindUser, Name: row.User}, row.User, row.Role, row.Project)
 	return row.User, nil
+}
+
+func (tx *Tx) hasMaxGrants(user string) bool {
+	return len(slices.Collect(tx.Grants(user))) >= maxGrants
+}
+
+func maxGrantsError(user string) error {
+	return wrapf(cairn.ErrQuota, "user %s: has roles in %d further projects, which is the limit; revoke one first", user, maxGrants)
 }
 
 func (c *RevokeRole) apply(tx *Tx) (string, error) {
@@ -68,8 +77,10 @@ func (c *RevokeRole) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrNotFound, "user %s: was granted no role in project %.60q", c.User, c.Project)
 	}
 	removeRow(tx, tx.grants, key)
-	// Delete the user's API tokens for the project, or a later grant would reactivate them.
-	tx.removeAPITokens(c.User, func(t *cairn.APIToken) bool { return t.Project == c.Project && user.Project != "" })
+	// Keep the API tokens of a reader of all projects, who still has a role in this one.
+	if user.Project != "" || user.Role == "" {
+		tx.removeProjectTokens(c.User, c.Project)
+	}
 	tx.emitEvent("user.revoked", c.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.User}, c.User, c.Project)
 	return c.User, nil
 }

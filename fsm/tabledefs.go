@@ -24,6 +24,9 @@ const (
 	TableTokens         Table = "tokens"
 	TableAPITokens      Table = "apitokens"
 	TableGrants         Table = "grants"
+	TableProjects       Table = "projects"
+	TableRevocations    Table = "revocations"
+	TableTombstones     Table = "tombstones"
 	TableShares         Table = "shares"
 	TableReplicas       Table = "replicas"
 	TableSnapshots      Table = "snapshots"
@@ -160,7 +163,7 @@ func newView() *View {
 			quotas:      newTable(TableQuotas, func(q *cairn.Quota) string { return string(q.Project) }),
 			limits:      newLimitTable(),
 			usage:       newTable(TableUsage, func(u *cairn.Usage) string { return string(u.Project) }),
-			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),
+			users:       newUserTable(),
 			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
 			apiTokens:   newAPITokenTable(),
 			grants:      newGrantTable(),
@@ -168,6 +171,7 @@ func newView() *View {
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
 		ledger:        newLedger(),
+		accountTables: newAccountTables(),
 	}
 }
 
@@ -358,6 +362,7 @@ func (v *View) tables() []anyTable {
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures, v.documents,
 		v.events, v.requests, v.horizons, v.running, v.ended,
 		v.groupTypes,
+		v.projects, v.revocations, v.tombstones,
 	}
 }
 
@@ -376,5 +381,6 @@ func (v *View) clone(mode cloneMode) *View {
 			v.groupTypes.clone(mode), v.documents.clone(mode),
 		},
 		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
+		accountTables: accountTables{v.projects.clone(mode), v.revocations.clone(mode), v.tombstones.clone(mode)},
 	}
 }

@@ -23,10 +23,13 @@ func (c *CreateUser) apply(tx *Tx) (string, error) {
 	row.CreatedAt = tx.meta.At
 	ref := cairn.Ref{Kind: cairn.KindUser, Name: row.Name}
 	if old := tx.User(row.Name); old != nil {
+		if old.Role == "" {
+			return "", wrapf(cairn.ErrExists, "user %s: exists and logs in with a password; choose another name", row.Name)
+		}
 		if old.Role != row.Role || old.Project != row.Project {
 			return "", wrapf(cairn.ErrExists, "user %s: exists with role %s and project %q", row.Name, old.Role, old.Project)
 		}
-		row.CreatedAt = old.CreatedAt
+		row.CreatedAt, row.Account = old.CreatedAt, old.Account
 		putRow(tx, tx.users, &row)
 		tx.emitEvent("user.renewed", row.Project, ref, row.Name)
 		return row.Name, nil
@@ -64,19 +67,33 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 	if user == nil {
 		return "", notFoundError(cairn.KindUser, c.Name)
 	}
-	if user.Role == cairn.UserAdmin {
-		admins := 0
-		for u := range tx.Users() {
-			if u.Role == cairn.UserAdmin {
-				admins++
-			}
-		}
-		if admins == 1 {
-			return "", wrapf(cairn.ErrPrecondition, "user %s: is the last administrator; create another one first", c.Name)
-		}
+	if tx.isLastAdmin(user) {
+		return "", lastAdminError(c.Name)
 	}
 	tx.removeTokensAndGrants(c.Name)
+	if tx.hasVersion(accountsVersion) {
+		tx.removeRevocations(c.Name)
+		putRow(tx, tx.tombstones, &tombstone{cairn.KindUser, c.Name})
+	}
 	removeRow(tx, tx.users, c.Name)
 	tx.emitEvent("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
 	return c.Name, nil
+}
+
+// isLastAdmin reports whether the user is the only enabled administrator with a certificate. Other
+// administrators do not count, because they cannot issue certificates.
+func (tx *Tx) isLastAdmin(user *cairn.User) bool {
+	if user.Role != cairn.UserAdmin {
+		return false
+	}
+	for u := range tx.Users() {
+		if u.Role == cairn.UserAdmin && !u.Account.Disabled && u.Name != user.Name {
+			return false
+		}
+	}
+	return true
+}
+
+func lastAdminError(user string) error {
+	return wrapf(cairn.ErrPrecondition, "user %s: is the last administrator; create another one first", user)
 }

@@ -49,6 +49,7 @@ const (
 	TransferSecretsVersion  uint32 = 8 // AcceptShare.Secrets may carry passwords for the new project
 	annotationsVersion             = 8 // rows have annotations and creators, and text limits count characters
 	cancelAdoptionVersion          = 8 // a snapshot can be unmanaged while it is being adopted
+	accountsVersion                = 8 // the names of deleted users are recorded
 	checkedRevertVersion           = 8 // a revert starts with a dry run, called the check phase
 	corruptVersion                 = 8 // a standby can be marked as corrupt
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case
@@ -77,7 +78,8 @@ func Version(c Command) uint32 {
 		introduced = TasksVersion
 	case OpExpireShare, OpExpireTask:
 		introduced = ExpiryVersion
-	case OpCreateAPIToken, OpDeleteAPIToken, OpGrantRole, OpRevokeRole:
+	case OpCreateAPIToken, OpDeleteAPIToken, OpGrantRole, OpRevokeRole,
+		OpCreateAccount, OpUpdateAccount, OpAssignRole, OpUnassignRole, OpRevokeSession, OpCreateProject, OpUpdateProject, OpDeleteProject:
 		introduced = 8
 	case OpUpdateType:
 		introduced = 8

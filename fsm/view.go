@@ -22,6 +22,7 @@ type View struct {
 	shareTables
 	historyTables
 	ledger ledger
+	accountTables
 }
 
 // Index returns the log index of the last entry applied to this state.

@@ -103,7 +103,7 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	// caller with fewer rights could obtain the password by reusing the idempotency key.
 	var password string
 	password, requested.Secret = s.derivePassword(mutation.GetToken(), accessTarget{}, fmt.Sprintf("apitoken %q", []string{
-		requested.User, requested.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project),
+		requested.User, requested.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project), who.claim.session.IDs,
 	}))
 	row := requested
 	out, err := s.commitMutation(ctx, change{
@@ -148,6 +148,7 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 func (c *caller) parseAPIToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	row := cairn.APIToken{
 		ID: cairn.TokenID(newID()), Name: t.GetName(), Role: cairn.UserRole(t.GetRole()), Project: cairn.ProjectID(t.GetProject()), Parent: c.claim.token,
+		DisplayName: t.GetDisplayName(), Description: t.GetDescription(), DefaultProject: cairn.ProjectID(t.GetDefaultProject()),
 	}
 	if row.Role != "" && roleRank[row.Role] == 0 {
 		return row, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoteTruncated(t.GetRole()), cairn.ErrInvalid)
@@ -161,7 +162,7 @@ func (c *caller) parseAPIToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	}
 	var err error
 	row.User, err = c.resolveUser(t.GetUser())
-	return row, cmp.Or(err, checkName("token", row.Name))
+	return row, cmp.Or(err, checkName("token", row.Name), checkProfile(row.DisplayName, row.Description, t.GetDefaultProject()))
 }
 
 // resolveTokenRole returns the role of a new API token. It rejects a role that is higher than the
@@ -212,7 +213,7 @@ func (c *caller) canManageToken(t *cairn.APIToken) bool {
 		return true
 	}
 	isWithin := (!c.isConfined || t.Project == c.rights.defaultProject) && roleRank[t.Role] <= roleRank[c.rights.restrictTo("", t.Project).highestRole()]
-	return t.User == c.user.Name && (c.claim.isUnrestrictedCert() || t.ID == c.claim.token || isWithin)
+	return t.User == c.user.Name && (c.claim.isLogin() || t.ID == c.claim.token || isWithin)
 }
 
 // ListTokens returns the API tokens that the caller may manage.
@@ -267,5 +268,6 @@ func tokenPB(t *cairn.APIToken) *pb.ApiToken {
 	return &pb.ApiToken{
 		Id: string(t.ID), Name: t.Name, User: t.User, Role: string(t.Role), Project: string(t.Project), Parent: string(t.Parent),
 		ExpiresAt: formatTimestamp(t.ExpiresAt), CreatedAt: formatTimestamp(t.CreatedAt),
+		DisplayName: t.DisplayName, Description: t.Description, DefaultProject: string(t.DefaultProject),
 	}
 }

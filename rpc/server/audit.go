@@ -76,7 +76,7 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 		return
 	}
 	e := audit.Entry{
-		User: who.user.Name, Role: string(who.rights.highestRole()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method),
+		User: who.claim.person(), Role: string(who.rights.highestRole()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method),
 		Request: mutation.GetToken(), Refused: err != nil && !isOutcomeUncertain(err),
 	}
 	if message, ok := req.(proto.Message); ok {
@@ -85,7 +85,7 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 	for field, value := range e.Resource {
 		// Keep API token secrets out of the audit log. A user may have pasted one in place of a
 		// name.
-		if isBearerSecret(value) {
+		if isBearerSecret(value) || strings.HasPrefix(value, sessionPrefix) {
 			e.Resource[field] = "(secret)"
 		}
 	}
@@ -113,7 +113,7 @@ func (c claim) auditName() string {
 	if c.node != "" {
 		return c.String()
 	}
-	return c.user
+	return c.person()
 }
 
 func shortMethodName(method string) string { return method[strings.LastIndex(method, "/")+1:] }

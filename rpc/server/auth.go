@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -41,6 +42,8 @@ type claim struct {
 	serial       string // serial number of the certificate, in lower-case hex
 	token        cairn.TokenID
 	isVouchedFor bool
+	session      SessionRef // set if the user logged in with a password, or exchanged the API token
+	subject      string     // see Principal.Subject
 	// role and project restrict the user's rights for this call. A front end sets them; see
 	// Principal.
 	role    cairn.UserRole
@@ -49,14 +52,25 @@ type claim struct {
 
 // isUnrestrictedCert reports whether the caller presented a user certificate, with no role or
 // project restriction.
-func (c claim) isUnrestrictedCert() bool { return c.serial != "" && c.role == "" && c.project == "" }
+func (c claim) isUnrestrictedCert() bool {
+	return c.serial != "" && c.role == "" && c.project == "" && c.subject == ""
+}
+
+// isLogin reports whether the caller presented a certificate or logged in with a password, with no
+// role or project restriction.
+func (c claim) isLogin() bool {
+	return c.isUnrestrictedCert() || c.session.IDs != "" && c.token == "" && c.role == "" && c.project == ""
+}
+
+// person returns the name under which the user's actions are recorded.
+func (c claim) person() string { return cmp.Or(c.subject, c.user) }
 
 // String returns the caller's name for log lines.
 func (c claim) String() string {
 	if c.node != "" {
 		return "node/" + string(c.node)
 	}
-	return "user/" + c.user
+	return "user/" + c.person()
 }
 
 // caller is an authenticated user, or a node that calls in its own name. For a node, user is nil.
@@ -75,7 +89,7 @@ type caller struct {
 }
 
 // creator returns the identity that is recorded as the creator of the caller's resources.
-func (c *caller) creator() string { return c.claim.user }
+func (c *caller) creator() string { return c.claim.person() }
 
 type callerKey struct{}
 
@@ -190,7 +204,11 @@ func (c claim) verifyCredential(v *fsm.View, at int64) error {
 		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
 	case c.token == "" && !c.isVouchedFor && user.Serial != c.serial:
 		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
-	case user.ExpiresAt <= at:
+	case user.Account.Disabled:
+		return fmt.Errorf("user %s: is disabled: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
+	case c.session.IDs != "" && !c.session.isValid(v, user, at):
+		return errSessionEnded
+	case user.HasCertificate() && user.ExpiresAt <= at:
 		return fmt.Errorf("user %s: the certificate expired at %s; ask an administrator for a new one: %w",
 			quoteTruncated(c.user), formatTimestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
 	case c.token != "":

@@ -24,8 +24,9 @@ func addRequestHash(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 		return handler(ctx, req)
 	}
 	values := proto.Clone(message).ProtoReflect()
-	// Exclude these fields from the hash, because they do not describe the change itself.
-	for _, name := range []protoreflect.Name{"mutation", "no_wait"} {
+	// Exclude these fields from the hash, because they do not describe the change itself. The hash
+	// is fast and is stored, so it would also allow guessing a password.
+	for _, name := range []protoreflect.Name{"mutation", "no_wait", "password", "old_password"} {
 		if field := values.Descriptor().Fields().ByName(name); field != nil {
 			values.Clear(field)
 		}

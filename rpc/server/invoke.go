@@ -69,7 +69,7 @@ func (s *Server) invoke(ctx context.Context, p Principal, method string, request
 		return nil, err
 	}
 	defer release()
-	if err := s.cfg.Limiter.AdmitRequest(ctx, p.User, request); err != nil {
+	if err := s.cfg.Limiter.AdmitRequest(ctx, p.person(), request); err != nil {
 		return nil, err
 	}
 	response, err := e.unary.Handler(e.service, ctx, func(into any) error { return copyMessage(into, request) }, s.interceptUnary)
@@ -85,7 +85,7 @@ func (s *Server) beginInProcessCall(ctx context.Context, p Principal, method str
 	if err := p.validate(); err != nil {
 		return nil, nil, err
 	}
-	if release, err = s.cfg.Limiter.AcquireCallSlot(p.User); err != nil {
+	if release, err = s.cfg.Limiter.AcquireCallSlot(p.person()); err != nil {
 		return nil, nil, err
 	}
 	ctx = metadata.NewOutgoingContext(metadata.NewIncomingContext(ctx, nil), nil)

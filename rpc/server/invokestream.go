@@ -28,7 +28,7 @@ func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (
 	inner := &handlerStream{
 		ctx: callCtx, requests: make(chan proto.Message), responses: make(chan proto.Message), sendClosed: make(chan struct{}),
 	}
-	outer := &callerStream{ctx: ctx, inner: inner, desc: e.stream, limiter: s.cfg.Limiter, user: p.User, done: make(chan struct{})}
+	outer := &callerStream{ctx: ctx, inner: inner, desc: e.stream, limiter: s.cfg.Limiter, user: p.person(), done: make(chan struct{})}
 	info := &grpc.StreamServerInfo{FullMethod: method, IsClientStream: e.stream.ClientStreams, IsServerStream: e.stream.ServerStreams}
 	handler := e.stream.Handler
 	for i := len(s.streamChain) - 1; i >= 0; i-- {

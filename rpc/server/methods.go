@@ -49,6 +49,10 @@ type methodPolicy struct {
 	effect
 }
 
+// anyUser is the minimum role of methods that even a user without a role may call. Their handlers
+// must check the caller's rights: caller.canSee is true everywhere for such a user.
+const anyUser cairn.UserRole = ""
+
 // methods holds the policy of every method that users may call. Calls of other methods are
 // rejected.
 var methods = map[string]methodPolicy{
@@ -202,6 +206,21 @@ var methods = map[string]methodPolicy{
 	pb.RoleService_RevokeRole_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.RoleService_ListRoles_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 
+	pb.AccountService_CreateAccount_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AccountService_GetAccount_FullMethodName:    {anyUser, scopeProject, localRead},
+	pb.AccountService_ListAccounts_FullMethodName:  {cairn.UserAdmin, scopeCluster, localRead},
+	pb.AccountService_UpdateAccount_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AccountService_SetPassword_FullMethodName:   {anyUser, scopeProject, leaderChange},
+	pb.AccountService_AssignRole_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AccountService_UnassignRole_FullMethodName:  {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AccountService_RevokeSession_FullMethodName: {anyUser, scopeProject, leaderChange},
+
+	pb.ProjectService_CreateProject_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.ProjectService_GetProject_FullMethodName:    {anyUser, scopeProject, localRead},
+	pb.ProjectService_ListProjects_FullMethodName:  {anyUser, scopeProject, localRead},
+	pb.ProjectService_UpdateProject_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.ProjectService_DeleteProject_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+
 	healthpb.Health_Check_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 	healthpb.Health_List_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 	healthpb.Health_Watch_FullMethodName: {cairn.UserReader, scopeProject, localRead},
@@ -217,6 +236,17 @@ func needsCertificate(method string) bool {
 	switch method {
 	case pb.UserService_CreateUser_FullMethodName, pb.UserService_RefreshUser_FullMethodName,
 		pb.UserService_CreateLogin_FullMethodName, pb.NodeService_CreateNodeToken_FullMethodName:
+		return true
+	}
+	return false
+}
+
+// needsLogin reports whether the method requires a certificate or a password login. With such a
+// method, an API token could create access that remains after the token has ended.
+func needsLogin(method string) bool {
+	switch method {
+	case pb.AccountService_CreateAccount_FullMethodName, pb.AccountService_UpdateAccount_FullMethodName,
+		pb.AccountService_SetPassword_FullMethodName, pb.AccountService_AssignRole_FullMethodName:
 		return true
 	}
 	return false

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -27,6 +28,11 @@ type Principal struct {
 	// trusts the front end's authentication of the user.
 	Serial string        `json:"serial,omitempty"`
 	Token  cairn.TokenID `json:"token,omitempty"`
+	// Session is set by Login and VerifySession. Calls fail once that session has ended.
+	Session SessionRef `json:"session,omitzero"`
+	// Subject, if set, is the ID of a user of another identity service, for whom User acts. Events,
+	// the audit log, the limits per user and the creator of a resource name the subject.
+	Subject string `json:"subject,omitempty"`
 }
 
 type principalKey struct{}
@@ -39,15 +45,21 @@ func (p Principal) validate() error {
 		return fmt.Errorf("principal: has both a certificate and a token: %w", cairn.ErrUnauthenticated)
 	case p.Role != "" && roleRank[p.Role] == 0:
 		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", quoteTruncated(string(p.Role)), cairn.ErrInvalid)
+	case p.Subject != "" && cairn.CheckName("user", p.Subject) != nil:
+		return fmt.Errorf("principal: subject %s: is not a valid user name: %w", quoteTruncated(p.Subject), cairn.ErrUnauthenticated)
 	case p.Project != "":
 		return cairn.CheckName("project", string(p.Project))
 	}
 	return nil
 }
 
+// person returns the name under which the limits per user are counted.
+func (p Principal) person() string { return cmp.Or(p.Subject, p.User) }
+
 func (p Principal) toCaller() *caller {
 	return &caller{address: p.Address, via: p.FrontEnd, claim: claim{
 		user: p.User, serial: p.Serial, token: p.Token, isVouchedFor: p.Serial == "" && p.Token == "", role: p.Role, project: p.Project,
+		session: p.Session, subject: p.Subject,
 	}}
 }
 
@@ -73,6 +85,7 @@ func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	}
 	text, err := json.Marshal(Principal{
 		User: who.user, Project: who.project, Role: who.role, FrontEnd: c.via, Address: c.address, Serial: who.serial, Token: who.token,
+		Session: who.session, Subject: who.subject,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("principal: %w", err)

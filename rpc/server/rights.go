@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,15 +25,30 @@ type rights struct {
 
 func rightsOf(v *fsm.View, user *cairn.User) rights {
 	r := rights{cluster: user.Role, defaultProject: cairn.DefaultProject}
-	if roleRank[user.Role] > roleRank[cairn.UserMember] {
+	if user.Role == cairn.UserAdmin {
 		return r
 	}
-	r.projects = make(map[cairn.ProjectID]cairn.UserRole)
+	r.projects, r.defaultProject = make(map[cairn.ProjectID]cairn.UserRole), cmp.Or(user.Project, user.Account.DefaultProject, cairn.DefaultProject)
+	add := func(project cairn.ProjectID, role cairn.UserRole) {
+		switch {
+		case v.ProjectOrDefaults(project).Disabled:
+		case role == cairn.UserAdmin:
+			r.cluster = role
+		case project == "":
+			r.cluster = higherRole(r.cluster, cairn.UserReader)
+		default:
+			r.projects[project] = higherRole(r.projects[project], role)
+		}
+	}
 	if user.Project != "" {
-		r.cluster, r.defaultProject, r.projects[user.Project] = "", user.Project, user.Role
+		r.cluster = ""
+		add(user.Project, user.Role)
 	}
 	for grant := range v.Grants(user.Name) {
-		r.projects[grant.Project] = grant.Role
+		add(grant.Project, grant.Role)
+	}
+	if roleRank[r.cluster] > roleRank[cairn.UserMember] {
+		r.projects = nil
 	}
 	return r
 }
@@ -115,7 +131,7 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 	user, minRole := *v.User(c.claim.user), methods[method].minRole
 	c.user, c.rights, c.visible = &user, c.claim.effectiveRights(v), nil
 	c.isConfined = c.claim.project != "" || c.claim.token != "" && v.APIToken(c.claim.token).Project != ""
-	if user.Role, user.Project = c.rights.highestRole(), ""; user.Role == "" {
+	if user.Role, user.Project = c.rights.highestRole(), ""; user.Role == "" && minRole != anyUser {
 		return nil, fmt.Errorf("user %s: has no role within the project and role that this call is limited to: %w", user.Name, cairn.ErrDenied)
 	}
 	if roleRank[c.rights.cluster] >= max(roleRank[minRole], 1) {
@@ -137,6 +153,9 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 	}
 	if needsCertificate(method) && !c.claim.isUnrestrictedCert() {
 		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
+	}
+	if needsLogin(method) && !c.claim.isLogin() {
+		return nil, fmt.Errorf("user %s: %s can give lasting access, so it needs a client certificate or a password login: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
 	}
 	return &c, nil
 }
@@ -164,9 +183,8 @@ const reauthoriseTimeout = time.Second
 // this node may not have applied a recent role grant yet. It returns nil if the caller's rights are
 // unchanged, or the call is still denied.
 func (s *Server) reauthoriseAfterLinearizableRead(ctx context.Context, c *caller, old rights, method string) *caller {
-	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
-		// Skip the linearizable read, because operators and administrators cannot be granted
-		// per-project roles.
+	if old.cluster == cairn.UserAdmin {
+		// Skip the linearizable read, because no grant adds to an administrator's rights.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, reauthoriseTimeout)

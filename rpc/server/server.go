@@ -22,6 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/rpc/server/internal/password"
 )
 
 // State gives access to the replicated state on this node.
@@ -202,8 +203,9 @@ type Storage struct {
 
 // Server implements the API. Create one with New; the zero value is not usable.
 type Server struct {
-	cfg      Config
-	timeouts timeouts
+	cfg       Config
+	timeouts  timeouts
+	passwords *password.Checker
 
 	endpoints   endpoints
 	unaryChain  []grpc.UnaryServerInterceptor
@@ -236,7 +238,7 @@ func New(cfg Config) *Server {
 	if cfg.Limiter == nil {
 		cfg.Limiter = unlimited{}
 	}
-	s := &Server{cfg: cfg, endpoints: endpoints{}, timeouts: timeouts{
+	s := &Server{cfg: cfg, endpoints: endpoints{}, passwords: password.NewChecker(cfg.Now), timeouts: timeouts{
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 	}}
 	s.buildInterceptorChains()
@@ -271,6 +273,8 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterUserServiceServer(g, &userService{Server: s})
 	pb.RegisterTokenServiceServer(g, &tokenService{Server: s})
 	pb.RegisterRoleServiceServer(g, &roleService{Server: s})
+	pb.RegisterAccountServiceServer(g, &accountService{Server: s})
+	pb.RegisterProjectServiceServer(g, &projectService{Server: s})
 	healthpb.RegisterHealthServer(g, &healthService{Server: s})
 }
 

@@ -41,9 +41,15 @@ type ApiToken struct {
 	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,7,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// ID of the token that created this one, if any.
-	Parent        string `protobuf:"bytes,8,opt,name=parent,proto3" json:"parent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Parent string `protobuf:"bytes,8,opt,name=parent,proto3" json:"parent,omitempty"`
+	// Free text of at most 255 bytes; empty means the name.
+	DisplayName string `protobuf:"bytes,9,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	// Free text.
+	Description string `protobuf:"bytes,10,opt,name=description,proto3" json:"description,omitempty"`
+	// The project in which OpenStack's APIs use a token that is valid in several.
+	DefaultProject string `protobuf:"bytes,11,opt,name=default_project,json=defaultProject,proto3" json:"default_project,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ApiToken) Reset() {
@@ -132,12 +138,33 @@ func (x *ApiToken) GetParent() string {
 	return ""
 }
 
+func (x *ApiToken) GetDisplayName() string {
+	if x != nil {
+		return x.DisplayName
+	}
+	return ""
+}
+
+func (x *ApiToken) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *ApiToken) GetDefaultProject() string {
+	if x != nil {
+		return x.DefaultProject
+	}
+	return ""
+}
+
 // CreateTokenRequest describes the token.
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// The new token. Only name, user, role and project are used.
+	// The new token. Its ID, times and parent are ignored.
 	Token *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// Lifetime, at most 3650 days. 0 means 90 days, or the remaining lifetime of the caller's token
 	// if that is shorter.
@@ -871,7 +898,7 @@ var File_cairn_v1_identity_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_identity_proto_rawDesc = "" +
 	"\n" +
-	"\x17cairn/v1/identity.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xc6\x01\n" +
+	"\x17cairn/v1/identity.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xb4\x02\n" +
 	"\bApiToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -882,7 +909,11 @@ const file_cairn_v1_identity_proto_rawDesc = "" +
 	"expires_at\x18\x06 \x01(\tR\texpiresAt\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\a \x01(\tR\tcreatedAt\x12\x16\n" +
-	"\x06parent\x18\b \x01(\tR\x06parent\"\x8f\x01\n" +
+	"\x06parent\x18\b \x01(\tR\x06parent\x12!\n" +
+	"\fdisplay_name\x18\t \x01(\tR\vdisplayName\x12 \n" +
+	"\vdescription\x18\n" +
+	" \x01(\tR\vdescription\x12'\n" +
+	"\x0fdefault_project\x18\v \x01(\tR\x0edefaultProject\"\x8f\x01\n" +
 	"\x12CreateTokenRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12(\n" +
 	"\x05token\x18\x02 \x01(\v2\x12.cairn.v1.ApiTokenR\x05token\x12\x1f\n" +

@@ -1,0 +1,10 @@
+package cairn
+
+// Project describes a tenant. A project needs no such row: it also exists while it has a resource,
+// a quota or a user.
+type Project struct {
+	ID          ProjectID
+	DisplayName string // Name for logins, which is unique free text.
+	Description string
+	Disabled    bool // Whether the roles in the project are suspended.
+}
