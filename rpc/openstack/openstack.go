@@ -3,35 +3,28 @@
 package openstack
 
 import (
-	"context"
 	"log/slog"
-	"net"
 	"net/http"
 	"strings"
 
-	"google.golang.org/grpc"
-
-	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/cinder"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/keystone"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/manila"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
-	"github.com/cairn-storage/cairn/rpc/server"
 )
 
 // API is the subset of server.Server that the handler calls.
-type API interface {
-	Authenticate(ctx context.Context, secret, frontEnd, address, method string) (server.Principal, error)
-	Conn(p server.Principal) grpc.ClientConnInterface
-}
+type API = keystone.API
 
 // Config configures a Handler.
 type Config struct {
 	API API
 	// URL is the base of the URLs in the catalog and in links. If it is empty, they name the host that
 	// the client addressed.
-	URL    string
-	Region string
-	Logger *slog.Logger
+	URL      string
+	Region   string
+	ImageURL string // of the image service in the catalog; may be empty
+	Logger   *slog.Logger
 }
 
 // Handler serves each API below its own path, such as /share.
@@ -39,12 +32,18 @@ type Handler struct{ services []*rest.Service }
 
 // New returns a handler for all three APIs.
 func New(config Config) (*Handler, error) {
-	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: func(r *rest.Request) (rest.Caller, error) {
-		address, _, _ := net.SplitHostPort(r.HTTP.RemoteAddr) // On error the address stays empty.
-		p, err := config.API.Authenticate(r.Context(), r.HTTP.Header.Get("X-Auth-Token"), cairn.ViaOpenStack, address, "")
-		return rest.Caller{User: p.User, Project: string(cairn.DefaultProject), Conn: config.API.Conn(p)}, err
+	identity := &keystone.Identity{API: config.API, Region: config.Region, Catalog: []keystone.Endpoint{
+		{Type: "identity", Name: "keystone", URL: keystone.Path + "/v3"},
+		{Type: "sharev2", Name: "manilav2", URL: manila.Path + "/v2"},
+		{Type: "shared-file-system", Name: "manila", URL: manila.Path + "/v2"},
+		{Type: "volumev3", Name: "cinderv3", URL: cinder.Path + "/v3"},
+		{Type: "block-storage", Name: "cinder", URL: cinder.Path + "/v3"},
 	}}
-	return &Handler{[]*rest.Service{manila.New(host), cinder.New(host)}}, nil
+	if config.ImageURL != "" {
+		identity.Catalog = append(identity.Catalog, keystone.Endpoint{Type: keystone.ImageType, Name: "glance", URL: config.ImageURL})
+	}
+	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: identity.Authenticate}
+	return &Handler{[]*rest.Service{identity.Service(host), manila.New(host), cinder.New(host)}}, nil
 }
 
 // Serves reports whether a URL's path belongs to one of the APIs.

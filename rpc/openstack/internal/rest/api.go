@@ -35,6 +35,11 @@ type API struct {
 	Tasks       pb.TaskServiceClient
 	Types       pb.TypeServiceClient
 	Volumes     pb.VolumeServiceClient
+
+	Accounts pb.AccountServiceClient
+	Projects pb.ProjectServiceClient
+	Tokens   pb.TokenServiceClient
+	Users    pb.UserServiceClient
 }
 
 func newAPI(conn grpc.ClientConnInterface) API {
@@ -44,6 +49,7 @@ func newAPI(conn grpc.ClientConnInterface) API {
 		pb.NewEventServiceClient(c), pb.NewGroupServiceClient(c), pb.NewGroupTypeServiceClient(c), pb.NewNodeServiceClient(c), pb.NewPoolServiceClient(c),
 		pb.NewQuotaServiceClient(c), pb.NewReplicaServiceClient(c), pb.NewShareServiceClient(c), pb.NewSnapshotServiceClient(c),
 		pb.NewTaskServiceClient(c), pb.NewTypeServiceClient(c), pb.NewVolumeServiceClient(c),
+		pb.NewAccountServiceClient(c), pb.NewProjectServiceClient(c), pb.NewTokenServiceClient(c), pb.NewUserServiceClient(c),
 	}
 }
 
