@@ -166,6 +166,9 @@ func (c *Client) Tasks() pb.TaskServiceClient { return pb.NewTaskServiceClient(c
 // Users returns a UserService client.
 func (c *Client) Users() pb.UserServiceClient { return pb.NewUserServiceClient(c.conn) }
 
+// Accounts returns the client of the account service.
+func (c *Client) Accounts() pb.AccountServiceClient { return pb.NewAccountServiceClient(c.conn) }
+
 // Events returns an EventService client.
 func (c *Client) Events() pb.EventServiceClient { return pb.NewEventServiceClient(c.conn) }
 

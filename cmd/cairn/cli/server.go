@@ -191,12 +191,17 @@ func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int
 func (a *App) newDevCmd() *cobra.Command {
 	var nodes int
 	var dataDir, poolSize string
+	var openStack bool
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a real cluster on this machine",
 		Example: "  cairn dev --nodes 3 --data-dir ~/.cairn-dev > dev.env &\n  . ./dev.env",
 		Long: `Run a real cluster on this machine: server processes with their own directories and ports on the loopback address. When it is
 ready, stdout has two lines for your shell: export CAIRN_CONFIG=… and export CAIRN_ADDR=…. The cluster stops with this
-command. The next start uses the same data directory again.`,
+command. The next start uses the same data directory again.
+
+With --openstack the nodes also serve the APIs of Keystone, Manila and Cinder, and two more lines point the openstack
+command to clouds.yaml in the data directory. As root, the nodes then also serve NFS and iSCSI, if NFS-Ganesha and tgt
+are installed. The NFS server listens on all addresses of the machine.`,
 		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dataDir == "" {
@@ -212,13 +217,14 @@ command. The next start uses the same data directory again.`,
 				return err
 			}
 			return dev.Run(cmd.Context(), dev.Config{
-				Nodes: nodes, DataDir: dataDir, Executable: program, Out: a.Stdout, Progress: a.Stderr, PoolSize: poolSize,
+				Nodes: nodes, DataDir: dataDir, Executable: program, Out: a.Stdout, Progress: a.Stderr, PoolSize: poolSize, OpenStack: openStack,
 			})
 		},
 	}
 	cmd.Flags().IntVar(&nodes, "nodes", 3, "number of nodes, 1 to 9")
 	cmd.Flags().StringVar(&dataDir, "data-dir", "", "`DIR` for the cluster; created if it is missing")
 	cmd.Flags().StringVar(&poolSize, "pool-size", "", "`SIZE` that the pool of each node offers (default: the whole file system)")
+	cmd.Flags().BoolVar(&openStack, "openstack", false, "also serve OpenStack's APIs, and write clouds.yaml")
 	return cmd
 }
 

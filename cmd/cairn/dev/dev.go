@@ -24,9 +24,10 @@ type Config struct {
 	Nodes      int       // number of nodes, 1 to MaxNodes
 	DataDir    string    // directory of the cluster, created if missing; an existing cluster in it is restarted
 	Executable string    // path of the cairn binary
-	Out        io.Writer // receives two shell export lines when the cluster is ready
+	Out        io.Writer // receives shell export lines when the cluster is ready
 	Progress   io.Writer // receives a line for every step
 	PoolSize   string    // capacity of each node's pool; empty means the whole file system
+	OpenStack  bool      // serve OpenStack's APIs, and write clouds.yaml
 }
 
 // MaxNodes is the largest supported number of nodes on one machine.
@@ -51,6 +52,11 @@ func Run(ctx context.Context, cfg Config) error {
 	defer cluster.stop()
 	if err := cluster.start(ctx); err != nil {
 		return err
+	}
+	if cfg.OpenStack {
+		if err := cluster.announceOpenStack(ctx); err != nil {
+			return err
+		}
 	}
 	fmt.Fprintf(cfg.Out, "export CAIRN_CONFIG=%s\nexport CAIRN_ADDR=%s\n", shellQuote(cluster.admin), strings.Join(cluster.addresses(), ","))
 	return cluster.waitForCancelOrExit(ctx)

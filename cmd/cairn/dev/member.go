@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -50,6 +51,11 @@ func prepareMembers(cfg Config) ([]member, error) {
 		if m.config, err = node.LoadConfig(m.configFile); err != nil {
 			return nil, err
 		}
+		if cfg.OpenStack {
+			if err := m.enableOpenStack(i); err != nil {
+				return nil, err
+			}
+		}
 		members = append(members, m)
 	}
 	return members, nil
@@ -60,14 +66,18 @@ func prepareMembers(cfg Config) ([]member, error) {
 const firstPort, lastPort = 20000, 32767
 
 // findFreePorts finds unused loopback ports for one server. Each server picks from its own range,
-// because ports chosen for the others are not bound yet and would look free.
-func findFreePorts(member int) (ports [4]int, err error) {
+// because ports chosen for the others are not bound yet and would look free. For the same
+// reason it avoids the addresses that the server's configuration already has.
+func findFreePorts(member int, taken ...string) (ports [4]int, err error) {
 	const each = (lastPort - firstPort + 1) / MaxNodes
 	for i := range ports {
 		var listener net.Listener
 		for range 100 {
 			ports[i] = firstPort + member*each + rand.IntN(each)
-			if listener, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", ports[i])); err == nil {
+			address := fmt.Sprintf("127.0.0.1:%d", ports[i])
+			if slices.Contains(taken, address) {
+				err = syscall.EADDRINUSE
+			} else if listener, err = net.Listen("tcp", address); err == nil {
 				break
 			}
 		}

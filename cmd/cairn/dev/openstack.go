@@ -1,0 +1,106 @@
+package dev
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/drivers/ganesha"
+	"github.com/cairn-storage/cairn/drivers/tool"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// cloudName is the cluster's name in clouds.yaml.
+const cloudName = "cairn"
+
+// enableOpenStack adds the sections that OpenStack's clients need to a member's configuration, unless
+// it has [openstack] already. These clients expect NFS and iSCSI, whose servers need root.
+func (m *member) enableOpenStack(number int) error {
+	if m.config.OpenStack != nil {
+		return nil
+	}
+	text, err := os.ReadFile(m.configFile)
+	if err != nil {
+		return fmt.Errorf("configuration: %w", err)
+	}
+	taken := []string{m.config.Listen, m.config.Gossip, m.config.HTTP}
+	if m.config.NBD != nil {
+		taken = append(taken, m.config.NBD.Listen)
+	}
+	ports, err := findFreePorts(number, taken...)
+	if err != nil {
+		return err
+	}
+	text = append(text, "\n[openstack]\n"...)
+	if m.config.NFS == nil && canRun(ganesha.DefaultConfig().Binary) {
+		text = fmt.Appendf(text, "\n[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n", ports[0])
+	}
+	if m.config.ISCSI == nil && canRun("tgtd") {
+		text = fmt.Appendf(text, "\n[iscsi]\nserver = \"tgt\"\nlisten = [\"127.0.0.1:%d\"]\n", ports[1])
+	}
+	if m.config, err = node.ParseConfig(text); err != nil {
+		return fmt.Errorf("%s: %w", m.configFile, err)
+	}
+	return replaceFile(m.configFile, text, 0o600)
+}
+
+func canRun(server string) bool {
+	_, err := tool.Find(server)
+	return err == nil && os.Geteuid() == 0
+}
+
+const cloudsFormat = `clouds:
+  %s:
+    auth:
+      auth_url: https://%s/identity/v3
+      username: admin
+      password: %s
+      user_domain_name: Default
+      project_name: %s
+      project_domain_name: Default
+    cacert: %q
+    volume_api_version: "3.70"
+`
+
+// announceOpenStack writes clouds.yaml if it is missing, and prints how to use it.
+func (c *cluster) announceOpenStack(ctx context.Context) error {
+	file := filepath.Join(c.config.DataDir, "clouds.yaml")
+	_, err := os.Stat(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = c.writeClouds(ctx, file)
+	}
+	if err != nil {
+		return fmt.Errorf("clouds.yaml: %w", err)
+	}
+	if c.members[0].config.NFS == nil {
+		c.printProgress("NFS is off, because it needs root and the packages nfs-ganesha and nfs-ganesha-vfs; create shares with the protocol WEBDAV")
+	}
+	if c.members[0].config.ISCSI == nil {
+		c.printProgress("iSCSI is off, because it needs root and the package tgt; volumes are served over NBD")
+	}
+	fmt.Fprintf(c.config.Out, "export OS_CLIENT_CONFIG_FILE=%s\nexport OS_CLOUD=%s\n", shellQuote(file), cloudName)
+	return nil
+}
+
+// writeClouds gives the administrator a new password, and stores it in the file.
+func (c *cluster) writeClouds(ctx context.Context, file string) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	api, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer api.Close()
+	password := "pw" + rand.Text() // The letters keep YAML from reading a number.
+	if _, err := api.Accounts().SetPassword(ctx, &cairnv1.SetPasswordRequest{Password: password}); err != nil {
+		return err
+	}
+	ca := filepath.Join(c.config.DataDir, "ca.pem")
+	return replaceFile(file, fmt.Appendf(nil, cloudsFormat, cloudName, c.members[0].config.HTTP, password, cairn.DefaultProject, ca), 0o600)
+}
