@@ -1,6 +1,7 @@
 package manila
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"strconv"
@@ -22,10 +23,10 @@ func replicaRoutes() []rest.Route {
 		{Pattern: action, Action: "promote", Handle: withReplica(promoteReplica)},
 		{Pattern: action, Action: "resync", Admin: true, Handle: withReplica(resyncReplica)},
 		{Pattern: action, Action: "force_delete", Admin: true, Handle: withReplica(deleteReplica)},
-		{Pattern: action, Action: "reset_status", Admin: true, Handle: withReplica(resetReplicaStatus)},
+		{Pattern: action, Action: "reset_status", Admin: true, Handle: resetShareInstanceStatus},
 		{Pattern: action, Action: "reset_replica_state", Admin: true, Handle: withReplica(resetReplicaState)},
-		{Pattern: "GET /share-replicas/{replica}/export-locations", Since: 47, Handle: withReplica(listReplicaLocations)},
-		{Pattern: "GET /share-replicas/{replica}/export-locations/{location}", Since: 47, Handle: withReplica(showReplicaLocation)},
+		{Pattern: "GET /share-replicas/{replica}/export-locations", Since: 47, Handle: withReplica(serveReplicaLocations)},
+		{Pattern: "GET /share-replicas/{replica}/export-locations/{location}", Since: 47, Handle: withReplica(serveReplicaLocations)},
 	}
 	for i := range routes {
 		routes[i].Since, routes[i].ExperimentalBefore = max(routes[i].Since, 11), 56
@@ -33,41 +34,27 @@ func replicaRoutes() []rest.Route {
 	return routes
 }
 
-// replicasOf returns what Manila calls the replicas of a share. A share whose type offers no
-// replicas has none, and the destination of a move is not one yet. t is nil if the caller cannot see
-// the share's type.
-func replicasOf(share *pb.Share, t *pb.ShareType) []*pb.Replica {
-	if t.GetSpecs()["replication_type"] == "" && !shareHasReplicas(share) {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(share.GetReplicas()), func(r *pb.Replica) bool {
-		return isMoving(share) && r.GetId() == share.GetMove().GetReplica() && !isActiveReplica(r)
-	})
+// isReplica reports whether Manila calls the instance a replica. A share whose type offers no
+// replicas has none, and the target of a move is not one yet. t is nil if the caller cannot see the
+// share's type.
+func (i shareInstance) isReplica(t *pb.ShareType) bool {
+	return (t.GetSpecs()["replication_type"] != "" || shareHasReplicas(i.share)) && !i.isMoveTarget()
 }
 
 // withReplica returns a handler that first finds the replica of the route.
 func withReplica(handle func(*rest.Request, *pb.Share, *pb.Replica) (rest.Response, error)) rest.Handler {
 	return func(r *rest.Request) (rest.Response, error) {
-		id := r.Param("replica")
-		missing := rest.NotFound("share replica %.60q: %w", id, cairn.ErrNotFound)
-		if !resource.IsID(id) {
-			return rest.Response{}, missing
-		}
-		found, err := r.Replicas.GetReplica(r.Context(), &pb.GetReplicaRequest{Replica: id})
+		i, err := findShareInstance(r)
 		if err != nil {
 			return rest.Response{}, err
 		}
-		share := found.GetShare()
-		t, err := typeOfShare(r, share)
-		if err != nil {
+		switch t, err := typeOfShare(r, i.share); {
+		case err != nil:
 			return rest.Response{}, err
+		case !i.isReplica(t):
+			return rest.Response{}, rest.NotFound("share replica %s: %w", i.GetId(), cairn.ErrNotFound)
 		}
-		for _, replica := range replicasOf(share, t) {
-			if replica.GetId() == found.GetReplica().GetId() && resource.FormatOf(share.GetProtocol()) == cairn.FormatFiles {
-				return handle(r, share, replica)
-			}
-		}
-		return rest.Response{}, missing
+		return handle(r, i.share, i.Replica)
 	}
 }
 
@@ -164,8 +151,10 @@ func listReplicas(summary ...string) rest.Handler {
 		}
 		var views []replicaView
 		for _, share := range shares {
-			for _, replica := range replicasOf(share, types[share.GetTypeId()]) {
-				views = append(views, newReplicaView(share, replica))
+			for _, i := range instancesOfShare(share) {
+				if i.isReplica(types[share.GetTypeId()]) {
+					views = append(views, newReplicaView(share, i.Replica))
+				}
 			}
 		}
 		return rest.Respond(r, rest.List{Name: "share_replicas", Summary: summary}, views)
@@ -217,7 +206,8 @@ func createReplica(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
-	if err := checkShareStatus(share, http.StatusBadRequest, "available"); err != nil {
+	t, err := typeOfShare(r, share)
+	if err := cmp.Or(err, checkShareStatus(share, http.StatusBadRequest, "available"), checkShareZone(t, body.AvailabilityZone)); err != nil {
 		return rest.Response{}, err
 	}
 	request := &pb.AddReplicaRequest{Share: share.GetId()}
@@ -278,13 +268,6 @@ func resyncReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.
 	return rest.Empty(http.StatusAccepted, err)
 }
 
-func resetReplicaStatus(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
-	if isActiveReplica(replica) {
-		return resetDisplayedStatus(r, share.GetId(), shareStatusDisplay(share))
-	}
-	return resetDisplayedStatus(r, replica.GetId(), standbyDisplay(share, replica))
-}
-
 func resetReplicaState(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
 	var body struct {
 		State string `json:"replica_state"`
@@ -299,43 +282,25 @@ func resetReplicaState(r *rest.Request, share *pb.Share, replica *pb.Replica) (r
 }
 
 type replicaLocationView struct {
-	ID               string `json:"id"`
-	Path             string `json:"path"`
-	Preferred        bool   `json:"preferred"`
-	State            string `json:"replica_state"`
-	AvailabilityZone string `json:"availability_zone"`
-	InstanceID       string `json:"share_instance_id" admin:"true"`
-	IsAdminOnly      bool   `json:"is_admin_only" admin:"true"`
+	shareLocationView
+	State string `json:"replica_state"`
+	Zone  string `json:"availability_zone"`
 }
 
-func newReplicaLocationViews(share *pb.Share, replica *pb.Replica) (views []replicaLocationView) {
-	locations := replica.GetLocations()
-	if isActiveReplica(replica) {
-		locations = share.GetLocations()
-	}
-	for _, l := range locations {
-		views = append(views, replicaLocationView{
-			ID: l.GetId(), Path: exportPath(l.GetUrl()), Preferred: l.GetPreferred(), State: replicaState(share, replica),
-			AvailabilityZone: resource.AvailabilityZone(replica.GetZone()), InstanceID: replica.GetId(),
-		})
-	}
-	return views
-}
-
-func listReplicaLocations(_ *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
-	return rest.OK("export_locations", newReplicaLocationViews(share, replica))
-}
-
-func showReplicaLocation(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
-	type detail struct {
-		replicaLocationView
-		CreatedAt rest.Time `json:"created_at"`
-		UpdatedAt rest.Time `json:"updated_at"`
-	}
-	for _, view := range newReplicaLocationViews(share, replica) {
-		if created := rest.TimeOf(replica.GetCreatedAt()); view.ID == r.Param("location") {
-			return rest.OK("export_location", detail{view, created, created})
+// serveReplicaLocations responds with the location that the path names, or else with all of them.
+func serveReplicaLocations(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
+	var views []replicaLocationView
+	id := r.Param("location")
+	for _, l := range (shareInstance{replica, share}).locationViews() {
+		view := replicaLocationView{l, replicaState(share, replica), resource.AvailabilityZone(replica.GetZone())}
+		if id != "" && l.ID == id {
+			return rest.OK("export_location", view)
 		}
+		view.CreatedAt, view.UpdatedAt = "", ""
+		views = append(views, view)
 	}
-	return rest.Response{}, rest.NotFound("export location %.60q: %w", r.Param("location"), cairn.ErrNotFound)
+	if id != "" {
+		return rest.Response{}, rest.NotFound("export location %.60q: %w", id, cairn.ErrNotFound)
+	}
+	return rest.OK("export_locations", views)
 }

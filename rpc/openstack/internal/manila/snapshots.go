@@ -239,14 +239,9 @@ func forceDeleteSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error)
 }
 
 func resetSnapshotStatus(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {
-	return resetDisplayedStatus(r, s.GetId(), snapshotDisplay(s))
-}
-
-// resetDisplayedStatus handles the action reset_status for the resource with this ID.
-func resetDisplayedStatus(r *rest.Request, id string, display resource.Display) (rest.Response, error) {
 	status, err := decodeShareStatus(r)
 	if err == nil {
-		err = display.Reset(r, id, status)
+		err = snapshotDisplay(s).Reset(r, s.GetId(), status)
 	}
 	return rest.Empty(http.StatusAccepted, err)
 }

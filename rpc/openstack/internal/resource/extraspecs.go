@@ -53,7 +53,7 @@ func isSetting(key string) bool {
 		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
 	}
 	return slices.Contains(RateSpecs(), key) ||
-		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecSectorSize}, key)
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
 }
 
 // ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
@@ -99,6 +99,10 @@ func ExtraSpecs(t *pb.ShareType) map[string]string {
 			}
 		}
 	}
+	// Changing another spec of a type that Cairn's API created must not give members a new right.
+	if format == cairn.FormatFiles && specs[replicationSpec] != "" && t.GetSpecs()[cairn.SpecMemberPromotion] == "" {
+		specs[cairn.SpecMemberPromotion] = "False"
+	}
 	if format == cairn.FormatFiles && specs[ShareServersSpec] == "" {
 		specs[ShareServersSpec] = "False"
 	}
@@ -141,6 +145,9 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 		settings[replicationSpec] = string(kind)
 	case isVolume && isOn("replication_enabled", false):
 		settings[replicationSpec] = string(cairn.ReplicationDR)
+	}
+	if !isVolume && settings[replicationSpec] != "" { // Manila's members promote their replicas.
+		settings[cairn.SpecMemberPromotion] = strconv.FormatBool(isOn(cairn.SpecMemberPromotion, true))
 	}
 	if value, ok := ParseBoolSpec(specs["multiattach"]); ok && isVolume {
 		settings["multiattach"] = strconv.FormatBool(value)
