@@ -22,6 +22,9 @@ type AccessRule struct {
 	// Metadata belongs to the user, and Annotations to programs. Neither affects access.
 	Metadata    map[string]string `json:",omitempty" since:"8"`
 	Annotations map[string]string `json:",omitempty" since:"8"`
+	// Consumer names what uses an attached volume, such as a virtual machine. The hosts of one
+	// consumer can be attached together, even if the volume's type allows only one host.
+	Consumer string `json:",omitempty" since:"8"`
 }
 
 // AccessKind specifies how an access rule identifies a client.

@@ -15,9 +15,12 @@ type ManageSnapshot struct {
 }
 
 // UnmanageSnapshot removes a snapshot from Cairn but leaves it on the pool without the ownership
-// tag. The snapshot gets the name that it had before adoption, or else its Cairn name. It
+// tag. The snapshot gets the name Object, or the one it had before adoption, or its Cairn name. It
 // also cancels an adoption that is not complete.
-type UnmanageSnapshot struct{ ID cairn.SnapshotID }
+type UnmanageSnapshot struct {
+	ID     cairn.SnapshotID
+	Object string `since:"8"`
+}
 
 func (*ManageSnapshot) opCode() Op { return OpManageSnapshot }
 func (c *ManageSnapshot) idempotencyTarget() string {
@@ -85,6 +88,12 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 	}
 	if err := tx.checkSnapshotUnused(old); err != nil {
 		return "", err
+	}
+	if c.Object != "" && old.Status == cairn.StatusAvailable {
+		if err := cairn.CheckObjectName("object", c.Object); err != nil {
+			return "", err
+		}
+		putRow(tx, tx.origins, &cairn.SnapshotOrigin{Snapshot: old.ID, Object: c.Object})
 	}
 	tx.startSnapshotRemoval(old, cairn.Released)
 	tx.updateAllDesiredStates(old.Share, nil)

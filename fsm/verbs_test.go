@@ -193,8 +193,10 @@ var verbs = map[string]func(*story, *args) Command{
 			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positionalArg(1))), Share: cairn.ShareID(a.positionalArg(0)), Name: a.positionalArg(1),
 		}, a.takeValue("object", "theirs")}
 	},
-	"unmanage-snapshot": func(s *story, a *args) Command { return &UnmanageSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
-	"delete-snapshot":   func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
+	"unmanage-snapshot": func(s *story, a *args) Command {
+		return &UnmanageSnapshot{ID: cairn.SnapshotID(a.positionalArg(0)), Object: a.takeValue("object", "")}
+	},
+	"delete-snapshot": func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
 	"set-schedule": func(s *story, a *args) Command {
 		return &SetSchedule{
 			Share: cairn.ShareID(a.takeValue("share", "")), Type: a.takeValue("type", ""), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")},
@@ -349,7 +351,7 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 	if r.Kind.HasSecret() && !slices.Contains(words, "secretless") {
 		r.Secret = cairn.Secret{Salt: []byte{1}, Hash: hashOf(string(r.ID))}
 	}
-	r.Initiator = a.takeValue("initiator", "")
+	r.Initiator, r.Consumer = a.takeValue("initiator", ""), a.takeValue("consumer", "")
 	return r
 }
 

@@ -37,17 +37,6 @@ func defaultVolumeType() cairn.ShareType {
 	}
 }
 
-// findAttachment returns an attachment of the volume, or nil. It ignores the host named by the
-// argument "except", and includes attachments that are being removed.
-func (tx *Tx) findAttachment(s *cairn.Share, except string) *cairn.AccessRule {
-	for rule := range tx.RulesOf(s.ID, "") {
-		if rule.Who != except {
-			return rule
-		}
-	}
-	return nil
-}
-
 // checkDetached returns an error if a host has the volume attached, because the operation would
 // break the host's use of the disk. File shares always pass, because their clients tolerate the
 // operation.
@@ -55,7 +44,7 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 	if !s.IsVolume() {
 		return nil
 	}
-	if rule := tx.findAttachment(s, ""); rule != nil {
+	if rule := firstRow(tx.RulesOf(s.ID, "")); rule != nil {
 		return cairn.CauseAttached.Wrap(wrapf(cairn.ErrInUse, "%s: is attached to host %s; detach it first", s.Ref(), rule.Who), s.Name, rule.Who, s.Project)
 	}
 	return nil
@@ -66,6 +55,11 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 	if err := cairn.CheckName("host", r.Who); err != nil {
 		return err
+	}
+	if r.Consumer != "" {
+		if err := cairn.CheckName("consumer", r.Consumer); err != nil {
+			return err
+		}
 	}
 	switch {
 	case !to.share.Protocol.Traits().Initiators:
@@ -95,9 +89,9 @@ func (tx *Tx) isSameInitiator(a, b string) bool {
 	return a == b || tx.hasVersion(foldedInitiatorsVersion) && strings.EqualFold(a, b)
 }
 
-// checkHostMayAttach rejects a second host unless the type allows multi-attach. It also rejects a
-// host whose previous attachment is still being removed. Each attachment gets its own secret, so
-// that a stale connection of the old attachment cannot reconnect.
+// checkHostMayAttach rejects a second host, unless the type allows multi-attach or the hosts have
+// the same consumer. It also rejects a host whose previous attachment is still being removed. Each
+// attachment gets its own secret, so that a stale connection of the old one cannot reconnect.
 func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) error {
 	if !to.share.IsVolume() {
 		return nil
@@ -105,8 +99,11 @@ func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) err
 	if old != nil && old.State.Denied() {
 		return wrapf(cairn.ErrBusy, "%s: is being detached from host %s; try again when it is", to.ref(), old.Who)
 	}
-	if other := tx.findAttachment(to.share, rule.Who); other != nil && !tx.Type(to.share.Type).MultiAttach() {
-		return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
+	for other := range tx.RulesOf(to.share.ID, "") {
+		isSameConsumer := rule.Consumer != "" && rule.Consumer == other.Consumer
+		if other.Who != rule.Who && !isSameConsumer && !tx.Type(to.share.Type).MultiAttach() {
+			return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
+		}
 	}
 	return tx.checkInitiatorConflicts(to, rule)
 }

@@ -67,6 +67,9 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	if address := v.ServiceAddress(s.ID); address.IsValid() {
 		out.ServiceAddress = address.String()
 	}
+	if s.IsVolume() {
+		out.Attachments = rulesPB(v, s.ID, "")
+	}
 	if g := v.Group(s.Group); g != nil {
 		out.Group = g.Name
 	}

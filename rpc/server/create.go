@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
@@ -18,6 +19,8 @@ type creation struct {
 	placement.Creation
 	caller *caller
 	group  string // ID or name of the group that the share joins, or ""
+	// preferredProtocol replaces the default protocol if a pool serves it.
+	preferredProtocol cairn.Protocol
 }
 
 // CreateShare places and creates a share or volume.
@@ -64,7 +67,7 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
 	}
-	c.Protocol, c.group = req.GetProtocol(), req.GetGroup()
+	c.Protocol, c.group, c.preferredProtocol = req.GetProtocol(), req.GetGroup(), cairn.Protocol(req.GetPreferredProtocol())
 	return c, c.validateAndAssignID(project)
 }
 
@@ -191,6 +194,13 @@ func (c *creation) FindPool(v *fsm.View, text string) (*cairn.Pool, error) { ret
 
 // FindProtocol implements placement.Resolver.
 func (c *creation) FindProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error) {
+	if text == "" && c.preferredProtocol != "" {
+		for pool := range v.Pools() {
+			if slices.Contains(pool.Protocols, c.preferredProtocol) {
+				text = string(c.preferredProtocol)
+			}
+		}
+	}
 	return parseProtocol(v, text, format)
 }
 

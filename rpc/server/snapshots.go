@@ -212,8 +212,8 @@ func (s *snapshotService) UnmanageSnapshot(ctx context.Context, req *pb.Unmanage
 			if err != nil {
 				return nil, err
 			}
-			object = v.NameAfterUnmanage(snap)
-			return &fsm.UnmanageSnapshot{ID: snap.ID}, nil
+			object = cmp.Or(req.GetObject(), v.NameAfterUnmanage(snap))
+			return &fsm.UnmanageSnapshot{ID: snap.ID, Object: req.GetObject()}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.UnmanageSnapshot{ID: cairn.SnapshotID(id)} },
 	})

@@ -36,7 +36,9 @@ func (c *caller) findVolume(v *fsm.View, text, project string) (*cairn.Share, er
 
 // AttachVolume gives a host access to a volume.
 func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRequest) (*pb.AttachVolumeResponse, error) {
-	rule := cairn.AccessRule{ID: cairn.RuleID(newID()), Kind: cairn.AccessHost, Who: req.GetHost(), Level: cairn.AccessLevel(cmp.Or(req.GetLevel(), string(cairn.AccessRW)))}
+	rule := cairn.AccessRule{
+		ID: cairn.RuleID(newID()), Kind: cairn.AccessHost, Who: req.GetHost(), Level: cairn.AccessLevel(cmp.Or(req.GetLevel(), string(cairn.AccessRW))), Consumer: req.GetConsumer(),
+	}
 	if err := cairn.CheckName("host", rule.Who); err != nil {
 		return nil, err
 	}
@@ -143,7 +145,7 @@ func (s *volumeService) ListAttachments(ctx context.Context, req *pb.ListAttachm
 func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) *pb.Attachment {
 	response := &pb.Attachment{
 		Id: string(rule.ID), Volume: string(rule.Share), Host: rule.Who, Level: string(rule.Level), State: string(rule.State), CreatedAt: formatTimestamp(rule.CreatedAt),
-		Initiator: rule.Initiator,
+		Initiator: rule.Initiator, Consumer: rule.Consumer,
 	}
 	if withSecret {
 		key, _ := s.attachmentSecret(rule.ID)

@@ -102,7 +102,10 @@ type Share struct {
 	// ID of the share's group; empty if it is in none.
 	GroupId string `protobuf:"bytes,36,opt,name=group_id,json=groupId,proto3" json:"group_id,omitempty"`
 	// Summary of the access rules or attachments: active, syncing or error; empty if there are none.
-	AccessState   string `protobuf:"bytes,37,opt,name=access_state,json=accessState,proto3" json:"access_state,omitempty"`
+	AccessState string `protobuf:"bytes,37,opt,name=access_state,json=accessState,proto3" json:"access_state,omitempty"`
+	// The attachments of a volume, as rules of the kind "host". ListAttachments also returns their
+	// connection parameters.
+	Attachments   []*AccessRule `protobuf:"bytes,38,rep,name=attachments,proto3" json:"attachments,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +399,13 @@ func (x *Share) GetAccessState() string {
 	return ""
 }
 
+func (x *Share) GetAttachments() []*AccessRule {
+	if x != nil {
+		return x.Attachments
+	}
+	return nil
+}
+
 // Replica is one copy of a share on one pool.
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -609,9 +619,11 @@ type CreateShareRequest struct {
 	// Only an operator can set it.
 	Public bool `protobuf:"varint,19,opt,name=public,proto3" json:"public,omitempty"`
 	// ID or name of a group that the share joins. If it can, the share uses the pool of the group.
-	Group         string `protobuf:"bytes,20,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Group string `protobuf:"bytes,20,opt,name=group,proto3" json:"group,omitempty"`
+	// Used instead of the default protocol if a pool serves it. Clones ignore it.
+	PreferredProtocol string `protobuf:"bytes,21,opt,name=preferred_protocol,json=preferredProtocol,proto3" json:"preferred_protocol,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CreateShareRequest) Reset() {
@@ -787,6 +799,13 @@ func (x *CreateShareRequest) GetPublic() bool {
 func (x *CreateShareRequest) GetGroup() string {
 	if x != nil {
 		return x.Group
+	}
+	return ""
+}
+
+func (x *CreateShareRequest) GetPreferredProtocol() string {
+	if x != nil {
+		return x.PreferredProtocol
 	}
 	return ""
 }
@@ -3408,8 +3427,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xef\n" +
-	"\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa7\v\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3452,7 +3470,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06public\x18\" \x01(\bR\x06public\x12\x12\n" +
 	"\x04zone\x18# \x01(\tR\x04zone\x12\x19\n" +
 	"\bgroup_id\x18$ \x01(\tR\agroupId\x12!\n" +
-	"\faccess_state\x18% \x01(\tR\vaccessState\x1a;\n" +
+	"\faccess_state\x18% \x01(\tR\vaccessState\x126\n" +
+	"\vattachments\x18& \x03(\v2\x14.cairn.v1.AccessRuleR\vattachments\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3479,7 +3498,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_lag_ms\"\xd9\x06\n" +
+	"\a_lag_ms\"\x88\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3503,7 +3522,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x11 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
 	"\vannotations\x18\x12 \x03(\v2-.cairn.v1.CreateShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
 	"\x06public\x18\x13 \x01(\bR\x06public\x12\x14\n" +
-	"\x05group\x18\x14 \x01(\tR\x05group\x1a;\n" +
+	"\x05group\x18\x14 \x01(\tR\x05group\x12-\n" +
+	"\x12preferred_protocol\x18\x15 \x01(\tR\x11preferredProtocol\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3810,9 +3830,10 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*ExportLocation)(nil),            // 47: cairn.v1.ExportLocation
 	(*Usage)(nil),                     // 48: cairn.v1.Usage
 	(*Condition)(nil),                 // 49: cairn.v1.Condition
-	(*Mutation)(nil),                  // 50: cairn.v1.Mutation
-	(*Read)(nil),                      // 51: cairn.v1.Read
-	(*NewPassword)(nil),               // 52: cairn.v1.NewPassword
+	(*AccessRule)(nil),                // 50: cairn.v1.AccessRule
+	(*Mutation)(nil),                  // 51: cairn.v1.Mutation
+	(*Read)(nil),                      // 52: cairn.v1.Read
+	(*NewPassword)(nil),               // 53: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
 	45, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
@@ -3824,99 +3845,100 @@ var file_cairn_v1_share_proto_depIdxs = []int32{
 	48, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
 	49, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
 	37, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	45, // 9: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	47, // 10: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	38, // 11: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
-	50, // 12: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	39, // 13: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	40, // 14: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
-	0,  // 15: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	46, // 16: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	51, // 17: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 18: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	51, // 19: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 20: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	50, // 21: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 22: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	50, // 23: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 24: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	46, // 25: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	50, // 26: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 27: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	46, // 28: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	50, // 29: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 30: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	46, // 31: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	50, // 32: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 33: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	42, // 34: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 35: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	50, // 36: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 37: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	50, // 38: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 39: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	44, // 40: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 41: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	46, // 42: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	50, // 43: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 44: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	50, // 45: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 46: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	46, // 47: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	50, // 48: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 49: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	46, // 50: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	50, // 51: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	50, // 52: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 53: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	52, // 54: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	46, // 55: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	50, // 56: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 57: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	46, // 58: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	50, // 59: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	2,  // 60: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	3,  // 61: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	46, // 62: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	2,  // 63: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	34, // 64: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	4,  // 65: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	6,  // 66: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	8,  // 67: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	10, // 68: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	12, // 69: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	14, // 70: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	16, // 71: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	18, // 72: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	20, // 73: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	22, // 74: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	24, // 75: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	26, // 76: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	28, // 77: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	30, // 78: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	32, // 79: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	3,  // 80: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	35, // 81: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	5,  // 82: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	7,  // 83: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	9,  // 84: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	11, // 85: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	13, // 86: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	15, // 87: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	17, // 88: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	19, // 89: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	21, // 90: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	23, // 91: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	25, // 92: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	27, // 93: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	29, // 94: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	31, // 95: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	33, // 96: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	80, // [80:97] is the sub-list for method output_type
-	63, // [63:80] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	50, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	45, // 10: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	47, // 11: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	38, // 12: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	51, // 13: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	39, // 14: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	40, // 15: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 16: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	46, // 17: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	52, // 18: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 19: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	52, // 20: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 21: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	51, // 22: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 23: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	51, // 24: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 25: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	46, // 26: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	51, // 27: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 28: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	46, // 29: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	51, // 30: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 31: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	46, // 32: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	51, // 33: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 34: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	42, // 35: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 36: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	51, // 37: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 38: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	51, // 39: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 40: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	44, // 41: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 42: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	46, // 43: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	51, // 44: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 45: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	51, // 46: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 47: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	46, // 48: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	51, // 49: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 50: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	46, // 51: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	51, // 52: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 53: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 54: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	53, // 55: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	46, // 56: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	51, // 57: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 58: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	46, // 59: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	51, // 60: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	2,  // 61: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	3,  // 62: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	46, // 63: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	2,  // 64: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	34, // 65: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	4,  // 66: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	6,  // 67: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	8,  // 68: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	10, // 69: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	12, // 70: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	14, // 71: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	16, // 72: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	18, // 73: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	20, // 74: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	22, // 75: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	24, // 76: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	26, // 77: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	28, // 78: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	30, // 79: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	32, // 80: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	3,  // 81: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	35, // 82: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	5,  // 83: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	7,  // 84: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	9,  // 85: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	11, // 86: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	13, // 87: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	15, // 88: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	17, // 89: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	19, // 90: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	21, // 91: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	23, // 92: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	25, // 93: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	27, // 94: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	29, // 95: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	31, // 96: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	33, // 97: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	81, // [81:98] is the sub-list for method output_type
+	64, // [64:81] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }

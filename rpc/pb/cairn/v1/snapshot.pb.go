@@ -1026,7 +1026,10 @@ type UnmanageSnapshotRequest struct {
 	// ID or name of the share. Required if snapshot is a name.
 	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
-	Project       string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// Name that the snapshot gets on its pool. Empty means the name that it had before it was
+	// adopted, or else its own.
+	Object        string `protobuf:"bytes,5,opt,name=object,proto3" json:"object,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1085,6 +1088,13 @@ func (x *UnmanageSnapshotRequest) GetShare() string {
 func (x *UnmanageSnapshotRequest) GetProject() string {
 	if x != nil {
 		return x.Project
+	}
+	return ""
+}
+
+func (x *UnmanageSnapshotRequest) GetObject() string {
+	if x != nil {
+		return x.Object
 	}
 	return ""
 }
@@ -1791,12 +1801,13 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x16ManageSnapshotResponse\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xad\x01\n" +
 	"\x17UnmanageSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\"|\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12\x16\n" +
+	"\x06object\x18\x05 \x01(\tR\x06object\"|\n" +
 	"\x18UnmanageSnapshotResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06object\x18\x02 \x01(\tR\x06object\x12\x14\n" +

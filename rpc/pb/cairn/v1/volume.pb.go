@@ -44,7 +44,9 @@ type Attachment struct {
 	Initiator string `protobuf:"bytes,8,opt,name=initiator,proto3" json:"initiator,omitempty"`
 	// Connection parameters for the host. They contain the attachment's secret, and are returned only
 	// to callers who may attach the volume. Unset while the volume is not served.
-	Connection    *Connection `protobuf:"bytes,9,opt,name=connection,proto3" json:"connection,omitempty"`
+	Connection *Connection `protobuf:"bytes,9,opt,name=connection,proto3" json:"connection,omitempty"`
+	// As in AttachVolumeRequest.
+	Consumer      string `protobuf:"bytes,10,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -140,6 +142,13 @@ func (x *Attachment) GetConnection() *Connection {
 		return x.Connection
 	}
 	return nil
+}
+
+func (x *Attachment) GetConsumer() string {
+	if x != nil {
+		return x.Consumer
+	}
+	return ""
 }
 
 // Connection has the structure and field names of OpenStack Cinder's connection info, so that
@@ -422,7 +431,11 @@ type AttachVolumeRequest struct {
 	// rw or ro; empty means rw.
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
 	// iSCSI initiator name of the host. It is required for iSCSI volumes, and ignored for others.
-	Initiator     string `protobuf:"bytes,6,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	Initiator string `protobuf:"bytes,6,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	// What uses the volume on the host, such as the ID of a virtual machine. It has the form of a
+	// name. Hosts that name the same consumer can be attached together even without multiattach, as a
+	// live migration needs. The consumer must write from one host at a time.
+	Consumer      string `protobuf:"bytes,7,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +508,13 @@ func (x *AttachVolumeRequest) GetLevel() string {
 func (x *AttachVolumeRequest) GetInitiator() string {
 	if x != nil {
 		return x.Initiator
+	}
+	return ""
+}
+
+func (x *AttachVolumeRequest) GetConsumer() string {
+	if x != nil {
+		return x.Consumer
 	}
 	return ""
 }
@@ -1246,7 +1266,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xfb\x01\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\x97\x02\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1260,7 +1280,9 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\tinitiator\x18\b \x01(\tR\tinitiator\x124\n" +
 	"\n" +
 	"connection\x18\t \x01(\v2\x14.cairn.v1.ConnectionR\n" +
-	"connection\"j\n" +
+	"connection\x12\x1a\n" +
+	"\bconsumer\x18\n" +
+	" \x01(\tR\bconsumer\"j\n" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
@@ -1302,14 +1324,15 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\xbf\x01\n" +
+	"\x04_tls\"\xdb\x01\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12\x1c\n" +
-	"\tinitiator\x18\x06 \x01(\tR\tinitiator\"\x86\x01\n" +
+	"\tinitiator\x18\x06 \x01(\tR\tinitiator\x12\x1a\n" +
+	"\bconsumer\x18\a \x01(\tR\bconsumer\"\x86\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
