@@ -17,9 +17,17 @@ func New(host rest.Host) *rest.Service {
 	}
 	return &rest.Service{
 		Path: Path, Roots: roots, Discovery: rest.Discovery("volume", "2022-08-31T00:00:00Z", roots),
-		ProjectInPath: true, ErrorBody: rest.FaultBody, Host: host,
+		ProjectInPath: true, HasStrictSlash: true, ErrorBody: rest.FaultBody, Host: host,
 		Routes: slices.Concat[[]rest.Route](
 			nil,
+			volumeRoutes(),
+			volumeActionRoutes(),
+			attachActionRoutes(),
+			attachmentRoutes(),
+			snapshotRoutes(),
+			transferRoutes(),
+			manageRoutes(),
+			messageRoutes(),
 			backendRoutes(),
 			extensionRoutes(),
 			quotaRoutes(),

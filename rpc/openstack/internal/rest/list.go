@@ -29,6 +29,9 @@ type List struct {
 	CountSince Version
 	// Summary has the keys that each item is reduced to. If it is nil, items are complete.
 	Summary []string
+	// HasStrictLimit pages as Cinder does: the limit 0 selects no items, and every full page has a
+	// link to the next one, even if that is empty.
+	HasStrictLimit bool
 }
 
 // Respond filters, sorts and pages the views, which must be structs. It may modify the slice.
@@ -55,7 +58,7 @@ func Respond[V any](r *Request, l List, views []V) (Response, error) {
 			body["count"] = len(items)
 		}
 	}
-	page, more, err := r.page(items, keys)
+	page, more, err := r.page(l, items, keys)
 	if err != nil {
 		return Response{}, err
 	}
@@ -172,7 +175,7 @@ func (o sortOrder) compare(a, b reflect.Value) (result int) {
 }
 
 // page applies marker, offset and limit, and reports whether more items follow.
-func (r *Request) page(items []reflect.Value, k keys) (_ []reflect.Value, more bool, _ error) {
+func (r *Request) page(l List, items []reflect.Value, k keys) (_ []reflect.Value, more bool, _ error) {
 	limit, err := r.queryCount("limit")
 	if err != nil {
 		return nil, false, err
@@ -189,8 +192,10 @@ func (r *Request) page(items []reflect.Value, k keys) (_ []reflect.Value, more b
 		items = items[at+1:]
 	}
 	items = items[min(offset, len(items)):]
-	limit = min(cmp.Or(limit, MaxPageSize), MaxPageSize)
-	return items[:min(limit, len(items))], len(items) > limit, nil
+	if limit > MaxPageSize || limit == 0 && (!l.HasStrictLimit || r.Query.Get("limit") == "") {
+		limit = MaxPageSize
+	}
+	return items[:min(limit, len(items))], len(items) > limit || l.HasStrictLimit && len(items) == limit, nil
 }
 
 func (r *Request) queryCount(name string) (int, error) {

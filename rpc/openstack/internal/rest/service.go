@@ -38,6 +38,9 @@ type Service struct {
 	Routes    []Route
 	// ProjectInPath allows the caller's project between the root and a route's path.
 	ProjectInPath bool
+	// HasStrictSlash reads a trailing slash as an empty ID. A client that lacks the ID of a resource
+	// then gets 404 instead of its collection.
+	HasStrictSlash bool
 	// ErrorBody formats an error response.
 	ErrorBody func(status int, message string) any
 	Host
@@ -129,6 +132,9 @@ func (s *Service) handle(w http.ResponseWriter, r *Request) (_ Response, err err
 	}
 	if segments = segments[1:]; len(segments) == 0 {
 		return s.discover(r, root.Path)
+	}
+	if s.HasStrictSlash && strings.HasSuffix(r.HTTP.URL.EscapedPath(), "/") {
+		segments = append(segments, "")
 	}
 	routes, err := s.authenticateAndMatch(r, segments)
 	if err != nil {
