@@ -26,6 +26,7 @@ var ruleView = view[*pb.AccessRule]{
 		{Header: "AGE", Cell: func(f formatter, r *pb.AccessRule) string { return f.formatAge(r.GetCreatedAt()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetId() }},
 		{Header: "LOGIN", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLogin() }},
+		{Header: "METADATA", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return formatPairs(r.GetMetadata()) }},
 	},
 }
 

@@ -132,3 +132,7 @@ func formatLocations(all []*pb.ExportLocation) string {
 	}
 	return strings.Join(lines, "\n")
 }
+
+func displayNameColumn[T interface{ GetDisplayName() string }]() Column[T] {
+	return Column[T]{Header: "DISPLAY-NAME", Wide: true, Cell: func(_ formatter, item T) string { return sanitizeLine(item.GetDisplayName()) }}
+}

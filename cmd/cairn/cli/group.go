@@ -24,6 +24,7 @@ var groupView = view[*pb.Group]{
 		{Header: "ID", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return g.GetId() }},
 		{Header: "METADATA", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return formatPairs(g.GetMetadata()) }},
 		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return sanitizeLine(g.GetDescription()) }},
+		displayNameColumn[*pb.Group](),
 	},
 }
 
@@ -88,6 +89,7 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 	cmd.Flags().StringArrayVar(&in.Members, "member", nil, "`SHARE` to add, or volume/NAME; may be repeated")
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", "create new members from this snapshot, as `GROUP/SNAPSHOT`")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	addDisplayNameFlag(cmd, &in.DisplayName)
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	mustRegisterCompletion(cmd, "member", a.completeFlag(completeAnyShare))
 	return cmd
@@ -173,6 +175,7 @@ func (a *App) newGroupRemoveCmd() *cobra.Command {
 
 func (a *App) newGroupSetCmd() *cobra.Command {
 	var description, failover string
+	var displayName *string
 	var remove []string
 	var cmd *cobra.Command
 	cmd = a.newCommand(commandSpec{
@@ -187,7 +190,7 @@ cairn group set shop owner=ann --description "web shop"
 cairn group set shop --failover snapshot`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.UpdateGroupRequest{Group: args[0], RemoveMetadata: remove}
+			in := &pb.UpdateGroupRequest{Group: args[0], RemoveMetadata: remove, DisplayName: displayName}
 			if cmd.Flags().Changed("description") {
 				in.Description = &description
 			}
@@ -201,13 +204,14 @@ cairn group set shop --failover snapshot`,
 				}
 			}
 			in.SetMetadata = set
-			if len(set) == 0 && len(remove) == 0 && in.Description == nil && in.Failover == nil {
+			if len(set) == 0 && len(remove) == 0 && in.Description == nil && in.DisplayName == nil && in.Failover == nil {
 				return usagef("%s: nothing to set; give KEY=VALUE, --remove KEY, --description TEXT or --failover POLICY", groupRef(args[0]))
 			}
 			return updateGroup(ctx, r, "change it", in)
 		},
 	})
 	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
+	addDisplayNameFlag(cmd, &displayName)
 	cmd.Flags().StringArrayVar(&remove, "remove", nil, "remove the metadata with this `KEY`; may be repeated")
 	cmd.Flags().StringVar(&failover, "failover", "", "recovery point of members after a failover: newest or snapshot")
 	return cmd

@@ -34,6 +34,7 @@ var groupSnapshotView = view[*pb.GroupSnapshot]{
 		{Header: "FAULT", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatFault(s.GetFault()) }},
 		{Header: "METADATA", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatPairs(s.GetMetadata()) }},
 		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return sanitizeLine(s.GetDescription()) }},
+		displayNameColumn[*pb.GroupSnapshot](),
 	},
 }
 
@@ -116,6 +117,7 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the time, such as 20260131-120000)")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	addDisplayNameFlag(cmd, &in.DisplayName)
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	return cmd
 }

@@ -45,6 +45,7 @@ var shareView = view[*pb.Share]{
 		{Header: "LAG", Wide: true, Cell: formatStandbyLags},
 		healthColumn[*pb.Share](),
 		conditionsColumn[*pb.Share](),
+		displayNameColumn[*pb.Share](),
 	},
 }
 
@@ -114,6 +115,7 @@ cairn share create docs --size 10GiB --dry-run`,
 	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptHelpText("start with the current data of another share: its `NAME` or ID"))
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptHelpText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	addDisplayNameFlag(cmd, &in.DisplayName)
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	mustRegisterCompletion(cmd, "zone", a.completeFlag(completeZones))

@@ -11,6 +11,7 @@ import (
 
 func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	var description string
+	var displayName *string
 	var remove []string
 	var bootable, protected bool
 	retype := &pb.RetypeShareRequest{}
@@ -28,7 +29,7 @@ cairn share set docs --protected
 cairn share set docs --type fast`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove}
+			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName}
 			if cmd.Flags().Changed("description") {
 				in.Description = &description
 			}
@@ -45,7 +46,7 @@ cairn share set docs --type fast`,
 			if cmd.Flags().Changed("protected") {
 				in.Protected = &protected
 			}
-			switch changes := len(set)+len(remove) > 0 || in.Description != nil || in.Bootable != nil || in.Protected != nil; {
+			switch changes := len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil; {
 			case changes && retype.GetType() != "":
 				return usagef("%s: --type cannot be combined with other changes; make them with a separate command", shareNameToRef(args[0]))
 			case retype.GetType() != "":
@@ -57,6 +58,7 @@ cairn share set docs --type fast`,
 		},
 	})
 	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
+	addDisplayNameFlag(cmd, &displayName)
 	cmd.Flags().StringArrayVar(&remove, "remove", nil, "remove this metadata `KEY`; may be repeated")
 	cmd.Flags().BoolVar(&protected, "protected", false, "protect it from deletion; --protected=false removes the protection")
 	cmd.Flags().StringVar(&retype.Type, "type", "", n.adaptHelpText("change the type of the share"))

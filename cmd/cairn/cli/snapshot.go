@@ -33,6 +33,7 @@ var snapshotView = view[*pb.Snapshot]{
 			}
 			return f.formatSize(s.GetUsage().GetExclusive())
 		}},
+		displayNameColumn[*pb.Snapshot](),
 	},
 }
 
@@ -96,6 +97,7 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 		},
 	})
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	addDisplayNameFlag(cmd, &in.DisplayName)
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	return cmd
 }

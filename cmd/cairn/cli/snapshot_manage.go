@@ -45,6 +45,7 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the object's name)")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	addDisplayNameFlag(cmd, &in.DisplayName)
 	return cmd
 }
 

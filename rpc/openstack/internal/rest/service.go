@@ -137,6 +137,9 @@ func (s *Service) handle(w http.ResponseWriter, r *Request) (_ Response, err err
 		segments = append(segments, "")
 	}
 	routes, err := s.authenticateAndMatch(r, segments)
+	if s.ProjectInPath { // Unlike Keystone, Manila and Cinder treat the method as part of the path.
+		err = Remap(err, http.StatusMethodNotAllowed, http.StatusNotFound)
+	}
 	if err != nil {
 		return Response{}, err
 	}
