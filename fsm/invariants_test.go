@@ -348,6 +348,7 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 	checkSameIndexes(t, maintained.ended, rebuilt.ended)
 	checkSameIndexes(t, maintained.moves, rebuilt.moves)
 	checkSameIndexes(t, maintained.requests, rebuilt.requests)
+	checkSameIndexes(t, maintained.documents, rebuilt.documents)
 	checkSameIndexes(t, maintained.groups, rebuilt.groups)
 	checkSameIndexes(t, maintained.groupSnapshots, rebuilt.groupSnapshots)
 }

@@ -20,7 +20,7 @@ func renderChanges(before, after *View, changes []Change) string {
 			continue
 		}
 		seen = append(seen, c)
-		old, now := renderRow(before, c), renderRow(after, c)
+		old, now := renderRowWithDetails(before, c), renderRowWithDetails(after, c)
 		switch {
 		case c.Table == TableDivergence:
 			fmt.Fprintf(&out, "  ! the state differs from the leader's at entry %s\n", strings.TrimLeft(c.Key, "0"))
@@ -189,6 +189,8 @@ func renderShareTableRow(v *View, c Change) string {
 			}
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
+	case TableDocuments:
+		return renderRowIfNotNil(v.documents.get(c.Key), renderDocument)
 	case TableFailures:
 		return renderRowIfNotNil(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
 			return fmt.Sprintf("%s of %s fails on %s since %ds: %s", f.ID.Loop, f.Owner, f.Node, f.Since/second, f.Message)

@@ -145,6 +145,9 @@ func (s *story) parseCommand(line string) (Meta, Command) {
 		build = leaseVerbs[a.verb]
 	}
 	if build == nil {
+		build = annotationVerbs[a.verb]
+	}
+	if build == nil {
 		s.t.Fatalf("no such verb: %s", line)
 	}
 	s.at += second

@@ -238,7 +238,7 @@ func (n *testNode) Apply(_ context.Context, meta fsm.Meta, cmd fsm.Command) (fsm
 	if err := n.nextInjectedError(); err != nil {
 		return fsm.Result{}, err
 	}
-	return n.applyEntry(meta, cmd), nil
+	return n.applyEntry(meta.KnownTo(n.machine.View().CommandVersion()), cmd), nil
 }
 
 // ReadView implements State.

@@ -161,6 +161,27 @@ func (k *keyValues) Set(text string) error {
 	return nil
 }
 
+// optionalString is a flag that sets a pointer, so that an empty value differs from an absent flag.
+type optionalString struct{ value **string }
+
+func (o optionalString) String() string {
+	if o.value == nil || *o.value == nil {
+		return ""
+	}
+	return **o.value
+}
+
+func (o optionalString) Type() string { return "string" }
+
+func (o optionalString) Set(text string) error {
+	*o.value = &text
+	return nil
+}
+
+func addDisplayNameFlag(cmd *cobra.Command, value **string) {
+	cmd.Flags().Var(optionalString{value}, "display-name", "name that OpenStack clients show; any text, need not be unique")
+}
+
 func (r *runner) newMutationOptions() *pb.Mutation {
 	return &pb.Mutation{DryRun: r.flags.change.dryRun}
 }

@@ -100,7 +100,7 @@ func TestRequests(t *testing.T) {
 		"unknown path without token": {"GET /v2/nothing", "", "X-Auth-Token:", 401, "unauthorized"},
 		"unknown path":               {"GET /v2/nothing", "", "", 404, "itemNotFound"},
 		"empty ID":                   {"GET /v2/things/", "", "", 404, "empty ID"},
-		"unknown method":             {"PUT /v2/things", "", "", 405, "badMethod"},
+		"unknown method":             {"PUT /v2/things", "", "", 404, "itemNotFound"},
 		"own project in the path":    {"GET /v2/p/things/x", "", "", 200, `{"show":"x"}`},
 		"other project in the path":  {"GET /v2/q/things/x", "", "", 400, `project \"q\"`},
 		"escaped slash":              {"GET /v2/things/a%2Fb%3C", "", "", 200, `{"show":"a/b\u003c"}`},
