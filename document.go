@@ -17,6 +17,9 @@ type Document struct {
 	Creator      string
 	CreatedAt    int64
 	UpdatedAt    int64 // 0 if the document has never changed.
+	// Size is the number of bytes that the document stands for elsewhere, such as in a backup. Only
+	// quotas use it.
+	Size int64 `json:",omitempty" since:"8"`
 }
 
 // Ref returns a reference to the document.

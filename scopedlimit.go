@@ -44,7 +44,7 @@ const (
 	QuotaMaxVolumeSize      QuotaResource = "max-volume-size"
 	QuotaVolumeSnapshots    QuotaResource = "volume-snapshots"
 	QuotaVolumeSnapshotSize QuotaResource = "volume-snapshot-size"
-	QuotaVolumeGroups       QuotaResource = "volume-groups" // groups whose group type is for volumes
+	QuotaVolumeGroups       QuotaResource = "volume-groups" // groups with a group type for volumes; QuotaGroups counts the others
 
 	// QuotaDocuments and QuotaDocumentSize are followed by a kind of document. The size is the one
 	// that the documents declare.

@@ -16,9 +16,9 @@ const (
 	maxSealedSecret   = MaxDocumentSecret + 64 // allows for a nonce and an authentication tag
 )
 
-// PutDocument creates a document if Document.Version is 0. Otherwise it replaces the key, data and
-// secret of that version. Document.Project must be the project of the document and of its owner, so
-// a transfer after the caller was authorised makes the command fail.
+// PutDocument creates a document if Document.Version is 0. Otherwise it replaces the key, data, size
+// and secret of that version. Document.Project must be the project of the document and of its
+// owner, so a transfer after the caller was authorised makes the command fail.
 type PutDocument struct{ Document cairn.Document }
 
 // DeleteDocument removes a document of Project. Version must be the current one, or 0 for any.
@@ -69,6 +69,7 @@ func newDocumentTable() *table[cairn.Document] {
 			}
 			return string(d.Owner) + "\x00" + d.Kind + "\x00"
 		}).
+		withOwnCharge(func(v *View) *table[cairn.Document] { return v.documents }, chargeOfDocument).
 		withProjectAccounting(func(d *cairn.Document) cairn.ProjectID { return d.Project },
 			func(d *cairn.Document) int { return len(d.Kind) + len(d.Key) + len(d.Data) + len(d.SealedSecret) })
 }
@@ -131,6 +132,8 @@ func checkDocument(d *cairn.Document) error {
 	switch {
 	case len(d.Data) > MaxDocumentData || !utf8.ValidString(d.Data):
 		return wrapf(cairn.ErrInvalid, "document data: want up to %d bytes of UTF-8", MaxDocumentData)
+	case d.Size < 0 || d.Size > cairn.MaxSize:
+		return wrapf(cairn.ErrInvalid, "document size %d: want 0 to %d bytes", d.Size, int64(cairn.MaxSize))
 	case len(d.SealedSecret) > maxSealedSecret:
 		return wrapf(cairn.ErrInvalid, "document secret: want up to %d bytes", MaxDocumentSecret)
 	}

@@ -23,7 +23,9 @@ type account struct {
 	project cairn.ProjectID
 	meter   meter
 	user    string
-	class   string // name of the share type, ID of the group type, or kind of the document
+	// class is the name of the share's type, the ID of the group's type, the ID of the group
+	// snapshot's group, or the kind of the document.
+	class string
 }
 
 // meter identifies what an account counts.
@@ -70,7 +72,7 @@ func newLedger() ledger {
 		if a.project != b.project {
 			return a.project < b.project
 		}
-		return cmp.Or(rank(a.meter)-rank(b.meter), cmp.Compare(a.user, b.user), cmp.Compare(a.class, b.class)) < 0
+		return cmp.Or(rank(a.meter)-rank(b.meter), cmp.Compare(a.class, b.class), cmp.Compare(a.user, b.user)) < 0
 	})}
 }
 
@@ -88,10 +90,13 @@ func (l ledger) add(c charge) {
 	}
 }
 
-// sumsOf yields the sums of a project.
-func (l ledger) sumsOf(project cairn.ProjectID) iter.Seq[charge] {
+// sumsOf yields the sums of a project that can count against a resource.
+func (l ledger) sumsOf(project cairn.ProjectID, r resourceRule) iter.Seq[charge] {
+	first, last := account{project: project, meter: meter{item: r.items[0]}, class: r.documentKind}, r.items[len(r.items)-1]
 	return func(yield func(charge) bool) {
-		l.sums.AscendGreaterOrEqual(charge{account: account{project: project}}, func(c charge) bool { return c.project == project && yield(c) })
+		l.sums.AscendGreaterOrEqual(charge{account: first}, func(c charge) bool {
+			return c.project == project && c.meter.item <= last && (r.documentKind == "" || c.class == r.documentKind) && yield(c)
+		})
 	}
 }
 
@@ -201,11 +206,15 @@ func (t *table[R]) withOwnCharge(in func(*View) *table[R], chargeOf func(*R) cha
 }
 
 func chargeOfGroup(g *cairn.Group) charge {
-	return charge{account{g.Project, meter{item: meterGroups}, g.Creator, ""}, 1, 0}
+	return charge{account{g.Project, meter{item: meterGroups}, g.Creator, string(g.Type)}, 1, 0}
 }
 
 func chargeOfGroupSnapshot(s *cairn.GroupSnapshot) charge {
-	return charge{account{s.Project, meter{item: meterGroupSnapshots}, s.Creator, ""}, 1, 0}
+	return charge{account{s.Project, meter{item: meterGroupSnapshots}, s.Creator, string(s.Group)}, 1, 0}
+}
+
+func chargeOfDocument(d *cairn.Document) charge {
+	return charge{account{d.Project, meter{item: meterDocuments}, d.Creator, d.Kind}, 1, d.Size}
 }
 
 // appendShareCharges appends the charges of a share, which may be nil, and of its replicas.
@@ -275,6 +284,9 @@ func (v *View) deriveLedger() ledger {
 	}
 	for s := range v.groupSnapshots.scan("") {
 		all.add(chargeOfGroupSnapshot(s))
+	}
+	for d := range v.documents.scan("") {
+		all.add(chargeOfDocument(d))
 	}
 	return all
 }

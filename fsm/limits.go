@@ -239,7 +239,7 @@ func (v *View) ScopedLimits(project cairn.ProjectID) (statuses []LimitStatus) {
 func (tx *Tx) applyWithinLimits(c Command) (id string, err error) {
 	err = tx.withinLimits(func() error {
 		switch c.(type) {
-		case *CreateGroup, *CreateGroupFrom, *CreateGroupSnapshot, *CutScheduledGroup, *RetypeShare:
+		case *CreateGroup, *CreateGroupFrom, *CreateGroupSnapshot, *CutScheduledGroup, *RetypeShare, *PutDocument:
 			tx.requestsQuota = true
 		}
 		id, err = c.apply(tx)

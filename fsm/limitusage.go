@@ -12,36 +12,37 @@ import (
 
 // resourceRule defines the charges that count against a resource.
 type resourceRule struct {
-	resource cairn.QuotaResource
-	items    []meteredItem
-	isVolume bool
+	resource     cairn.QuotaResource
+	items        []meteredItem // in ascending order
+	isVolume     bool
+	documentKind string
 }
 
 var resourceRules = []resourceRule{
-	{cairn.QuotaShares, []meteredItem{meterShares}, false},
-	{cairn.QuotaSize, []meteredItem{meterOnlyReplicas, meterReplicas}, false},
-	{cairn.QuotaLogicalSize, []meteredItem{meterShares}, false},
-	{cairn.QuotaMaxShareSize, []meteredItem{meterShares}, false},
-	{cairn.QuotaSnapshots, []meteredItem{meterSnapshots}, false},
-	{cairn.QuotaSnapshotSize, []meteredItem{meterSnapshots}, false},
-	{cairn.QuotaReplicas, []meteredItem{meterOnlyReplicas, meterReplicas}, false},
-	{cairn.QuotaReplicaSize, []meteredItem{meterOnlyReplicas, meterReplicas}, false},
-	{cairn.QuotaGroups, []meteredItem{meterGroups}, false},
-	{cairn.QuotaGroupSnapshots, []meteredItem{meterGroupSnapshots}, false},
-	{cairn.QuotaVolumes, []meteredItem{meterShares}, true},
-	{cairn.QuotaVolumeSize, []meteredItem{meterOnlyReplicas, meterReplicas}, true},
-	{cairn.QuotaVolumeTotalSize, []meteredItem{meterShares, meterSnapshots}, true},
-	{cairn.QuotaMaxVolumeSize, []meteredItem{meterShares}, true},
-	{cairn.QuotaVolumeSnapshots, []meteredItem{meterSnapshots}, true},
-	{cairn.QuotaVolumeSnapshotSize, []meteredItem{meterSnapshots}, true},
-	{cairn.QuotaVolumeGroups, []meteredItem{meterGroups}, true},
+	{cairn.QuotaShares, []meteredItem{meterShares}, false, ""},
+	{cairn.QuotaSize, []meteredItem{meterOnlyReplicas, meterReplicas}, false, ""},
+	{cairn.QuotaLogicalSize, []meteredItem{meterShares}, false, ""},
+	{cairn.QuotaMaxShareSize, []meteredItem{meterShares}, false, ""},
+	{cairn.QuotaSnapshots, []meteredItem{meterSnapshots}, false, ""},
+	{cairn.QuotaSnapshotSize, []meteredItem{meterSnapshots}, false, ""},
+	{cairn.QuotaReplicas, []meteredItem{meterOnlyReplicas, meterReplicas}, false, ""},
+	{cairn.QuotaReplicaSize, []meteredItem{meterOnlyReplicas, meterReplicas}, false, ""},
+	{cairn.QuotaGroups, []meteredItem{meterGroups}, false, ""},
+	{cairn.QuotaGroupSnapshots, []meteredItem{meterGroupSnapshots}, false, ""},
+	{cairn.QuotaVolumes, []meteredItem{meterShares}, true, ""},
+	{cairn.QuotaVolumeSize, []meteredItem{meterOnlyReplicas, meterReplicas}, true, ""},
+	{cairn.QuotaVolumeTotalSize, []meteredItem{meterShares, meterSnapshots}, true, ""},
+	{cairn.QuotaMaxVolumeSize, []meteredItem{meterShares}, true, ""},
+	{cairn.QuotaVolumeSnapshots, []meteredItem{meterSnapshots}, true, ""},
+	{cairn.QuotaVolumeSnapshotSize, []meteredItem{meterSnapshots}, true, ""},
+	{cairn.QuotaVolumeGroups, []meteredItem{meterGroups}, true, ""},
 }
 
 // ruleOf returns the rule of a resource, and whether the resource exists.
 func ruleOf(r cairn.QuotaResource) (resourceRule, bool) {
 	if prefix, kind, ok := strings.Cut(string(r), ":"); ok {
 		isKnown := slices.Contains([]cairn.QuotaResource{cairn.QuotaDocuments, cairn.QuotaDocumentSize}, cairn.QuotaResource(prefix+":"))
-		return resourceRule{resource: r, items: []meteredItem{meterDocuments}}, isKnown && cairn.CheckName("kind", kind) == nil
+		return resourceRule{resource: r, items: []meteredItem{meterDocuments}, documentKind: kind}, isKnown && cairn.CheckName("kind", kind) == nil
 	}
 	i := slices.IndexFunc(resourceRules, func(rule resourceRule) bool { return rule.resource == r })
 	if i < 0 {
@@ -94,7 +95,12 @@ func (v *View) countsAgainst(c charge, r resourceRule) bool {
 	case !slices.Contains(r.items, item):
 		return false
 	case item == meterDocuments:
-		return strings.HasSuffix(string(r.resource), ":"+c.class)
+		return c.class == r.documentKind
+	case item == meterGroups:
+		return v.isVolumeGroupType(cairn.GroupTypeID(c.class)) == r.isVolume
+	case item == meterGroupSnapshots:
+		g := v.Group(cairn.GroupID(c.class))
+		return g == nil || !v.isVolumeGroupType(g.Type)
 	case item == meterOnlyReplicas && (r.resource == cairn.QuotaReplicas || r.resource == cairn.QuotaReplicaSize):
 		t := v.Type(c.class)
 		return !c.meter.isVolume && t != nil && t.Replication != cairn.ReplicationNone
@@ -102,13 +108,18 @@ func (v *View) countsAgainst(c charge, r resourceRule) bool {
 	return c.meter.isVolume == r.isVolume
 }
 
+func (v *View) isVolumeGroupType(id cairn.GroupTypeID) bool {
+	t := v.GroupType(id)
+	return t != nil && t.Format == cairn.FormatBlock
+}
+
 // usageOf returns how much of a resource a scope uses. The sum saturates.
 func (v *View) usageOf(scope cairn.QuotaScope, r resourceRule) (used int64) {
 	if r.isPerShare() || scope.Project == "" {
 		return 0
 	}
-	for n := range v.amounts(v.ledger.sumsOf(scope.Project), scope, r) {
-		used += min(n, math.MaxInt64-used)
+	for n := range v.amounts(v.ledger.sumsOf(scope.Project, r), scope, r) {
+		used += min(max(n, 0), math.MaxInt64-used)
 	}
 	return used
 }
@@ -123,8 +134,9 @@ type LimitStatus struct {
 
 // LimitStatuses returns the limits and usage of a project, of the types that it can use, of its
 // users that have limits, and of one more user, who may be "". For the project "", it returns the
-// defaults. It omits the resources that are unused and have no limit.
-func (v *View) LimitStatuses(project cairn.ProjectID, user string) (statuses []LimitStatus) {
+// defaults. It omits the resources that are unused and have no limit. Members can create any number
+// of kinds of documents, so it also omits the kinds that have no limit and are not in documentKinds.
+func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds ...string) (statuses []LimitStatus) {
 	scopes := map[string]cairn.QuotaScope{}
 	add := func(s cairn.QuotaScope) { scopes[scopeKey(s)] = s }
 	add(cairn.QuotaScope{Project: project})
@@ -137,7 +149,7 @@ func (v *View) LimitStatuses(project cairn.ProjectID, user string) (statuses []L
 			add(cairn.QuotaScope{Project: project, Type: t.ID()})
 		}
 	}
-	rules := slices.Concat(resourceRules, v.documentRules(project))
+	rules := slices.Concat(resourceRules, v.documentRules(project, documentKinds))
 	for _, key := range slices.Sorted(maps.Keys(scopes)) {
 		for _, r := range rules {
 			if scopes[key].Type != "" && !r.hasType() {
@@ -151,24 +163,22 @@ func (v *View) LimitStatuses(project cairn.ProjectID, user string) (statuses []L
 	return statuses
 }
 
-// documentRules returns the rules for the kinds of documents that a project has, or has limits for.
-func (v *View) documentRules(project cairn.ProjectID) (rules []resourceRule) {
-	kinds := map[string]bool{}
-	for c := range v.ledger.sumsOf(project) {
-		if c.meter.item == meterDocuments {
-			kinds[c.class] = true
-		}
-	}
+// documentRules returns the rules for some kinds of documents, and for those that have a limit.
+func (v *View) documentRules(project cairn.ProjectID, kinds []string) (rules []resourceRule) {
+	kinds = slices.Clone(kinds)
 	for _, owner := range []cairn.ProjectID{"", project} {
 		for l := range v.limits.scan(ownerKey(owner)) {
 			if _, kind, ok := strings.Cut(string(l.Resource), ":"); ok {
-				kinds[kind] = true
+				kinds = append(kinds, kind)
 			}
 		}
 	}
-	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
+	slices.Sort(kinds)
+	for _, kind := range slices.Compact(kinds) {
 		for _, prefix := range []cairn.QuotaResource{cairn.QuotaDocuments, cairn.QuotaDocumentSize} {
-			rules = append(rules, resourceRule{resource: prefix + cairn.QuotaResource(kind), items: []meteredItem{meterDocuments}})
+			if rule, ok := ruleOf(prefix + cairn.QuotaResource(kind)); ok {
+				rules = append(rules, rule)
+			}
 		}
 	}
 	return rules

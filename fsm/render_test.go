@@ -77,6 +77,11 @@ func renderRow(v *View, c Change) string {
 			}
 			return text
 		})
+	case TableLimits:
+		return renderRowIfNotNil(v.limits.get(c.Key), func(l *cairn.ScopedLimit) string {
+			rule, _ := ruleOf(l.Resource)
+			return fmt.Sprintf("limit of %s: %s=%s", v.describeScope(l.Scope), l.Resource, formatLimit(l.Max, rule.format))
+		})
 	case TableUsage:
 		return renderRowIfNotNil(v.usage.get(c.Key), func(u *cairn.Usage) string {
 			text := fmt.Sprintf("project %s uses %d shares of %s, %d snapshots of %s", u.Project,
@@ -378,6 +383,8 @@ func (s *story) runInspectionDirective(d *datadriven.TestData) string {
 			fmt.Fprintf(&out, "%s %s %s since %ds: %s\n", c.Resource, c.Health, c.Reason, c.Since/second, c.Message)
 		}
 		return cmp.Or(out.String(), "healthy\n")
+	case "limits":
+		return s.renderLimits(d)
 	case "diverged":
 		index, diverged := s.m.Divergence()
 		return fmt.Sprintf("%v %d\n", diverged, index)

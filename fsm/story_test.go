@@ -151,7 +151,7 @@ func (s *story) parseCommand(line string) (Meta, Command) {
 		s.t.Fatalf("no such verb: %s", line)
 	}
 	s.at += second
-	meta := Meta{Token: a.takeValue("token", ""), At: s.at, Actor: a.takeValue("actor", "user/alice")}
+	meta := Meta{Token: a.takeValue("token", ""), At: s.at, Actor: a.takeValue("actor", "user/alice"), Creator: a.takeValue("by", "")}
 	if at := a.takeInt("at"); at != 0 {
 		meta.At = at * second
 	}

@@ -119,6 +119,7 @@ var verbs = map[string]func(*story, *args) Command{
 			own("volumes"), own("volume-bytes"), own("volume-snapshots"), own("volume-snapshot-bytes"), own("records"), own("metadata"),
 		}
 	},
+	"set-limits":   (*story).buildSetLimits,
 	"create-share": (*story).buildCreateShare,
 	"create-fenced": func(s *story, a *args) Command {
 		address := a.takeValue("address", "")

@@ -159,6 +159,8 @@ func commandCases() []commandCase {
 		{role: administrator, line: "type delete plain"},
 		{role: administrator, line: "quota set $PROJECT --shares 20"},
 		{role: projectReader, line: "quota show $PROJECT"},
+		{role: administrator, line: "quota set $PROJECT --user guest --groups 20"},
+		{role: projectReader, line: "quota show $PROJECT --user guest"},
 		{role: clusterReader, line: "quota list"},
 
 		{role: administrator, line: "user create guest --role reader --out $DIR/guest.toml"},

@@ -62,7 +62,7 @@ func (s *Server) documentCipher() (cipher.AEAD, error) {
 // documentPB converts a document, with its secret if the caller may change the document.
 func (s *Server) documentPB(who *caller, d *cairn.Document) (*pb.Document, error) {
 	out := &pb.Document{
-		Id: d.ID, Kind: d.Kind, Project: string(d.Project), Owner: string(d.Owner), Key: d.Key, Data: d.Data, Version: d.Version,
+		Id: d.ID, Kind: d.Kind, Project: string(d.Project), Owner: string(d.Owner), Key: d.Key, Data: d.Data, Version: d.Version, Size: d.Size,
 		Creator: d.Creator, CreatedAt: formatTimestamp(d.CreatedAt), UpdatedAt: formatTimestamp(d.UpdatedAt),
 	}
 	if len(d.SealedSecret) == 0 || who.checkMayChangeDocuments(d.Project) != nil {
@@ -83,7 +83,7 @@ func (s *Server) documentPB(who *caller, d *cairn.Document) (*pb.Document, error
 // parseDocument validates a request's document and seals its secret. It sets neither project nor
 // owner.
 func (s *Server) parseDocument(d *pb.Document) (row cairn.Document, err error) {
-	row = cairn.Document{Kind: d.GetKind(), Key: d.GetKey(), Data: d.GetData(), Version: d.GetVersion()}
+	row = cairn.Document{Kind: d.GetKind(), Key: d.GetKey(), Data: d.GetData(), Version: d.GetVersion(), Size: d.GetSize()}
 	if row.ID, err = parseOrGenerateID(cairn.KindDocument, d.GetId()); err != nil {
 		return row, err
 	}

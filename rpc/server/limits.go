@@ -12,6 +12,10 @@ import (
 
 // ListLimits returns the limits and usage of a project, or the defaults.
 func (s *quotaService) ListLimits(ctx context.Context, req *pb.ListLimitsRequest) (*pb.ListLimitsResponse, error) {
+	const maxKinds = 16
+	if n := len(req.GetDocumentKinds()); n > maxKinds {
+		return nil, fmt.Errorf("quota: %d kinds of documents: want at most %d: %w", n, maxKinds, cairn.ErrInvalid)
+	}
 	caller := callerOf(ctx)
 	project, err := caller.resolveProject(req.GetProject())
 	if err != nil {
@@ -25,7 +29,7 @@ func (s *quotaService) ListLimits(ctx context.Context, req *pb.ListLimitsRequest
 	if req.GetDefaults() {
 		project, user = "", ""
 	}
-	statuses := slices.DeleteFunc(v.LimitStatuses(project, user), func(l fsm.LimitStatus) bool {
+	statuses := slices.DeleteFunc(v.LimitStatuses(project, user, req.GetDocumentKinds()...), func(l fsm.LimitStatus) bool {
 		t := v.TypeByID(l.Scope.Type)
 		return t != nil && !caller.canSeeType(t)
 	})

@@ -75,10 +75,8 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	return &pb.SetQuotaResponse{Quota: quotaPB(out.view, quota)}, nil
 }
 
-// unsetLimit is the request value that removes a limit. hintWithShares and hintDefault describe the
-// effect of that value in error messages.
+// hintWithShares and hintDefault describe the effect of cairn.UnsetLimit in error messages.
 const (
-	unsetLimit     = -2
 	hintWithShares = "to count them with shares"
 	hintDefault    = "for the default"
 )
@@ -89,9 +87,9 @@ func parseOptionalLimit(name, unset string, requested *int64) (*cairn.OwnLimit, 
 	}
 	limit := cairn.OwnLimit(0)
 	switch {
-	case *requested < unsetLimit || *requested == math.MaxInt64:
+	case *requested < cairn.UnsetLimit || *requested == math.MaxInt64:
 		return nil, fmt.Errorf("quota of %s: %d: want a number that is not negative, -1 for unlimited, or -2 %s: %w", name, *requested, unset, cairn.ErrInvalid)
-	case *requested != unsetLimit:
+	case *requested != cairn.UnsetLimit:
 		limit = cairn.MakeOwnLimit(*requested)
 	}
 	return &limit, nil

@@ -243,12 +243,33 @@ func newTestQuota() *pb.Quota {
 	}
 }
 
-func (srv *fakeServer) GetQuota(context.Context, *pb.GetQuotaRequest) (*pb.GetQuotaResponse, error) {
-	return &pb.GetQuotaResponse{Quota: newTestQuota()}, nil
+func (srv *fakeServer) GetQuota(_ context.Context, req *pb.GetQuotaRequest) (*pb.GetQuotaResponse, error) {
+	quota := newTestQuota()
+	if req.GetProject() == "scoped" {
+		quota.ScopedLimits = newTestLimits()
+	}
+	return &pb.GetQuotaResponse{Quota: quota}, nil
 }
 
 func (srv *fakeServer) SetQuota(context.Context, *pb.SetQuotaRequest) (*pb.SetQuotaResponse, error) {
 	return &pb.SetQuotaResponse{Quota: newTestQuota()}, nil
+}
+
+func newTestLimits() []*pb.Limit {
+	return []*pb.Limit{
+		{Resource: "snapshots", Limit: 50, Used: 1},
+		{Resource: "logical-size", Limit: -1, Used: 2560 << 20},
+		{Resource: "shares", TypeId: "t1", Type: "gold", Limit: 5, Used: 1, Own: true},
+		{Resource: "size", User: "ann", Limit: 10 << 30, Used: 1 << 30, Own: true},
+	}
+}
+
+func (srv *fakeServer) ListLimits(context.Context, *pb.ListLimitsRequest) (*pb.ListLimitsResponse, error) {
+	return &pb.ListLimitsResponse{Limits: newTestLimits()}, nil
+}
+
+func (srv *fakeServer) SetLimits(context.Context, *pb.SetLimitsRequest) (*pb.SetLimitsResponse, error) {
+	return &pb.SetLimitsResponse{Limits: newTestLimits()}, nil
 }
 
 func (srv *fakeServer) ListQuotas(context.Context, *pb.ListQuotasRequest) (*pb.ListQuotasResponse, error) {

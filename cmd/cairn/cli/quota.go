@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -14,7 +15,7 @@ import (
 
 var quotaView = view[*pb.Quota]{
 	ref: quotaRef,
-	columns: []Column[*pb.Quota]{
+	columns: withScopedLimits([]Column[*pb.Quota]{
 		{Header: "PROJECT", Cell: func(_ formatter, q *pb.Quota) string { return q.GetProject() }},
 		{Header: "SHARES", Cell: func(f formatter, q *pb.Quota) string {
 			return f.formatQuota(q.GetUsage().GetShares(), q.GetLimits().GetShares(), formatInt)
@@ -46,7 +47,8 @@ var quotaView = view[*pb.Quota]{
 		{Header: "METADATA", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
 			return f.formatMetadataQuota(q, (*pb.Footprint).GetMetadataBytes, f.formatSize)
 		}},
-	},
+		{Header: "LIMITS", Wide: true, Cell: formatter.formatScopedLimits},
+	}),
 }
 
 func quotaRef(q *pb.Quota) string { return string(cairn.KindQuota) + "/" + q.GetProject() }
@@ -100,13 +102,23 @@ func (a *App) newQuotaCmd() *cobra.Command {
 }
 
 func (a *App) newQuotaShowCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
+	limits := &pb.ListLimitsRequest{}
+	cmd := a.newCommand(commandSpec{
 		use: "show", args: []arg{{"[PROJECT]", completeProjects}}, short: "Show usage and limits of a project", features: withOutput | withStale,
 		long: "Show usage and limits of a project (default: your own).",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.GetQuotaRequest{Read: r.readOptions()}
 			if len(args) > 0 {
 				in.Project = trimKindPrefix(cairn.KindQuota, args[0])
+			}
+			if limits.Defaults || limits.User != "" {
+				limits.Project, limits.Read = in.Project, in.Read
+				resp, err := r.ListLimits(ctx, limits)
+				if err != nil {
+					return err
+				}
+				shown := slices.DeleteFunc(resp.GetLimits(), func(l *pb.Limit) bool { return l.GetUser() != limits.User })
+				return r.print(limitView.newListResult(shown, "no limits and no usage"))
 			}
 			resp, err := r.GetQuota(ctx, in)
 			if err != nil {
@@ -115,6 +127,9 @@ func (a *App) newQuotaShowCmd() *cobra.Command {
 			return r.print(quotaView.newDetailResult(resp.GetQuota()))
 		},
 	})
+	cmd.Flags().StringVar(&limits.User, "user", "", "show the usage and limits of this user in the project")
+	cmd.Flags().BoolVar(&limits.Defaults, "defaults", false, "show the limits of the projects that have none of their own")
+	return cmd
 }
 
 func (a *App) newQuotaListCmd() *cobra.Command {
@@ -131,41 +146,41 @@ func (a *App) newQuotaListCmd() *cobra.Command {
 }
 
 func (a *App) newQuotaSetCmd() *cobra.Command {
-	in := &pb.SetQuotaRequest{}
+	in, options := &pb.SetQuotaRequest{}, &limitOptions{}
 	cmd := a.newCommand(commandSpec{
-		use: "set", args: []arg{{"PROJECT", completeProjects}}, short: "Change limits of a project",
+		use: "set", args: []arg{{"[PROJECT]", completeProjects}}, short: "Change limits of a project",
 		long: `Change limits of a project. Limits that you do not give stay as they are, and existing shares are not affected.
 
 Volumes count against the share limits until they have limits of their own: with --volumes 10 a project may have 10 volumes in
 addition to its shares. --volumes shared removes that limit again. The other volume limits work the same way.
+
+--user and --type set limits inside the project, which apply in addition to the project's. --defaults, without a project,
+sets the limits of all projects that have none of their own. These three never count volumes as shares.
 
 --records and --metadata bound what the project's members add to the state that every node keeps in memory. They also
 apply to a project without a quota: 100000 records and 32MiB. Shares, volumes, snapshots, access rules, attachments,
 groups and group snapshots count as records, even in the recycle bin.`,
 		example: `
 cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
-cairn quota set team-a --volumes 10 --volume-size 500GiB`,
+cairn quota set team-a --volumes 10 --volume-size 500GiB
+cairn quota set team-a --user ann --size 100GiB --max-share-size 20GiB
+cairn quota set --defaults --shares 50 --volumes 50`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in.Mutation, in.Project = r.newMutationOptions(), trimKindPrefix(cairn.KindQuota, args[0])
-			isSet := func(limit *int64) bool { return limit != nil }
-			if !slices.ContainsFunc([]*int64{
-				in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes, in.Records, in.MetadataBytes,
-			}, isSet) {
-				return usagef("quota %s: nothing to set; give --shares, --size, --snapshots, --snapshot-size, --volumes, --volume-size, --records or --metadata", in.Project)
+			if options.defaults == (len(args) > 0) {
+				return usagef("quota: give either a project or --defaults")
 			}
-			resp, err := r.SetQuota(ctx, in)
-			if err != nil {
-				return err
+			if len(args) > 0 {
+				in.Project = trimKindPrefix(cairn.KindQuota, args[0])
 			}
-			r.printIfDryRun("change %s", quotaRef(resp.GetQuota()))
-			return r.print(quotaView.newRowResult(resp.GetQuota()))
+			return r.setQuota(ctx, in, options)
 		},
 	})
-	cmd.Flags().Var(&limitFlag{&in.Shares, parseCount}, "shares", "number of shares, or unlimited")
-	cmd.Flags().Var(&limitFlag{&in.Bytes, parseQuotaSizeLimit}, "size", "total size of shares, or unlimited")
-	cmd.Flags().Var(&limitFlag{&in.Snapshots, parseCount}, "snapshots", "number of snapshots, or unlimited")
-	cmd.Flags().Var(&limitFlag{&in.SnapshotBytes, parseQuotaSizeLimit}, "snapshot-size", "total size of snapshots, each counted at its share's size, or unlimited")
+	options.addFlags(cmd.Flags())
+	cmd.Flags().Var(newLimitFlag(cairn.QuotaShares, &in.Shares), "shares", "number of shares, unlimited, or default")
+	cmd.Flags().Var(newLimitFlag(cairn.QuotaSize, &in.Bytes), "size", "total size of shares, unlimited, or default")
+	cmd.Flags().Var(newLimitFlag(cairn.QuotaSnapshots, &in.Snapshots), "snapshots", "number of snapshots, unlimited, or default")
+	cmd.Flags().Var(newLimitFlag(cairn.QuotaSnapshotSize, &in.SnapshotBytes), "snapshot-size", "total size of snapshots, each counted at its share's size, unlimited, or default")
 	cmd.Flags().Var(&limitFlag{&in.Volumes, withUnsetKeyword(sharedLimit, parseCount)}, "volumes", "number of volumes, unlimited, or shared")
 	cmd.Flags().Var(&limitFlag{&in.VolumeBytes, withUnsetKeyword(sharedLimit, parseQuotaSizeLimit)}, "volume-size", "total size of volumes, unlimited, or shared")
 	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshots, withUnsetKeyword(sharedLimit, parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
@@ -175,12 +190,44 @@ cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 	return cmd
 }
 
+// setQuota sends the scoped limits first, so that a cluster that lacks them changes nothing.
+func (r *runner) setQuota(ctx context.Context, in *pb.SetQuotaRequest, options *limitOptions) error {
+	limits, err := options.takeLimits(in)
+	if err != nil {
+		return err
+	}
+	hasQuota := cmp.Or(in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes, in.Records, in.MetadataBytes) != nil
+	if !hasQuota && limits == nil {
+		return usagef("quota %s: nothing to set; give --shares, --size, --snapshots, --snapshot-size, --volumes, --volume-size, --records or --metadata", cmp.Or(in.Project, "defaults"))
+	}
+	if limits != nil {
+		resp, err := r.SetLimits(ctx, &pb.SetLimitsRequest{Mutation: r.newMutationOptions(), Project: in.Project, Defaults: options.defaults, Limits: limits})
+		if err != nil {
+			return err
+		}
+		if !hasQuota {
+			if r.printIfDryRun("change %s/%s", cairn.KindQuota, cmp.Or(in.Project, "defaults")); r.flags.change.dryRun {
+				return nil // The response has the unchanged limits.
+			}
+			shown := slices.DeleteFunc(resp.GetLimits(), func(l *pb.Limit) bool { return !l.GetOwn() && l.GetLimit() == cairn.Unlimited })
+			return r.print(limitView.newListResult(shown, "no limits"))
+		}
+	}
+	in.Mutation = r.newMutationOptions()
+	resp, err := r.SetQuota(ctx, in)
+	if err != nil {
+		return err
+	}
+	r.printIfDryRun("change %s", quotaRef(resp.GetQuota()))
+	return r.print(quotaView.newRowResult(resp.GetQuota()))
+}
+
 // withUnsetKeyword wraps a parser of quota limits so that it also accepts the given keyword, which
-// means "remove the limit". The keyword parses as -2, the API's value for an unset limit.
+// means "remove the limit". The keyword parses as cairn.UnsetLimit.
 func withUnsetKeyword(word string, parse func(string) (int64, error)) func(string) (int64, error) {
 	return func(text string) (int64, error) {
 		if text == word {
-			return -2, nil
+			return cairn.UnsetLimit, nil
 		}
 		return parse(text)
 	}

@@ -31,8 +31,8 @@ func quotaKeys(types []*pb.ShareType) []resource.QuotaKey {
 		{Name: "snapshots", Resource: cairn.QuotaVolumeSnapshots},
 		{Name: "per_volume_gigabytes", Resource: cairn.QuotaMaxVolumeSize},
 		{Name: "groups", Resource: cairn.QuotaVolumeGroups},
-		{Name: "backups", Resource: cairn.QuotaDocuments + "cinder.backup"},
-		{Name: "backup_gigabytes", Resource: cairn.QuotaDocumentSize + "cinder.backup"},
+		{Name: "backups", Resource: cairn.QuotaDocuments + resource.BackupKind},
+		{Name: "backup_gigabytes", Resource: cairn.QuotaDocumentSize + resource.BackupKind},
 	}
 	const keysWithType = 3
 	for _, t := range types {

@@ -989,7 +989,9 @@ type ListLimitsRequest struct {
 	// A user whose usage is listed even if the user has no limits.
 	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
+	Read *Read `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
+	// Up to 16 kinds of documents whose usage is listed even if they have no limits.
+	DocumentKinds []string `protobuf:"bytes,5,rep,name=document_kinds,json=documentKinds,proto3" json:"document_kinds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1048,6 +1050,13 @@ func (x *ListLimitsRequest) GetUser() string {
 func (x *ListLimitsRequest) GetRead() *Read {
 	if x != nil {
 		return x.Read
+	}
+	return nil
+}
+
+func (x *ListLimitsRequest) GetDocumentKinds() []string {
+	if x != nil {
+		return x.DocumentKinds
 	}
 	return nil
 }
@@ -3458,12 +3467,13 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\x03R\x05limit\x12\x12\n" +
 	"\x04used\x18\x05 \x01(\x03R\x04used\x12\x10\n" +
 	"\x03own\x18\x06 \x01(\bR\x03own\x12\x12\n" +
-	"\x04type\x18\a \x01(\tR\x04type\"\x81\x01\n" +
+	"\x04type\x18\a \x01(\tR\x04type\"\xa8\x01\n" +
 	"\x11ListLimitsRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
 	"\bdefaults\x18\x02 \x01(\bR\bdefaults\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\"\n" +
-	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"=\n" +
+	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12%\n" +
+	"\x0edocument_kinds\x18\x05 \x03(\tR\rdocumentKinds\"=\n" +
 	"\x12ListLimitsResponse\x12'\n" +
 	"\x06limits\x18\x01 \x03(\v2\x0f.cairn.v1.LimitR\x06limits\"\x81\x02\n" +
 	"\x10SetLimitsRequest\x12.\n" +

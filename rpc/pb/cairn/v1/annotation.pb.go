@@ -178,7 +178,10 @@ type Document struct {
 	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,10,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// Time of the last change (RFC 3339); empty if there was none.
-	UpdatedAt     string `protobuf:"bytes,11,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
+	UpdatedAt string `protobuf:"bytes,11,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
+	// Bytes that the document stands for elsewhere, such as in a backup. They count against the limit
+	// document-size:KIND.
+	Size          int64 `protobuf:"varint,12,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,13 +293,20 @@ func (x *Document) GetUpdatedAt() string {
 	return ""
 }
 
+func (x *Document) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
 // PutDocumentRequest holds the document.
 type PutDocumentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Version 0 creates the document. Any other version must be the current one, or the request fails
-	// as stale; only key, data and secret are then changed.
+	// as stale; only key, data, secret and size are then changed.
 	Document      *Document `protobuf:"bytes,2,opt,name=document,proto3" json:"document,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -780,7 +790,7 @@ const file_cairn_v1_annotation_proto_rawDesc = "" +
 	"\vannotations\x18\x01 \x03(\v2+.cairn.v1.AnnotateResponse.AnnotationsEntryR\vannotations\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\x02\n" +
 	"\bDocument\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -795,7 +805,8 @@ const file_cairn_v1_annotation_proto_rawDesc = "" +
 	"created_at\x18\n" +
 	" \x01(\tR\tcreatedAt\x12\x1d\n" +
 	"\n" +
-	"updated_at\x18\v \x01(\tR\tupdatedAt\"t\n" +
+	"updated_at\x18\v \x01(\tR\tupdatedAt\x12\x12\n" +
+	"\x04size\x18\f \x01(\x03R\x04size\"t\n" +
 	"\x12PutDocumentRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\bdocument\x18\x02 \x01(\v2\x12.cairn.v1.DocumentR\bdocument\"E\n" +
