@@ -37,7 +37,7 @@ func quotaKeys(types []*pb.ShareType) []resource.QuotaKey {
 	const keysWithType = 3
 	for _, t := range types {
 		for _, key := range keys[:keysWithType] {
-			key.Name, key.TypeID = key.Name+"_"+resource.DisplayName(t.GetName(), t.DisplayName), t.GetId()
+			key.Name, key.TypeID = key.Name+"_"+resource.TypeName(t), t.GetId()
 			keys = append(keys, key)
 		}
 	}

@@ -29,6 +29,7 @@ func New(host rest.Host) *rest.Service {
 			manageRoutes(),
 			messageRoutes(),
 			backendRoutes(),
+			poolRoutes(),
 			extensionRoutes(),
 			quotaRoutes(),
 			typeRoutes(),

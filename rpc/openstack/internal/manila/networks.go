@@ -15,7 +15,7 @@ import (
 
 // networks stores share networks. They are only records: no back end has share servers, so no share
 // can use one.
-const networks resource.Documents[network] = "manila.share-network"
+const networks resource.Documents[network] = resource.ShareNetworkKind
 
 // network holds the subnets and associations too, so that each request changes one document.
 type network struct {

@@ -23,6 +23,7 @@ func New(host rest.Host) *rest.Service {
 		Routes: slices.Concat[[]rest.Route](
 			nil,
 			backendRoutes(),
+			poolRoutes(),
 			quotaRoutes(),
 			networkRoutes(),
 			securityServiceRoutes(),
