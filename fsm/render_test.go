@@ -265,6 +265,9 @@ func renderType(t *cairn.ShareType) string {
 	if t.Retired {
 		text += " retired"
 	}
+	if t.Private {
+		text += fmt.Sprintf(" private to %v", t.Projects)
+	}
 	for _, flag := range []struct {
 		set  bool
 		name string

@@ -82,9 +82,10 @@ var verbs = map[string]func(*story, *args) Command{
 			Replication: cairn.ReplicationType(a.takeValue("replication", "")), Failover: cairn.FailoverPolicy(a.takeValue("failover", "")),
 			MaxRPO: a.takeInt("max-rpo") * second, RebuildAfter: a.takeInt("rebuild-after") * second,
 			Snapshots: a.hasFlag("snapshots"), Clone: a.hasFlag("clone"), Revert: a.hasFlag("revert"), MountSnapshots: a.hasFlag("mount"),
-			Specs: a.takePrefixed("spec"),
+			Specs: a.takePrefixed("spec"), DisplayName: a.takeValue("display", ""), Private: a.hasFlag("private"),
 		}}
 	},
+	"update-type": parseUpdateType,
 	"delete-type": func(s *story, a *args) Command { return &DeleteType{a.positionalArg(0)} },
 	"set-quota": func(s *story, a *args) Command {
 		return &SetQuota{cairn.Quota{Project: cairn.ProjectID(a.positionalArg(0)), Limits: cairn.Limits{

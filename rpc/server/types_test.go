@@ -2,7 +2,9 @@ package server
 
 import (
 	"errors"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -38,5 +40,73 @@ func TestVolumeExtraSpecsAreValidated(t *testing.T) {
 		if c.refusal != "" && (!errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), c.refusal)) {
 			t.Errorf("%s=%s for %s: %v, want %q", c.key, c.value, c.format, err, c.refusal)
 		}
+	}
+}
+
+func TestRenamedTypeKeepsItsIDAndShares(t *testing.T) {
+	c, ctx := newTestCluster(t, 1), t.Context()
+	admin := c.newUserClient("ada", cairn.UserAdmin, "")
+	share := c.createShare(admin, "docs", gib)
+	rename := &pb.UpdateTypeRequest{Mutation: newMutation("rename"), Type: cairn.DefaultType, Name: new("basic"), Description: new("")}
+	for range 2 { // A retry must succeed although the old name is gone.
+		got, err := admin.Types().UpdateType(ctx, rename)
+		if err != nil || got.GetType().GetId() != share.GetTypeId() || got.GetType().GetVersion() != 2 || got.GetType().GetSpecs()["replication_type"] != "dr" {
+			t.Fatalf("rename: %v, %v", got, err)
+		}
+	}
+	if row := c.machine.View().Type("basic"); row.Replication != cairn.ReplicationNone {
+		t.Errorf("the built-in type now needs pools that replicate: %+v", row)
+	}
+	old, err := admin.Shares().GetShare(ctx, &pb.GetShareRequest{Share: "docs"})
+	if err != nil || old.GetShare().GetType() != "basic" || old.GetShare().GetTypeId() != share.GetTypeId() {
+		t.Errorf("existing share: %v, %v", old, err)
+	}
+	created, err := admin.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "more", Size: gib, Type: share.GetTypeId()})
+	if err != nil || created.GetShare().GetType() != "basic" {
+		t.Errorf("create by ID: %v, %v", created, err)
+	}
+	if _, err := admin.Types().DeleteType(ctx, &pb.DeleteTypeRequest{Name: share.GetTypeId()}); !errors.Is(err, cairn.ErrInUse) {
+		t.Errorf("delete by ID: %v", err)
+	}
+	if _, err := admin.Types().UpdateType(ctx, &pb.UpdateTypeRequest{Type: "basic", Version: 1}); !errors.Is(err, cairn.ErrStale) {
+		t.Errorf("old version: %v", err)
+	}
+}
+
+func TestPrivateTypeIsHiddenFromOtherProjects(t *testing.T) {
+	c, ctx := newTestCluster(t, 1), t.Context()
+	admin, mia, eve := c.newUserClient("ada", cairn.UserAdmin, ""), c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "z")
+	if _, err := admin.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "gold", DisplayName: new("Gold tier"), Private: true}}); err != nil {
+		t.Fatal(err)
+	}
+	projects := []string{"a", "b", "c", "d", "e", "f"}
+	var wg sync.WaitGroup
+	for _, project := range projects {
+		wg.Go(func() {
+			if _, err := admin.Types().UpdateType(ctx, &pb.UpdateTypeRequest{Type: "gold", AddProjects: []string{project}}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	get := &pb.GetTypeRequest{Name: "Gold tier", Format: "files"}
+	if got, err := admin.Types().GetType(ctx, get); err != nil || !slices.Equal(got.GetType().GetProjects(), projects) {
+		t.Errorf("after concurrent updates: %v, %v", got, err)
+	}
+	if got, err := mia.Types().GetType(ctx, get); err != nil || got.GetType().GetProjects() != nil {
+		t.Errorf("member with access: %v, %v", got, err)
+	}
+	if _, err := eve.Types().GetType(ctx, get); !errors.Is(err, cairn.ErrNotFound) {
+		t.Errorf("get without access: %v", err)
+	}
+	if list, err := eve.Types().ListTypes(ctx, &pb.ListTypesRequest{}); err != nil || strings.Contains(list.String(), "gold") {
+		t.Errorf("list without access: %v, %v", list, err)
+	}
+	create := &pb.CreateShareRequest{Name: "docs", Size: gib, Type: "gold"}
+	if _, err := eve.Shares().CreateShare(ctx, create); !errors.Is(err, cairn.ErrNotFound) {
+		t.Errorf("create without access: %v", err)
+	}
+	if _, err := mia.Shares().CreateShare(ctx, create); err != nil {
+		t.Errorf("create with access: %v", err)
 	}
 }

@@ -98,6 +98,8 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 	switch in := message.Interface().(type) {
 	case *pb.CreateTypeRequest:
 		return r.CreateType(ctx, in)
+	case *pb.UpdateTypeRequest:
+		return r.UpdateType(ctx, in)
 	case *pb.DeleteTypeRequest:
 		return r.DeleteType(ctx, in)
 	case *pb.SetQuotaRequest:

@@ -230,6 +230,10 @@ func (srv *fakeServer) GetType(context.Context, *pb.GetTypeRequest) (*pb.GetType
 	return &pb.GetTypeResponse{Type: newTestShareType()}, nil
 }
 
+func (srv *fakeServer) UpdateType(context.Context, *pb.UpdateTypeRequest) (*pb.UpdateTypeResponse, error) {
+	return &pb.UpdateTypeResponse{Type: newTestShareType()}, nil
+}
+
 func (srv *fakeServer) DeleteType(context.Context, *pb.DeleteTypeRequest) (*pb.DeleteTypeResponse, error) {
 	return &pb.DeleteTypeResponse{}, nil
 }

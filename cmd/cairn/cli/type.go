@@ -2,8 +2,10 @@ package cli
 
 import (
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -17,7 +19,17 @@ var typeView = view[*pb.ShareType]{
 		{Header: "AGE", Cell: func(f formatter, t *pb.ShareType) string { return f.formatAge(t.GetCreatedAt()) }},
 		{Header: "DESCRIPTION", Cell: func(_ formatter, t *pb.ShareType) string { return sanitizeLine(t.GetDescription()) }},
 		{Header: "SPECS", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return formatPairs(t.GetSpecs()) }},
+		{Header: "ACCESS", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return formatTypeAccess(t) }},
+		{Header: "DISPLAY NAME", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return sanitizeLine(t.GetDisplayName()) }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return t.GetId() }},
 	},
+}
+
+func formatTypeAccess(t *pb.ShareType) string {
+	if !t.GetPrivate() {
+		return "public"
+	}
+	return strings.TrimSuffix("private: "+strings.Join(t.GetProjects(), ","), ": ")
 }
 
 func typeRef(t *pb.ShareType) string { return string(cairn.KindType) + "/" + t.GetName() }
@@ -26,7 +38,7 @@ var typeArg = arg{"TYPE", completeTypes}
 
 func (a *App) newTypeCmd() *cobra.Command {
 	return a.newParentCommand("type", "Share types: what shares can do, and where they are placed",
-		a.newTypeCreateCmd(), a.newTypeListCmd(), a.newTypeShowCmd(), a.newTypeDeleteCmd())
+		a.newTypeCreateCmd(), a.newTypeListCmd(), a.newTypeShowCmd(), a.newTypeSetCmd(), a.newTypeDeleteCmd())
 }
 
 func (a *App) newTypeCreateCmd() *cobra.Command {
@@ -52,6 +64,9 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 			if err := cairn.CheckName("type", args[0]); err != nil {
 				return err
 			}
+			if len(in.GetProjects()) > 0 && !in.GetPrivate() {
+				return usagef("type/%s: every project can use a public type; add --private, or omit --allow", args[0])
+			}
 			in.Name, in.Specs = args[0], specs
 			resp, err := r.CreateType(ctx, &pb.CreateTypeRequest{Mutation: r.newMutationOptions(), Type: in})
 			if err != nil {
@@ -63,6 +78,8 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 	})
 	cmd.Flags().Var(&specs, "spec", "extra spec; may be repeated")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	cmd.Flags().BoolVar(&in.Private, "private", false, "offer it only to the projects of --allow")
+	cmd.Flags().StringArrayVar(&in.Projects, "allow", nil, "offer the private type to this `PROJECT`; may be repeated")
 	cmd.Flags().StringVar(&in.Format, "format", string(cairn.FormatFiles), "data format: files for shares, or block for volumes")
 	mustRegisterCompletion(cmd, "format", cobra.FixedCompletions([]string{string(cairn.FormatFiles), string(cairn.FormatBlock)}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -92,6 +109,63 @@ func (a *App) newTypeShowCmd() *cobra.Command {
 			return r.print(typeView.newDetailResult(resp.GetType()))
 		},
 	})
+}
+
+func (a *App) newTypeSetCmd() *cobra.Command {
+	in := &pb.UpdateTypeRequest{}
+	var specs keyValues
+	var name, displayName, description string
+	var private bool
+	var cmd *cobra.Command
+	cmd = a.newCommand(commandSpec{
+		use: "set", args: []arg{typeArg}, short: "Rename a share type, or change its extra specs or projects",
+		long: `Rename a share type, or change its extra specs or projects.
+
+New extra specs also apply to the type's existing shares, including those in the recycle bin. The command refuses a change that one
+of them does not allow. A project that loses access to a private type keeps its shares, but cannot create or restore any.`,
+		example: `
+cairn type set plain --name basic --spec recycle_bin=30d
+cairn type set fast --private --allow web --deny test`,
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			flags := cmd.Flags()
+			if flags.Changed("name") {
+				in.Name = &name
+			}
+			if flags.Changed("display-name") {
+				in.DisplayName = &displayName
+			}
+			if flags.Changed("description") {
+				in.Description = &description
+			}
+			if flags.Changed("private") {
+				in.Private = &private
+			}
+			target := trimKindPrefix(cairn.KindType, args[0])
+			if in.SetSpecs = specs; proto.Size(in) == 0 {
+				return usagef("type/%s: nothing to set; give a flag such as --spec KEY=VALUE", target)
+			}
+			in.Mutation, in.Type = r.newMutationOptions(), target
+			resp, err := r.UpdateType(ctx, in)
+			if err != nil {
+				return err
+			}
+			r.printIfDryRun("change type/%s", target)
+			if len(in.GetAddProjects())+len(in.GetRemoveProjects()) > 0 && !resp.GetType().GetPrivate() {
+				r.notef("%s is public, so every project can use it; its list of projects applies once it is private", typeRef(resp.GetType()))
+			}
+			return r.print(typeView.newRowResult(resp.GetType()))
+		},
+	})
+	cmd.Flags().StringVar(&name, "name", "", "new name; its shares keep the type")
+	cmd.Flags().StringVar(&displayName, "display-name", "", "the name that OpenStack's clients see; an empty value removes it")
+	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
+	cmd.Flags().Var(&specs, "spec", "set an extra spec; may be repeated")
+	cmd.Flags().StringArrayVar(&in.RemoveSpecs, "remove", nil, "remove the extra spec `KEY`; may be repeated")
+	cmd.Flags().BoolVar(&private, "private", false, "offer it only to its projects; --private=false offers it to all")
+	cmd.Flags().StringArrayVar(&in.AddProjects, "allow", nil, "offer the private type to this `PROJECT`; may be repeated")
+	cmd.Flags().StringArrayVar(&in.RemoveProjects, "deny", nil, "stop offering the private type to this `PROJECT`; may be repeated")
+	return cmd
 }
 
 func (a *App) newTypeDeleteCmd() *cobra.Command {

@@ -43,7 +43,7 @@ func FromListing(l Listing) *Manifest {
 	for _, t := range l.Types {
 		m.types = append(m.types, &shareType{
 			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeExtraSpecs(t.GetSpecs()),
-			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}],
+			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}], private: new(t.GetPrivate()), projects: t.GetProjects(), live: t,
 		})
 	}
 	for _, q := range l.Quotas {

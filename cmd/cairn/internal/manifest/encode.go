@@ -49,6 +49,12 @@ func (t *shareType) toYAML() *yaml.Node {
 	m.addString("description", *t.description)
 	m.addStringMap("specs", t.specs)
 	m.addSchedule("snapshots", t.snapshots)
+	if *t.private {
+		m.addUnquoted("private", "true")
+	}
+	if len(t.projects) > 0 {
+		m.add("projects", sequenceNode(t.projects, stringNode))
+	}
 	return m.Node
 }
 

@@ -61,6 +61,9 @@ type shareType struct {
 	description  *string
 	specs        map[string]string
 	snapshots    scheduleSpec
+	private      *bool
+	projects     []string      // sorted; nil if not declared
+	live         *pb.ShareType // nil for a declaration
 }
 
 type project struct {

@@ -125,6 +125,15 @@ func (p *parser) parseShareType(n *yaml.Node) {
 		"description": p.optionalTextDecoder(&t.description),
 		"specs":       p.stringMapDecoder(&t.specs),
 		"snapshots":   p.snapshotScheduleDecoder(&t.snapshots, false),
+		"private":     p.boolDecoder(&t.private),
+		"projects": func(n *yaml.Node) {
+			t.projects = []string{}
+			p.decodeList(n, func(n *yaml.Node) {
+				t.projects = append(t.projects, "")
+				p.resourceNameDecoder("project", &t.projects[len(t.projects)-1])(n)
+			})
+			slices.Sort(t.projects)
+		},
 	}, "name")
 	// Allow identical duplicates of a share type, because the export of each project repeats all
 	// types.

@@ -187,7 +187,7 @@ func shareTypesInUse(m *Manifest) map[string]bool {
 
 func (p *planner) planType(want, have *shareType) {
 	s := &objectPlanner{planner: p, ref: "type/" + want.name, target: "type/" + want.name}
-	next := shareType{name: want.name, format: string(cairn.FormatFiles), description: new("")}
+	next := shareType{name: want.name, format: string(cairn.FormatFiles), description: new(""), private: new(false)}
 	if have != nil {
 		next = *have
 	}
@@ -195,23 +195,44 @@ func (p *planner) planType(want, have *shareType) {
 	if want.specs != nil {
 		next.specs = normalizeExtraSpecs(want.specs)
 	}
+	if next.private = cmp.Or(want.private, next.private); want.projects != nil {
+		next.projects = want.projects
+	}
 	if key := firstDifferingTypeKey(&next, have); key != "" {
 		if !p.Prune {
-			p.recordError(want.keyPosition(key).preconditionf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
+			p.recordError(want.keyPosition(key).preconditionf("%s: exists with other %s, which apply does not change; use cairn type set, declare a type with a new name, or replace an unused type with --prune", s.ref, key))
 		}
 		s.addChange(want.keyPosition(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
 		s.isPending, have = true, nil
 	}
 	if have == nil {
-		created := &pb.ShareType{Name: next.name, Format: next.format, Description: *next.description, Specs: next.specs}
+		created := &pb.ShareType{Name: next.name, Format: next.format, Description: *next.description, Specs: next.specs, Private: *next.private, Projects: next.projects}
+		if next.live != nil { // A replacement keeps what a manifest cannot declare.
+			created.DisplayName, created.Annotations = next.live.DisplayName, next.live.GetAnnotations()
+		}
 		s.addChange(want.Position, stagePrepare, Create, &pb.CreateTypeRequest{Type: created}, "create")
 		s.isPending, p.pendingTypes[want.name], next.snapshots = true, true, scheduleSpec{}
+	} else {
+		s.planTypeAccess(want.Position, &next, have)
 	}
 	p.types[want.name] = &next
 	if want.snapshots.when != "" {
 		s.requireSnapshotSupport(want.keyPosition("snapshots"), &next)
 	}
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
+}
+
+// planTypeAccess changes which projects can use an existing type.
+func (s *objectPlanner) planTypeAccess(at Position, want, have *shareType) {
+	without := func(projects, others []string) []string {
+		return slices.DeleteFunc(slices.Clone(projects), func(project string) bool { return slices.Contains(others, project) })
+	}
+	added, removed := without(want.projects, have.projects), without(have.projects, want.projects)
+	if *want.private == *have.private && len(added)+len(removed) == 0 {
+		return
+	}
+	s.addChange(at, stagePrepare, Update, &pb.UpdateTypeRequest{Type: want.name, Private: want.private, AddProjects: added, RemoveProjects: removed}, "change its project access")
+	s.pendingTypes[want.name] = true
 }
 
 // firstDifferingTypeKey compares a declared share type with the existing one. It returns the first

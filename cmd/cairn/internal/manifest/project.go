@@ -130,6 +130,10 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 // checks new shares and shares of new types, which a dry run on the server cannot validate.
 func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
 	t := p.types[typeName]
+	if t == nil && have.live != nil && typeName == have.typeName {
+		// The share keeps a private type that the caller cannot see. The server validates the changes.
+		t = &shareType{name: typeName, format: have.live.GetFormat(), specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}}
+	}
 	switch {
 	case t == nil:
 		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
