@@ -1,0 +1,88 @@
+package openstack_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func (c *cloud) createVolumeType(name, fields string) string {
+	c.t.Helper()
+	return c.admin.expect(200, "POST /volume/v3/types", fmt.Sprintf(`{"volume_type": {"name": %q%s}}`, name, fields)).get("volume_type.id")
+}
+
+func (c *cloud) realSpecs(id string) map[string]string {
+	c.t.Helper()
+	response, err := c.api.Types().GetType(c.t.Context(), &pb.GetTypeRequest{Name: id})
+	c.must(err)
+	return response.GetType().GetSpecs()
+}
+
+func TestTypes(t *testing.T) {
+	c, ctx := startCloud(t), t.Context()
+	create := func(name, typeID string) error {
+		_, err := c.api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: name, Size: 1 << 20, Type: typeID})
+		return err
+	}
+	const encryption = `{"encryption": {"provider": "luks", "control_location": "front-end"}}`
+
+	// An encrypted type never yields a plain volume, whatever else changes.
+	secret := c.createVolumeType("secret", "")
+	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/encryption", encryption)
+	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/extra_specs", `{"extra_specs": {"placement:filter": "true"}}`)
+	if err := create("v", secret); !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), "does not encrypt") {
+		t.Errorf("volume of an encrypted type: %v", err)
+	}
+	c.admin.expect(202, "DELETE /volume/v3/types/"+secret+"/encryption/provider", "")
+	c.must(create("v", secret))
+	c.admin.expect(400, "POST /volume/v3/types/"+secret+"/encryption", encryption)
+
+	// QoS specs set the limits of their types, also later, and a rejected change sets none.
+	qos := "/volume/v3/qos-specs/" + c.admin.expect(200, "POST /volume/v3/qos-specs", `{"qos_specs": {"name": "slow", "total_iops_sec": 100}}`).get("qos_specs.id")
+	c.admin.expect(409, "POST /volume/v3/qos-specs", `{"qos_specs": {"name": "slow"}}`)
+	c.admin.expect(202, "GET "+qos+"/associate?vol_type_id="+secret, "")
+	c.admin.expect(200, "PUT "+qos, `{"qos_specs": {"total_iops_sec": "200"}}`)
+	c.admin.expect(400, "PUT "+qos, `{"qos_specs": {"total_iops_sec": "many"}}`)
+	c.admin.expect(400, "PUT "+qos, `{"qos_specs": {"read_iops_sec": "5"}}`)
+	if shown, specs := c.admin.expect(200, "GET "+qos, "").get("qos_specs.specs"), c.realSpecs(secret); specs["total_iops_sec"] != "200" || shown != `{"total_iops_sec":"200"}` {
+		t.Errorf("QoS specs %s, type %v", shown, specs)
+	}
+	c.admin.expect(400, "DELETE "+qos, "")
+	c.admin.expect(202, "DELETE "+qos+"?force=True", "")
+	if specs := c.realSpecs(secret); specs["total_iops_sec"] != "" {
+		t.Errorf("after the QoS specs were deleted: %v", specs)
+	}
+
+	// A project's default applies only to that project, and protects the type.
+	ann, fast := c.member("ann"), c.createVolumeType("fast", `, "extra_specs": {"multiattach": "<is> True", "hidden": "1"}`)
+	c.admin.expect(200, "PUT /volume/v3/default-types/ann", `{"default_type": {"volume_type": "fast"}}`)
+	if got := ann.expect(200, "GET /volume/v3/types/default", ""); got.get("volume_type.id") != fast || strings.Contains(got.body, "hidden") {
+		t.Errorf("ann's default: %s", got.body)
+	}
+	if got := c.admin.expect(200, "GET /volume/v3/types/default", "").get("volume_type.name"); got != cairn.VolumeType {
+		t.Errorf("another project's default: %s", got)
+	}
+	if got := ann.expect(200, "GET /volume/v3/types?extra_specs=%7B'hidden':'1'%7D", "").get("volume_types.#"); got != "0" {
+		t.Errorf("a filter reveals a hidden spec of %s types", got)
+	}
+	c.admin.expect(400, "DELETE /volume/v3/types/"+fast, "")
+	c.admin.expect(204, "DELETE /volume/v3/default-types/ann", "")
+	c.admin.expect(404, "GET /share/v2/types/"+fast, "")
+	c.admin.expect(202, "DELETE /volume/v3/types/"+fast, "")
+
+	// Editing the built-in type keeps its features, and cannot take one away from a share.
+	builtIn := c.admin.expect(200, "GET /share/v2/types/default", "").get("share_type.id")
+	before := fmt.Sprint(c.realSpecs(builtIn))
+	c.admin.expect(200, "POST /share/v2/types/"+builtIn+"/extra_specs", `{"extra_specs": {"vendor:option": true}}`)
+	share := c.admin.createShare("docs")
+	_, err := c.api.Snapshots().CreateSnapshot(ctx, &pb.CreateSnapshotRequest{Share: share, Name: "monday"})
+	c.must(err)
+	c.admin.expect(400, "DELETE /share/v2/types/"+builtIn+"/extra_specs/snapshot_support", "")
+	if after := fmt.Sprint(c.realSpecs(builtIn)); after != before {
+		t.Errorf("built-in type: specs %s, were %s", after, before)
+	}
+}
