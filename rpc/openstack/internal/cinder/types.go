@@ -63,6 +63,21 @@ func visibleTypeSpecs(r *rest.Request, t *pb.ShareType) map[string]string {
 	return specs
 }
 
+// applyVolumeType applies the extra specs that concern the request for a new volume.
+func applyVolumeType(t *pb.ShareType, zone string, request *pb.CreateShareRequest) error {
+	if !resource.TypeAllowsZone(t, zone) {
+		return rest.BadRequest("availability zone %.60q: the volume type does not allow it", zone)
+	}
+	// Cinder has no route that adds a replica.
+	if isReplicated, _ := resource.ParseBoolSpec(resource.ExtraSpecs(t)["replication_enabled"]); isReplicated {
+		request.Replicas = 2
+	}
+	if request.GetSize() == 0 { // It has the size of its source.
+		return nil
+	}
+	return resource.CheckTypeSize(t, request.GetSize())
+}
+
 func listTypes(r *rest.Request) (rest.Response, error) {
 	list := rest.List{Name: "volume_types", Sorts: []string{"id", "name", "description", "is_public", "created_at", "qos_specs_id"}}
 	if r.Caller.Admin {

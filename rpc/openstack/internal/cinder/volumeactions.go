@@ -52,6 +52,10 @@ func extendVolume(r *rest.Request, v volumeState) error {
 	if current := resource.GiB(v.GetSize()); int64(body.Size) <= current {
 		return rest.BadRequest("new_size %d: want more than the current %d GiB", body.Size, current)
 	}
+	t, err := typeOfVolume(r, v.Share)
+	if err = firstError(err, resource.CheckTypeSize(t, size)); err != nil {
+		return err
+	}
 	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size})
 	return err
 }

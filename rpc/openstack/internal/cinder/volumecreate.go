@@ -130,6 +130,9 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 	if err == nil && bool(body.Multiattach) && !isMultiattach(t) {
 		err = rest.BadRequest("multiattach: needs a volume type with the extra spec multiattach")
 	}
+	if err == nil {
+		err = applyVolumeType(t, body.Zone, request)
+	}
 	return t, request, err
 }
 

@@ -136,7 +136,13 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 	if request.Zone, err = resource.FindZone(r, c.Zone); err != nil {
 		return err
 	}
-	if err := checkShareZone(t, c.Zone); err != nil {
+	switch ignoresZones := r.Version < 48; {
+	case c.Zone == "" && c.Group == "":
+		request.Zone, err = resource.ZoneForType(r, t, ignoresZones)
+	case !ignoresZones:
+		err = checkShareZone(t, c.Zone)
+	}
+	if err != nil {
 		return err
 	}
 	if r.Version >= 31 && c.Group != "" {

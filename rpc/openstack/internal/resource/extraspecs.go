@@ -194,11 +194,11 @@ func placementFilter(format cairn.Format, specs, annotations map[string]string) 
 		}
 	}
 	if zones := zonesOf(format, specs); zones != nil {
-		if slices.Contains(zones, DefaultZone) {
+		if slices.Contains(zones, DefaultZone) || format == cairn.FormatFiles {
 			zones = append(zones, "")
 		}
-		// A zone in the request takes precedence, because Manila ignores the spec before 2.48. From
-		// then on, the front end rejects a zone that the type does not allow.
+		// Manila ignores the spec before 2.48, so a zone in the request takes precedence, and nodes
+		// without a zone, which no request can name, pass. See ZoneForType.
 		conditions = append(conditions, `zone != "" || node.zone in `+listLiteral(zones))
 	}
 	if own := specs[filterSpec]; own != "" {
@@ -240,6 +240,28 @@ func TypeAllowsZone(t *pb.ShareType, zone string) bool {
 	format := cairn.Format(t.GetFormat())
 	zones := zonesOf(format, WithPrefix(t.GetAnnotations(), specPrefix))
 	return zone == "" || zones == nil || slices.Contains(zones, zone)
+}
+
+// ZoneForType returns the zone for a new share whose request names none. It is empty if the type's
+// placement filter gives the right result. ignoreSpec lifts the type's restriction to zones.
+func ZoneForType(r *rest.Request, t *pb.ShareType, ignoreSpec bool) (string, error) {
+	if t.GetAnnotations()[specPrefix+manilaZonesSpec] == "" {
+		return "", nil
+	}
+	response, err := r.Cluster.ListZones(r.Context(), &pb.ListZonesRequest{})
+	if err != nil {
+		return "", err
+	}
+	hasUnzoned := slices.ContainsFunc(response.GetZones(), func(zone *pb.Zone) bool { return zone.GetName() == "" })
+	if ignoreSpec && hasUnzoned || !ignoreSpec && (!hasUnzoned || TypeAllowsZone(t, DefaultZone)) {
+		return "", nil
+	}
+	for _, zone := range response.GetZones() {
+		if zone.GetName() != "" && zone.GetAvailable() && (ignoreSpec || TypeAllowsZone(t, zone.GetName())) {
+			return zone.GetName(), nil
+		}
+	}
+	return "", rest.BadRequest("type %q: none of its availability zones is available", TypeName(t))
 }
 
 // CheckTypeSize returns an error if a size in bytes is outside the range that a type's extra specs set.
