@@ -38,6 +38,16 @@ type cloud struct {
 // startCloud starts a node. extraConfig follows the header [openstack] in its configuration.
 func startCloud(t testing.TB, extraConfig ...string) *cloud {
 	t.Helper()
+	c := startNode(t, extraConfig...)
+	_, err := c.api.Accounts().SetPassword(t.Context(), &pb.SetPasswordRequest{Password: password})
+	c.must(err)
+	c.admin = c.login("admin", "default")
+	return c
+}
+
+// startNode is like startCloud, but nobody logs in.
+func startNode(t testing.TB, extraConfig ...string) *cloud {
+	t.Helper()
 	c := &cloud{t: t}
 	layout, err := local.New(local.Config{Dir: t.TempDir(), PoolSize: "100GiB"})
 	c.must(err)
@@ -66,9 +76,6 @@ func startCloud(t testing.TB, extraConfig ...string) *cloud {
 		pools, err := c.api.Pools().ListPools(t.Context(), &pb.ListPoolsRequest{})
 		return err == nil && len(pools.GetPools()) > 0
 	})
-	_, err = c.api.Accounts().SetPassword(t.Context(), &pb.SetPasswordRequest{Password: password})
-	c.must(err)
-	c.admin = c.login("admin", "default")
 	return c
 }
 

@@ -16,6 +16,9 @@ import (
 // API is the subset of server.Server that the handler calls.
 type API = keystone.API
 
+// KeystoneConfig describes the Keystone of an existing cloud.
+type KeystoneConfig = keystone.ExternalConfig
+
 // Config configures a Handler.
 type Config struct {
 	API API
@@ -24,6 +27,8 @@ type Config struct {
 	URL      string
 	Region   string
 	ImageURL string // of the image service in the catalog; may be empty
+	// Keystone, if set, issues the tokens, and the handler does not serve the Identity API.
+	Keystone *KeystoneConfig
 	Logger   *slog.Logger
 }
 
@@ -43,6 +48,10 @@ func New(config Config) (*Handler, error) {
 		identity.Catalog = append(identity.Catalog, keystone.Endpoint{Type: keystone.ImageType, Name: "glance", URL: config.ImageURL})
 	}
 	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: identity.Authenticate}
+	if k := config.Keystone; k != nil {
+		host.IdentityURL, host.Authenticate = k.URL, keystone.NewExternal(*k, config.API, config.Region, config.ImageURL, config.Logger).Authenticate
+		return &Handler{[]*rest.Service{manila.New(host), cinder.New(host)}}, nil
+	}
 	return &Handler{[]*rest.Service{identity.Service(host), manila.New(host), cinder.New(host)}}, nil
 }
 

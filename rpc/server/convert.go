@@ -345,7 +345,7 @@ func EventPB(e *cairn.Event) *pb.Event {
 // projects, it omits the IP addresses of other users, who may be administrators.
 func (c *caller) redactedEventPB(e *cairn.Event) *pb.Event {
 	out := EventPB(e)
-	if c.boundProject() != "" && c.user.Name != e.User {
+	if c.boundProject() != "" && c.claim.person() != e.User {
 		out.Address = ""
 	}
 	return out

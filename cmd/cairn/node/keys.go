@@ -161,6 +161,19 @@ func optionalSectionDocs() []section {
 		}},
 		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
 			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog. Their URLs start with `https.url`, or else name the host that the client addressed."},
+			{name: "image_url", example: `"https://glance.example.com:9292"`, description: "URL of Glance, for volumes from and to images. With `[openstack.keystone]`, the default is the region's public endpoint in Keystone's catalog."},
+		}},
+		{header: "[openstack.keystone]", description: "Accept the tokens of an existing Keystone, instead of serving the Identity API. Each project has the name of its ID in Keystone.", keys: []key{
+			{name: "url", required: true, example: `"https://keystone.example.com:5000/v3"`, description: "URL of Keystone."},
+			{name: "ca", example: `"/etc/cairn/keystone-ca.pem"`, description: "PEM file with the CAs of Keystone's certificate. Without it, the system's CAs apply."},
+			{name: "username", required: true, example: `"cairn"`, description: "Keystone user that validates tokens. It needs the role `service` or `admin` in `project`."},
+			{name: "password_file", required: true, example: `"/etc/cairn/keystone.password"`, description: "File with the password of `username`."},
+			{name: "project", defaultValue: `"service"`, description: "Name of the project of `username`."},
+			{name: "domain", defaultValue: `"Default"`, description: "Name of the domain of `username` and `project`."},
+			{name: "user", required: true, example: `"openstack"`, description: "Cairn user whose rights the calls have, narrowed to each token's project and role. Create it with `cairn user add NAME --admin`."},
+			{name: "admin_roles", defaultValue: `["admin"]`, description: "Keystone roles that make an administrator of the cluster."},
+			{name: "member_roles", defaultValue: `["member", "_member_"]`, description: "Keystone roles that make a member of the token's project."},
+			{name: "reader_roles", defaultValue: `["reader"]`, description: "Keystone roles that make a reader of the token's project."},
 		}},
 		{header: "[gateway]", description: "Forwarding of requests for shares on other nodes.", keys: []key{
 			{name: "wait", format: "a duration in quotes", defaultValue: strconv.Quote(gateway.DefaultWait.String()), description: "How long a request waits while no node serves its share, at most 5 minutes. `\"0s\"` does not wait."},

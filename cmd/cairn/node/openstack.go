@@ -2,6 +2,11 @@ package node
 
 import (
 	"cmp"
+	"crypto/x509"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
@@ -11,7 +16,23 @@ import (
 
 // OpenStackConfig configures OpenStack's REST APIs on the HTTP port.
 type OpenStackConfig struct {
-	Region string `toml:"region"`
+	Region   string          `toml:"region"`
+	ImageURL string          `toml:"image_url"`
+	Keystone *KeystoneConfig `toml:"keystone"`
+}
+
+// KeystoneConfig configures an existing Keystone, which replaces Cairn's own Identity API.
+type KeystoneConfig struct {
+	URL          string   `toml:"url"`
+	CA           string   `toml:"ca"`
+	Username     string   `toml:"username"`
+	PasswordFile string   `toml:"password_file"`
+	Project      string   `toml:"project"`
+	Domain       string   `toml:"domain"`
+	User         string   `toml:"user"`
+	AdminRoles   []string `toml:"admin_roles"`
+	MemberRoles  []string `toml:"member_roles"`
+	ReaderRoles  []string `toml:"reader_roles"`
 }
 
 // DefaultRegion is the region of the catalog's endpoints, if the configuration sets none.
@@ -19,7 +40,56 @@ const DefaultRegion = "RegionOne"
 
 func (c *OpenStackConfig) region() string { return cmp.Or(c.Region, DefaultRegion) }
 
-func (c *OpenStackConfig) validate() error { return cairn.CheckName("openstack.region", c.region()) }
+func (c *OpenStackConfig) validate() error {
+	results := []error{cairn.CheckName("openstack.region", c.region())}
+	if c.ImageURL != "" {
+		results = append(results, checkServiceURL("openstack.image_url", c.ImageURL))
+	}
+	if k := c.Keystone; k != nil {
+		results = append(results, checkServiceURL("openstack.keystone.url", k.URL), cairn.CheckName("openstack.keystone.user", k.User))
+		if k.Username == "" || !filepath.IsAbs(k.PasswordFile) {
+			results = append(results, fmt.Errorf("openstack.keystone: want a username, and the absolute path of its password_file: %w", cairn.ErrInvalid))
+		}
+	}
+	return cmp.Or(results...)
+}
+
+// checkServiceURL does not quote the URL, which may contain a password.
+func checkServiceURL(key, text string) error {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
+		return fmt.Errorf("%s: want an http or https URL without a user or query: %w", key, cairn.ErrInvalid)
+	}
+	return nil
+}
+
+// load applies the defaults and reads the CA. It returns nil if k is nil.
+func (k *KeystoneConfig) load() (*openstack.KeystoneConfig, error) {
+	if k == nil {
+		return nil, nil
+	}
+	rolesOr := func(roles []string, defaults ...string) []string {
+		if roles == nil {
+			return defaults
+		}
+		return roles
+	}
+	config := &openstack.KeystoneConfig{
+		URL: k.URL, Username: k.Username, PasswordFile: k.PasswordFile, Project: cmp.Or(k.Project, "service"), Domain: cmp.Or(k.Domain, "Default"), User: k.User,
+		AdminRoles: rolesOr(k.AdminRoles, "admin"), MemberRoles: rolesOr(k.MemberRoles, "member", "_member_"), ReaderRoles: rolesOr(k.ReaderRoles, "reader"),
+	}
+	if k.CA == "" {
+		return config, nil
+	}
+	pem, err := os.ReadFile(k.CA)
+	if err != nil {
+		return nil, fmt.Errorf("keystone.ca: %w", err)
+	}
+	if config.Roots = x509.NewCertPool(); !config.Roots.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("keystone.ca: %s has no PEM certificate: %w", k.CA, cairn.ErrInvalid)
+	}
+	return config, nil
+}
 
 // newOpenStack creates the handler of OpenStack's APIs. It returns nil if they are disabled.
 func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
@@ -27,7 +97,12 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 	if c == nil {
 		return nil, nil
 	}
+	keystone, err := c.Keystone.load()
+	if err != nil {
+		return nil, err
+	}
 	return openstack.New(openstack.Config{
-		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
+		API: api, URL: n.config.HTTPS.URL, Region: c.region(), ImageURL: c.ImageURL, Keystone: keystone,
+		Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
 }

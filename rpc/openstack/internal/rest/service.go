@@ -4,6 +4,7 @@ package rest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,7 +59,9 @@ type Host struct {
 	URL string
 	// Authenticate identifies the caller by the header X-Auth-Token.
 	Authenticate func(*Request) (Caller, error)
-	Logger       *slog.Logger
+	// IdentityURL tells clients where to log in. If it is empty, that is /identity on this server.
+	IdentityURL string
+	Logger      *slog.Logger
 }
 
 // ServeHTTP implements http.Handler.
@@ -100,7 +103,7 @@ func (s *Service) errorResponse(r *Request, err error) (status int, body []byte)
 	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 		r.Header.Set("Retry-After", "5")
 	case http.StatusUnauthorized:
-		r.Header.Set("WWW-Authenticate", `Keystone uri="`+r.BaseURL+`/identity"`)
+		r.Header.Set("WWW-Authenticate", `Keystone uri="`+cmp.Or(s.IdentityURL, r.BaseURL+"/identity")+`"`)
 	}
 	body, _ = r.Marshal(s.ErrorBody(status, message)) // Strings and numbers always encode.
 	return status, body

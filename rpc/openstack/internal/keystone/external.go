@@ -1,0 +1,185 @@
+package keystone
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	"github.com/cairn-storage/cairn/rpc/server"
+)
+
+const (
+	// cacheTTL is how long a token remains usable after Keystone has revoked it.
+	cacheTTL        = 30 * time.Second
+	maxCachedTokens = 10_000
+	maxTokenBytes   = 8 << 10
+)
+
+// ExternalConfig describes the Keystone of an existing cloud.
+type ExternalConfig struct {
+	URL   string         // with or without /v3
+	Roots *x509.CertPool // nil means the system's
+	// The service account validates tokens. Its password is read at each of its logins.
+	Username, Project, Domain, PasswordFile string
+	// User is the Cairn user as whom all calls run, narrowed to the token's project and role.
+	User string
+	// The Keystone roles that give each of Cairn's roles.
+	AdminRoles, MemberRoles, ReaderRoles []string
+}
+
+// External authenticates callers by the tokens of another Keystone.
+type External struct {
+	ExternalConfig
+	api      API
+	region   string
+	imageURL string
+	logger   *slog.Logger
+	client   *client
+	flights  singleflight.Group
+
+	mu    sync.Mutex
+	cache map[[sha256.Size]byte]validation
+}
+
+// validation is what Keystone has reported about a token.
+type validation struct {
+	user, project, imageURL string
+	role                    cairn.UserRole // empty if no role of the token is mapped
+	until                   time.Time
+}
+
+// NewExternal returns an authenticator. It does not contact Keystone yet. imageURL, if set,
+// overrides the region's image service in Keystone's catalog.
+func NewExternal(c ExternalConfig, api API, region, imageURL string, logger *slog.Logger) *External {
+	return &External{
+		ExternalConfig: c, api: api, region: region, imageURL: imageURL, logger: logger, client: newClient(c), cache: map[[sha256.Size]byte]validation{},
+	}
+}
+
+// Authenticate identifies the caller of a storage service. Cairn's project has the ID of Keystone's.
+func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
+	token := r.HTTP.Header.Get(authHeader)
+	v, err := e.validate(r.Context(), token)
+	switch {
+	case err != nil:
+		return rest.Caller{}, err
+	case v.role == "":
+		return rest.Caller{}, rest.Forbidden("token: has no role in a project that gives access to this service")
+	}
+	p := server.Principal{User: e.User, Subject: v.user, Role: v.role, FrontEnd: cairn.ViaOpenStack, Address: addressOf(r)}
+	if v.role != cairn.UserAdmin {
+		p.Project = cairn.ProjectID(v.project)
+	}
+	return rest.Caller{
+		User: v.user, Project: v.project, Admin: v.role == cairn.UserAdmin, Conn: serviceConn{e.api.Conn(p), e}, Token: token, ImageURL: v.imageURL,
+	}, nil
+}
+
+func (e *External) validate(ctx context.Context, token string) (validation, error) {
+	if token == "" || len(token) > maxTokenBytes {
+		return validation{}, invalidTokenError()
+	}
+	key := sha256.Sum256([]byte(token))
+	e.mu.Lock()
+	cached := e.cache[key]
+	e.mu.Unlock()
+	if time.Now().Before(cached.until) {
+		return cached, nil
+	}
+	result, err, _ := e.flights.Do(string(key[:]), func() (any, error) {
+		// Detach from the request, because other requests may wait for the same token.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keystoneTimeout)
+		defer cancel()
+		t, err := e.client.validate(ctx, token)
+		if errors.Is(err, errInvalidToken) {
+			return validation{}, invalidTokenError()
+		}
+		if err != nil {
+			return validation{}, e.unavailable("Keystone cannot validate tokens", err)
+		}
+		v := e.interpret(t)
+		e.remember(key, v)
+		return v, nil
+	})
+	return result.(validation), err
+}
+
+func invalidTokenError() error {
+	return rest.Errorf(http.StatusUnauthorized, "%s: is missing or wrong, has expired, or was revoked; log in again", authHeader)
+}
+
+// unavailable logs a fault that only the operator can repair. A 401 would make clients discard a
+// good token, and the cause is not for unauthenticated callers.
+func (e *External) unavailable(what string, cause error) error {
+	e.logger.Error("openstack authentication failed", "problem", what, "error", cause)
+	return rest.Errorf(http.StatusServiceUnavailable, "authentication: %s; the server's log has the details", what)
+}
+
+func (e *External) remember(key [sha256.Size]byte, v validation) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for other := range e.cache { // The order is random.
+		if len(e.cache) < maxCachedTokens {
+			break
+		}
+		delete(e.cache, other)
+	}
+	e.cache[key] = v
+}
+
+func (e *External) interpret(t *externalToken) validation {
+	v := validation{user: t.User.ID, project: t.Project.ID, imageURL: e.imageURL, until: time.Now().Add(min(cacheTTL, time.Until(t.ExpiresAt)))}
+	has := func(names []string) bool {
+		return slices.ContainsFunc(t.Roles, func(role reference) bool {
+			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })
+		})
+	}
+	// Do not make the administrator of a domain, or of a project that Keystone distinguishes from its
+	// admin project, an administrator of all projects.
+	isGlobal := t.System.All || v.project != "" && (t.IsAdminProject == nil || *t.IsAdminProject)
+	switch {
+	case has(e.AdminRoles) && isGlobal:
+		v.role = cairn.UserAdmin
+	case v.project == "":
+	case has(e.AdminRoles), has(e.MemberRoles):
+		v.role = cairn.UserMember
+	case has(e.ReaderRoles):
+		v.role = cairn.UserReader
+	}
+	for _, service := range t.Catalog {
+		for _, endpoint := range service.Endpoints {
+			if service.Type == ImageType && endpoint.Interface == "public" && cmp.Or(endpoint.RegionID, e.region) == e.region {
+				v.imageURL = cmp.Or(v.imageURL, endpoint.URL)
+			}
+		}
+	}
+	return v
+}
+
+// serviceConn reports a Cairn user that is missing, disabled or expired as a fault of the service.
+type serviceConn struct {
+	grpc.ClientConnInterface
+	external *External
+}
+
+// Invoke implements grpc.ClientConnInterface.
+func (c serviceConn) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+	err := c.ClientConnInterface.Invoke(ctx, method, request, reply, options...)
+	if errors.Is(err, cairn.ErrUnauthenticated) {
+		return c.external.unavailable("the user in openstack.keystone.user cannot call Cairn", err)
+	}
+	return err
+}
