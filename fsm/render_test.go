@@ -94,6 +94,9 @@ func renderRow(v *View, c Change) string {
 	case TableUsers:
 		return renderRowIfNotNil(v.users.get(c.Key), func(u *cairn.User) string {
 			text := fmt.Sprintf("user %s %s project=%q serial=%s", u.Name, u.Role, u.Project, u.Serial)
+			if u.Account != (cairn.Account{}) {
+				text += fmt.Sprintf(" login=%q generation=%d", u.Account.DisplayName, u.Account.Generation)
+			}
 			if u.Authority != "" {
 				text += " ca=" + u.Authority
 			}
@@ -103,8 +106,16 @@ func renderRow(v *View, c Change) string {
 		return renderRowIfNotNil(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
 			return fmt.Sprintf("API token %s of %s project=%q parent=%q", t.Name, t.User, t.Project, t.Parent)
 		})
+	case TableProjects:
+		return renderRowIfNotNil(v.projects.get(c.Key), func(p *cairn.Project) string { return fmt.Sprintf("project %s %q", p.ID, p.DisplayName) })
+	case TableRevocations:
+		return renderRowIfNotNil(v.revocations.get(c.Key), func(r *revocation) string { return fmt.Sprintf("revoked session %s of %s", r.ID, r.User) })
+	case TableTombstones:
+		return renderRowIfNotNil(v.tombstones.get(c.Key), func(t *tombstone) string { return fmt.Sprintf("tombstone of %s %s", t.Kind, t.Name) })
 	case TableGrants:
-		return renderRowIfNotNil(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
+		return renderRowIfNotNil(v.grants.get(c.Key), func(g *cairn.Grant) string {
+			return fmt.Sprintf("grant %s %s in %s", g.User, strings.Trim(fmt.Sprint(g.Roles()), "[]"), g.Project)
+		})
 	case TableTokens:
 		return renderRowIfNotNil(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
 			rejoin := ""

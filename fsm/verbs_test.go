@@ -68,6 +68,31 @@ var verbs = map[string]func(*story, *args) Command{
 	"revoke": func(_ *story, a *args) Command {
 		return &RevokeRole{a.positionalArg(0), cairn.ProjectID(a.positionalArg(1))}
 	},
+	"create-account": func(_ *story, a *args) Command {
+		return &CreateAccount{cairn.Account{DisplayName: a.positionalArg(0)}, a.takeValue("fallback", "random")}
+	},
+	"update-account": func(_ *story, a *args) Command {
+		return &UpdateAccount{
+			User: a.positionalArg(0), DisplayName: new(a.takeValue("name", a.positionalArg(0))), Disabled: new(a.hasFlag("disabled")),
+			Password: new(a.takeValue("password", "")), OldPassword: a.takeValue("old", ""),
+		}
+	},
+	"assign": func(_ *story, a *args) Command {
+		return &AssignRole{a.positionalArg(0), cairn.ProjectID(a.takeValue("project", "")), cairn.UserRole(a.positionalArg(1))}
+	},
+	"unassign": func(_ *story, a *args) Command {
+		return &UnassignRole{a.positionalArg(0), cairn.ProjectID(a.takeValue("project", "")), cairn.UserRole(a.positionalArg(1))}
+	},
+	"revoke-session": func(_ *story, a *args) Command {
+		return &RevokeSession{a.positionalArg(0), a.positionalArg(1), a.takeInt("expires") * second}
+	},
+	"create-project": func(_ *story, a *args) Command {
+		return &CreateProject{cairn.Project{ID: cairn.ProjectID(a.takeValue("id", "")), DisplayName: a.positionalArg(0)}, "random"}
+	},
+	"rename-project": func(_ *story, a *args) Command {
+		return &UpdateProject{ID: cairn.ProjectID(a.positionalArg(0)), DisplayName: new(a.positionalArg(1))}
+	},
+	"delete-project": func(_ *story, a *args) Command { return &DeleteProject{cairn.ProjectID(a.positionalArg(0))} },
 	"create-api-token": func(s *story, a *args) Command {
 		c := newAPIToken(s.m.View(), a.positionalArg(0), a.positionalArg(1))
 		c.Token.ID, c.Token.Parent = cairn.TokenID(a.takeValue("id", a.positionalArg(1))), cairn.TokenID(a.takeValue("parent", ""))

@@ -75,7 +75,8 @@ func TestEveryMethodHasAccessPolicy(t *testing.T) {
 			t.Errorf("%s: has a Mutation = %v, but isChange() = %v", method, hasKey, rule.isChange())
 		}
 		// These methods change only the caller's own credentials.
-		own := method == pb.UserService_RefreshUser_FullMethodName || strings.Contains(method, "TokenService")
+		own := method == pb.UserService_RefreshUser_FullMethodName || strings.Contains(method, "TokenService") ||
+			method == pb.AccountService_SetPassword_FullMethodName || method == pb.AccountService_RevokeSession_FullMethodName
 		if rule.isChange() && !own && roleRank[rule.minRole] <= roleRank[cairn.UserReader] {
 			t.Errorf("%s changes state but readers may call it", method)
 		}

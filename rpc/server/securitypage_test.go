@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -42,7 +43,7 @@ func securityTableRows() string {
 			bound = "no"
 		}
 		name := strings.ReplaceAll(strings.TrimPrefix(method[1:], "cairn.v1."), "/", ".")
-		fmt.Fprintf(&rows, "| `%s` | %s | %s |\n", name, methods[method].minRole, bound)
+		fmt.Fprintf(&rows, "| `%s` | %s | %s |\n", name, cmp.Or(methods[method].minRole, "none"), bound)
 	}
 	return rows.String()
 }
