@@ -166,6 +166,7 @@ func commandCases() []commandCase {
 
 		{role: administrator, line: "user create guest --role reader --out $DIR/guest.toml"},
 		{role: administrator, line: "user add visitor"},
+		{role: administrator, line: "user password visitor --password-file /proc/sys/kernel/random/uuid"},
 		{role: administrator, line: "user list"},
 		{role: administrator, line: "user grant guest lab member"},
 		{role: administrator, line: "user revoke guest lab"},

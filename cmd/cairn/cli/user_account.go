@@ -42,13 +42,14 @@ cairn user grant. If NAME is not a valid name or a deleted user had it, the user
 }
 
 func (a *App) newUserPasswordCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
+	file := ""
+	cmd := a.newCommand(commandSpec{
 		use: "password", args: []arg{{"USER", completeUsers}}, short: "Set the password with which a user logs in to OpenStack's APIs",
-		long:     "Set a user's password, and end the user's OpenStack sessions. The password is read from the terminal, or else from stdin.",
+		long:     "Set a user's password, and end the user's OpenStack sessions. The password is read from a file, the terminal or stdin.",
 		example:  "cairn user password ann < password.txt",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			password, err := r.readNewPassword(ctx)
+			password, err := r.readNewPassword(ctx, file)
 			if err != nil {
 				return err
 			}
@@ -62,11 +63,22 @@ func (a *App) newUserPasswordCmd() *cobra.Command {
 			return r.print(newMessageResult(ref, "password of "+ref+" "+r.verbOrDryRunText("set"), resp))
 		},
 	})
+	cmd.Flags().StringVar(&file, "password-file", "", "`FILE` with the password")
+	return cmd
 }
 
-// readNewPassword prompts twice on a terminal, and otherwise reads stdin.
-func (a *App) readNewPassword(ctx context.Context) (password string, err error) {
-	if terminal, ok := a.Stdin.(*os.File); ok && a.Terminal(a.Stdin) {
+// readNewPassword reads the file, or else stdin. On a terminal it prompts twice.
+func (a *App) readNewPassword(ctx context.Context, file string) (password string, err error) {
+	in := a.Stdin
+	if file != "" {
+		f, err := os.Open(file)
+		if err != nil {
+			return "", fmt.Errorf("password: %w", err)
+		}
+		defer f.Close()
+		in = f
+	}
+	if terminal, ok := in.(*os.File); ok && file == "" && a.Terminal(a.Stdin) {
 		if password, err = a.readWithoutEcho(ctx, terminal, "New password: "); err != nil {
 			return "", err
 		}
@@ -78,9 +90,9 @@ func (a *App) readNewPassword(ctx context.Context) (password string, err error) 
 		}
 	} else {
 		const maxInput = 64 << 10 // far above the server's limit
-		data, err := io.ReadAll(io.LimitReader(a.Stdin, maxInput))
+		data, err := io.ReadAll(io.LimitReader(in, maxInput))
 		if err != nil {
-			return "", fmt.Errorf("stdin: %w", err)
+			return "", fmt.Errorf("password: %w", err)
 		}
 		password = strings.TrimRight(string(data), "\r\n")
 	}
