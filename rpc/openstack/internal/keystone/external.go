@@ -69,7 +69,7 @@ func NewExternal(c ExternalConfig, api API, region, imageURL string, logger *slo
 	}
 }
 
-// Authenticate identifies the caller of a storage service. Cairn's project has the ID of Keystone's.
+// Authenticate identifies the caller of a storage service. Projects keep their Keystone IDs.
 func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 	token := r.HTTP.Header.Get(authHeader)
 	v, err := e.validate(r.Context(), token)
@@ -147,7 +147,7 @@ func (e *External) interpret(t *externalToken) validation {
 			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })
 		})
 	}
-	// Do not make the administrator of a domain, or of a project that Keystone distinguishes from its
+	// Do not make the administrator of a domain, or of a project other than Keystone's
 	// admin project, an administrator of all projects.
 	isGlobal := t.System.All || v.project != "" && (t.IsAdminProject == nil || *t.IsAdminProject)
 	switch {
