@@ -105,3 +105,35 @@ func TestSimulateNodeLoss(t *testing.T) {
 		t.Error("a simulation has changed the state")
 	}
 }
+
+func TestOperatorChoosesPoolOfCreationAndRetype(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api, member, ctx := c.adminClient(), c.newUserClient("ann", cairn.UserMember, cairn.DefaultProject), t.Context()
+	for _, node := range []string{"n2", "n1"} {
+		created, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "on-" + node, Size: gib, Pool: node + "/data"})
+		if err != nil || created.GetShare().GetReplicas()[0].GetNode() != node {
+			t.Fatalf("CreateShare() in %s/data = %v, %v", node, created, err)
+		}
+	}
+	c.reconcileReplicas()
+	if _, err := api.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "gold"}}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "clone", SourceShare: "on-n1", Pool: "n2/data"}); !errors.Is(err, cairn.ErrInvalid) {
+		t.Errorf("clone with a pool: %v, want ErrInvalid", err)
+	}
+	if _, err := member.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "x", Size: gib, Pool: "n1/data"}); !errors.Is(err, cairn.ErrDenied) {
+		t.Errorf("member's creation with a pool: %v, want ErrDenied", err)
+	}
+	retype := &pb.RetypeShareRequest{Share: "on-n1", Type: "gold", Pool: "n2/data", Hold: true}
+	if _, err := member.Shares().RetypeShare(ctx, retype); !errors.Is(err, cairn.ErrDenied) {
+		t.Errorf("member's retype with a pool: %v, want ErrDenied", err)
+	}
+	moving, err := api.Shares().RetypeShare(ctx, retype)
+	if err != nil || moving.GetPool() != "n2/data" {
+		t.Fatalf("RetypeShare() = %v, %v", moving, err)
+	}
+	if move := c.machine.View().Move(cairn.ShareID(moving.GetShare().GetId())); !move.Held || move.Type != "gold" {
+		t.Errorf("move = %+v, want a held one to type gold", move)
+	}
+}
