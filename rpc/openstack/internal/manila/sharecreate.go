@@ -130,6 +130,11 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 	if err := resource.CheckTypeSize(t, request.GetSize()); err != nil {
 		return err
 	}
+	if c.Network != "" {
+		if _, err := findShareNetwork(r, c.Network); err != nil {
+			return err
+		}
+	}
 	if c.Network != "" || needsShareServer(t) {
 		return noShareServersError()
 	}

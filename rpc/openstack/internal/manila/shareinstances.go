@@ -81,7 +81,7 @@ type shareInstanceView struct {
 func (i shareInstance) view(r *rest.Request, t *pb.ShareType) shareInstanceView {
 	v := shareInstanceView{
 		ID: i.GetId(), Share: i.share.GetId(), Zone: resource.AvailabilityZone(i.GetZone()), Host: resource.Host(i.GetNode(), i.GetPool()),
-		CreatedAt: rest.TimeOf(i.GetCreatedAt()), UpdatedAt: rest.TimeOf(i.GetCreatedAt()), Status: shareStatusSince(r, replicaStatus(i.share, i.Replica)),
+		CreatedAt: rest.TimeOf(i.GetCreatedAt()), UpdatedAt: rest.TimeOf(i.GetCreatedAt()), Status: replicaStatus(i.share, i.Replica),
 		AccessStatus: shareAccessStatus(r, i.share), Type: i.share.GetTypeId(), Progress: shareProgress(i.GetStatus()),
 	}
 	if i.isMoveTarget() && i.GetFault() == nil {

@@ -59,6 +59,9 @@ func checkAffinityKeys(r *rest.Request, set map[string]string, remove []string) 
 func updateAffinityPeers(r *rest.Request, s *pb.Share, add bool) {
 	for _, key := range []string{sameHostKey, differentHostKey} {
 		for id := range strings.SplitSeq(s.GetMetadata()[key], ",") {
+			if id == "" {
+				continue
+			}
 			// A member can write the list through Cairn's API, and an administrator may be the caller.
 			peer, err := findShare(r, id)
 			if err != nil || peer.GetProject() != s.GetProject() {

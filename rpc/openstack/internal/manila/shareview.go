@@ -57,7 +57,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 	}
 	v := shareView{
 		ID: s.GetId(), Name: rest.Nullable(resource.DisplayName(s.GetName(), s.DisplayName)), Description: rest.Nullable(s.GetDescription()),
-		Links: r.Links("shares", s.GetId()), Size: resource.GiB(s.GetSize()), Status: shareStatusSince(r, shareStatus(s)), Protocol: shareProtocolName(s.GetProtocol()),
+		Links: r.Links("shares", s.GetId()), Size: resource.GiB(s.GetSize()), Status: shareStatus(s), Protocol: shareProtocolName(s.GetProtocol()),
 		Project: s.GetProject(), Zone: rest.Nullable(s.GetZone()), CreatedAt: rest.TimeOf(s.GetCreatedAt()), Snapshot: rest.Nullable(s.GetSourceSnapshot()),
 		Metadata: s.GetMetadata(), Public: s.GetPublic(), Type: typeName, VolumeType: typeName, TypeID: s.GetTypeId(), TypeName: typeName,
 		Snapshots: specs["snapshot_support"] == "true", Clones: specs["create_share_from_snapshot_support"] == "true",
@@ -111,7 +111,7 @@ func shareStatusDisplay(s *pb.Share) resource.Display {
 		status = "available"
 	case isMigrating(s) && (status == "available" || status == "replication_change"):
 		status = "migrating"
-	case status == string(cairn.StatusRestoring):
+	case status == string(cairn.StatusRestoring) || status == "creating_from_snapshot":
 		status = "creating"
 	}
 	return resource.Display{Field: "status", Real: status, Basis: s.GetTask().GetId() + s.GetMove().GetId()}
@@ -119,14 +119,6 @@ func shareStatusDisplay(s *pb.Share) resource.Display {
 
 // shareStatus returns the status that clients see, which an administrator may have reset.
 func shareStatus(s *pb.Share) string { return shareStatusDisplay(s).Value(s.GetAnnotations()) }
-
-// shareStatusSince hides a status that the request's microversion does not have.
-func shareStatusSince(r *rest.Request, status string) string {
-	if status == "creating_from_snapshot" && r.Version < 54 {
-		return "creating"
-	}
-	return status
-}
 
 func shareAccessStatus(r *rest.Request, s *pb.Share) string {
 	if s.GetAccessState() == "syncing" && r.Version < 28 {

@@ -2,6 +2,7 @@ package resource
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -71,7 +72,28 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	if !IsPlacementError(err) {
 		return response.GetShare(), err
 	}
+	if err := checkUnplacedQuota(r, t, request); err != nil {
+		return nil, err
+	}
 	return putUnplaced(r, t, request, err, false)
+}
+
+// checkUnplacedQuota rejects a request that exceeds a quota. Cairn checks quotas only once it has found
+// a pool, but OpenStack's clients expect that error first.
+func checkUnplacedQuota(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) error {
+	size := request.GetSize()
+	needs := map[cairn.QuotaResource]int64{cairn.QuotaShares: 1, cairn.QuotaSize: size, cairn.QuotaLogicalSize: size, cairn.QuotaMaxShareSize: size}
+	if t.GetFormat() == string(cairn.FormatBlock) {
+		needs = map[cairn.QuotaResource]int64{cairn.QuotaVolumes: 1, cairn.QuotaVolumeSize: size, cairn.QuotaVolumeTotalSize: size, cairn.QuotaMaxVolumeSize: size}
+	}
+	quotas, err := GetQuotas(r, request.GetProject(), "")
+	for key, l := range quotas.limits {
+		applies := (key.User == "" || key.User == r.Caller.User) && (key.TypeID == "" || key.TypeID == t.GetId())
+		if need := needs[key.Resource]; applies && need > 0 && l.GetLimit() != cairn.Unlimited && need > l.GetLimit()-l.GetUsed() {
+			return fmt.Errorf("project %s: the request exceeds the limit %s; an administrator can raise it: %w", request.GetProject(), key.Resource, cairn.ErrQuota)
+		}
+	}
+	return err
 }
 
 // RecordFailedAdoption returns a new unplaced share in the status "manage_error".
