@@ -1,6 +1,7 @@
 package manila
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"slices"
@@ -293,6 +294,9 @@ func resizeShare(r *rest.Request, shrink bool) error {
 		return err
 	}
 	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: s.GetId(), Size: size, Shrink: shrink})
+	if errors.Is(err, cairn.ErrCapacity) {
+		err = cmp.Or(resource.CheckQuota(r, s, size), err)
+	}
 	return rest.Remap(err, http.StatusRequestEntityTooLarge, http.StatusForbidden)
 }
 

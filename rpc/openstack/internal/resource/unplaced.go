@@ -72,25 +72,26 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	if !IsPlacementError(err) {
 		return response.GetShare(), err
 	}
-	if err := checkUnplacedQuota(r, t, request); err != nil {
+	if err := CheckQuota(r, &pb.Share{Project: request.GetProject(), Creator: r.Caller.User, TypeId: t.GetId(), Format: t.GetFormat()}, request.GetSize()); err != nil {
 		return nil, err
 	}
 	return putUnplaced(r, t, request, err, false)
 }
 
-// checkUnplacedQuota rejects a request that exceeds a quota. Cairn checks quotas only once it has found
-// a pool, but OpenStack's clients expect that error first.
-func checkUnplacedQuota(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) error {
-	size := request.GetSize()
-	needs := map[cairn.QuotaResource]int64{cairn.QuotaShares: 1, cairn.QuotaSize: size, cairn.QuotaLogicalSize: size, cairn.QuotaMaxShareSize: size}
-	if t.GetFormat() == string(cairn.FormatBlock) {
-		needs = map[cairn.QuotaResource]int64{cairn.QuotaVolumes: 1, cairn.QuotaVolumeSize: size, cairn.QuotaVolumeTotalSize: size, cairn.QuotaMaxVolumeSize: size}
+// CheckQuota returns an error if growing a share to a size exceeds a quota. A new share has the size 0.
+// Cairn reports a lack of capacity before it checks all quotas, but OpenStack's clients expect the
+// opposite order.
+func CheckQuota(r *rest.Request, s *pb.Share, size int64) error {
+	growth, count := size-s.GetSize(), 1-min(s.GetSize(), 1)
+	needs := map[cairn.QuotaResource]int64{cairn.QuotaShares: count, cairn.QuotaSize: growth, cairn.QuotaLogicalSize: growth, cairn.QuotaMaxShareSize: size}
+	if s.GetFormat() == string(cairn.FormatBlock) {
+		needs = map[cairn.QuotaResource]int64{cairn.QuotaVolumes: count, cairn.QuotaVolumeSize: growth, cairn.QuotaVolumeTotalSize: growth, cairn.QuotaMaxVolumeSize: size}
 	}
-	quotas, err := GetQuotas(r, request.GetProject(), "")
+	quotas, err := GetQuotas(r, s.GetProject(), "")
 	for key, l := range quotas.limits {
-		applies := (key.User == "" || key.User == r.Caller.User) && (key.TypeID == "" || key.TypeID == t.GetId())
+		applies := (key.User == "" || key.User == s.GetCreator()) && (key.TypeID == "" || key.TypeID == s.GetTypeId())
 		if need := needs[key.Resource]; applies && need > 0 && l.GetLimit() != cairn.Unlimited && need > l.GetLimit()-l.GetUsed() {
-			return fmt.Errorf("project %s: the request exceeds the limit %s; an administrator can raise it: %w", request.GetProject(), key.Resource, cairn.ErrQuota)
+			return fmt.Errorf("project %s: the request exceeds the limit %s; an administrator can raise it: %w", s.GetProject(), key.Resource, cairn.ErrQuota)
 		}
 	}
 	return err
