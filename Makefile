@@ -8,6 +8,7 @@ KILLS   ?= all
 HOURS   ?= 1000
 EVERY   ?= 1
 BUGS    ?= sample
+TESTS   ?= sample
 FROM    ?= d41cd92
 RELEASES = d41cd92 2a9d78e
 # Tests of real daemons need root and real time. They belong to test-root, and not to the unit tests.
@@ -29,7 +30,7 @@ export GOFLAGS := -trimpath -vet=off -buildvcs=false '-gcflags=github.com/cairn-
 RELEASE_FLAGS ?= -trimpath
 build bench bench-check bench-snapshots lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
 
-.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture generate clean FORCE
+.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
 
 all: build
 
@@ -59,7 +60,7 @@ test: ## run the unit tests, with a sample of the crash points; UNIT selects pac
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
-	    'bugs BUGS=all' smbtorture packages-test bench-check lab-test lab-sweep; do \
+	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status
@@ -144,6 +145,9 @@ repro-%: ## plant chaos/bugs/%.patch in a copy of the sources, and expect its te
 
 smbtorture: ## compare a share with a plain Samba, using Samba's tests (root, samba-testsuite)
 	CAIRN_SMBTORTURE=1 $(GOTEST) -v -count=1 -timeout 10m -run '^TestTorture$$' ./drivers/samba
+
+openstack: ## run OpenStack's clients and a sample of its test suites (root); TESTS=all, or a regular expression
+	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -run '^TestOpenStack' ./systemtest
 
 lab: ## build the image of the lab, a virtual machine with a real storage kernel
 	deploy/lab/lab build

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // namespaceTest is the environment variable that names the test to run in a child process with a
@@ -29,6 +30,12 @@ func withMountNamespace(t *testing.T, body func(t *testing.T)) {
 // specify.
 func withNamespaces(t *testing.T, flags uintptr, body func(t *testing.T)) {
 	t.Helper()
+	withNamespacesFor(t, flags, 5*time.Minute, body)
+}
+
+// withNamespacesFor is like withNamespaces, with another timeout for the child process.
+func withNamespacesFor(t *testing.T, flags uintptr, timeout time.Duration, body func(t *testing.T)) {
+	t.Helper()
 	if testing.Short() {
 		t.Skip("starts server processes: run without -short")
 	}
@@ -39,7 +46,7 @@ func withNamespaces(t *testing.T, flags uintptr, body func(t *testing.T)) {
 		body(t)
 		return
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v", "-test.timeout=5m")
+	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v", "-test.timeout="+timeout.String())
 	cmd.Env = append(os.Environ(), namespaceTest+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags, Pdeathsig: syscall.SIGKILL}
 	if os.Geteuid() != 0 {

@@ -136,8 +136,14 @@ func (n *networkCluster) prepareServersOnBtrfs(servers int, extraConfig string) 
 // writes of NFS clients cannot be quiesced.
 func mountBtrfs(t *testing.T, dir string) {
 	t.Helper()
+	mountBtrfsOfSize(t, dir, 512<<20)
+}
+
+// mountBtrfsOfSize is like mountBtrfs. The image is sparse, so its size may exceed the disk's.
+func mountBtrfsOfSize(t *testing.T, dir string, size int64) {
+	t.Helper()
 	image := filepath.Join(t.TempDir(), "image")
-	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 512<<20))
+	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size))
 	if err == nil {
 		err = errors.Join(execCommand("mkfs.btrfs", "-q", image), execCommand("mount", "-o", "loop", image, dir))
 	}

@@ -88,15 +88,15 @@ func extractQuickStartBlocks(t *testing.T, readme string) []string {
 		block, ok := strings.CutPrefix(strings.TrimLeft(part, "\n"), "```sh\n")
 		block, _, ended := strings.Cut(block, "\n```")
 		if !ok || !ended {
-			t.Fatalf("README.md: marker %q is not followed by a fenced sh block", quickStartMarker)
+			t.Fatalf("page: marker %q is not followed by a fenced sh block", quickStartMarker)
 		}
 		if regexp.MustCompile(`(?m)(^|\s)#`).MatchString(block) {
-			t.Errorf("README.md: interactive zsh does not accept comments:\n%s", block)
+			t.Errorf("page: interactive zsh does not accept comments:\n%s", block)
 		}
 		blocks = append(blocks, block)
 	}
 	if len(blocks) == 0 {
-		t.Fatalf("README.md: has no block marked %q", quickStartMarker)
+		t.Fatalf("page: has no block marked %q", quickStartMarker)
 	}
 	return blocks
 }

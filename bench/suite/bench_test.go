@@ -33,6 +33,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("disk", r.benchDisk)
 	b.Run("log", r.benchRaftLog)
 	b.Run("api", r.benchAPI)
+	b.Run("manila", r.benchManila)
 	b.Run("batch", r.benchBatchCreate)
 	b.Run("watchers", r.benchWatchers)
 	b.Run("idle-actor", r.benchIdleActors)

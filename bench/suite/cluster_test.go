@@ -49,6 +49,7 @@ func newInProcessCluster(b *testing.B, dir string) *inProcessCluster {
 		p.mustSucceed(err)
 		config, err := node.LoadConfig(server.File)
 		p.mustSucceed(err)
+		config.OpenStack = &node.OpenStackConfig{}
 		p.configs = append(p.configs, config)
 		if i == 0 {
 			p.initCluster()

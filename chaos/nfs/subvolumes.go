@@ -28,9 +28,9 @@ type Subvolumes struct {
 // very soon after its creation.
 const refreshInterval = 10 * time.Millisecond
 
-// PublishSubvolumes keeps /etc/mtab up to date with the replicas in the given btrfs pools. It
-// copies /etc to dir and mounts the copy over /etc, so the caller must run in a private mount
-// namespace.
+// PublishSubvolumes keeps /etc/mtab up to date with the replicas and snapshots in the given btrfs
+// pools. It copies /etc to dir and mounts the copy over /etc, so the caller must run in a private
+// mount namespace.
 func PublishSubvolumes(ctx context.Context, dir string, pools []string) (*Subvolumes, error) {
 	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "cp", Args: []string{"-a", "/etc/.", dir}}); err != nil {
 		return nil, fmt.Errorf("copy of /etc: %w", err)
@@ -62,12 +62,14 @@ func (s *Subvolumes) maintainMtab(ctx context.Context, mounts string) error {
 		var text strings.Builder
 		text.WriteString(mounts)
 		for _, pool := range s.pools {
-			found, err := filepath.Glob(filepath.Join(pool, "*", "data"))
-			if err != nil {
-				return err
-			}
-			for _, dir := range found {
-				fmt.Fprintf(&text, "none %s btrfs rw 0 0\n", dir)
+			for _, pattern := range []string{"*/data", "*/snapshots/*"} {
+				found, err := filepath.Glob(filepath.Join(pool, pattern))
+				if err != nil {
+					return err
+				}
+				for _, dir := range found {
+					fmt.Fprintf(&text, "none %s btrfs rw 0 0\n", dir)
+				}
 			}
 		}
 		if text.String() != last {

@@ -11,7 +11,7 @@ import (
 // budget.
 const (
 	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
-	budget        = 2150 // seconds allowed for all selected CI steps together
+	budget        = 2350 // seconds allowed for all selected CI steps together
 )
 
 // mandatorySteps lists the steps that run for every change.
@@ -23,7 +23,7 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
 		"race": 1050, "sweep": 120, "lab": 360, "virtual": 100, "chaos": 180, "failpoints": 105,
-		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110,
+		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110, "openstack": 200,
 	}
 }
 
@@ -59,6 +59,7 @@ func allChecks(t *tree) []check {
 		}},
 		{step: "bugs", sampleCost: 420, paths: []string{"chaos/bugs"}},
 		{step: "smbtorture", sampleCost: 180, paths: []string{"drivers/samba"}},
+		{step: "openstack", sampleCost: 200, paths: []string{"rpc/openstack", "rpc/pb", "rpc/server", "systemtest/openstack_test.go", "systemtest/testdata/tempest"}},
 		{step: "packages", sampleCost: 600, paths: []string{"deploy/packages"}},
 		{step: "bench", sampleCost: 600, paths: []string{"bench", "cluster/consensus", "cluster/raftlog"}},
 	}

@@ -201,7 +201,8 @@ command. The next start uses the same data directory again.
 
 With --openstack the nodes also serve the APIs of Keystone, Manila and Cinder, and two more lines point the openstack
 command to clouds.yaml in the data directory. As root, the nodes then also serve NFS and iSCSI, if NFS-Ganesha and tgt
-are installed. The NFS server listens on all addresses of the machine.`,
+are installed. The NFS server listens on all addresses of the machine. Each project gets a default quota of 50 shares
+and 50 volumes; cairn quota set --defaults changes it.`,
 		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dataDir == "" {

@@ -1,0 +1,181 @@
+package systemtest
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// openStackDepth is the environment variable that enables the tests with OpenStack's clients. Its value
+// is "sample", "all", or a regular expression that selects tempest's tests.
+const openStackDepth = "CAIRN_OPENSTACK"
+
+// withOpenStackClients runs body in private mount and network namespaces that have only a loopback
+// interface, so that no client can reach another machine.
+func withOpenStackClients(t *testing.T, timeout time.Duration, body func(t *testing.T)) {
+	t.Helper()
+	if os.Getenv(openStackDepth) == "" {
+		t.Skip("runs OpenStack's clients: use make openstack")
+	}
+	for _, program := range []string{"openstack", "tempest", "ganesha.nfsd", "tgtd", "mkfs.btrfs", "restic", "nfs-cp", "qemu-io", "jq"} {
+		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
+			t.Fatalf("needs root and %s; .ci/run lists the packages", program)
+		}
+	}
+	withNamespacesFor(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, timeout, func(t *testing.T) {
+		for _, name := range []string{"http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"} {
+			t.Setenv(name, "")
+		}
+		t.Setenv("HOME", t.TempDir())
+		t.Setenv("PYTHONWARNINGS", "ignore")
+		t.Setenv("PYTHONHASHSEED", "0") // Some of tempest's test names come from a set.
+		if err := execCommand("ip", "link", "set", "lo", "up"); err != nil {
+			t.Fatal(err)
+		}
+		body(t)
+	})
+}
+
+// TestOpenStackPage runs the commands of docs/openstack.md as a new user would.
+func TestOpenStackPage(t *testing.T) {
+	withOpenStackClients(t, 5*time.Minute, func(t *testing.T) {
+		page, err := os.ReadFile("../docs/openstack.md")
+		if err != nil {
+			t.Fatal(err)
+		}
+		commands := strings.Join(extractQuickStartBlocks(t, string(page)), "\n")
+		out := runShell(t, t.TempDir(), commands+"\nkill %1")
+		for _, want := range []string{"\nhello, share\n", "\nread 4096/4096 bytes"} {
+			if !strings.Contains(out, want) {
+				t.Errorf("the output lacks %q", want)
+			}
+		}
+	})
+}
+
+// TestOpenStackTempest runs the API tests that Manila and Cinder use on themselves.
+func TestOpenStackTempest(t *testing.T) {
+	withOpenStackClients(t, time.Hour, func(t *testing.T) {
+		dir := startTempestCloud(t)
+		for _, suite := range []struct{ name, all, sample string }{
+			{"manila", `^manila_tempest_tests\.tests\.api\.`, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
+			{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos)\.`},
+		} {
+			filter := os.Getenv(openStackDepth)
+			switch filter {
+			case "all":
+				filter = ""
+			case "sample":
+				filter = suite.sample
+			}
+			t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, "(?="+suite.all+").*(?:"+filter+")") })
+		}
+	})
+}
+
+const tempestNode = `name = "n%[1]d"
+data_dir = "%[2]s/n%[1]d/data"
+listen = "127.0.0.1:74%[1]d0"
+gossip = "127.0.0.1:74%[1]d1"
+http = "127.0.0.1:74%[1]d2"
+zone = %[3]q
+[openstack]
+[nfs]
+server = "ganesha"
+port = 74%[1]d3
+grace = "3s"
+subvolumes = true
+[iscsi]
+server = "tgt"
+listen = ["127.0.0.1:74%[1]d4"]
+[[pool]]
+name = "data%[1]d"
+driver = "btrfs"
+path = "%[2]s/n%[1]d/pool"
+[backup.members]
+repository = "%[2]s/backups"
+password_file = "%[2]s/password"
+members = true
+`
+
+// startTempestCloud starts three nodes with btrfs pools, Ganesha and tgt. It returns a directory that
+// has tempest.conf.
+func startTempestCloud(t *testing.T) (dir string) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir, err := os.MkdirTemp("", "tempest") // The path of tgtd's socket must be short.
+	must(err)
+	t.Cleanup(func() { must(os.RemoveAll(dir)) })
+	must(execCommand("cp", "-r", "../backup/testdata/repository", dir+"/backups"))
+	must(os.WriteFile(dir+"/password", []byte("secret"), 0o600))
+	var pools []string
+	for i, zone := range []string{"zone-a", "zone-a", "zone-b"} {
+		node := filepath.Join(dir, fmt.Sprint("n", i+1))
+		pools = append(pools, node+"/pool")
+		must(os.MkdirAll(node+"/pool", 0o700))
+		mountBtrfsOfSize(t, node+"/pool", 300<<30)
+		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, tempestNode, i+1, dir, zone), 0o600))
+	}
+	exposeSubvolumesToGanesha(t, pools)
+
+	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--data-dir", dir)
+	dev.Stderr, dev.WaitDelay, dev.SysProcAttr = t.Output(), time.Minute, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	dev.Cancel = func() error { return dev.Process.Signal(syscall.SIGTERM) }
+	stdout, err := dev.StdoutPipe()
+	must(err)
+	must(dev.Start())
+	t.Cleanup(func() { _ = dev.Wait() }) // The error only reports the cancellation.
+	// The command prints its first line when the cluster is ready.
+	_, err = bufio.NewReader(stdout).ReadString('\n')
+	must(err)
+
+	clouds, err := os.ReadFile(dir + "/clouds.yaml")
+	must(err)
+	config, err := os.ReadFile("testdata/tempest/tempest.conf")
+	must(err)
+	password := regexp.MustCompile(`password: (\S+)`).FindSubmatch(clouds)[1]
+	must(os.WriteFile(dir+"/tempest.conf", []byte(strings.NewReplacer("@DIR@", dir, "@PASSWORD@", string(password)).Replace(string(config))), 0o600))
+	return dir
+}
+
+// runTempest runs the tests that match a regular expression, except those in excluded.txt.
+func runTempest(t *testing.T, dir, filter string) {
+	t.Helper()
+	excluded, err := filepath.Abs("testdata/tempest/excluded.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
+	defer cancel()
+	// The tests mostly wait, so several run on each processor.
+	tempest := exec.CommandContext(ctx, "tempest", "run", "--config-file", dir+"/tempest.conf", "--regex", filter, "--exclude-list", excluded, "--concurrency", "4")
+	tempest.Dir, tempest.Env, tempest.WaitDelay = t.TempDir(), append(os.Environ(), "PYTHON=/usr/bin/python3"), 10*time.Second
+	out, err := tempest.CombinedOutput()
+	total := func(name string) int {
+		match := regexp.MustCompile(`(?m)^ - ` + name + `: (\d+)`).FindSubmatch(out)
+		if match == nil {
+			t.Fatalf("tempest printed no totals: %v\n%s", err, out)
+		}
+		n, _ := strconv.Atoi(string(match[1])) // The expression matches only digits.
+		return n
+	}
+	passed, failed := total("Passed"), total("Failed")
+	t.Logf("%d passed, %d failed, %d skipped", passed, failed, total("Skipped"))
+	if err != nil || failed > 0 || passed == 0 {
+		t.Errorf("tempest: %v\n%s", err, out)
+	}
+}
