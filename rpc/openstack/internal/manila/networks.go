@@ -23,6 +23,8 @@ type network struct {
 	Status   string   `json:"status"`
 	Subnets  []subnet `json:"subnets"`
 	Services []string `json:"security_services"` // IDs; a concurrent deletion can leave an unknown one
+	// UpdatedAt differs from that of the document: subnets and associations do not count.
+	UpdatedAt rest.Time `json:"updated_at"`
 }
 
 // networkFields are the fields that clients set.
@@ -89,7 +91,7 @@ func newNetworkView(d resource.Document[network]) networkView {
 	n := d.Value
 	view := networkView{
 		ID: d.GetId(), Name: n.Name, Description: n.Description, Project: d.GetProject(), Subnets: n.Subnets, Status: n.Status,
-		CreatedAt: cmp.Or(rest.Time(n.CreatedAt), rest.TimeOf(d.GetCreatedAt())), UpdatedAt: rest.TimeOf(d.GetUpdatedAt()),
+		CreatedAt: cmp.Or(rest.Time(n.CreatedAt), rest.TimeOf(d.GetCreatedAt())), UpdatedAt: n.UpdatedAt,
 		CanUpdateServices: true, CanUpdateAllocations: true,
 	}
 	for _, s := range n.subnetsIn("") {
@@ -221,6 +223,7 @@ func queryDate(r *rest.Request, name string) (rest.Time, error) {
 
 func updateNetwork(r *rest.Request) (rest.Response, error) {
 	d, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
+		d.Value.UpdatedAt = rest.NewTime(time.Now())
 		var requested subnetFields
 		if err := decodeEntity(r, "share_network", &d.Value.networkFields, &requested); err != nil {
 			return err
@@ -232,7 +235,7 @@ func updateNetwork(r *rest.Request) (rest.Response, error) {
 		if len(defaults) != 1 {
 			return rest.BadRequest("share network %s: has %d subnets without an availability zone; changing the Neutron IDs needs exactly one", d.GetId(), len(defaults))
 		}
-		defaults[0].UpdatedAt = rest.NewTime(time.Now())
+		defaults[0].UpdatedAt = d.Value.UpdatedAt
 		if err := r.DecodeKey("share_network", &defaults[0].subnetFields); err != nil {
 			return err
 		}
@@ -264,7 +267,7 @@ func resetNetworkStatus(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, rest.BadRequest("status %.40q: want active, error or network_change", body.Status)
 	}
 	_, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		d.Value.Status = body.Status
+		d.Value.Status, d.Value.UpdatedAt = body.Status, rest.NewTime(time.Now())
 		return nil
 	})
 	return rest.Empty(http.StatusAccepted, err)
