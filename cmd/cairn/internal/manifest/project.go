@@ -131,7 +131,8 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
 	t := p.types[typeName]
 	if t == nil && have.live != nil && typeName == have.typeName {
-		// The share keeps a private type that the caller cannot see. The server validates the changes.
+		// The share keeps a private type that the caller cannot see. The server validates the
+		// changes.
 		t = &shareType{name: typeName, format: have.live.GetFormat(), specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}}
 	}
 	switch {

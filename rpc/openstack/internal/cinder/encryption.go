@@ -14,9 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 )
 
-// encryptionRoutes returns the routes of a type's encryption record. Cairn does not encrypt volumes.
-// While a type has a record, its placement filter rejects every pool, so nobody gets a plain volume
-// of it. For the same reason, only a type without volumes can get one.
+// encryptionRoutes returns the routes of a type's encryption record. Cairn does not encrypt
+// volumes. While a type has a record, its placement filter rejects every pool, so nobody gets a
+// plain volume of it. For the same reason, only a type without volumes can get one.
 func encryptionRoutes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET /types/{type}/encryption", Admin: true, Handle: showEncryption},

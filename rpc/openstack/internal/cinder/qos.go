@@ -14,10 +14,10 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// qosDocuments holds QoS specs, including their consumer. A document belongs to the cluster, and its
-// key is the name. An associated type has a copy of the specs, from which its rate limits are
-// derived. If a request fails between changing the document and the copies, repeating it updates the
-// remaining copies.
+// qosDocuments holds QoS specs, including their consumer. A document belongs to the cluster, and
+// its key is the name. An associated type has a copy of the specs, from which its rate limits are
+// derived. If a request fails between changing the document and the copies, repeating it updates
+// the remaining copies.
 const qosDocuments resource.Documents[map[string]string] = "cinder.qos-specs"
 
 type qosDocument = resource.Document[map[string]string]
@@ -58,7 +58,8 @@ func qosResponse(r *rest.Request, d qosDocument, err error) (rest.Response, erro
 	return rest.Response{Status: http.StatusOK, Body: rest.Object{"qos_specs": newQoSView(d), "links": r.Links("qos-specs", d.GetId())}}, nil
 }
 
-// getQoS returns the document that the path names. It ignores those that a member could have written.
+// getQoS returns the document that the path names. It ignores those that a member could have
+// written.
 func getQoS(r *rest.Request) (qosDocument, error) {
 	d, err := qosDocuments.Get(r, r.Param("qos"))
 	if err == nil && (d.GetProject() != "" || d.Value == nil) {

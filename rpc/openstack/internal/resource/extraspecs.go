@@ -14,8 +14,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Clients expect their extra specs back verbatim, so a type keeps them in annotations. Its real specs
-// are derived from its annotations by translateSpecs, in the same update.
+// Clients expect their extra specs back verbatim, so a type keeps them in annotations. Its real
+// specs are derived from its annotations by translateSpecs, in the same update.
 const (
 	specPrefix = "openstack/spec/"
 	// filterKey has the placement filter that was derived last. It tells a filter that was set
@@ -39,7 +39,8 @@ const (
 	replicationSpec  = "replication_type"
 )
 
-// FeatureSpecs returns the boolean specs that both Manila and Cairn have. The others need the first.
+// FeatureSpecs returns the boolean specs that both Manila and Cairn have. The others need the
+// first.
 func FeatureSpecs() []string {
 	return []string{SnapshotsSpec, "create_share_from_snapshot_support", "revert_to_snapshot_support", "mount_snapshot_support"}
 }
@@ -72,8 +73,8 @@ func WithPrefix(annotations map[string]string, prefix string) map[string]string 
 	return found
 }
 
-// ExtraSpecs returns the extra specs of a type as OpenStack's administrators see them: those that they
-// set, corrected by what was set through Cairn's API.
+// ExtraSpecs returns the extra specs of a type as OpenStack's administrators see them: those that
+// they set, corrected by what was set through Cairn's API.
 func ExtraSpecs(t *pb.ShareType) map[string]string {
 	format, specs := cairn.Format(t.GetFormat()), WithPrefix(t.GetAnnotations(), specPrefix)
 	derived := translateSettings(format, specs, t.GetAnnotations())
@@ -264,7 +265,8 @@ func ZoneForType(r *rest.Request, t *pb.ShareType, ignoreSpec bool) (string, err
 	return "", rest.BadRequest("type %q: none of its availability zones is available", TypeName(t))
 }
 
-// CheckTypeSize returns an error if a size in bytes is outside the range that a type's extra specs set.
+// CheckTypeSize returns an error if a size in bytes is outside the range that a type's extra specs
+// set.
 func CheckTypeSize(t *pb.ShareType, bytes int64) error {
 	suffix := "_share_size"
 	if t.GetFormat() == string(cairn.FormatBlock) {

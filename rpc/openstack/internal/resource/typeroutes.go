@@ -26,8 +26,8 @@ type TypeAPI struct {
 	PublicStatus int
 }
 
-// Routes returns the routes below /types/{type}. accessPaths are the last segments of the paths that
-// list a type's projects.
+// Routes returns the routes below /types/{type}. accessPaths are the last segments of the paths
+// that list a type's projects.
 func (a TypeAPI) Routes(accessPaths ...string) []rest.Route {
 	routes := []rest.Route{
 		{Pattern: "GET /types/{type}/extra_specs", Admin: a.Visible == nil, Handle: a.showSpecs},

@@ -77,7 +77,8 @@ func builtInName(format cairn.Format) string {
 	return cairn.DefaultType
 }
 
-// IsBuiltInType reports whether requests that name no type get t, unless their project has a default.
+// IsBuiltInType reports whether requests that name no type get t, unless their project has a
+// default.
 func IsBuiltInType(t *pb.ShareType) bool {
 	return t.GetName() == builtInName(cairn.Format(t.GetFormat()))
 }
