@@ -149,12 +149,32 @@ func createGroup(r *rest.Request) (rest.Response, error) {
 	}
 	var response *pb.CreateGroupResponse
 	if err = body.resolve(r, request); err == nil {
+		err = body.checkZone(r)
+	}
+	if err == nil {
 		response, err = resource.CreateGroup(r, body.Name, request)
 	}
 	if err != nil {
 		return rest.Response{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
 	}
 	return rest.Reply(http.StatusAccepted, "share_group", newGroupView(r, response.GetGroup()))
+}
+
+// checkZone returns an error unless all of the group's share types allow its zone.
+func (body *groupCreation) checkZone(r *rest.Request) error {
+	if body.Zone == "" || r.Version < 48 {
+		return nil
+	}
+	for _, id := range body.ShareTypes {
+		t, err := resource.GetType(r, cairn.FormatFiles, id)
+		if err == nil {
+			err = checkShareZone(t, body.Zone)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // resolve sets the source and the types of the request.
