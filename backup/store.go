@@ -29,6 +29,11 @@ type volumeReplicas interface {
 	ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error
 }
 
+// snapshotReplicas is implemented by Replicas that can read the existing snapshots of volumes.
+type snapshotReplicas interface {
+	ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID, read func(at time.Time, disk io.ReaderAt, size int64) error) error
+}
+
 // Store copies data between the replicas and the repositories of one node. It implements
 // saver.Copier.
 type Store struct {
@@ -72,10 +77,19 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 		// failpoint: backed-up
 		return err
 	}
+	backUpDisk := func(at time.Time, disk io.ReaderAt, size int64) error {
+		return backUp(at, size, func(b Backup) (Backup, error) { return r.saveDisk(ctx, b, disk) })
+	}
+	if job.Snapshot != "" {
+		snapshots, ok := s.Replicas.(snapshotReplicas)
+		if !ok {
+			return b, fmt.Errorf("snapshot %s: cannot be backed up: %w", job.Snapshot, cairn.ErrNotSupported)
+		}
+		err = snapshots.ReadExistingSnapshot(ctx, job.Share.Active, job.Snapshot, backUpDisk)
+		return b, err
+	}
 	if volumes, ok := s.Replicas.(volumeReplicas); ok && job.Share.IsVolume() {
-		err = volumes.ReadVolumeSnapshot(ctx, job.Share.Active, func(at time.Time, disk io.ReaderAt, size int64) error {
-			return backUp(at, size, func(b Backup) (Backup, error) { return r.saveDisk(ctx, b, disk) })
-		})
+		err = volumes.ReadVolumeSnapshot(ctx, job.Share.Active, backUpDisk)
 		return b, err
 	}
 	save := r.SaveFiles
@@ -113,7 +127,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
 		// failpoint: restoring
 		if job.Share.IsVolume() {
-			return r.RestoreVolume(ctx, job.Backup, object.Root, object.Size)
+			return r.restoreDisk(ctx, job.Backup, object.Root, object.Size, job.Overwrite)
 		}
 		warnings, err = r.RestoreTree(ctx, job.Backup, object.Root, s.MapACL)
 		return err

@@ -68,6 +68,11 @@ func (s *deviceReader) Read(data []byte) (int, error) {
 
 // RestoreVolume writes a backup to a device, which must contain only zeros.
 func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size int64) error {
+	return r.restoreDisk(ctx, id, device, size, false)
+}
+
+// restoreDisk is like RestoreVolume. With overwrite, the device may contain data.
+func (r *Repository) restoreDisk(ctx context.Context, id, device string, size int64, overwrite bool) error {
 	b, err := r.findBackup(ctx, id)
 	if err != nil {
 		return err
@@ -76,11 +81,11 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 		return fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", id, cairn.FormatSize(b.Of.Size), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
 	r.progress.setTotal(b.Of.Size)
-	file, err := os.OpenFile(device, os.O_WRONLY, 0)
+	file, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk := &sparseWriter{file: file, progress: r.progress}
+	disk := &sparseWriter{file: file, progress: r.progress, old: make([]byte, sparseBlock), overwrite: overwrite}
 	_, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: disk})
 	if err == nil && disk.offset != b.Of.Size {
 		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.offset, b.Of.Size, cairn.ErrCorrupt)
@@ -88,19 +93,29 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// sparseWriter writes to a file, and skips blocks that contain only zeros.
+const sparseBlock = 64 << 10
+
+// sparseWriter writes to a file, and skips the blocks that would not change. That preserves holes,
+// and the blocks that the file shares with its snapshots.
 type sparseWriter struct {
-	file     *os.File
-	offset   int64
-	progress *progress
+	overwrite bool   // false if the file contains only zeros
+	old       []byte // buffer for a block of the file
+	file      *os.File
+	offset    int64
+	progress  *progress
 }
 
 // Write implements io.Writer.
 func (h *sparseWriter) Write(data []byte) (written int, err error) {
-	const block = 64 << 10
 	for len(data) > 0 {
-		part := data[:min(len(data), block)]
-		if len(bytes.Trim(part, "\x00")) > 0 {
+		part := data[:min(len(data), sparseBlock)]
+		old := h.old[:len(part)]
+		if h.overwrite {
+			if _, err := h.file.ReadAt(old, h.offset); err != nil {
+				return written, err
+			}
+		}
+		if !bytes.Equal(part, old) {
 			if _, err := h.file.WriteAt(part, h.offset); err != nil {
 				return written, err
 			}

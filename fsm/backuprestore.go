@@ -68,9 +68,9 @@ func (v *View) isRestoring(id cairn.ShareID) bool {
 }
 
 // IsRestoreIncomplete reports whether a running restore has not yet completed the share's data.
-// Such a share is not exported.
+// Such a share is not exported. A volume that is being overwritten stays exported to no hosts.
 func (v *View) IsRestoreIncomplete(id cairn.ShareID) bool {
-	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting
+	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting && !IsOverwrite(v.Task(id))
 }
 
 // endRestoreAttempt advances a restore after an attempt to copy its data has ended.
@@ -79,6 +79,10 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		return wrapf(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
 	}
 	row, fault := *task, tx.mergeFault(cairn.Fault{}, c.Fault)
+	if IsOverwrite(task) {
+		tx.endOverwriteAttempt(task, fault, c.Retry)
+		return nil
+	}
 	change := func(w *cairn.ReplicaWant) { w.Presence = cairn.Absent }
 	switch {
 	case fault.Healthy():
@@ -148,6 +152,7 @@ func (tx *Tx) failRestoreOnFault(id cairn.ShareID) error {
 		return nil
 	}
 	switch task, fault := tx.Task(id), tx.Replica(tx.Share(id).Active).Have.Fault; {
+	case IsOverwrite(task): // The attempt reports the fault, after it has stopped writing.
 	case task.Step == restoreDeleting && !fault.Healthy():
 		tx.endTask(task, cairn.TaskFailed, task.Fault)
 	case task.Step != restoreDeleting && fault.Code.IsPermanent():

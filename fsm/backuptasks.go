@@ -18,6 +18,8 @@ type StartBackup struct {
 	Share      cairn.ShareID
 	Task       cairn.TaskID
 	Repository string
+	// Snapshot is the snapshot of a volume to back up, or "" for the share's current contents.
+	Snapshot cairn.SnapshotID `since:"8"`
 }
 
 // StartAttempt records that the node of the active replica starts to copy the data of a backup or
@@ -70,6 +72,15 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	switch snap := tx.Snapshot(c.Snapshot); {
+	case c.Snapshot == "":
+	case snap == nil || snap.Share != share.ID:
+		return "", notFoundError(cairn.KindSnapshot, c.Snapshot)
+	case !share.IsVolume():
+		return "", wrapf(cairn.ErrNotSupported, "%s: only snapshots of volumes can be backed up", snap.Ref())
+	case snap.Status != cairn.StatusAvailable:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is %s, not available", snap.Ref(), snap.Status)
+	}
 	planned := c.Node != ""
 	switch running := tx.RunningBackupsOf(c.Share); {
 	case planned && (tx.Replica(share.Active).Node != c.Node || share.Backups.Repository != c.Repository):
@@ -77,7 +88,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 	case len(running) >= maxBackups || planned && len(running) > 0:
 		return "", wrapf(cairn.ErrBusy, "%s: has %s in progress; wait for task %s", share.Ref(), plural(len(running), "backup", "backups"), running[0].ID)
 	}
-	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskBackup, Step: "starting", Repository: c.Repository, Planned: planned})
+	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskBackup, Step: "starting", Repository: c.Repository, Planned: planned, Snapshot: c.Snapshot})
 	return string(share.ID), nil
 }
 

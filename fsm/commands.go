@@ -145,6 +145,8 @@ const (
 	OpStartAttempt Op = 202
 	OpEndAttempt   Op = 203
 
+	OpOverwriteVolume Op = 252
+
 	OpExpireShare      Op = 210
 	OpExpireTask       Op = 211
 	OpStartRebalance   Op = 212
@@ -276,6 +278,8 @@ var ops = map[Op]func() Command{
 	OpStartAttempt: func() Command { return new(StartAttempt) },
 	OpEndAttempt:   func() Command { return new(EndAttempt) },
 	OpRestoreState: func() Command { return new(RestoreState) },
+
+	OpOverwriteVolume: func() Command { return new(OverwriteVolume) },
 
 	OpReplaceAuthority: func() Command { return new(ReplaceAuthority) },
 	OpFinishAuthority:  func() Command { return new(FinishAuthority) },

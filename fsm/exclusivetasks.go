@@ -315,6 +315,10 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
 		tx.undoResize(&row, task)
 	case cairn.TaskRestore, cairn.TaskImport:
+		// A host could otherwise attach the volume before its node has stopped writing.
+		if IsOverwrite(task) && task.Attempts > 0 {
+			return "", wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
+		}
 		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 	case cairn.TaskManage:
 		if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {

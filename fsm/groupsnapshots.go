@@ -150,7 +150,7 @@ func (c *CreateGroupSnapshot) validate(tx *Tx) (*cairn.Group, error) {
 	// A group with a type exists before its members do, so its snapshots may be empty. The rows of
 	// the members' snapshots validate the texts of the others.
 	if group.Type != "" && len(requested) == 0 && firstRow(tx.Members(group.ID)) == nil {
-		if err := cmp.Or(cairn.CheckName("snapshot", row.Name), checkText("description", row.Description, maxDescription, true), checkMetadata(row.Metadata)); err != nil {
+		if err := cmp.Or(cairn.CheckName("snapshot", row.Name), tx.checkDetails(row.DisplayName, row.Description, row.Metadata, nil)); err != nil {
 			return nil, err
 		}
 	} else if err := tx.checkMembersMatch(group, requested); err != nil {
@@ -182,7 +182,7 @@ func (c *UpdateGroupSnapshot) apply(tx *Tx) (string, error) {
 		row.Description = *c.Description
 	}
 	putRow(tx, tx.groupSnapshots, &row)
-	return string(c.ID), cmp.Or(checkGroupLabel(row.DisplayName), checkText("description", row.Description, maxDescription, true))
+	return string(c.ID), tx.checkDetails(row.DisplayName, row.Description, nil, nil)
 }
 
 // isInNewGroupSnapshot reports whether the snapshot is a member of a group snapshot that is being

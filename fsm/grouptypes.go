@@ -75,10 +75,7 @@ func (tx *Tx) checkGroupType(t *cairn.GroupType) error {
 	if err := cairn.CheckName("group type", t.Name); err != nil {
 		return err
 	}
-	if err := checkGroupLabel(t.DisplayName); err != nil {
-		return err
-	}
-	if err := checkText("description", t.Description, maxDescription, true); err != nil {
+	if err := tx.checkDetails(t.DisplayName, t.Description, t.Specs, nil); err != nil {
 		return err
 	}
 	switch {
@@ -103,7 +100,7 @@ func (tx *Tx) checkGroupType(t *cairn.GroupType) error {
 			return wrapf(cairn.ErrExists, "group type %q: exists", displayedGroupTypeName(t))
 		}
 	}
-	return checkMetadata(t.Specs)
+	return nil
 }
 
 func displayedGroupTypeName(t *cairn.GroupType) string {
@@ -241,11 +238,4 @@ func (v *View) GroupTypes() iter.Seq[*cairn.GroupType] { return v.groupTypes.sca
 
 func newGroupTypeTable() *table[cairn.GroupType] {
 	return newTable(TableGroupTypes, func(t *cairn.GroupType) string { return string(t.ID) })
-}
-
-func checkGroupLabel(name *string) error {
-	if name == nil {
-		return nil
-	}
-	return checkTypeAttributes(&cairn.ShareType{DisplayName: *name})
 }

@@ -8,9 +8,27 @@ import (
 
 // groupVerbs maps the test script verbs for groups to their command builders.
 var groupVerbs = map[string]func(*story, *args) Command{
-	"create-group": func(_ *story, a *args) Command {
+	"create-group-type": func(s *story, a *args) Command {
+		name := a.positionalArg(0)
+		return &CreateGroupType{cairn.GroupType{
+			ID: cairn.GroupTypeID("k-" + name), Name: name, DisplayName: new(a.takeValue("display", name)), Format: cairn.Format(a.takeValue("format", "files")), ShareTypes: s.takeMemberTypes(a),
+		}}
+	},
+	"update-group-type": func(_ *story, a *args) Command {
+		c := &UpdateGroupType{ID: cairn.GroupTypeID(a.positionalArg(0)), DisplayName: new(a.positionalArg(1)), Private: new(a.hasFlag("private"))}
+		for _, project := range a.pos[2:] {
+			c.AddProjects = append(c.AddProjects, cairn.ProjectID(project))
+		}
+		return c
+	},
+	"delete-group-type": func(_ *story, a *args) Command { return &DeleteGroupType{cairn.GroupTypeID(a.positionalArg(0))} },
+	"update-group-snapshot": func(_ *story, a *args) Command {
+		return &UpdateGroupSnapshot{ID: cairn.GroupSnapshotID(a.positionalArg(0)), DisplayName: new(a.positionalArg(1))}
+	},
+	"create-group": func(s *story, a *args) Command {
 		return &CreateGroup{cairn.Group{
 			ID: cairn.GroupID(a.takeValue("id", "g-"+a.positionalArg(0))), Project: cairn.ProjectID(a.takeValue("project", "web")), Name: a.positionalArg(0), Metadata: a.takePrefixed("meta"),
+			Type: cairn.GroupTypeID(a.takeValue("type", "")), Zone: a.takeValue("zone", ""), ShareTypes: s.takeMemberTypes(a),
 		}, toShareIDs(a.pos[1:])}
 	},
 	"update-group": func(_ *story, a *args) Command {
@@ -111,4 +129,16 @@ func (s *story) buildGroupSnapshot(a *args) *CreateGroupSnapshot {
 	}
 	c.Members = c.Members[:len(c.Members)-int(a.takeInt("without"))]
 	return c
+}
+
+// takeMemberTypes returns the IDs of the share types that the argument "types" names.
+func (s *story) takeMemberTypes(a *args) (ids []cairn.TypeID) {
+	for name := range strings.FieldsFuncSeq(a.takeValue("types", ""), func(r rune) bool { return r == ',' }) {
+		id := cairn.TypeID(name)
+		if t := s.m.View().Type(name); t != nil {
+			id = t.ID()
+		}
+		ids = append(ids, id)
+	}
+	return ids
 }

@@ -173,7 +173,7 @@ func (tx *Tx) checkNotInGroupSnapshot(old *cairn.Snapshot) error {
 		old.Ref(), groupSnap.Name, tx.Group(groupSnap.Group).Name), tx.Group(groupSnap.Group).Name, groupSnap.Name, groupSnap.Project)
 }
 
-// checkSnapshotUnused returns an error if a running clone or revert needs the snapshot.
+// checkSnapshotUnused returns an error if a running clone, backup or revert needs the snapshot.
 func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 	for clone := range tx.SharesFrom(old.ID) {
 		if clone.Status == cairn.StatusCreating {
@@ -182,6 +182,11 @@ func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 	}
 	share := tx.Share(old.Share)
 	task, want := tx.Task(old.Share), tx.Replica(share.Active).Want
+	for _, backup := range tx.RunningBackupsOf(old.Share) {
+		if backup.Snapshot == old.ID {
+			return wrapf(cairn.ErrInUse, "%s: task %s is backing it up", old.Ref(), backup.ID)
+		}
+	}
 	if task.Running() && task.Snapshot == old.ID || want.Back.Base == old.ID || want.Revert == old.ID {
 		return wrapf(cairn.ErrInUse, "%s: %s is being reverted to it", old.Ref(), share.Ref())
 	}

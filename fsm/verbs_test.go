@@ -230,7 +230,10 @@ var verbs = map[string]func(*story, *args) Command{
 		}
 	},
 	"start-backup": func(s *story, a *args) Command {
-		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), a.takeValue("to", "offsite")}
+		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), a.takeValue("to", "offsite"), cairn.SnapshotID(a.takeValue("snapshot", ""))}
+	},
+	"overwrite-volume": func(s *story, a *args) Command {
+		return &OverwriteVolume{cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), "offsite", "b1", a.parseSize(a.takeValue("size", "10GiB"))}
 	},
 	"start-restore": func(s *story, a *args) Command {
 		final, fallback := a.parseSize(a.takeValue("final", "10GiB")), a.parseSize(a.takeValue("fallback", "0"))
@@ -393,6 +396,7 @@ func (s *story) buildCreateShare(a *args) Command {
 		},
 		Replicas: []Placement{{cairn.ReplicaID(a.takeValue("replica", "r-"+name)), cairn.PoolID(a.takeValue("pool", "n1/fast"))}},
 		Adopt:    a.takeValue("adopt", ""),
+		Group:    cairn.GroupID(a.takeValue("group", "")),
 	}
 	if c.Adopt != "" {
 		c.Task = s.nextTaskID(a)

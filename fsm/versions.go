@@ -72,7 +72,7 @@ func Version(c Command) uint32 {
 		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
 		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
 		introduced = 3
-	case OpStartBackup, OpStartRestore, OpStartAttempt, OpEndAttempt:
+	case OpStartBackup, OpStartRestore, OpStartAttempt, OpEndAttempt, OpOverwriteVolume:
 		introduced = TasksVersion
 	case OpStartRebalance, OpAdvanceRebalance, OpFinishRebalance:
 		introduced = TasksVersion

@@ -78,16 +78,42 @@ func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func
 
 // ReadVolumeSnapshot is ReadSnapshot for a volume, whose snapshot may have no path.
 func (v *Locker) ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
-	return v.Read(ctx, id, func(f TempSnapshot) error {
-		if f.Volume != nil {
-			return read(f.At, f.Volume, f.Size)
-		}
-		disk, err := os.Open(f.Root)
-		if err != nil {
-			return err
-		}
-		defer disk.Close()
-		return read(f.At, disk, f.Size)
+	return v.Read(ctx, id, func(f TempSnapshot) error { return f.readDisk(read) })
+}
+
+func (f TempSnapshot) readDisk(read func(at time.Time, disk io.ReaderAt, size int64) error) error {
+	if f.Volume != nil {
+		return read(f.At, f.Volume, f.Size)
+	}
+	disk, err := os.Open(f.Root)
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	return read(f.At, disk, f.Size)
+}
+
+// ReadExistingSnapshot is like ReadVolumeSnapshot, but reads a snapshot that a user has created.
+func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
+	view, err := v.Actor.cfg.Viewer.ReadView(ctx)
+	if err != nil {
+		return fmt.Errorf("replica %s: %w", id, err)
+	}
+	pool, _, err := v.Actor.resolveActiveReplica(view, id)
+	if err != nil {
+		return err
+	}
+	object, err := pool.Stat(ctx, id)
+	if err != nil {
+		return wrapPoolError("stat", err)
+	}
+	have := observation{Object: &object}
+	row, found := view.Snapshot(snapshot), have.findSnapshot(snapshot)
+	if row == nil || found == nil || !found.Ready {
+		return fmt.Errorf("snapshot %s: is not on the active replica: %w", snapshot, cairn.ErrNotFound)
+	}
+	return withOpenSnapshot(ctx, pool, object, snapshot, func(volume drivers.VolumeReader) error {
+		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, volume}.readDisk(read)
 	})
 }
 

@@ -21,6 +21,8 @@ type Job struct {
 	Share      *cairn.Share
 	Repository string
 	Backup     string                  // ID of the backup to restore.
+	Overwrite  bool                    // True if the restore replaces the data of a volume.
+	Snapshot   cairn.SnapshotID        // Snapshot of a volume to back up, or "" for the current contents.
 	Planned    bool                    // True for a scheduled backup.
 	Progress   func(done, total int64) // Receives progress in bytes. May be nil.
 }
@@ -32,7 +34,8 @@ type Copier interface {
 	// Recover removes the repository locks that an interrupted Save left behind, and returns the
 	// backup that the job's task created. The result has an empty ID if there is no such backup.
 	Recover(ctx context.Context, job Job) (cairn.BackupResult, error)
-	// Restore writes a backup into an empty replica, and returns when the data is durable.
+	// Restore writes a backup into a replica, and returns when the data is durable. The replica is
+	// empty unless Job.Overwrite is set.
 	Restore(ctx context.Context, job Job) (warnings []string, err error)
 	// Made lists a share's scheduled backups, and Remove deletes the given backups. Both behave as
 	// in Store.
@@ -87,7 +90,7 @@ func (w *Workers) Progress(report func(task cairn.TaskID, done, total int64)) {
 
 func (w *Workers) newJob(s *cairn.Share, task *cairn.Task) Job {
 	return Job{
-		Task: task.ID, Share: s, Repository: task.Repository, Backup: task.Backup, Planned: task.Planned,
+		Task: task.ID, Share: s, Repository: task.Repository, Backup: task.Backup, Planned: task.Planned, Snapshot: task.Snapshot, Overwrite: fsm.IsOverwrite(task),
 		Progress: func(done, total int64) { w.progress.Store(task.ID, [2]int64{done, total}) },
 	}
 }

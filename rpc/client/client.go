@@ -140,6 +140,9 @@ func (c *Client) Snapshots() pb.SnapshotServiceClient { return pb.NewSnapshotSer
 // Groups returns a GroupService client.
 func (c *Client) Groups() pb.GroupServiceClient { return pb.NewGroupServiceClient(c.conn) }
 
+// GroupTypes returns a GroupTypeService client.
+func (c *Client) GroupTypes() pb.GroupTypeServiceClient { return pb.NewGroupTypeServiceClient(c.conn) }
+
 // Backups returns a BackupService client.
 func (c *Client) Backups() pb.BackupServiceClient { return pb.NewBackupServiceClient(c.conn) }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -36,9 +37,52 @@ type BackupChecker interface {
 type backupService struct {
 	pb.UnimplementedBackupServiceServer
 	*Server
+	memberListings chan struct{} // semaphore
 }
 
+// maxMemberListings limits the concurrent listings of callers who are not operators. Each runs restic,
+// whose key derivation takes about half a second and tens of MiB.
+const maxMemberListings = 4
+
 func checkRepositoryName(name string) error { return cairn.CheckName("repository", name) }
+
+// canUseAllBackups reports whether the caller has an operator's rights to backups.
+func (c *caller) canUseAllBackups() bool {
+	return checkUserMayCall(c.user, pb.BackupService_PlanBackups_FullMethodName) == nil
+}
+
+// checkRepositoryAccess returns an error unless the name is valid and the caller may use the repository.
+func (s *Server) checkRepositoryAccess(c *caller, name string) error {
+	if !c.canUseAllBackups() && (name == "" || name != s.cfg.MemberRepository) {
+		return fmt.Errorf("user %s: has role %s, but repository %s is not open to members and needs operator or higher: %w", c.user.Name, c.user.Role, quoteTruncated(name), cairn.ErrDenied)
+	}
+	return checkRepositoryName(name)
+}
+
+// GetMemberRepository returns the repository that is open to members.
+func (s *backupService) GetMemberRepository(context.Context, *pb.GetMemberRepositoryRequest) (*pb.GetMemberRepositoryResponse, error) {
+	return &pb.GetMemberRepositoryResponse{Repository: s.cfg.MemberRepository}, nil
+}
+
+// visibleBackups returns the backups of the caller's projects, using the local node's repository
+// configuration. The project is a tag in the repository, which only nodes write.
+func (s *backupService) visibleBackups(ctx context.Context, repository string) (all []*pb.Backup, warnings []string, err error) {
+	caller := callerOf(ctx)
+	if !caller.canUseAllBackups() {
+		select {
+		case s.memberListings <- struct{}{}:
+			defer func() { <-s.memberListings }()
+		case <-ctx.Done():
+			return nil, nil, wrapDeadlineAsTimeout(fmt.Errorf("repository %s: %w", repository, ctx.Err()))
+		}
+	}
+	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
+		all, warnings, err = checker.ListChecked(ctx, repository)
+	} else {
+		all, err = s.cfg.Backups.List(ctx, repository)
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(b *pb.Backup) bool { return !caller.canSee(cairn.ProjectID(b.GetProject())) }), warnings, err
+}
 
 // activeReplicaNode returns the node of the share's active replica. It fails if the share is not
 // available or the node is down.
@@ -55,23 +99,18 @@ func activeReplicaNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 
 // ListBackups returns the backups in a repository.
 func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
-	if err := checkRepositoryName(req.GetRepository()); err != nil {
+	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {
 		return nil, err
 	}
 	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	var all []*pb.Backup
-	response := &pb.ListBackupsResponse{}
-	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
-		all, response.Warnings, err = checker.ListChecked(ctx, req.GetRepository())
-	} else {
-		all, err = s.cfg.Backups.List(ctx, req.GetRepository())
-	}
+	all, warnings, err := s.visibleBackups(ctx, req.GetRepository())
 	if err != nil {
 		return nil, err
 	}
+	response := &pb.ListBackupsResponse{Warnings: warnings}
 	for _, b := range all {
 		if project == "" || b.GetProject() == string(project) {
 			response.Backups = append(response.Backups, b)
@@ -82,12 +121,13 @@ func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequ
 
 // DeleteBackup deletes a backup from a repository.
 func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
-	if err := checkRepositoryName(req.GetRepository()); err != nil {
+	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {
 		return nil, err
 	}
-	if req.GetMutation().GetDryRun() {
-		_, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
-		return &pb.DeleteBackupResponse{}, err
+	if isDryRun := req.GetMutation().GetDryRun(); isDryRun || !callerOf(ctx).canUseAllBackups() {
+		if _, err := s.findBackup(ctx, req.GetRepository(), req.GetId()); err != nil || isDryRun {
+			return &pb.DeleteBackupResponse{}, err
+		}
 	}
 	if err := s.cfg.Backups.Delete(ctx, req.GetRepository(), req.GetId()); err != nil {
 		return nil, err
@@ -99,6 +139,9 @@ func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRe
 // because they create the target share themselves. The share's name must end with
 // cairn.RestoreSuffix, so that a restore never overwrites a share that is in use.
 func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
+	if !callerOf(ctx).canUseAllBackups() {
+		return nil, fmt.Errorf("restore: the field share needs the role operator; name a new share: %w", cairn.ErrDenied)
+	}
 	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err

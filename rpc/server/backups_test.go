@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -124,5 +125,46 @@ func TestRestoreEnlargesFullShareWithinQuota(t *testing.T) {
 	c.mustApply(&fsm.SetQuota{Quota: cairn.Quota{Project: cairn.DefaultProject, Limits: limits}})
 	if tight, err := restore("tight", "c", false); err != nil || tight.GetShare().GetSize() != gib {
 		t.Errorf("with a tight quota: %v, %v", tight, err)
+	}
+}
+
+// listedBackups is a repository that can only be listed, and ignores deletions.
+type listedBackups struct {
+	Backups
+	all []*pb.Backup
+}
+
+func (l listedBackups) List(context.Context, string) ([]*pb.Backup, error) { return l.all, nil }
+func (listedBackups) Delete(context.Context, string, string) error         { return nil }
+
+func TestMembersUseOnlyTheirBackupsInOpenRepository(t *testing.T) {
+	c := newTestCluster(t, 1)
+	cfg := &c.nodeByName("n1").server.cfg
+	cfg.MemberRepository, cfg.Backups = "open", listedBackups{all: []*pb.Backup{
+		{Id: "own", Project: "web", Share: "docs", Size: gib}, {Id: "other", Project: "api", Share: "docs", Size: gib},
+	}}
+	api, ctx := c.newUserClient("ann", cairn.UserMember, "web", "n1").Backups(), t.Context()
+	if list, err := api.ListBackups(ctx, &pb.ListBackupsRequest{Repository: "open"}); err != nil || len(list.GetBackups()) != 1 || list.GetBackups()[0].GetId() != "own" {
+		t.Errorf("list: %v, %v", list, err)
+	}
+	for name, test := range map[string]struct {
+		repository, id string
+		want           error
+	}{
+		"own backup":        {"open", "own", nil},
+		"another project":   {"open", "other", cairn.ErrNotFound},
+		"closed repository": {"offsite", "own", cairn.ErrDenied},
+	} {
+		// The request describes every backup as the member's own.
+		described := &pb.Backup{Id: test.id, Project: "web", Share: "docs", Size: gib}
+		if _, err := api.RestoreBackup(ctx, &pb.RestoreBackupRequest{Repository: test.repository, Id: test.id, Backup: described, Name: "again", NoWait: true}); !errors.Is(err, test.want) {
+			t.Errorf("%s: restore: %v, want %v", name, err, test.want)
+		}
+		if _, err := api.DeleteBackup(ctx, &pb.DeleteBackupRequest{Repository: test.repository, Id: test.id}); !errors.Is(err, test.want) {
+			t.Errorf("%s: delete: %v, want %v", name, err, test.want)
+		}
+	}
+	if _, err := api.RestoreBackup(ctx, &pb.RestoreBackupRequest{Repository: "open", Id: "other", Share: "again"}); !errors.Is(err, cairn.ErrDenied) {
+		t.Errorf("restore as clients of earlier releases do: %v", err)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -27,7 +29,7 @@ var errNoBackupTasks = errors.New("the cluster does not support backup tasks yet
 
 // CreateBackup starts a backup of a share and, unless NoWait is set, waits for the result.
 func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRequest) (*pb.CreateBackupResponse, error) {
-	if err := checkRepositoryName(req.GetRepository()); err != nil {
+	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {
 		return nil, err
 	}
 	start := &fsm.StartBackup{Task: cairn.TaskID(newID()), Repository: req.GetRepository()}
@@ -42,7 +44,14 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 			if node, err = activeReplicaNode(v, share); err != nil {
 				return nil, err
 			}
-			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() {
+			if req.GetSnapshot() != "" {
+				snap, err := callerOf(ctx).findSnapshot(v, req.GetSnapshot(), string(share.ID), "")
+				if err != nil {
+					return nil, err
+				}
+				start.Snapshot = snap.ID
+			}
+			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() && start.Snapshot == "" {
 				return nil, errNoBackupTasks
 			}
 			return start, s.checkRepositoryConfigured(ctx, v, share, start.Repository)
@@ -70,7 +79,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	if b := task.Saved; b.ID != "" {
 		response.Backup = &pb.Backup{
 			Id: b.ID, Repository: task.Repository, Share: qualifiedShareName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
-			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored,
+			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored, Task: string(task.ID),
 		}
 	}
 	return response, nil
@@ -109,19 +118,26 @@ func (s *Server) waitForBackupOrRestore(ctx context.Context, out outcome, noWait
 	}
 }
 
-// RestoreBackup restores a backup into a new share.
+// RestoreBackup restores a backup into a new share, or overwrites a volume with it.
 func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
-	switch err := checkRepositoryName(req.GetRepository()); {
+	start := s.startRestore
+	switch err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); {
 	case err != nil:
 		return nil, err
-	case (req.GetName() == "") == (req.GetShare() == ""):
+	case req.GetOverwrite() != "" && req.GetName() == "" && req.GetShare() == "":
+		start = s.startOverwrite
+	case req.GetOverwrite() != "" || (req.GetName() == "") == (req.GetShare() == ""):
 		return nil, fmt.Errorf("restore: want either the name of a new share, or an existing share: %w", cairn.ErrInvalid)
 	case req.GetName() == "":
 		return s.restoreIntoShare(ctx, req)
 	}
-	out, err := s.startRestore(ctx, req)
+	out, err := start(ctx, req)
 	if err != nil {
 		return nil, err
+	}
+	if out.isDryRun && req.GetOverwrite() != "" {
+		share, err := lookUpSharePB(out.view, out.id)
+		return &pb.RestoreBackupResponse{Share: share}, err
 	}
 	if out.isDryRun {
 		out.cmd = &out.cmd.(*fsm.StartRestore).Create
@@ -141,11 +157,31 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	return response, err
 }
 
+// startOverwrite commits the task that restores a backup into an existing volume.
+func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBackupRequest) (outcome, error) {
+	from, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
+	if err != nil {
+		return outcome{}, err
+	}
+	if !strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/") {
+		return outcome{}, fmt.Errorf("backup %s: is of a file share, and can only be restored as a new one: %w", from.GetId(), cairn.ErrInvalid)
+	}
+	task := cairn.TaskID(newID())
+	command := func(id cairn.ShareID) fsm.Command {
+		return &fsm.OverwriteVolume{Share: id, Task: task, Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize()}
+	}
+	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetOverwrite(), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+		return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, req.GetRepository())
+	}, command)
+	return out, err
+}
+
 // startRestore commits a restore task and the new share to restore into. It tries the candidate
 // share sizes in order, until one fits the quota and pool capacity.
 func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
 	from := req.GetBackup()
-	if from == nil {
+	// Only the repository can tell whose backup it is, so the description of a member is not trusted.
+	if from == nil || !callerOf(ctx).canUseAllBackups() {
 		if from, err = s.findBackup(ctx, req.GetRepository(), req.GetId()); err != nil {
 			return out, err
 		}
@@ -153,7 +189,12 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", quoteTruncated(req.GetId()), quoteTruncated(from.GetId()), cairn.ErrInvalid)
 	}
 	size := cmp.Or(req.GetSize(), from.GetSize())
-	create := &pb.CreateShareRequest{Name: req.GetName(), Size: size, Type: cmp.Or(req.GetType(), from.GetType()), Protocol: cmp.Or(req.GetProtocol(), from.GetProtocol())}
+	create := proto.CloneOf(cmp.Or(req.GetAttributes(), &pb.CreateShareRequest{}))
+	if create.GetServiceAddress() != "" {
+		return out, fmt.Errorf("restore: cannot set a service address; set it afterwards: %w", cairn.ErrInvalid)
+	}
+	create.Name, create.Size, create.Format = req.GetName(), size, ""
+	create.Type, create.Protocol = cmp.Or(req.GetType(), from.GetType()), cmp.Or(req.GetProtocol(), from.GetProtocol())
 	sizes := []int64{size}
 	switch isVolume := strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/"); {
 	case isVolume && size < from.GetSize():
@@ -172,6 +213,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	if err != nil {
 		return out, err
 	}
+	c.Share.Bootable = req.GetBootable() && c.Share.Format == cairn.FormatBlock
 	start := &fsm.StartRestore{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId(), Size: size}
 	wrap := func(cmd fsm.Command) fsm.Command {
 		inner, _ := unwrapCreateCommand(cmd)
@@ -218,9 +260,9 @@ func restoreSizeCandidates(size, needed int64) []int64 {
 	return []int64{size, larger}
 }
 
-// findBackup looks up a backup, using the local node's repository configuration.
+// findBackup looks up a backup. It reports one that the caller may not see as not found.
 func (s *backupService) findBackup(ctx context.Context, repository, id string) (*pb.Backup, error) {
-	all, err := s.cfg.Backups.List(ctx, repository)
+	all, _, err := s.visibleBackups(ctx, repository)
 	if err != nil {
 		return nil, err
 	}

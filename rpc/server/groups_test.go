@@ -195,3 +195,29 @@ func (c *testCluster) promotionTargetNode(shares []string) cairn.NodeID {
 	}
 	return to
 }
+
+func TestNewMembersPreferPoolOfGroup(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient("n1"), t.Context()
+	if _, err := api.GroupTypes().CreateGroupType(ctx, &pb.CreateGroupTypeRequest{Type: &pb.GroupType{Name: "plain", ShareTypes: []string{cairn.DefaultType}}}); err != nil {
+		t.Fatal(err)
+	}
+	created, err := api.Groups().CreateGroup(ctx, &pb.CreateGroupRequest{Name: "shop", Type: "plain"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A pool has 100 GiB.
+	for _, member := range []struct {
+		name       string
+		isTogether bool
+	}{{"first", true}, {"second", true}, {"third", false}} {
+		response, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: member.name, Size: 40 * gib, Group: "shop"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		share, group := response.GetShare(), created.GetGroup()
+		if share.GetGroupId() != group.GetId() || (share.GetReplicas()[0].GetNode() == group.GetPool().GetNode()) != member.isTogether {
+			t.Errorf("%s: got %v in %v", member.name, share, group)
+		}
+	}
+}

@@ -119,12 +119,14 @@ var methods = map[string]methodPolicy{
 	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
-	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, leaderChange},
-	pb.BackupService_ListBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, localRead},
-	pb.BackupService_DeleteBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, localChange},
-	pb.BackupService_RestoreBackup_FullMethodName:   {cairn.UserOperator, scopeCluster, leaderChange},
-	pb.BackupService_PlanBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
-	pb.BackupService_ListBackupPlans_FullMethodName: {cairn.UserOperator, scopeCluster, localRead},
+	// Below the role operator, checkRepositoryAccess allows only the members' repository.
+	pb.BackupService_GetMemberRepository_FullMethodName: {cairn.UserReader, scopeProject, localRead},
+	pb.BackupService_CreateBackup_FullMethodName:        {cairn.UserMember, scopeProject, leaderChange},
+	pb.BackupService_ListBackups_FullMethodName:         {cairn.UserReader, scopeProject, localRead},
+	pb.BackupService_DeleteBackup_FullMethodName:        {cairn.UserMember, scopeProject, localChange},
+	pb.BackupService_RestoreBackup_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
+	pb.BackupService_PlanBackups_FullMethodName:         {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.BackupService_ListBackupPlans_FullMethodName:     {cairn.UserOperator, scopeCluster, localRead},
 
 	pb.AccessService_AllowAccess_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.AccessService_DenyAccess_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},

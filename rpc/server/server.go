@@ -199,6 +199,8 @@ type Storage struct {
 	ReadHistory func(context.Context, cairn.NodeID, *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error)
 	// Backups manages the backups in repositories outside the cluster.
 	Backups Backups
+	// MemberRepository names the repository in which members manage their own backups, or is "".
+	MemberRepository string
 }
 
 // Server implements the API. Create one with New; the zero value is not usable.
@@ -260,7 +262,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterSnapshotServiceServer(g, &snapshotService{Server: s})
 	pb.RegisterGroupServiceServer(g, &groupService{Server: s})
 	pb.RegisterGroupTypeServiceServer(g, &groupTypeService{Server: s})
-	pb.RegisterBackupServiceServer(g, &backupService{Server: s})
+	pb.RegisterBackupServiceServer(g, &backupService{Server: s, memberListings: make(chan struct{}, maxMemberListings)})
 	pb.RegisterAccessServiceServer(g, &accessService{Server: s})
 	pb.RegisterAnnotationServiceServer(g, &annotationService{Server: s})
 	pb.RegisterTaskServiceServer(g, &taskService{Server: s})

@@ -265,9 +265,12 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 			case share == nil && !task.Running():
 				return nil, fmt.Errorf("task %s (%s): has already ended as %s: %w", task.ID, task.Kind, task.State, cairn.ErrPrecondition)
 			}
-			// Only operators can start these tasks, so only operators may cancel them.
-			if task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskRebalance {
-				err = checkUserMayCall(caller.user, pb.BackupService_CreateBackup_FullMethodName)
+			// Only a caller who could have started the task may cancel it.
+			switch {
+			case task.Kind == cairn.TaskRebalance || task.Planned:
+				err = checkUserMayCall(caller.user, pb.BackupService_PlanBackups_FullMethodName)
+			case task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskRestore:
+				err = s.checkRepositoryAccess(caller, task.Repository)
 			}
 			return &fsm.StopTask{Share: task.Share, Task: task.ID}, err
 		},

@@ -52,7 +52,7 @@ func completeGroups(ctx context.Context, r *runner, _ []string) ([]string, error
 
 func (a *App) newGroupCmd() *cobra.Command {
 	return a.newParentCommand("group", "Groups of shares and volumes",
-		a.newGroupCreateCmd(), a.newGroupListCmd(), a.newGroupShowCmd(), a.newGroupAddCmd(), a.newGroupRemoveCmd(), a.newGroupSetCmd(), a.newGroupRenameCmd(), a.newGroupDeleteCmd(), a.newGroupPromoteCmd(), a.newGroupSnapshotCmd())
+		a.newGroupCreateCmd(), a.newGroupListCmd(), a.newGroupShowCmd(), a.newGroupAddCmd(), a.newGroupRemoveCmd(), a.newGroupSetCmd(), a.newGroupRenameCmd(), a.newGroupDeleteCmd(), a.newGroupPromoteCmd(), a.newGroupSnapshotCmd(), a.newGroupTypeCmd())
 }
 
 func (a *App) newGroupCreateCmd() *cobra.Command {
@@ -88,6 +88,8 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 	})
 	cmd.Flags().StringArrayVar(&in.Members, "member", nil, "`SHARE` to add, or volume/NAME; may be repeated")
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", "create new members from this snapshot, as `GROUP/SNAPSHOT`")
+	cmd.Flags().StringVar(&in.Type, "type", "", "group `TYPE`, which restricts the members")
+	cmd.Flags().StringVar(&in.Zone, "zone", "", "accept only members in this `ZONE`; needs --type")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	addDisplayNameFlag(cmd, &in.DisplayName)
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")

@@ -19,6 +19,21 @@ import (
 type BackupConfig struct {
 	Repository   string `toml:"repository"`
 	PasswordFile string `toml:"password_file"`
+	Members      bool   `toml:"members"`
+}
+
+// memberRepository returns the name of the repository that is open to members, or "".
+func (c *Config) memberRepository() (found string, _ error) {
+	for name, repository := range c.Backups {
+		if !repository.Members {
+			continue
+		}
+		if found != "" {
+			return "", fmt.Errorf("backup: members: is true for several repositories, but only one can be open to members: %w", cairn.ErrInvalid)
+		}
+		found = name
+	}
+	return found, nil
 }
 
 func (c *BackupConfig) validate(name string) error {

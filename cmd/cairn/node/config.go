@@ -189,6 +189,8 @@ func (c *Config) validate() []error {
 	results = append(results, wrapWithConfigKey("metrics.allow", err))
 	_, err = c.Gateway.waitTimeout()
 	results = append(results, wrapWithConfigKey("gateway.wait", err), wrapWithConfigKey("replication", c.Replication.validate()))
+	_, err = c.memberRepository()
+	results = append(results, err)
 	for _, name := range slices.Sorted(maps.Keys(c.Backups)) {
 		repository := c.Backups[name]
 		results = append(results, wrapWithConfigKey("backup."+name, repository.validate(name)))

@@ -189,6 +189,7 @@ func optionalSectionDocs() []section {
 		{header: "[backup.NAME]", description: "A restic repository outside the cluster. NAME is the value for `cairn backup create --to`.", keys: []key{
 			{name: "repository", example: `"sftp:backup@10.0.0.9:/srv/cairn"`, required: true, description: "An absolute path, `sftp:USER@HOST:/PATH` or `s3:https://HOST/BUCKET`."},
 			{name: "password_file", example: `"/etc/cairn/offsite.password"`, required: true, description: "File with the password of the repository. Only restic reads it."},
+			{name: "members", defaultValue: "false", description: "Let members create, list, restore and delete the backups of their projects in this repository. Set it for one repository, on every node."},
 		}},
 		{header: "[webhook.NAME]", description: "A URL to which this node posts events. NAME identifies it in the log. One node is enough for all events of the cluster.", keys: []key{
 			{name: "url", format: "a URL in quotes", example: `"https://hooks.example.com/cairn"`, required: true, description: "URL that receives the events."},

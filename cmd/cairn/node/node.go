@@ -257,6 +257,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history}
 	storage := disks.ClusterWideStorage(n.member, self)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
+	storage.MemberRepository, _ = n.config.memberRepository() // The configuration is valid.
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,

@@ -38,6 +38,7 @@ func New(host rest.Host) *rest.Service {
 			groupTypeRoutes(),
 			groupRoutes(),
 			groupSnapshotRoutes(),
+			backupRoutes(),
 		),
 	}
 }

@@ -81,7 +81,7 @@ func createVolume(r *rest.Request) (rest.Response, error) {
 	case body.ImageRef != "" || body.ImageID != "":
 		err = rest.BadRequest("imageRef: volumes cannot be created from images")
 	case body.BackupID != "":
-		err = rest.BadRequest("backup_id: volumes cannot be created from backups")
+		volume, err = createVolumeFromBackup(r, body.BackupID, t, request)
 	case request.GetSize() == 0 && body.SnapshotID == "" && body.VolumeID == "":
 		err = rest.BadRequest("size: is required for a volume without a source")
 	default:
@@ -105,8 +105,10 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 		// Nova's connectors support iSCSI, but not NBD.
 		PreferredProtocol: string(cairn.ProtocolISCSI),
 	}
-	if request.GetGroup() != "" && !resource.IsID(request.GetGroup()) {
-		return nil, nil, rest.NotFound("group %.60q: %w", request.GetGroup(), cairn.ErrNotFound)
+	if request.GetGroup() != "" {
+		if _, err := groups.Get(r, request.GetGroup()); err != nil {
+			return nil, nil, err
+		}
 	}
 	if body.Size != nil {
 		if request.Size, err = resource.Bytes(*body.Size); err != nil {

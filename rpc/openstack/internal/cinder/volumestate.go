@@ -116,6 +116,8 @@ func (v volumeState) realStatus() string {
 		return "attaching"
 	case len(v.attachments) > 0:
 		return "reserved"
+	case v.GetTask().GetKind() == string(cairn.TaskRestore) && v.GetTask().GetState() == string(cairn.TaskFailed):
+		return "error_restoring"
 	case isOffered(v.Share):
 		return "awaiting-transfer"
 	}

@@ -157,6 +157,10 @@ func createGroup(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
 	}
+	for _, m := range response.GetGroup().GetMembers() {
+		// The group exists, so report success. Without the mark, the share shows its source as snapshot_id.
+		_, _ = r.Annotations.Annotate(r.Context(), &pb.AnnotateRequest{Id: m.GetShare(), Set: map[string]string{resource.SourceGroupSnapshotKey: body.SourceSnapshot}})
+	}
 	return rest.Reply(http.StatusAccepted, "share_group", newGroupView(r, response.GetGroup()))
 }
 

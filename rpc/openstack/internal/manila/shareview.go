@@ -65,6 +65,9 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		TaskState: rest.Nullable(shareTaskState(s)), AccessStatus: shareAccessStatus(r, s), Replication: rest.Nullable(specs["replication_type"]),
 		HasReplicas: shareHasReplicas(s), User: rest.Nullable(s.GetCreator()), Group: rest.Nullable(s.GetGroupId()), Progress: shareProgress(s.GetStatus()),
 	}
+	if s.GetAnnotations()[resource.SourceGroupSnapshotKey] != "" {
+		v.GroupSnapshot, v.Snapshot = v.Snapshot, ""
+	}
 	if r.Version >= 6 {
 		v.Type = s.GetTypeId()
 	}

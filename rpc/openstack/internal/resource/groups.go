@@ -11,7 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// SourceGroupSnapshotKey is the annotation with the ID of the snapshot that a group was created from.
+// SourceGroupSnapshotKey is the annotation with the ID of the group snapshot that a group or its
+// member was created from.
 const SourceGroupSnapshotKey = "openstack/source-group-snapshot"
 
 // Groups is the groups that the API of one format shows: those whose type has the format, and those

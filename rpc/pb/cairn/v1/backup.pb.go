@@ -48,7 +48,9 @@ type Backup struct {
 	// files need, or 0 if that was not recorded.
 	Bytes int64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Bytes that were new to the repository. Set only for a backup that was just created.
-	Stored        int64 `protobuf:"varint,12,opt,name=stored,proto3" json:"stored,omitempty"`
+	Stored int64 `protobuf:"varint,12,opt,name=stored,proto3" json:"stored,omitempty"`
+	// ID of the task that created the backup, or empty. It outlives the record of the task.
+	Task          string `protobuf:"bytes,13,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -167,6 +169,13 @@ func (x *Backup) GetStored() int64 {
 	return 0
 }
 
+func (x *Backup) GetTask() string {
+	if x != nil {
+		return x.Task
+	}
+	return ""
+}
+
 // CreateBackupRequest names a share and a repository.
 type CreateBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -179,7 +188,9 @@ type CreateBackupRequest struct {
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,4,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Return when the task has started.
-	NoWait        bool `protobuf:"varint,5,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	NoWait bool `protobuf:"varint,5,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	// ID or name of a snapshot of the volume, to back up instead of its current contents.
+	Snapshot      string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -247,6 +258,13 @@ func (x *CreateBackupRequest) GetNoWait() bool {
 		return x.NoWait
 	}
 	return false
+}
+
+func (x *CreateBackupRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
 }
 
 // CreateBackupResponse holds the backup.
@@ -540,10 +558,18 @@ type RestoreBackupRequest struct {
 	// Protocol; empty means the protocol in the backup.
 	Protocol string `protobuf:"bytes,9,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// The backup as ListBackups returned it. Without it, the leader needs the repository to look it
-	// up.
+	// up. It is ignored unless the caller is an operator.
 	Backup *Backup `protobuf:"bytes,10,opt,name=backup,proto3" json:"backup,omitempty"`
 	// Return when the task has started.
-	NoWait        bool `protobuf:"varint,11,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	NoWait bool `protobuf:"varint,11,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	// Further attributes of the new share, such as its metadata, zone and group. The name, project,
+	// size, type and protocol in it are ignored.
+	Attributes *CreateShareRequest `protobuf:"bytes,12,opt,name=attributes,proto3" json:"attributes,omitempty"`
+	// Instead of name: ID or name of a volume whose data is replaced. It must be detached and have one
+	// replica. If the task fails, the volume remains with partial data.
+	Overwrite string `protobuf:"bytes,13,opt,name=overwrite,proto3" json:"overwrite,omitempty"`
+	// Whether the new volume is bootable.
+	Bootable      bool `protobuf:"varint,14,opt,name=bootable,proto3" json:"bootable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -655,14 +681,35 @@ func (x *RestoreBackupRequest) GetNoWait() bool {
 	return false
 }
 
+func (x *RestoreBackupRequest) GetAttributes() *CreateShareRequest {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
+func (x *RestoreBackupRequest) GetOverwrite() string {
+	if x != nil {
+		return x.Overwrite
+	}
+	return ""
+}
+
+func (x *RestoreBackupRequest) GetBootable() bool {
+	if x != nil {
+		return x.Bootable
+	}
+	return false
+}
+
 // RestoreBackupResponse holds the new share.
 type RestoreBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Ways in which the restored data may differ from the original, one line each.
 	Warnings []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// The share; absent if the request has no name.
+	// The share; absent if the request has the field share.
 	Share *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// The restore; absent if the request has no name.
+	// The restore; absent if the request has the field share.
 	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1040,11 +1087,94 @@ func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
 	return nil
 }
 
+// GetMemberRepositoryRequest has no fields.
+type GetMemberRepositoryRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMemberRepositoryRequest) Reset() {
+	*x = GetMemberRepositoryRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMemberRepositoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMemberRepositoryRequest) ProtoMessage() {}
+
+func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
+func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+}
+
+// GetMemberRepositoryResponse names the repository.
+type GetMemberRepositoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the repository; empty if none is open to members.
+	Repository    string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMemberRepositoryResponse) Reset() {
+	*x = GetMemberRepositoryResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMemberRepositoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMemberRepositoryResponse) ProtoMessage() {}
+
+func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
+func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *GetMemberRepositoryResponse) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
 var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xa8\x02\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xbc\x02\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -1061,7 +1191,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x04host\x18\n" +
 	" \x01(\tR\x04host\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06stored\x18\f \x01(\x03R\x06stored\"\xae\x01\n" +
+	"\x06stored\x18\f \x01(\x03R\x06stored\x12\x12\n" +
+	"\x04task\x18\r \x01(\tR\x04task\"\xca\x01\n" +
 	"\x13CreateBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1e\n" +
@@ -1069,7 +1200,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x18\x03 \x01(\tR\n" +
 	"repository\x12.\n" +
 	"\bmutation\x18\x04 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x17\n" +
-	"\ano_wait\x18\x05 \x01(\bR\x06noWait\"d\n" +
+	"\ano_wait\x18\x05 \x01(\bR\x06noWait\x12\x1a\n" +
+	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\"d\n" +
 	"\x14CreateBackupResponse\x12(\n" +
 	"\x06backup\x18\x01 \x01(\v2\x10.cairn.v1.BackupR\x06backup\x12\"\n" +
 	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"N\n" +
@@ -1087,7 +1219,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12.\n" +
 	"\bmutation\x18\x03 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x16\n" +
-	"\x14DeleteBackupResponse\"\xc1\x02\n" +
+	"\x14DeleteBackupResponse\"\xb9\x03\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
@@ -1102,7 +1234,12 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\bprotocol\x18\t \x01(\tR\bprotocol\x12(\n" +
 	"\x06backup\x18\n" +
 	" \x01(\v2\x10.cairn.v1.BackupR\x06backup\x12\x17\n" +
-	"\ano_wait\x18\v \x01(\bR\x06noWait\"~\n" +
+	"\ano_wait\x18\v \x01(\bR\x06noWait\x12<\n" +
+	"\n" +
+	"attributes\x18\f \x01(\v2\x1c.cairn.v1.CreateShareRequestR\n" +
+	"attributes\x12\x1c\n" +
+	"\toverwrite\x18\r \x01(\tR\toverwrite\x12\x1a\n" +
+	"\bbootable\x18\x0e \x01(\bR\bbootable\"~\n" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
@@ -1131,14 +1268,20 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"E\n" +
 	"\x17ListBackupPlansResponse\x12*\n" +
-	"\x05plans\x18\x01 \x03(\v2\x14.cairn.v1.BackupPlanR\x05plans2\xef\x03\n" +
+	"\x05plans\x18\x01 \x03(\v2\x14.cairn.v1.BackupPlanR\x05plans\"\x1c\n" +
+	"\x1aGetMemberRepositoryRequest\"=\n" +
+	"\x1bGetMemberRepositoryResponse\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository2\xd3\x04\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
 	"\fDeleteBackup\x12\x1d.cairn.v1.DeleteBackupRequest\x1a\x1e.cairn.v1.DeleteBackupResponse\x12P\n" +
 	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12J\n" +
 	"\vPlanBackups\x12\x1c.cairn.v1.PlanBackupsRequest\x1a\x1d.cairn.v1.PlanBackupsResponse\x12V\n" +
-	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponse\x12b\n" +
+	"\x13GetMemberRepository\x12$.cairn.v1.GetMemberRepositoryRequest\x1a%.cairn.v1.GetMemberRepositoryResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_backup_proto_rawDescOnce sync.Once
@@ -1152,58 +1295,64 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_cairn_v1_backup_proto_goTypes = []any{
-	(*Backup)(nil),                  // 0: cairn.v1.Backup
-	(*CreateBackupRequest)(nil),     // 1: cairn.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),    // 2: cairn.v1.CreateBackupResponse
-	(*ListBackupsRequest)(nil),      // 3: cairn.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),     // 4: cairn.v1.ListBackupsResponse
-	(*DeleteBackupRequest)(nil),     // 5: cairn.v1.DeleteBackupRequest
-	(*DeleteBackupResponse)(nil),    // 6: cairn.v1.DeleteBackupResponse
-	(*RestoreBackupRequest)(nil),    // 7: cairn.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),   // 8: cairn.v1.RestoreBackupResponse
-	(*BackupPlan)(nil),              // 9: cairn.v1.BackupPlan
-	(*PlanBackupsRequest)(nil),      // 10: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),     // 11: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),  // 12: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil), // 13: cairn.v1.ListBackupPlansResponse
-	(*Mutation)(nil),                // 14: cairn.v1.Mutation
-	(*Task)(nil),                    // 15: cairn.v1.Task
-	(*Share)(nil),                   // 16: cairn.v1.Share
-	(*Read)(nil),                    // 17: cairn.v1.Read
+	(*Backup)(nil),                      // 0: cairn.v1.Backup
+	(*CreateBackupRequest)(nil),         // 1: cairn.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),        // 2: cairn.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),          // 3: cairn.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),         // 4: cairn.v1.ListBackupsResponse
+	(*DeleteBackupRequest)(nil),         // 5: cairn.v1.DeleteBackupRequest
+	(*DeleteBackupResponse)(nil),        // 6: cairn.v1.DeleteBackupResponse
+	(*RestoreBackupRequest)(nil),        // 7: cairn.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),       // 8: cairn.v1.RestoreBackupResponse
+	(*BackupPlan)(nil),                  // 9: cairn.v1.BackupPlan
+	(*PlanBackupsRequest)(nil),          // 10: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 11: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 12: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 13: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 14: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 15: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 16: cairn.v1.Mutation
+	(*Task)(nil),                        // 17: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 18: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 19: cairn.v1.Share
+	(*Read)(nil),                        // 20: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	14, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	16, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 1: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	15, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	17, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
 	0,  // 3: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	14, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	16, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	16, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 6: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	16, // 7: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	15, // 8: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	14, // 9: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 10: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	17, // 11: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	9,  // 12: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	1,  // 13: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	3,  // 14: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	5,  // 15: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	7,  // 16: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	10, // 17: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	12, // 18: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	2,  // 19: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	4,  // 20: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	6,  // 21: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	8,  // 22: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	11, // 23: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	13, // 24: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	18, // 7: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	19, // 8: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	17, // 9: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	16, // 10: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 11: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	20, // 12: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	9,  // 13: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	1,  // 14: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	3,  // 15: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	5,  // 16: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	7,  // 17: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	10, // 18: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	12, // 19: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	14, // 20: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	2,  // 21: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	4,  // 22: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	6,  // 23: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	8,  // 24: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	11, // 25: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	13, // 26: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	15, // 27: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	21, // [21:28] is the sub-list for method output_type
+	14, // [14:21] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1219,7 +1368,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

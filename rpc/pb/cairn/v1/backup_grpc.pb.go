@@ -19,12 +19,13 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	BackupService_CreateBackup_FullMethodName    = "/cairn.v1.BackupService/CreateBackup"
-	BackupService_ListBackups_FullMethodName     = "/cairn.v1.BackupService/ListBackups"
-	BackupService_DeleteBackup_FullMethodName    = "/cairn.v1.BackupService/DeleteBackup"
-	BackupService_RestoreBackup_FullMethodName   = "/cairn.v1.BackupService/RestoreBackup"
-	BackupService_PlanBackups_FullMethodName     = "/cairn.v1.BackupService/PlanBackups"
-	BackupService_ListBackupPlans_FullMethodName = "/cairn.v1.BackupService/ListBackupPlans"
+	BackupService_CreateBackup_FullMethodName        = "/cairn.v1.BackupService/CreateBackup"
+	BackupService_ListBackups_FullMethodName         = "/cairn.v1.BackupService/ListBackups"
+	BackupService_DeleteBackup_FullMethodName        = "/cairn.v1.BackupService/DeleteBackup"
+	BackupService_RestoreBackup_FullMethodName       = "/cairn.v1.BackupService/RestoreBackup"
+	BackupService_PlanBackups_FullMethodName         = "/cairn.v1.BackupService/PlanBackups"
+	BackupService_ListBackupPlans_FullMethodName     = "/cairn.v1.BackupService/ListBackupPlans"
+	BackupService_GetMemberRepository_FullMethodName = "/cairn.v1.BackupService/GetMemberRepository"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -32,7 +33,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // BackupService stores backups of shares and volumes outside the cluster, in restic repositories
-// that are configured on the nodes.
+// that are configured on the nodes. Callers below the role operator can use only the repository
+// that is open to members, and only the backups of their projects.
 type BackupServiceClient interface {
 	// CreateBackup backs up the current contents of a share, from the node that serves it. It returns
 	// when the backup is complete, unless no_wait is set. The backup continues if the caller
@@ -49,6 +51,9 @@ type BackupServiceClient interface {
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have one.
 	ListBackupPlans(ctx context.Context, in *ListBackupPlansRequest, opts ...grpc.CallOption) (*ListBackupPlansResponse, error)
+	// GetMemberRepository returns the repository that is open to members on the node that handles the
+	// call.
+	GetMemberRepository(ctx context.Context, in *GetMemberRepositoryRequest, opts ...grpc.CallOption) (*GetMemberRepositoryResponse, error)
 }
 
 type backupServiceClient struct {
@@ -119,12 +124,23 @@ func (c *backupServiceClient) ListBackupPlans(ctx context.Context, in *ListBacku
 	return out, nil
 }
 
+func (c *backupServiceClient) GetMemberRepository(ctx context.Context, in *GetMemberRepositoryRequest, opts ...grpc.CallOption) (*GetMemberRepositoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetMemberRepositoryResponse)
+	err := c.cc.Invoke(ctx, BackupService_GetMemberRepository_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
 //
 // BackupService stores backups of shares and volumes outside the cluster, in restic repositories
-// that are configured on the nodes.
+// that are configured on the nodes. Callers below the role operator can use only the repository
+// that is open to members, and only the backups of their projects.
 type BackupServiceServer interface {
 	// CreateBackup backs up the current contents of a share, from the node that serves it. It returns
 	// when the backup is complete, unless no_wait is set. The backup continues if the caller
@@ -141,6 +157,9 @@ type BackupServiceServer interface {
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have one.
 	ListBackupPlans(context.Context, *ListBackupPlansRequest) (*ListBackupPlansResponse, error)
+	// GetMemberRepository returns the repository that is open to members on the node that handles the
+	// call.
+	GetMemberRepository(context.Context, *GetMemberRepositoryRequest) (*GetMemberRepositoryResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -168,6 +187,9 @@ func (UnimplementedBackupServiceServer) PlanBackups(context.Context, *PlanBackup
 }
 func (UnimplementedBackupServiceServer) ListBackupPlans(context.Context, *ListBackupPlansRequest) (*ListBackupPlansResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListBackupPlans not implemented")
+}
+func (UnimplementedBackupServiceServer) GetMemberRepository(context.Context, *GetMemberRepositoryRequest) (*GetMemberRepositoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetMemberRepository not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -298,6 +320,24 @@ func _BackupService_ListBackupPlans_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_GetMemberRepository_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetMemberRepositoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).GetMemberRepository(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_GetMemberRepository_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).GetMemberRepository(ctx, req.(*GetMemberRepositoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -328,6 +368,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListBackupPlans",
 			Handler:    _BackupService_ListBackupPlans_Handler,
+		},
+		{
+			MethodName: "GetMemberRepository",
+			Handler:    _BackupService_GetMemberRepository_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
