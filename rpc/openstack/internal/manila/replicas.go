@@ -132,8 +132,9 @@ func findSharesOfReplicas(r *rest.Request) ([]*pb.Share, error) {
 	if id == "" {
 		return resource.ListShares(r, &pb.ListSharesRequest{Project: resource.VisibleProjects(r), Format: string(cairn.FormatFiles)})
 	}
+	// A filter by another project's public share selects nothing.
 	share, err := findOwnShare(r, id)
-	if rest.StatusOf(err) == http.StatusNotFound {
+	if status := rest.StatusOf(err); status == http.StatusNotFound || status == http.StatusForbidden {
 		return nil, nil
 	}
 	return []*pb.Share{share}, err

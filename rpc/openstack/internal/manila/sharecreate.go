@@ -47,7 +47,7 @@ type shareCreation struct {
 
 func createShare(r *rest.Request) (rest.Response, error) {
 	var c shareCreation
-	if err := decodeShare(r, &c); err != nil {
+	if err := decodeEntity(r, "share", &c); err != nil {
 		return rest.Response{}, err
 	}
 	request := c.request(r)

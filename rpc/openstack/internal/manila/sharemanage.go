@@ -52,7 +52,7 @@ func (a *shareAdoption) objectName() string {
 
 func manageShare(r *rest.Request) (rest.Response, error) {
 	var a shareAdoption
-	if err := decodeShare(r, &a); err != nil {
+	if err := decodeEntity(r, "share", &a); err != nil {
 		return rest.Response{}, err
 	}
 	name := a.objectName()

@@ -126,25 +126,13 @@ func showShare(r *rest.Request) (rest.Response, error) {
 	return respondWithShare(r, s, err)
 }
 
-// decodeShare parses the body {"share": {...}}. Manila reports any other body with the status 422.
-func decodeShare(r *rest.Request, into any) error {
-	var body map[string]any
-	if err := r.Decode(&body); err != nil {
-		return err
-	}
-	if _, ok := body["share"].(map[string]any); !ok {
-		return rest.Errorf(http.StatusUnprocessableEntity, `body: want an object with the key "share"`)
-	}
-	return r.DecodeKey("share", into)
-}
-
 func updateShare(r *rest.Request) (rest.Response, error) {
 	var body struct {
 		Name        rest.Optional[string] `json:"display_name"`
 		Description rest.Optional[string] `json:"display_description"`
 		Public      *rest.Bool            `json:"is_public"`
 	}
-	if err := decodeShare(r, &body); err != nil {
+	if err := decodeEntity(r, "share", &body); err != nil {
 		return rest.Response{}, err
 	}
 	s, err := findShare(r, r.Param("share"))

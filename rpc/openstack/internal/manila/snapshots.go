@@ -157,12 +157,12 @@ type snapshotBody struct {
 
 // decodeSnapshotBody returns the body, with Name and Description set from either of their keys.
 func decodeSnapshotBody(r *rest.Request) (body snapshotBody, _ error) {
-	err := r.DecodeKey("snapshot", &body)
+	err := decodeEntity(r, "snapshot", &body)
 	if err == nil && body.ShareID == "" {
-		err = rest.BadRequest("snapshot.share_id: is missing")
+		err = rest.Errorf(http.StatusUnprocessableEntity, "snapshot.share_id: is missing")
 	}
 	if err != nil {
-		return body, rest.Remap(err, http.StatusBadRequest, http.StatusUnprocessableEntity)
+		return body, err
 	}
 	body.Name, body.Description = cmp.Or(body.Name, body.DisplayName), cmp.Or(body.Description, body.DisplayDescription)
 	if r.Version < 73 {
