@@ -122,3 +122,16 @@ func TestVolumeDefaultsToISCSIAndReportsRateLimits(t *testing.T) {
 		t.Errorf("the host receives %v, %v; want %v", list, err, want)
 	}
 }
+
+func TestCreateUsesPreferredProtocolIfServed(t *testing.T) {
+	c := newTestCluster(t, 1)
+	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
+	for _, want := range []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolISCSI} {
+		pool.Protocols = append(pool.Protocols, want)
+		c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+		request := &pb.CreateShareRequest{Name: string(want), Size: gib, Format: "block", PreferredProtocol: "iscsi"}
+		if response, err := c.adminClient("n1").Shares().CreateShare(t.Context(), request); err != nil || response.GetShare().GetProtocol() != string(want) {
+			t.Errorf("pool serves %v: got %v, %v; want %s", pool.Protocols, response, err, want)
+		}
+	}
+}

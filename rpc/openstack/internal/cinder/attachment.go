@@ -15,7 +15,7 @@ import (
 )
 
 // Cinder attaches a volume to an instance, and Cairn to a host. Each of Cinder's attachments is
-// therefore a document that the volume owns, and the instances on one host share Cairn's attachment.
+// therefore a document that the volume owns, and the instances on a host share Cairn's attachment.
 // Only Cairn's attachment grants access, and Cairn alone decides which hosts may have one.
 //
 // A document names its host before that host gets access, and is deleted only after the host has
@@ -109,6 +109,9 @@ func (v volumeState) reserve(r *rest.Request, record attachmentRecord) (attachme
 	}
 	if err := v.checkStatus("attaching it", "available", "reserved", "attaching", "in-use"); err != nil {
 		return attachment{}, err
+	}
+	if len(v.attachments) == 0 && v.isBoundToNode() && v.GetMove().GetState() == string(cairn.TaskRunning) {
+		return attachment{}, rest.BadRequest("volume %s: is migrating, and its address will change; attach it afterwards", v.GetId())
 	}
 	d := &pb.Document{Owner: v.GetId(), Project: v.GetProject()}
 	if len(v.attachments) == 0 && !isMultiattach(t) {
@@ -306,7 +309,7 @@ func (a *attachment) releaseHost(r *rest.Request) error {
 }
 
 // pollVolume calls step with the current state of a volume until step fails or reports nothing
-// pending. After a timeout, it returns what is still pending. No single task can be awaited instead,
+// pending. After a timeout, it returns what is still pending. It cannot await a task instead,
 // because concurrent requests for one host share their outcome.
 func pollVolume(r *rest.Request, id string, step func(volumeState) (pending, err error)) error {
 	const timeout, minDelay, maxDelay = 20 * time.Second, 10 * time.Millisecond, 250 * time.Millisecond

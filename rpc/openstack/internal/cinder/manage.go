@@ -26,9 +26,13 @@ func manageRoutes() []rest.Route {
 		{"/os-volume-manage", 0, cairn.KindVolume, manageVolume}, {"/manageable_volumes", 8, cairn.KindVolume, manageVolume},
 		{"/os-snapshot-manage", 0, cairn.KindSnapshot, manageSnapshot}, {"/manageable_snapshots", 8, cairn.KindSnapshot, manageSnapshot},
 	} {
+		summary := []string{"reference", "size", "safe_to_manage"}
+		if family.kind == cairn.KindSnapshot {
+			summary = append(summary, "source_reference")
+		}
 		routes = append(routes, []rest.Route{
 			{Pattern: "POST " + family.path, Since: family.since, Admin: true, Handle: family.manage},
-			{Pattern: "GET " + family.path, Since: family.since, Admin: true, Handle: listManageable(family.kind, "reference", "size", "safe_to_manage", "source_reference")},
+			{Pattern: "GET " + family.path, Since: family.since, Admin: true, Handle: listManageable(family.kind, summary...)},
 			{Pattern: "GET " + family.path + "/detail", Since: family.since, Admin: true, Handle: listManageable(family.kind)},
 		}...)
 	}
@@ -200,7 +204,8 @@ func listManageable(kind cairn.Kind, summary ...string) rest.Handler {
 				if err != nil {
 					return rest.Response{}, err
 				}
-				view.Source = &manageReference{Name: "volume-" + response.GetShare().GetId()}
+				// A managed snapshot gets the size of its volume.
+				view.Source, view.Size = &manageReference{Name: "volume-" + response.GetShare().GetId()}, resource.GiB(response.GetShare().GetSize())
 			}
 			views = append(views, view)
 		}

@@ -78,11 +78,18 @@ func retypeVolume(r *rest.Request, v volumeState) error {
 	if t.GetName() == v.GetType() {
 		return rest.BadRequest("volume %s: already has the type %.60q", v.GetId(), body.Type)
 	}
-	response, err := r.Shares.RetypeShare(r.Context(), &pb.RetypeShareRequest{Share: v.GetId(), Type: t.GetName(), Stay: body.Policy != "on-demand"})
+	stay := body.Policy != "on-demand" || len(v.attachments) > 0 && v.isBoundToNode()
+	response, err := r.Shares.RetypeShare(r.Context(), &pb.RetypeShareRequest{Share: v.GetId(), Type: t.GetName(), Stay: stay})
 	if err != nil || response.GetPool() == "" {
 		return err
 	}
 	return v.displayDuringMove(r, response.GetShare(), "retyping")
+}
+
+// isBoundToNode reports whether hosts lose the volume when it moves to another node. Nothing tells
+// Nova the new address.
+func (v volumeState) isBoundToNode() bool {
+	return v.GetProtocol() == string(cairn.ProtocolISCSI) && v.GetServiceAddress() == ""
 }
 
 // displayDuringMove displays a status until the move that has just started ends.
@@ -105,6 +112,9 @@ func migrateVolume(r *rest.Request, v volumeState) error {
 	node, pool, err := parseVolumeHost(body.Host)
 	if err = firstError(err, v.checkStatus("migrating it", "available", "in-use")); err != nil {
 		return err
+	}
+	if len(v.attachments) > 0 && v.isBoundToNode() && node != v.GetReplicas()[0].GetNode() {
+		return rest.BadRequest("volume %s: its hosts could not follow it to another node; detach it, or give it a service address", v.GetId())
 	}
 	response, err := r.Shares.MoveShare(r.Context(), &pb.MoveShareRequest{Share: v.GetId(), Pool: node + "/" + pool})
 	if err != nil || !body.Lock {
