@@ -2,6 +2,7 @@ package manila
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"slices"
 	"strconv"
@@ -217,12 +218,25 @@ func createReplica(r *rest.Request) (rest.Response, error) {
 	}
 	var response *pb.AddReplicaResponse
 	if request.Zone, err = resource.FindZone(r, body.AvailabilityZone); err == nil {
-		response, err = r.Replicas.AddReplica(r.Context(), request)
+		response, err = addReplica(r, request)
 	}
 	if err != nil {
 		return rest.Response{}, rest.Remap(rest.Remap(err, http.StatusNotFound, http.StatusBadRequest), http.StatusConflict, http.StatusBadRequest)
 	}
 	return rest.Reply(http.StatusAccepted, "share_replica", newReplicaView(share, response.GetReplica()))
+}
+
+// addReplica reports an exceeded quota before a full zone, as Manila does. Cairn checks the quota
+// only for a replica that it has placed.
+func addReplica(r *rest.Request, request *pb.AddReplicaRequest) (*pb.AddReplicaResponse, error) {
+	response, err := r.Replicas.AddReplica(r.Context(), request)
+	if resource.IsPlacementError(err) {
+		anywhere := &pb.AddReplicaRequest{Mutation: &pb.Mutation{DryRun: true}, Share: request.GetShare()}
+		if _, err := r.Replicas.AddReplica(r.Context(), anywhere); errors.Is(err, cairn.ErrQuota) {
+			return nil, err
+		}
+	}
+	return response, err
 }
 
 func deleteReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
