@@ -189,3 +189,12 @@ func showLimits(r *rest.Request) (rest.Response, error) {
 	}
 	return rest.OK("limits", rest.Object{"rate": []any{}, "absolute": absolute})
 }
+
+// quotaErrorOfResize reports exceeded gigabytes as 403, as Manila does. Other quotas remain 413.
+func quotaErrorOfResize(err error) error {
+	_, args := cairn.CauseOf(err)
+	if limit := cairn.QuotaResource(args["limit"]); limit == cairn.QuotaReplicaSize || limit == cairn.QuotaMaxShareSize {
+		return err
+	}
+	return rest.Remap(err, http.StatusRequestEntityTooLarge, http.StatusForbidden)
+}

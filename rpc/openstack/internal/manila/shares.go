@@ -285,7 +285,7 @@ func resizeShare(r *rest.Request, shrink bool) error {
 	if errors.Is(err, cairn.ErrCapacity) {
 		err = cmp.Or(resource.CheckQuota(r, s, size), err)
 	}
-	return rest.Remap(err, http.StatusRequestEntityTooLarge, http.StatusForbidden)
+	return quotaErrorOfResize(err)
 }
 
 // decodeShareStatus parses the action reset_status of a share or share instance.
