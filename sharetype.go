@@ -2,10 +2,10 @@ package cairn
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strconv"
-
-	"github.com/google/uuid"
 )
 
 // ShareType is a named class of shares, defined by a set of extra specs. A support flag that is
@@ -54,7 +54,9 @@ func (t *ShareType) ID() TypeID {
 	if t.StoredID != "" {
 		return t.StoredID
 	}
-	return TypeID(uuid.NewSHA1(uuid.NameSpaceOID, strconv.AppendInt([]byte("type/"+t.Name+"/"), t.CreatedAt, 10)).String())
+	sum := sha256.Sum256(strconv.AppendInt([]byte("type/"+t.Name+"/"), t.CreatedAt, 10))
+	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // a UUID of version 8 (RFC 9562)
+	return TypeID(fmt.Sprintf("%x-%x-%x-%x-%x", sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16]))
 }
 
 // Label returns the display name, or the name if there is none. It is unique within a format.

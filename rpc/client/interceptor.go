@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // interceptor holds the gRPC client interceptors. They add the default project and idempotency
@@ -127,6 +128,14 @@ func (c interceptor) setDefaultProject(message protoreflect.Message) {
 	fields := message.Descriptor().Fields()
 	if id := fields.ByName("id"); c.project == "" || id != nil && message.Get(id).String() != "" {
 		return
+	}
+	switch request := message.Interface().(type) {
+	case *pb.UpdateProjectRequest, *pb.DeleteProjectRequest:
+		return // A forgotten name must not disable or delete the configured project.
+	case *pb.SetLimitsRequest:
+		if request.GetDefaults() {
+			return
+		}
 	}
 	setIfEmpty(message, "project", c.project)
 	// In access rule requests, the target field is a message with its own project. In schedule

@@ -7,6 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // withDefaultTokenAndProject finds fields by name, so it must handle every request type of the API,
@@ -16,6 +18,9 @@ func TestDefaultProjectOnEveryRequestType(t *testing.T) {
 	protoregistry.GlobalTypes.RangeMessages(func(typ protoreflect.MessageType) bool {
 		if typ.Descriptor().ParentFile().Package() != "cairn.v1" || !strings.HasSuffix(string(typ.Descriptor().Name()), "Request") {
 			return true
+		}
+		if strings.HasSuffix(string(typ.Descriptor().Name()), "ProjectRequest") {
+			return true // see TestDefaultProjectIsNeverChangedByAccident
 		}
 		fields := typ.Descriptor().Fields()
 		for i := range fields.Len() {
@@ -36,5 +41,14 @@ func TestDefaultProjectOnEveryRequestType(t *testing.T) {
 	})
 	if checked == 0 {
 		t.Error("no request was checked")
+	}
+}
+
+func TestDefaultProjectIsNeverChangedByAccident(t *testing.T) {
+	for _, request := range []proto.Message{&pb.DeleteProjectRequest{}, &pb.UpdateProjectRequest{}, &pb.SetLimitsRequest{Defaults: true}} {
+		filled, _ := interceptor{project: "web"}.withDefaultTokenAndProject(request)
+		if got := filled.(interface{ GetProject() string }).GetProject(); got != "" {
+			t.Errorf("%T got the project %q", request, got)
+		}
 	}
 }

@@ -48,7 +48,7 @@ func (c *caller) checkMayChangeDocuments(project cairn.ProjectID) error {
 // documentCipher returns the cipher for the secrets of documents. Its key is derived from the
 // cluster key, which never changes and is part of a backup of the cluster.
 func (s *Server) documentCipher() (cipher.AEAD, error) {
-	key, err := hkdf.Key(sha256.New, s.cfg.AttachmentKey, nil, "cairn document secret", 32)
+	key, err := hkdf.Key(sha256.New, s.cfg.AttachmentKey, nil, "document-secret", 32)
 	if err != nil {
 		return nil, fmt.Errorf("document key: %w", err)
 	}

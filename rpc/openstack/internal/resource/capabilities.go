@@ -26,7 +26,9 @@ const (
 	noPool    = "false"
 )
 
-const vendorName = "Cairn"
+// vendorName is what OpenStack's LVM and ZFS drivers report, so the types of a cloud that Cairn takes
+// over name it.
+const vendorName = "Open Source"
 
 func capabilitiesOf(format cairn.Format) map[string]capability {
 	name := textCapability("pool.name", PoolName)

@@ -24,7 +24,7 @@ func TestPlacementAgreesWithPoolLists(t *testing.T) {
 	}{
 		{"files", "vendor:option", "x", "Fast bulk"},
 		{"files", "unknown", "x", ""},
-		{"files", "capabilities:vendor_name", "cairn", "Fast bulk"},
+		{"files", "capabilities:vendor_name", "open source", "Fast bulk"},
 		{"files", "vendor_name", "s!= other", "Fast bulk"},
 		{"files", "vendor_name", "other", ""},
 		{"files", "driver_handles_share_servers", "True", ""},

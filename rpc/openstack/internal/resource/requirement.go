@@ -55,10 +55,6 @@ func (q requirement) isMetBy(value any) bool {
 		values = append(values, false) // A type need not offer what its pool could.
 	case q.capability == "replication_type":
 		values = append(values, string(cairn.ReplicationDR))
-	case q.capability == "vendor_name":
-		// OpenStack's own LVM and ZFS drivers report this vendor, so the types of a cloud that
-		// Cairn takes over name it.
-		values = append(values, "Open Source")
 	case q.capability == "storage_protocol":
 		for _, subset := range subsetsOf(strings.Split(fmt.Sprint(value), "_")) {
 			values = append(values, strings.Join(subset, "_"))
