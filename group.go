@@ -23,8 +23,8 @@ type Group struct {
 	Creator string `json:",omitempty" since:"8"`
 	// Type is the group's type, or "". The remaining fields need one.
 	Type GroupTypeID `json:",omitempty" since:"8"`
-	// ShareTypes lists the IDs of the types that members may have. If it is empty, they may have those
-	// that the group's type allows.
+	// ShareTypes lists the IDs of the types that members may have. If it is empty, they may have
+	// those that the group's type allows.
 	ShareTypes []TypeID `json:",omitempty" since:"8"`
 	// Zone is the zone in which a share must be active to join, or "" for any.
 	Zone string `json:",omitempty" since:"8"`
@@ -76,8 +76,8 @@ type GroupSnapshot struct {
 	DisplayName *string `json:",omitempty" since:"8"`
 	// Annotations are key-value pairs that programs keep apart from the user's metadata.
 	Annotations map[string]string `json:",omitempty" since:"8"`
-	// Creator is the user who requested the group snapshot. It is empty if the cluster or an earlier
-	// version created it.
+	// Creator is the user who requested the group snapshot. It is empty if the cluster or an
+	// earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
 }
 

@@ -11,8 +11,8 @@ type GroupType struct {
 	Format      Format
 	// Specs are key-value pairs for programs. Cairn does not interpret them.
 	Specs map[string]string
-	// ShareTypes lists the IDs of the types that members may have, in order. If it is empty, they may
-	// have any type of the format.
+	// ShareTypes lists the IDs of the types that members may have, in order. If it is empty, they
+	// may have any type of the format.
 	ShareTypes []TypeID
 	// Private hides the group type from all projects except those in Projects.
 	Private   bool

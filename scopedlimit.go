@@ -31,8 +31,8 @@ const (
 	QuotaMaxShareSize QuotaResource = "max-share-size"
 	QuotaSnapshots    QuotaResource = "snapshots"
 	QuotaSnapshotSize QuotaResource = "snapshot-size"
-	// QuotaReplicas and QuotaReplicaSize count all replicas, including the active one, of the shares
-	// that have a standby or a type with replication.
+	// QuotaReplicas and QuotaReplicaSize count all replicas, including the active one, of the
+	// shares that have a standby or a type with replication.
 	QuotaReplicas       QuotaResource = "replicas"
 	QuotaReplicaSize    QuotaResource = "replica-size"
 	QuotaGroups         QuotaResource = "groups"
@@ -44,7 +44,8 @@ const (
 	QuotaMaxVolumeSize      QuotaResource = "max-volume-size"
 	QuotaVolumeSnapshots    QuotaResource = "volume-snapshots"
 	QuotaVolumeSnapshotSize QuotaResource = "volume-snapshot-size"
-	QuotaVolumeGroups       QuotaResource = "volume-groups" // groups with a group type for volumes; QuotaGroups counts the others
+	// groups with a group type for volumes; QuotaGroups counts the others
+	QuotaVolumeGroups QuotaResource = "volume-groups"
 
 	// QuotaDocuments and QuotaDocumentSize are followed by a kind of document. The size is the one
 	// that the documents declare.

@@ -51,8 +51,8 @@ type Share struct {
 	DisplayName *string `json:",omitempty" since:"8"`
 	// Annotations are key-value pairs that programs keep apart from the user's metadata.
 	Annotations map[string]string `json:",omitempty" since:"8"`
-	// Creator is the user who created the share or accepted its transfer. It is empty if the cluster or an earlier
-	// version created it.
+	// Creator is the user who created the share or accepted its transfer. It is empty if the
+	// cluster or an earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
 	// Public lets users of every project read this record. It grants no access to the data.
 	Public bool `json:",omitempty" since:"8"`

@@ -29,8 +29,8 @@ type Snapshot struct {
 	DisplayName *string `json:",omitempty" since:"8"`
 	// Annotations are key-value pairs that programs keep apart from the user's metadata.
 	Annotations map[string]string `json:",omitempty" since:"8"`
-	// Creator is the user who took the snapshot or accepted its transfer. It is empty if the cluster or an earlier
-	// version created it.
+	// Creator is the user who took the snapshot or accepted its transfer. It is empty if the
+	// cluster or an earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
 }
 

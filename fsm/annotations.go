@@ -14,8 +14,8 @@ const (
 )
 
 // Annotate changes the annotations of a share, snapshot, replica, access rule, group or group
-// snapshot, whatever its status. It fails unless each annotation in Expect has that value; an absent
-// annotation has the value "".
+// snapshot, whatever its status. It fails unless each annotation in Expect has that value; an
+// absent annotation has the value "".
 type Annotate struct {
 	ID     string
 	Set    map[string]string

@@ -9,9 +9,9 @@ import (
 // overwriteParams is the Params of a restore task that OverwriteVolume has started.
 const overwriteParams = "overwrite"
 
-// OverwriteVolume starts the task that restores a backup into an existing volume. The volume keeps its
-// snapshots, and the data beyond the backup's size. The task's lock keeps hosts from attaching it. An
-// attempt compares every block, so an interrupted one is repeated without cleaning.
+// OverwriteVolume starts the task that restores a backup into an existing volume. The volume keeps
+// its snapshots, and the data beyond the backup's size. The task's lock keeps hosts from attaching
+// it. An attempt compares every block, so an interrupted one is repeated without cleaning.
 type OverwriteVolume struct {
 	Share      cairn.ShareID
 	Task       cairn.TaskID

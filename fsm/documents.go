@@ -16,8 +16,8 @@ const (
 	maxSealedSecret   = MaxDocumentSecret + 64 // allows for a nonce and an authentication tag
 )
 
-// PutDocument creates a document if Document.Version is 0. Otherwise it replaces the key, data, size
-// and secret of that version. Document.Project must be the project of the document and of its
+// PutDocument creates a document if Document.Version is 0. Otherwise it replaces the key, data,
+// size and secret of that version. Document.Project must be the project of the document and of its
 // owner, so a transfer after the caller was authorised makes the command fail.
 type PutDocument struct{ Document cairn.Document }
 

@@ -17,8 +17,8 @@ const (
 // CreateGroupType creates a group type, and sets its CreatedAt.
 type CreateGroupType struct{ Type cairn.GroupType }
 
-// UpdateGroupType changes a group type. A nil field is left unchanged. The format and the share types
-// cannot change, because existing groups rely on them.
+// UpdateGroupType changes a group type. A nil field is left unchanged. The format and the share
+// types cannot change, because existing groups rely on them.
 type UpdateGroupType struct {
 	ID             cairn.GroupTypeID
 	Name           *string
@@ -194,8 +194,8 @@ func (tx *Tx) checkGroupRestrictions(g *cairn.Group) error {
 	return CheckZone(g.Zone)
 }
 
-// MemberTypes returns the IDs of the share types that a group's members may have. If there are none,
-// they may have any type.
+// MemberTypes returns the IDs of the share types that a group's members may have. If there are
+// none, they may have any type.
 func (v *View) MemberTypes(g *cairn.Group) []cairn.TypeID {
 	if g.Type == "" || len(g.ShareTypes) > 0 {
 		return g.ShareTypes

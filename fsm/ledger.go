@@ -13,9 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// ledger sums up the usage of each project by creator and type. Like a tally, it is derived from the
-// rows, so it is not part of the digest or of snapshots. Unlike a tally, it combines several tables:
-// a replica counts for the creator and the type of its share.
+// ledger sums up the usage of each project by creator and type. Like a tally, it is derived from
+// the rows, so it is not part of the digest or of snapshots. Unlike a tally, it combines several
+// tables: a replica counts for the creator and the type of its share.
 type ledger struct{ sums *btree.BTreeG[charge] }
 
 // account is the key of a sum in the ledger.
@@ -105,8 +105,8 @@ func (c charge) negated() charge { return charge{c.account, -c.items, -c.bytes} 
 // chargeSource appends the charges of some rows in a state.
 type chargeSource func(v *View, charges []charge) []charge
 
-// withCharges makes a new table update the ledger. Given a row before and after a write, of which one
-// may be nil, "affected" returns the charges that can differ, or nil if none can.
+// withCharges makes a new table update the ledger. Given a row before and after a write, of which
+// one may be nil, "affected" returns the charges that can differ, or nil if none can.
 func (t *table[R]) withCharges(affected func(old, next *R) chargeSource) *table[R] {
 	t.affectedCharges = affected
 	return t

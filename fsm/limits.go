@@ -117,8 +117,8 @@ func (v *View) describeScope(s cairn.QuotaScope) string {
 	return text
 }
 
-// quotaFieldOf returns the part of a project's cairn.Quota that limits the resource, or nil if there
-// is none.
+// quotaFieldOf returns the part of a project's cairn.Quota that limits the resource, or nil if
+// there is none.
 func quotaFieldOf(scope cairn.QuotaScope, r cairn.QuotaResource) (_ *resource, isVolume bool) {
 	if scope.Project != "" && scope.User == "" && scope.Type == "" {
 		for i := range resources {
@@ -130,9 +130,9 @@ func quotaFieldOf(scope cairn.QuotaScope, r cairn.QuotaResource) (_ *resource, i
 	return nil, false
 }
 
-// setLimit stores a limit, which replaces the one in the project's cairn.Quota. The volume limits of
-// that row mean the same as scoped limits, so they stay there. Its share limits also count volumes,
-// so a scoped limit needs a row of its own.
+// setLimit stores a limit, which replaces the one in the project's cairn.Quota. The volume limits
+// of that row mean the same as scoped limits, so they stay there. Its share limits also count
+// volumes, so a scoped limit needs a row of its own.
 func (tx *Tx) setLimit(l cairn.ScopedLimit) error {
 	field, isVolume := quotaFieldOf(l.Scope, l.Resource)
 	if !isVolume {
@@ -248,8 +248,8 @@ func (tx *Tx) applyWithinLimits(c Command) (id string, err error) {
 	return id, err
 }
 
-// withinLimits runs change. If that requests quota, withinLimits returns an error if usage has grown
-// beyond a scoped limit. The caller must then undo the change.
+// withinLimits runs change. If that requests quota, withinLimits returns an error if usage has
+// grown beyond a scoped limit. The caller must then undo the change.
 func (tx *Tx) withinLimits(change func() error) error {
 	start, outer := len(tx.charges), tx.requestsQuota
 	defer func() { tx.requestsQuota = outer }()

@@ -38,8 +38,8 @@ func checkLedger(t rapid.TB, v, restored *View) {
 	}
 }
 
-// buildSetLimits parses "set-limits PROJECT [user=U] [type=T] [checked] RESOURCE=LIMIT...". The project
-// "defaults" stands for none.
+// buildSetLimits parses "set-limits PROJECT [user=U] [type=T] [checked] RESOURCE=LIMIT...". The
+// project "defaults" stands for none.
 func (s *story) buildSetLimits(a *args) Command {
 	project := cairn.ProjectID(strings.TrimPrefix(a.positionalArg(0), "defaults"))
 	scope := cairn.QuotaScope{Project: project, User: a.takeValue("user", ""), Type: cairn.TypeID(a.takeValue("type", ""))}

@@ -135,7 +135,8 @@ type LimitStatus struct {
 // LimitStatuses returns the limits and usage of a project, of the types that it can use, of its
 // users that have limits, and of one more user, who may be "". For the project "", it returns the
 // defaults. It omits the resources that are unused and have no limit. Members can create any number
-// of kinds of documents, so it also omits the kinds that have no limit and are not in documentKinds.
+// of kinds of documents, so it also omits the kinds that have no limit and are not in
+// documentKinds.
 func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds ...string) (statuses []LimitStatus) {
 	scopes := map[string]cairn.QuotaScope{}
 	add := func(s cairn.QuotaScope) { scopes[scopeKey(s)] = s }

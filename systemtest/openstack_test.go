@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// openStackDepth is the environment variable that enables the tests with OpenStack's clients. Its value
-// is "sample", "all", or a regular expression that selects tempest's tests.
+// openStackDepth is the environment variable that enables the tests with OpenStack's clients. Its
+// value is "sample", "all", or a regular expression that selects tempest's tests.
 const openStackDepth = "CAIRN_OPENSTACK"
 
 // withOpenStackClients runs body in private mount and network namespaces that have only a loopback
@@ -107,8 +107,8 @@ password_file = "%[2]s/password"
 members = true
 `
 
-// startTempestCloud starts three nodes with btrfs pools, Ganesha and tgt. It returns a directory that
-// has tempest.conf.
+// startTempestCloud starts three nodes with btrfs pools, Ganesha and tgt. It returns a directory
+// that has tempest.conf.
 func startTempestCloud(t *testing.T) (dir string) {
 	t.Helper()
 	must := func(err error) {

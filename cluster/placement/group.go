@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// PlaceGroup chooses the pool that a new group prefers for its members. The pool suits as many of the
-// members' types as possible. It returns "" if no pool fits now, and an error if the group's zone can
-// never hold one of the types.
+// PlaceGroup chooses the pool that a new group prefers for its members. The pool suits as many of
+// the members' types as possible. It returns "" if no pool fits now, and an error if the group's
+// zone can never hold one of the types.
 func PlaceGroup(v *fsm.View, g *cairn.Group, all []Candidate) (chosen cairn.PoolID, _ error) {
 	suitable := slices.Clone(all)
 	for _, id := range v.MemberTypes(g) {
@@ -33,8 +33,8 @@ func PlaceGroup(v *fsm.View, g *cairn.Group, all []Candidate) (chosen cairn.Pool
 	return chosen, nil
 }
 
-// GroupPool returns the pool that a group prefers for new members: that of its oldest member, or else
-// the one that PlaceGroup chose. It returns nil if there is none.
+// GroupPool returns the pool that a group prefers for new members: that of its oldest member, or
+// else the one that PlaceGroup chose. It returns nil if there is none.
 func GroupPool(v *fsm.View, g *cairn.Group) *cairn.Pool {
 	for member := range v.Members(g.ID) {
 		return v.Pool(v.Replica(member.Active).Pool)
@@ -42,8 +42,8 @@ func GroupPool(v *fsm.View, g *cairn.Group) *cairn.Pool {
 	return v.Pool(g.Pool)
 }
 
-// placeMember places a new share in the pool that its group prefers, or else in that pool's zone, or
-// else wherever the request allows.
+// placeMember places a new share in the pool that its group prefers, or else in that pool's zone,
+// or else wherever the request allows.
 func (s replicaSet) placeMember(req Request, v *fsm.View, g *cairn.Group) ([]cairn.PoolID, error) {
 	if pool := GroupPool(v, g); pool != nil {
 		inPool, inZone := req, req

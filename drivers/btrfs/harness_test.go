@@ -85,7 +85,8 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 				known = append(known, "snapshots/"+string(snap.ID))
 			}
 		}
-		unmanaged, _ := filepath.Glob(filepath.Join(s.Path, string(object.ID), "snapshots", "@*")) // The pattern is valid.
+		// The pattern is valid.
+		unmanaged, _ := filepath.Glob(filepath.Join(s.Path, string(object.ID), "snapshots", "@*"))
 		for _, path := range unmanaged {
 			known = append(known, "snapshots/"+filepath.Base(path))
 			snapshots[string(object.ID)+filepath.Base(path)] = filepath.Join(path, "files")

@@ -110,7 +110,8 @@ func (c *cloud) await(what string, condition func() bool) {
 	c.must(local.Await(c.t.Context(), what, func(context.Context) (bool, error) { return condition(), nil }))
 }
 
-// session makes requests with one token, at the newest microversions unless a header selects another.
+// session makes requests with one token, at the newest microversions unless a header selects
+// another.
 type session struct {
 	*cloud
 	token string
@@ -190,8 +191,8 @@ func (s *session) awaitGone(path string) {
 	s.awaitField(path, "itemNotFound.code", "404")
 }
 
-// get returns the value at a path such as "shares.0.id": a string as it is, and anything else as JSON.
-// The last part "#" selects the length of a list. The result is "" if there is no such value.
+// get returns the value at a path such as "shares.0.id": a string as it is, and anything else as
+// JSON. The last part "#" selects the length of a list. The result is "" if there is no such value.
 func (r response) get(path string) string {
 	value := json.RawMessage(r.body)
 	for key := range strings.SplitSeq(path, ".") {

@@ -58,7 +58,8 @@ func allRoutes(t testing.TB) (routes []route) {
 // tenant is a project with one resource of each kind.
 type tenant struct {
 	*session
-	// ids maps a wildcard to its value. A key such as "volume/snapshot" applies only below that path.
+	// ids maps a wildcard to its value. A key such as "volume/snapshot" applies only below that
+	// path.
 	ids map[string]string
 	// paths are the URLs of the resources.
 	paths []string
@@ -194,8 +195,8 @@ func plausibleValue(r route) string {
 		"new_type": "volume", "auth_key": "wrong", "password": "new password", "original_password": "wrong", "connector": {"host": "h", "initiator": "iqn.a.b:c"}}`
 }
 
-// TestProjectsAreIsolated calls every route as a member of another project, with the tenant's IDs in
-// the path, the query and the body. testdata/isolation.txt has the status of each route.
+// TestProjectsAreIsolated calls every route as a member of another project, with the tenant's IDs
+// in the path, the query and the body. testdata/isolation.txt has the status of each route.
 func TestProjectsAreIsolated(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)
@@ -241,8 +242,8 @@ func revealsID(body string, ids map[string]string) bool {
 	})
 }
 
-// FuzzRoutes checks that no body or query causes an internal error. The seeds give every route values
-// of the wrong type. An administrator sends them, so that they reach every handler.
+// FuzzRoutes checks that no body or query causes an internal error. The seeds give every route
+// values of the wrong type. An administrator sends them, so that they reach every handler.
 func FuzzRoutes(f *testing.F) {
 	// Routes that ignore their body would remove the resources that the others need.
 	routes := slices.DeleteFunc(allRoutes(f), func(r route) bool {

@@ -22,8 +22,8 @@ type KeystoneConfig = keystone.ExternalConfig
 // Config configures a Handler.
 type Config struct {
 	API API
-	// URL is the base of the URLs in the catalog and in links. If it is empty, they name the host that
-	// the client addressed.
+	// URL is the base of the URLs in the catalog and in links. If it is empty, they name the host
+	// that the client addressed.
 	URL      string
 	Region   string
 	ImageURL string // of the image service in the catalog; may be empty

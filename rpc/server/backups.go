@@ -40,8 +40,8 @@ type backupService struct {
 	memberListings chan struct{} // semaphore
 }
 
-// maxMemberListings limits the concurrent listings of callers who are not operators. Each runs restic,
-// whose key derivation takes about half a second and tens of MiB.
+// maxMemberListings limits the concurrent listings of callers who are not operators. Each runs
+// restic, whose key derivation takes about half a second and tens of MiB.
 const maxMemberListings = 4
 
 func checkRepositoryName(name string) error { return cairn.CheckName("repository", name) }
@@ -51,7 +51,8 @@ func (c *caller) canUseAllBackups() bool {
 	return checkUserMayCall(c.user, pb.BackupService_PlanBackups_FullMethodName) == nil
 }
 
-// checkRepositoryAccess returns an error unless the name is valid and the caller may use the repository.
+// checkRepositoryAccess returns an error unless the name is valid and the caller may use the
+// repository.
 func (s *Server) checkRepositoryAccess(c *caller, name string) error {
 	if !c.canUseAllBackups() && (name == "" || name != s.cfg.MemberRepository) {
 		return fmt.Errorf("user %s: has role %s, but repository %s is not open to members and needs operator or higher: %w", c.user.Name, c.user.Role, quoteTruncated(name), cairn.ErrDenied)

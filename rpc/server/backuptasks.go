@@ -180,7 +180,8 @@ func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBacku
 // share sizes in order, until one fits the quota and pool capacity.
 func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
 	from := req.GetBackup()
-	// Only the repository can tell whose backup it is, so the description of a member is not trusted.
+	// Only the repository can tell whose backup it is, so the description of a member is not
+	// trusted.
 	if from == nil || !callerOf(ctx).canUseAllBackups() {
 		if from, err = s.findBackup(ctx, req.GetRepository(), req.GetId()); err != nil {
 			return out, err

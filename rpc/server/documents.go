@@ -16,8 +16,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// findDocument reports a document that the caller may not see as not found. Only callers who see all
-// projects see the documents of the cluster.
+// findDocument reports a document that the caller may not see as not found. Only callers who see
+// all projects see the documents of the cluster.
 func (c *caller) findDocument(v *fsm.View, kind, id string) (*cairn.Document, error) {
 	if d := v.Document(kind, strings.ToLower(id)); d != nil && c.canSee(d.Project) {
 		return d, nil

@@ -50,8 +50,8 @@ func (f formatter) formatScopedLimits(q *pb.Quota) string {
 	return strings.Join(lines, "\n")
 }
 
-// withScopedLimits makes the columns that are named after a resource show the project's scoped limit
-// for it. Without that, a project with a default limit would seem to be unlimited.
+// withScopedLimits makes the columns that are named after a resource show the project's scoped
+// limit for it. Without that, a project with a default limit would seem to be unlimited.
 func withScopedLimits(columns []Column[*pb.Quota]) []Column[*pb.Quota] {
 	for i, column := range columns {
 		columns[i].Cell = func(f formatter, q *pb.Quota) string {

@@ -19,8 +19,8 @@ import (
 // cloudName is the cluster's name in clouds.yaml.
 const cloudName = "cairn"
 
-// enableOpenStack adds the sections that OpenStack's clients need to a member's configuration, unless
-// it has [openstack] already. These clients expect NFS and iSCSI, whose servers need root.
+// enableOpenStack adds the sections that OpenStack's clients need to a member's configuration,
+// unless it has [openstack] already. These clients expect NFS and iSCSI, whose servers need root.
 func (m *member) enableOpenStack(number int) error {
 	if m.config.OpenStack != nil {
 		return nil
@@ -95,8 +95,8 @@ func (c *cluster) announceOpenStack(ctx context.Context) error {
 	return nil
 }
 
-// defaultLimits returns quotas like those that Manila and Cinder start with. Their tools compute with limits,
-// and do not expect -1.
+// defaultLimits returns quotas like those that Manila and Cinder start with. Their tools compute
+// with limits, and do not expect -1.
 func defaultLimits() (limits []*cairnv1.Limit) {
 	const size = 1000 << 30
 	for resource, limit := range map[cairn.QuotaResource]int64{
@@ -110,8 +110,8 @@ func defaultLimits() (limits []*cairnv1.Limit) {
 	return limits
 }
 
-// writeClouds sets the default quotas and the administrator's password. It writes the file last, so an
-// interrupted start repeats all of it.
+// writeClouds sets the default quotas and the administrator's password. It writes the file last, so
+// an interrupted start repeats all of it.
 func (c *cluster) writeClouds(ctx context.Context, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

@@ -16,13 +16,13 @@ import (
 const (
 	backupRecords = resource.Documents[backupRecord](resource.BackupKind)
 	// backupGrants link a record to the data of another project. Members can forge a record, and an
-	// administrator who then deleted or restored it would act on another project's data. A grant belongs
-	// to the cluster, so only an administrator can write it.
+	// administrator who then deleted or restored it would act on another project's data. A grant
+	// belongs to the cluster, so only an administrator can write it.
 	backupGrants = resource.Documents[struct{}]("cinder.backup-grant")
 )
 
-// backupRecord is what only Cinder knows about a backup. It has no status: the task and the repository
-// determine that. The repository stores the ID of the task with the backup.
+// backupRecord is what only Cinder knows about a backup. It has no status: the task and the
+// repository determine that. The repository stores the ID of the task with the backup.
 type backupRecord struct {
 	Name        string            `json:"name"`
 	Description string            `json:"description"`
@@ -129,8 +129,8 @@ func findBackupTask(r *rest.Request, id string) (*pb.Task, error) {
 	return response.GetTask(), err
 }
 
-// deriveBackups returns the records with their state. It reads the tasks before the repository, so a
-// backup that completes in between is never seen as lost.
+// deriveBackups returns the records with their state. It reads the tasks before the repository, so
+// a backup that completes in between is never seen as lost.
 func deriveBackups(r *rest.Request, docs ...resource.Document[backupRecord]) ([]backup, error) {
 	all := make([]backup, len(docs))
 	for i, d := range docs {
@@ -159,8 +159,8 @@ func deriveBackups(r *rest.Request, docs ...resource.Document[backupRecord]) ([]
 	return all, err
 }
 
-// deriveFromTask sets the status "creating", or else "error", which holds unless the repository has the
-// backup.
+// deriveFromTask sets the status "creating", or else "error", which holds unless the repository has
+// the backup.
 func (b *backup) deriveFromTask(r *rest.Request) error {
 	task, err := findBackupTask(r, b.Value.Task)
 	if err != nil {

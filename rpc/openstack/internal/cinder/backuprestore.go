@@ -48,8 +48,8 @@ func restoreBackup(r *rest.Request, b backup) (rest.Response, error) {
 	return rest.Reply(http.StatusAccepted, "restore", rest.Object{"backup_id": b.GetId(), "volume_id": volume.GetId(), "volume_name": resource.DisplayName(volume.GetName(), volume.DisplayName)})
 }
 
-// restoreAsOriginal creates a volume like the one that was backed up. It has the default type if the
-// original one is no longer available.
+// restoreAsOriginal creates a volume like the one that was backed up. It has the default type if
+// the original one is no longer available.
 func (b backup) restoreAsOriginal(r *rest.Request, name string) (*pb.Share, error) {
 	t, err := resource.FindType(r, cairn.FormatBlock, b.Value.Volume.Type)
 	if errors.Is(err, cairn.ErrNotFound) {
@@ -79,8 +79,9 @@ func createVolumeFromBackup(r *rest.Request, id string, t *pb.ShareType, request
 	return b.createVolume(r, request)
 }
 
-// createVolume starts to restore the backup into a new volume. The request's metadata takes precedence
-// over that of the original volume. If the request has no size, the volume gets the backup's.
+// createVolume starts to restore the backup into a new volume. The request's metadata takes
+// precedence over that of the original volume. If the request has no size, the volume gets the
+// backup's.
 func (b backup) createVolume(r *rest.Request, request *pb.CreateShareRequest) (*pb.Share, error) {
 	original := b.Value.Volume
 	request.Metadata = backupMerged(original.Metadata, request.GetMetadata())
@@ -98,8 +99,8 @@ func (b backup) overwrite(r *rest.Request, id string) (*pb.Share, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Cairn rejects changes of a volume during a restore, so its attributes are restored first. The dry
-	// run keeps them from changing if the restore is rejected.
+	// Cairn rejects changes of a volume during a restore, so its attributes are restored first. The
+	// dry run keeps them from changing if the restore is rejected.
 	request := &pb.RestoreBackupRequest{Repository: b.data.GetRepository(), Id: b.data.GetId(), Overwrite: id, Mutation: &pb.Mutation{DryRun: true}}
 	if _, err := r.Backups.RestoreBackup(r.Context(), request); err != nil {
 		return nil, rest.Remap(err, http.StatusConflict, http.StatusBadRequest)

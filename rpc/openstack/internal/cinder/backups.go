@@ -190,8 +190,8 @@ func (body *backupCreation) newRecord(r *rest.Request) (v backupRecord, _ *pb.Sh
 	return v, volume, cmp.Or(err, v.checkTexts())
 }
 
-// findParentBackup returns the ID of the project's newest backup of a volume. Only clients rely on the
-// parent: in the repository every backup is complete, and stores only new data.
+// findParentBackup returns the ID of the project's newest backup of a volume. Only clients rely on
+// the parent: in the repository every backup is complete, and stores only new data.
 func findParentBackup(r *rest.Request, volume string) (string, error) {
 	docs, err := backupRecords.List(r, r.Caller.Project)
 	if err != nil {
@@ -209,8 +209,8 @@ func findParentBackup(r *rest.Request, volume string) (string, error) {
 	return parent[0].GetId(), parent[0].checkUsable()
 }
 
-// createBackup stores the record first, because quotas count it. If this node fails before the record
-// has the task, its status becomes "error", and only Cairn's API shows the backup.
+// createBackup stores the record first, because quotas count it. If this node fails before the
+// record has the task, its status becomes "error", and only Cairn's API shows the backup.
 func createBackup(r *rest.Request) (rest.Response, error) {
 	var body backupCreation
 	if err := r.DecodeKey("backup", &body); err != nil {
@@ -314,8 +314,8 @@ func deleteBackup(r *rest.Request, b backup) (rest.Response, error) {
 	return rest.Empty(http.StatusAccepted, err)
 }
 
-// deleteBackupData waits for the repository's lock, which running backups hold. It leaves part of the
-// request's time to find out whether the backup is gone although freeing its space failed.
+// deleteBackupData waits for the repository's lock, which running backups hold. It leaves part of
+// the request's time to find out whether the backup is gone although freeing its space failed.
 func deleteBackupData(r *rest.Request, data *pb.Backup) (err error) {
 	const timeout, retryInterval = 35 * time.Second, time.Second
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)

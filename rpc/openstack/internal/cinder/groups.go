@@ -184,9 +184,9 @@ func createGroupFromSource(r *rest.Request) (rest.Response, error) {
 	return createdGroupResponse(resource.CreateGroup(r, name, request))
 }
 
-// copyGroup creates a group from a temporary snapshot of another, so that the copies are of one point
-// in time. Cairn pins the snapshot until they are complete. If that takes too long for one request, or
-// this node fails, the snapshot remains in the user's list.
+// copyGroup creates a group from a temporary snapshot of another, so that the copies are of one
+// point in time. Cairn pins the snapshot until they are complete. If that takes too long for one
+// request, or this node fails, the snapshot remains in the user's list.
 func copyGroup(r *rest.Request, sourceID, name string, request *pb.CreateGroupRequest) (response *pb.CreateGroupResponse, _ error) {
 	source, err := groups.Get(r, sourceID)
 	if err != nil {
@@ -234,7 +234,8 @@ func updateGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
 	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest))
 }
 
-// groupVolumeRefs converts a comma-separated list of IDs to references that never match a file share.
+// groupVolumeRefs converts a comma-separated list of IDs to references that never match a file
+// share.
 func groupVolumeRefs(list string) (refs []string) {
 	for id := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ' ' }) {
 		refs = append(refs, string(cairn.KindVolume)+"/"+id)

@@ -97,7 +97,8 @@ func createTransfer(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return acceptedUnless(err)
 	}
-	record, _ := json.Marshal(transferRecord{offer.GetExpiresAt(), bool(body.NoSnapshots)}) // Strings and booleans always encode.
+	// Strings and booleans always encode.
+	record, _ := json.Marshal(transferRecord{offer.GetExpiresAt(), bool(body.NoSnapshots)})
 	annotations := map[string]string{transferKey: string(record), transferNameKey: strings.TrimSpace(body.Name)}
 	volume, err := resource.UpdateShare(r, v.Share, &pb.UpdateShareRequest{SetAnnotations: annotations})
 	if err != nil {

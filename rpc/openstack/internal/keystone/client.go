@@ -92,7 +92,8 @@ func parseExternalToken(body []byte) (*externalToken, error) {
 	if err := json.Unmarshal(body, &parsed); err != nil {
 		return nil, fmt.Errorf("validation: %w", err)
 	}
-	// Check the user's ID, because a principal without a subject would act as the Cairn user itself.
+	// Check the user's ID, because a principal without a subject would act as the Cairn user
+	// itself.
 	if err := cairn.CheckName("user", t.User.ID); err != nil {
 		return nil, fmt.Errorf("validation: %w", err)
 	}

@@ -15,11 +15,11 @@ import (
 
 const (
 	groups = resource.Groups(cairn.FormatFiles)
-	// groupConsistencySpec is the group spec that requests consistent snapshots within a pool or host.
-	// Cairn's are consistent in the whole cluster, so it meets both values.
+	// groupConsistencySpec is the group spec that requests consistent snapshots within a pool or
+	// host. Cairn's are consistent in the whole cluster, so it meets both values.
 	groupConsistencySpec = "consistent_snapshot_support"
-	// groupUnsupportedKey marks a group whose type asked for another value. Manila's scheduler finds no
-	// back end for such a group, and its status is "error".
+	// groupUnsupportedKey marks a group whose type asked for another value. Manila's scheduler
+	// finds no back end for such a group, and its status is "error".
 	groupUnsupportedKey = "openstack/unsupported-spec"
 )
 
@@ -158,7 +158,8 @@ func createGroup(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
 	}
 	for _, m := range response.GetGroup().GetMembers() {
-		// The group exists, so report success. Without the mark, the share shows its source as snapshot_id.
+		// The group exists, so report success. Without the mark, the share shows its source as
+		// snapshot_id.
 		_, _ = r.Annotations.Annotate(r.Context(), &pb.AnnotateRequest{Id: m.GetShare(), Set: map[string]string{resource.SourceGroupSnapshotKey: body.SourceSnapshot}})
 	}
 	return rest.Reply(http.StatusAccepted, "share_group", newGroupView(r, response.GetGroup()))
@@ -257,8 +258,8 @@ func resetGroupStatus(r *rest.Request, id string, status resource.Display) (rest
 	return rest.Empty(http.StatusAccepted, resource.ResetGroupStatus(r, id, status, "creating", "available", "deleting", "error", "error_deleting"))
 }
 
-// checkGroupAcceptsShare returns an error unless a new share can join the group with this ID. zone is
-// the availability zone that the request names, if any.
+// checkGroupAcceptsShare returns an error unless a new share can join the group with this ID. zone
+// is the availability zone that the request names, if any.
 func checkGroupAcceptsShare(r *rest.Request, id, zone string) error {
 	g, err := groups.Get(r, id)
 	switch {

@@ -74,8 +74,8 @@ func shareTaskStateDisplay(s *pb.Share) resource.Display {
 
 func shareTaskState(s *pb.Share) string { return shareTaskStateDisplay(s).Value(s.GetAnnotations()) }
 
-// migration is the body of migration_start. Every move retains metadata and snapshots, and the share
-// stays writable until the cut-over.
+// migration is the body of migration_start. Every move retains metadata and snapshots, and the
+// share stays writable until the cut-over.
 type migration struct {
 	Host              string     `json:"host"`
 	HostAssisted      rest.Bool  `json:"force_host_assisted_migration"`

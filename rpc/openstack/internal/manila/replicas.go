@@ -255,8 +255,8 @@ func promoteReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest
 	}
 	request := &pb.PromoteShareRequest{Share: share.GetId(), Replica: replica.GetId()}
 	response, err := r.Replicas.PromoteShare(r.Context(), request)
-	// Manila has no other call for a failover. A forced promotion preserves the writes that only the
-	// old active replica has.
+	// Manila has no other call for a failover. A forced promotion preserves the writes that only
+	// the old active replica has.
 	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNeedsForce && r.Caller.Admin {
 		request.Force = true
 		response, err = r.Replicas.PromoteShare(r.Context(), request)

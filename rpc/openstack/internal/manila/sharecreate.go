@@ -114,7 +114,8 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 }
 
 // findTypeLocally is like resource.FindType, but first tries this node's state, which saves a round
-// trip to a majority. The creation checks again that the type exists and that the project may use it.
+// trip to a majority. The creation checks again that the type exists and that the project may use
+// it.
 func findTypeLocally(r *rest.Request, name string) (*pb.ShareType, error) {
 	request := &pb.GetTypeRequest{Name: name, Format: string(cairn.FormatFiles), Read: &pb.Read{Stale: true}}
 	if name == "" {

@@ -71,7 +71,8 @@ func selectShareViews(r *rest.Request) ([]shareView, error) {
 	return views, nil
 }
 
-// listVisibleShares lists either the existing shares or the soft-deleted ones, as the query selects.
+// listVisibleShares lists either the existing shares or the soft-deleted ones, as the query
+// selects.
 func listVisibleShares(r *rest.Request, request *pb.ListSharesRequest) (shares []*pb.Share, err error) {
 	if request.Format = string(cairn.FormatFiles); r.Version >= 69 {
 		if request.Deleted, err = r.QueryBool("is_soft_deleted"); err != nil {

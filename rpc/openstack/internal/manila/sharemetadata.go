@@ -62,7 +62,8 @@ func updateAffinityPeers(r *rest.Request, s *pb.Share, add bool) {
 			if id == "" {
 				continue
 			}
-			// A member can write the list through Cairn's API, and an administrator may be the caller.
+			// A member can write the list through Cairn's API, and an administrator may be the
+			// caller.
 			peer, err := findShare(r, id)
 			if err != nil || peer.GetProject() != s.GetProject() {
 				continue

@@ -26,8 +26,8 @@ const (
 	noPool    = "false"
 )
 
-// vendorName is what OpenStack's LVM and ZFS drivers report, so the types of a cloud that Cairn takes
-// over name it.
+// vendorName is what OpenStack's LVM and ZFS drivers report, so the types of a cloud that Cairn
+// takes over name it.
 const vendorName = "Open Source"
 
 func capabilitiesOf(format cairn.Format) map[string]capability {

@@ -10,8 +10,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Documents stores values of type T as documents of one kind, such as "cinder.transfer". Members can
-// write the documents of their project through Cairn's API, so a value must never grant anything.
+// Documents stores values of type T as documents of one kind, such as "cinder.transfer". Members
+// can write the documents of their project through Cairn's API, so a value must never grant
+// anything.
 type Documents[T any] string
 
 // Document is a stored value.
@@ -86,8 +87,8 @@ func (kind Documents[T]) ListOwned(r *rest.Request, owner string) ([]Document[T]
 	return kind.list(r, &pb.ListDocumentsRequest{Owner: owner})
 }
 
-// list omits documents that do not decode, and Get reports them. Otherwise one member could break an
-// administrator's list of all projects.
+// list omits documents that do not decode, and Get reports them. Otherwise one member could break
+// an administrator's list of all projects.
 func (kind Documents[T]) list(r *rest.Request, request *pb.ListDocumentsRequest) (docs []Document[T], _ error) {
 	stored, err := rest.AllPages(func(token string) (*pb.ListDocumentsResponse, error) {
 		request.Kind, request.PageToken = string(kind), token

@@ -72,7 +72,8 @@ func (format Groups) List(r *rest.Request) ([]*pb.Group, error) {
 	return slices.DeleteFunc(groups, func(g *pb.Group) bool { return !format.includes(g) }), err
 }
 
-// CreateGroup creates a group in the caller's project. It sets the names and project of the request.
+// CreateGroup creates a group in the caller's project. It sets the names and project of the
+// request.
 func CreateGroup(r *rest.Request, displayName string, request *pb.CreateGroupRequest) (*pb.CreateGroupResponse, error) {
 	request.Project, request.Name, request.DisplayName = r.Caller.Project, NewName(cairn.KindGroup, displayName), &displayName
 	return r.Groups.CreateGroup(r.Context(), request)
@@ -147,8 +148,8 @@ func (s GroupSnapshot) Delete(r *rest.Request) error {
 	return err
 }
 
-// CheckGroupStatus returns an error with the status 400 unless a group or group snapshot displays one
-// of the allowed statuses.
+// CheckGroupStatus returns an error with the status 400 unless a group or group snapshot displays
+// one of the allowed statuses.
 func CheckGroupStatus(what, status string, allowed ...string) error {
 	if !slices.Contains(allowed, status) {
 		return rest.BadRequest("%s: has the status %.40q; want %s", what, status, strings.Join(allowed, " or "))

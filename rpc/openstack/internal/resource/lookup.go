@@ -12,8 +12,8 @@ func notFound(what, id string) error {
 	return rest.NotFound("%s %.60q: %w", what, id, cairn.ErrNotFound)
 }
 
-// FormatOf returns the format of the shares that use a protocol. Manila shows the format "files", and
-// Cinder the format "block".
+// FormatOf returns the format of the shares that use a protocol. Manila shows the format "files",
+// and Cinder the format "block".
 func FormatOf(protocol string) cairn.Format {
 	if cairn.Protocol(protocol).Traits().Format == cairn.FormatBlock {
 		return cairn.FormatBlock
@@ -68,8 +68,8 @@ func ListSnapshots(r *rest.Request, format cairn.Format, request *pb.ListSnapsho
 	return slices.DeleteFunc(all, func(s *pb.Snapshot) bool { return FormatOf(s.GetProtocol()) != format }), err
 }
 
-// FindZone returns the zone that restricts a placement to an availability zone. The result is empty,
-// which is no restriction, if the name is empty or is that of the nodes without a zone.
+// FindZone returns the zone that restricts a placement to an availability zone. The result is
+// empty, which is no restriction, if the name is empty or is that of the nodes without a zone.
 func FindZone(r *rest.Request, name string) (string, error) {
 	if name == "" {
 		return "", nil

@@ -29,7 +29,8 @@ const (
 	// maxShareMessages limits the messages of a share, and so the annotations that hide them.
 	maxShareMessages = 16
 	hiddenPrefix     = "openstack/hidden-message/"
-	// rejectionKey holds the time and the cause of the newest request that ReportRejection recorded.
+	// rejectionKey holds the time and the cause of the newest request that ReportRejection
+	// recorded.
 	rejectionKey = "openstack/rejection"
 )
 

@@ -21,8 +21,8 @@ const (
 type QuotaKey struct {
 	Name     string
 	Resource cairn.QuotaResource
-	// Cap is a limit that only Cairn has, and that also bounds the resource. Clients see the lower of
-	// the two, and setting the key lifts the cap.
+	// Cap is a limit that only Cairn has, and that also bounds the resource. Clients see the lower
+	// of the two, and setting the key lifts the cap.
 	Cap          cairn.QuotaResource
 	User, TypeID string // the scope inside the project
 }
@@ -78,8 +78,8 @@ func (q Quotas) find(key QuotaKey, resource cairn.QuotaResource) *pb.Limit {
 	return &pb.Limit{Limit: cairn.Unlimited}
 }
 
-// Value returns the limit and usage of a key. It rounds a limit down and usage up, so that what seems
-// to be left can be created.
+// Value returns the limit and usage of a key. It rounds a limit down and usage up, so that what
+// seems to be left can be created.
 func (q Quotas) Value(key QuotaKey) QuotaValue {
 	l := q.find(key, key.Resource)
 	v := QuotaValue{Limit: l.GetLimit(), InUse: l.GetUsed()}

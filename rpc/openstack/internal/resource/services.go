@@ -129,8 +129,8 @@ func ListSchedulablePools(r *rest.Request, format cairn.Format) (pools []*pb.Poo
 	return pools, err
 }
 
-// ListZones returns the availability zones by OpenStack's names. The nodes without a zone are in the
-// same one as those whose zone is named DefaultZone.
+// ListZones returns the availability zones by OpenStack's names. The nodes without a zone are in
+// the same one as those whose zone is named DefaultZone.
 func ListZones(r *rest.Request) (zones []*pb.Zone, _ error) {
 	response, err := r.Cluster.ListZones(r.Context(), &pb.ListZonesRequest{})
 	for _, zone := range response.GetZones() {

@@ -12,8 +12,8 @@ import (
 type Display struct {
 	Field string // such as "status"
 	Real  string
-	// Basis identifies the real state further, such as by the ID of the newest task. A reset must not
-	// come back when the resource returns to an earlier status.
+	// Basis identifies the real state further, such as by the ID of the newest task. A reset must
+	// not come back when the resource returns to an earlier status.
 	Basis string
 }
 

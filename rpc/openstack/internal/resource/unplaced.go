@@ -78,9 +78,9 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	return putUnplaced(r, t, request, err, false)
 }
 
-// CheckQuota returns an error if growing a share to a size exceeds a quota. A new share has the size 0.
-// Cairn reports a lack of capacity before it checks all quotas, but OpenStack's clients expect the
-// opposite order.
+// CheckQuota returns an error if growing a share to a size exceeds a quota. A new share has the
+// size 0. Cairn reports a lack of capacity before it checks all quotas, but OpenStack's clients
+// expect the opposite order.
 func CheckQuota(r *rest.Request, s *pb.Share, size int64) error {
 	growth, count := size-s.GetSize(), 1-min(s.GetSize(), 1)
 	needs := map[cairn.QuotaResource]int64{cairn.QuotaShares: count, cairn.QuotaSize: growth, cairn.QuotaLogicalSize: growth, cairn.QuotaMaxShareSize: size}

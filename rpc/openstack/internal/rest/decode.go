@@ -11,8 +11,8 @@ import (
 // Decode parses the whole request body.
 func (r *Request) Decode(into any) error { return unmarshal("body", r.body, into) }
 
-// DecodeKey parses the value of a required key of the body, such as "share" in {"share": {...}}. For
-// an action, the key is r.Action. A null value leaves "into" unchanged.
+// DecodeKey parses the value of a required key of the body, such as "share" in {"share": {...}}.
+// For an action, the key is r.Action. A null value leaves "into" unchanged.
 func (r *Request) DecodeKey(key string, into any) error {
 	var body map[string]json.RawMessage
 	if err := r.Decode(&body); err != nil {

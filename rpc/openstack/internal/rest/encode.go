@@ -13,7 +13,8 @@ import (
 // Nullable is a string that is encoded as null if it is empty.
 type Nullable string
 
-// Time is a timestamp in OpenStack's form: UTC without a zone. It is encoded as null if it is empty.
+// Time is a timestamp in OpenStack's form: UTC without a zone. It is encoded as null if it is
+// empty.
 type Time string
 
 const timeLayout = "2006-01-02T15:04:05.000000"
@@ -60,8 +61,8 @@ func (r *Request) visibleFields(t reflect.Type) []field {
 	return fields
 }
 
-// Marshal encodes a view as JSON. Unlike encoding/json, it writes nil slices and maps as empty ones,
-// skips fields without a json tag, and applies these tags:
+// Marshal encodes a view as JSON. Unlike encoding/json, it writes nil slices and maps as empty
+// ones, skips fields without a json tag, and applies these tags:
 //
 //	since:"16"    the field exists from this microversion on
 //	before:"9"    the field exists only before this microversion

@@ -38,8 +38,8 @@ func NotFound(format string, args ...any) error { return Errorf(http.StatusNotFo
 // Conflict returns an error with the status 409.
 func Conflict(format string, args ...any) error { return Errorf(http.StatusConflict, format, args...) }
 
-// Remap changes the status of err if it has the status "from". OpenStack reports the same cause with
-// different codes in different routes.
+// Remap changes the status of err if it has the status "from". OpenStack reports the same cause
+// with different codes in different routes.
 func Remap(err error, from, to int) error {
 	if StatusOf(err) == from {
 		return statusError{to, err}

@@ -14,14 +14,14 @@ import (
 // MaxPageSize limits the items of a list response. It equals OpenStack's default.
 const MaxPageSize = 1000
 
-// List describes how the query filters, sorts and pages a list of views. Keys refer to the fields of
-// the view by their JSON name. A field with the tag key:"NAME" is also known by that name, even if
-// it has no json tag and so is not in the response.
+// List describes how the query filters, sorts and pages a list of views. Keys refer to the fields
+// of the view by their JSON name. A field with the tag key:"NAME" is also known by that name, even
+// if it has no json tag and so is not in the response.
 type List struct {
 	// Name is the key of the list in the response, such as "shares".
 	Name string
-	// Filters are the query parameters that select items with an equal field. One that ends with "~"
-	// selects items whose field contains the value, ignoring case.
+	// Filters are the query parameters that select items with an equal field. One that ends with
+	// "~" selects items whose field contains the value, ignoring case.
 	Filters []string
 	// Sorts are the allowed sort keys. The default order is newest first, by created_at and id.
 	Sorts []string

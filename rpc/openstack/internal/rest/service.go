@@ -39,8 +39,8 @@ type Service struct {
 	Routes    []Route
 	// ProjectInPath allows the caller's project between the root and a route's path.
 	ProjectInPath bool
-	// HasStrictSlash reads a trailing slash as an empty ID. A client that lacks the ID of a resource
-	// then gets 404 instead of its collection.
+	// HasStrictSlash reads a trailing slash as an empty ID. A client that lacks the ID of a
+	// resource then gets 404 instead of its collection.
 	HasStrictSlash bool
 	// ErrorBody formats an error response.
 	ErrorBody func(status int, message string) any

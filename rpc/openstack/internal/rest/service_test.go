@@ -31,7 +31,8 @@ type thingBody struct {
 	Specs  map[string]Text  `json:"specs"`
 }
 
-// newThingService returns a service whose routes exercise the package. The token is the user's name.
+// newThingService returns a service whose routes exercise the package. The token is the user's
+// name.
 func newThingService() *Service {
 	list := func(l List) Handler {
 		return func(r *Request) (Response, error) {

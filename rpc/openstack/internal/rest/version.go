@@ -20,8 +20,8 @@ const (
 type Microversions struct {
 	Major int
 	Max   Version
-	// Header is the service's own header. If it is empty, the service uses the standard header, whose
-	// value starts with ServiceType.
+	// Header is the service's own header. If it is empty, the service uses the standard header,
+	// whose value starts with ServiceType.
 	Header      string
 	ServiceType string
 	// Fixed ignores the client's choice, and always selects the first version.
@@ -96,8 +96,8 @@ type MediaType struct {
 	Type string `json:"type"`
 }
 
-// Discovery returns a Service.Discovery function for Manila or Cinder. name is the service's name in
-// its media type.
+// Discovery returns a Service.Discovery function for Manila or Cinder. name is the service's name
+// in its media type.
 func Discovery(name, updated string, roots []Root) func(*Request, string) Response {
 	return func(r *Request, path string) Response {
 		var documents []VersionDocument
