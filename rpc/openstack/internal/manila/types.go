@@ -19,20 +19,12 @@ const typeOptionalSnapshots = 24
 
 func typeRoutes() []rest.Route {
 	api := resource.TypeAPI{Format: cairn.FormatFiles, DecodeSpecs: decodeTypeSpecs, CheckRemoval: checkTypeSpecRemoval, PublicStatus: http.StatusConflict}
-	// A path with an empty ID or key would match another route, and get the status 405.
-	missing := func(*rest.Request) (rest.Response, error) {
-		return rest.Response{}, rest.NotFound("path: lacks the ID of a type or the key of an extra spec")
-	}
 	return append(api.Routes("share_type_access", "os-share-type-access"),
 		rest.Route{Pattern: "GET /types", Handle: listTypes},
 		rest.Route{Pattern: "GET /types/{type}", Handle: showType},
 		rest.Route{Pattern: "POST /types", Admin: true, Handle: createType},
 		rest.Route{Pattern: "PUT /types/{type}", Since: 50, Admin: true, Handle: updateType},
 		rest.Route{Pattern: "DELETE /types/{type}", Admin: true, Handle: deleteType},
-		rest.Route{Pattern: "POST /types/extra_specs", Admin: true, Handle: missing},
-		rest.Route{Pattern: "PUT /types/extra_specs/{key}", Admin: true, Handle: missing},
-		rest.Route{Pattern: "DELETE /types/extra_specs/{key}", Admin: true, Handle: missing},
-		rest.Route{Pattern: "PUT /types/{type}/extra_specs", Admin: true, Handle: missing},
 	)
 }
 
