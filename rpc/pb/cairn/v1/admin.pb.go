@@ -879,16 +879,17 @@ func (x *Quota) GetScopedLimits() []*Limit {
 // Limit is the maximum of one resource in a project, or for one of its users or types.
 type Limit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For file shares: shares, size, logical-size, max-share-size, snapshots, snapshot-size, replicas,
-	// replica-size, groups or group-snapshots. For volumes: volumes, volume-size, volume-total-size,
-	// max-volume-size, volume-snapshots, volume-snapshot-size or volume-groups. For documents:
-	// documents:KIND or document-size:KIND. Sizes are in bytes.
+	// For file shares: shares, size, logical-size, max-share-size, snapshots, snapshot-size,
+	// replicas, replica-size, groups or group-snapshots. For volumes: volumes, volume-size,
+	// volume-total-size, max-volume-size, volume-snapshots, volume-snapshot-size or volume-groups.
+	// For documents: documents:KIND or document-size:KIND. Sizes are in bytes.
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// If set, only what this user created counts.
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	// If set, only the shares of the type with this ID count. A request may also give its name.
 	TypeId string `protobuf:"bytes,3,opt,name=type_id,json=typeId,proto3" json:"type_id,omitempty"`
-	// The maximum; -1 means unlimited. In a request, -2 removes the limit, so that its default applies.
+	// The maximum; -1 means unlimited. In a request, -2 removes the limit, so that its default
+	// applies.
 	Limit int64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The usage that counts against the limit. Ignored in a request.
 	Used int64 `protobuf:"varint,5,opt,name=used,proto3" json:"used,omitempty"`
