@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
@@ -107,7 +108,14 @@ func (c *cloud) must(err error) {
 // await polls until the condition is true.
 func (c *cloud) await(what string, condition func() bool) {
 	c.t.Helper()
-	c.must(local.Await(c.t.Context(), what, func(context.Context) (bool, error) { return condition(), nil }))
+	c.poll(what, func(context.Context) (bool, error) { return condition(), nil })
+}
+
+func (c *cloud) poll(what string, condition func(context.Context) (bool, error)) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 2*time.Minute)
+	defer cancel()
+	c.must(local.Await(ctx, what, condition))
 }
 
 // session makes requests with one token, at the newest microversions unless a header selects
@@ -177,12 +185,12 @@ func (s *session) expect(status int, request, body string, headers ...string) re
 // awaitField polls a resource until a field, such as "share.status", has the value.
 func (s *session) awaitField(path, field, want string) {
 	s.t.Helper()
-	s.must(local.Await(s.t.Context(), path, func(context.Context) (bool, error) {
+	s.poll(path, func(context.Context) (bool, error) {
 		if got := s.do("GET "+path, ""); got.get(field) != want {
 			return false, fmt.Errorf("got %s, want %s = %s", got.body, field, want)
 		}
 		return true, nil
-	}))
+	})
 }
 
 // awaitGone polls a resource until it does not exist.

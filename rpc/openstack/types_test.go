@@ -76,7 +76,9 @@ func TestTypes(t *testing.T) {
 
 	// Editing the built-in type keeps its features, and cannot take one away from a share.
 	builtIn := c.admin.expect(200, "GET /share/v2/types/default", "").get("share_type.id")
-	before := fmt.Sprint(c.realSpecs(builtIn))
+	specs := c.realSpecs(builtIn)
+	specs[cairn.SpecMemberPromotion] = "false" // the default, which the edit makes explicit
+	before := fmt.Sprint(specs)
 	c.admin.expect(200, "POST /share/v2/types/"+builtIn+"/extra_specs", `{"extra_specs": {"vendor:option": true}}`)
 	share := c.admin.createShare("docs")
 	_, err := c.api.Snapshots().CreateSnapshot(ctx, &pb.CreateSnapshotRequest{Share: share, Name: "monday"})
