@@ -32,6 +32,10 @@ func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareReque
 			if err != nil {
 				return nil, err
 			}
+			// A share in the recycle bin is still found until its nodes have unexported it.
+			if req.GetNow() && share.Bin.At != 0 {
+				return &fsm.DeleteShare{ID: share.ID, Binned: share.Bin.At}, nil
+			}
 			return &fsm.DeleteShare{ID: share.ID, Snapshots: req.GetSnapshots(), Recycle: shouldUseRecycleBin(v, req.GetNow()), LeaveGroup: req.GetLeaveGroup() && share.Group != ""}, nil
 		},
 		replay: func(id string) fsm.Command { return &fsm.DeleteShare{ID: cairn.ShareID(id)} },
