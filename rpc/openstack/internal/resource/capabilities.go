@@ -133,7 +133,10 @@ func protocolCapability(format cairn.Format) capability {
 	value := func(p *pb.Pool) any {
 		var served []string
 		for i, protocol := range protocols {
-			if slices.Contains(p.GetProtocols(), string(protocol)) && (format == cairn.FormatFiles || served == nil) {
+			// Manila's tools compare the whole value and know only NFS and CIFS, so the other protocols
+			// appear only as a pool's first.
+			isListed := served == nil || protocol == cairn.ProtocolSMB
+			if isListed && slices.Contains(p.GetProtocols(), string(protocol)) {
 				served = append(served, names[i])
 			}
 		}

@@ -56,7 +56,11 @@ func (q requirement) isMetBy(value any) bool {
 	case q.capability == "replication_type":
 		values = append(values, string(cairn.ReplicationDR))
 	case q.capability == "storage_protocol":
-		for _, subset := range subsetsOf(strings.Split(fmt.Sprint(value), "_")) {
+		names := strings.Split(fmt.Sprint(value), "_")
+		if names[0] == "NFS" || names[0] == "CIFS" {
+			names = append(names, "WEBDAV") // Such a pool serves it too, but does not list it.
+		}
+		for _, subset := range subsetsOf(names) {
 			values = append(values, strings.Join(subset, "_"))
 		}
 	}
