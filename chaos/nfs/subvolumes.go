@@ -25,8 +25,8 @@ type Subvolumes struct {
 }
 
 // refreshInterval is how often /etc/mtab is updated. It is short because Ganesha exports a replica
-// very soon after its creation.
-const refreshInterval = 10 * time.Millisecond
+// very soon after its creation. It grows to maxRefreshInterval when listing many subvolumes is slow.
+const refreshInterval, maxRefreshInterval = 10 * time.Millisecond, 100 * time.Millisecond
 
 // PublishSubvolumes keeps /etc/mtab up to date with the replicas and snapshots in the given btrfs
 // pools. It copies /etc to dir and mounts the copy over /etc, so the caller must run in a private
@@ -56,9 +56,8 @@ func (s *Subvolumes) Close() error {
 }
 
 func (s *Subvolumes) maintainMtab(ctx context.Context, mounts string) error {
-	ticker := time.NewTicker(refreshInterval)
-	defer ticker.Stop()
 	for last := ""; ctx.Err() == nil; {
+		began := time.Now()
 		var text strings.Builder
 		text.WriteString(mounts)
 		for _, pool := range s.pools {
@@ -79,7 +78,7 @@ func (s *Subvolumes) maintainMtab(ctx context.Context, mounts string) error {
 			}
 		}
 		select {
-		case <-ticker.C:
+		case <-time.After(max(refreshInterval, min(10*time.Since(began), maxRefreshInterval))):
 		case <-ctx.Done():
 		}
 	}

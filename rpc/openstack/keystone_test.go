@@ -25,7 +25,7 @@ func (c *cloud) loginWith(body string) *session {
 }
 
 func TestKeystoneLogins(t *testing.T) {
-	c := startCloud(t, `image_url = "https://glance.example"`)
+	c := startCloud(t)
 	c.member("ann")
 	for name, test := range map[string]struct {
 		body        string
@@ -34,7 +34,7 @@ func TestKeystoneLogins(t *testing.T) {
 	}{
 		"project":           {passwordLogin("ann", password, projectScope("ann")), 201, "token.roles.0.name", "member"},
 		"catalog":           {passwordLogin("ann", password, projectScope("ann")), 201, "token.catalog.1.endpoints.2.url", c.url + "/share/v2"},
-		"image service":     {passwordLogin("ann", password, projectScope("ann")), 201, "token.catalog.5.endpoints.0.url", "https://glance.example"},
+		"image service":     {passwordLogin("ann", password, projectScope("ann")), 201, "token.catalog.5.endpoints.0.url", c.url + "/image"},
 		"unscoped":          {passwordLogin("ann", password, `"unscoped"`), 201, "token.roles", ""},
 		"admin anywhere":    {passwordLogin("admin", password, projectScope("ann")), 201, "token.roles.0.name", "admin"},
 		"admin of domain":   {passwordLogin("admin", password, `{"domain": {"id": "default"}}`), 201, "token.domain.name", "Default"},

@@ -24,9 +24,8 @@ type Config struct {
 	API API
 	// URL is the base of the URLs in the catalog and in links. If it is empty, they name the host
 	// that the client addressed.
-	URL      string
-	Region   string
-	ImageURL string // of the image service in the catalog; may be empty
+	URL    string
+	Region string
 	// Keystone, if set, issues the tokens, and the handler does not serve the Identity API.
 	Keystone *KeystoneConfig
 	Logger   *slog.Logger
@@ -43,16 +42,14 @@ func New(config Config) (*Handler, error) {
 		{Type: "shared-file-system", Name: "manila", URL: manila.Path + "/v2"},
 		{Type: "volumev3", Name: "cinderv3", URL: cinder.Path + "/v3"},
 		{Type: "block-storage", Name: "cinder", URL: cinder.Path + "/v3"},
+		{Type: "image", Name: "images", URL: imagePath},
 	}}
-	if config.ImageURL != "" {
-		identity.Catalog = append(identity.Catalog, keystone.Endpoint{Type: keystone.ImageType, Name: "glance", URL: config.ImageURL})
-	}
 	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: identity.Authenticate}
 	if k := config.Keystone; k != nil {
-		host.IdentityURL, host.Authenticate = k.URL, keystone.NewExternal(*k, config.API, config.Region, config.ImageURL, config.Logger).Authenticate
+		host.IdentityURL, host.Authenticate = k.URL, keystone.NewExternal(*k, config.API, config.Logger).Authenticate
 		return &Handler{[]*rest.Service{manila.New(host), cinder.New(host)}}, nil
 	}
-	return &Handler{[]*rest.Service{identity.Service(host), manila.New(host), cinder.New(host)}}, nil
+	return &Handler{[]*rest.Service{identity.Service(host), manila.New(host), cinder.New(host), newImageService(host)}}, nil
 }
 
 // Serves reports whether a URL's path belongs to one of the APIs.

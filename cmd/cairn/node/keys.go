@@ -161,7 +161,6 @@ func optionalSectionDocs() []section {
 		}},
 		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
 			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog. Their URLs start with `https.url`, or else name the host that the client addressed."},
-			{name: "image_url", example: `"https://glance.example.com:9292"`, description: "URL of Glance, for volumes from and to images. With `[openstack.keystone]`, the default is the region's public endpoint in Keystone's catalog."},
 		}},
 		{header: "[openstack.keystone]", description: "Accept the tokens of an existing Keystone, instead of serving the Identity API. Each project has the name of its ID in Keystone.", keys: []key{
 			{name: "url", required: true, example: `"https://keystone.example.com:5000/v3"`, description: "URL of Keystone."},

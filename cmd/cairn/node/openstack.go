@@ -17,7 +17,6 @@ import (
 // OpenStackConfig configures OpenStack's REST APIs on the HTTP port.
 type OpenStackConfig struct {
 	Region   string          `toml:"region"`
-	ImageURL string          `toml:"image_url"`
 	Keystone *KeystoneConfig `toml:"keystone"`
 }
 
@@ -42,9 +41,6 @@ func (c *OpenStackConfig) region() string { return cmp.Or(c.Region, DefaultRegio
 
 func (c *OpenStackConfig) validate() error {
 	results := []error{cairn.CheckName("openstack.region", c.region())}
-	if c.ImageURL != "" {
-		results = append(results, checkServiceURL("openstack.image_url", c.ImageURL))
-	}
 	if k := c.Keystone; k != nil {
 		results = append(results, checkServiceURL("openstack.keystone.url", k.URL), cairn.CheckName("openstack.keystone.user", k.User))
 		if k.Username == "" || !filepath.IsAbs(k.PasswordFile) {
@@ -102,7 +98,7 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 		return nil, err
 	}
 	return openstack.New(openstack.Config{
-		API: api, URL: n.config.HTTPS.URL, Region: c.region(), ImageURL: c.ImageURL, Keystone: keystone,
+		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone,
 		Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
 }

@@ -8,9 +8,6 @@ import (
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 )
 
-// ImageType is the service type of Glance.
-const ImageType = "image"
-
 // Endpoint is a service in the catalog. It has the same URL on all interfaces.
 type Endpoint struct{ Type, Name, URL string }
 

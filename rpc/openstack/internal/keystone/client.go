@@ -50,12 +50,11 @@ func newClient(c ExternalConfig) *client {
 
 // externalToken is the part of Keystone's description of a token that Cairn uses.
 type externalToken struct {
-	User           reference      `json:"user"`
-	Project        reference      `json:"project"`
-	Roles          []reference    `json:"roles"`
-	Catalog        []catalogEntry `json:"catalog"`
-	ExpiresAt      time.Time      `json:"expires_at"`
-	IsAdminProject *bool          `json:"is_admin_project"`
+	User           reference   `json:"user"`
+	Project        reference   `json:"project"`
+	Roles          []reference `json:"roles"`
+	ExpiresAt      time.Time   `json:"expires_at"`
+	IsAdminProject *bool       `json:"is_admin_project"`
 	System         struct {
 		All bool `json:"all"`
 	} `json:"system"`

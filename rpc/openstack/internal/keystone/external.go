@@ -1,7 +1,6 @@
 package keystone
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
@@ -43,12 +42,10 @@ type ExternalConfig struct {
 // External authenticates callers by the tokens of another Keystone.
 type External struct {
 	ExternalConfig
-	api      API
-	region   string
-	imageURL string
-	logger   *slog.Logger
-	client   *client
-	flights  singleflight.Group
+	api     API
+	logger  *slog.Logger
+	client  *client
+	flights singleflight.Group
 
 	mu    sync.Mutex
 	cache map[[sha256.Size]byte]validation
@@ -56,16 +53,15 @@ type External struct {
 
 // validation is what Keystone has reported about a token.
 type validation struct {
-	user, project, imageURL string
-	role                    cairn.UserRole // empty if no role of the token is mapped
-	until                   time.Time
+	user, project string
+	role          cairn.UserRole // empty if no role of the token is mapped
+	until         time.Time
 }
 
-// NewExternal returns an authenticator. It does not contact Keystone yet. imageURL, if set,
-// overrides the region's image service in Keystone's catalog.
-func NewExternal(c ExternalConfig, api API, region, imageURL string, logger *slog.Logger) *External {
+// NewExternal returns an authenticator. It does not contact Keystone yet.
+func NewExternal(c ExternalConfig, api API, logger *slog.Logger) *External {
 	return &External{
-		ExternalConfig: c, api: api, region: region, imageURL: imageURL, logger: logger, client: newClient(c), cache: map[[sha256.Size]byte]validation{},
+		ExternalConfig: c, api: api, logger: logger, client: newClient(c), cache: map[[sha256.Size]byte]validation{},
 	}
 }
 
@@ -84,7 +80,7 @@ func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 		p.Project = cairn.ProjectID(v.project)
 	}
 	return rest.Caller{
-		User: v.user, Project: v.project, Admin: v.role == cairn.UserAdmin, Conn: serviceConn{e.api.Conn(p), e}, Token: token, ImageURL: v.imageURL,
+		User: v.user, Project: v.project, Admin: v.role == cairn.UserAdmin, Conn: serviceConn{e.api.Conn(p), e},
 	}, nil
 }
 
@@ -141,7 +137,7 @@ func (e *External) remember(key [sha256.Size]byte, v validation) {
 }
 
 func (e *External) interpret(t *externalToken) validation {
-	v := validation{user: t.User.ID, project: t.Project.ID, imageURL: e.imageURL, until: time.Now().Add(min(cacheTTL, time.Until(t.ExpiresAt)))}
+	v := validation{user: t.User.ID, project: t.Project.ID, until: time.Now().Add(min(cacheTTL, time.Until(t.ExpiresAt)))}
 	has := func(names []string) bool {
 		return slices.ContainsFunc(t.Roles, func(role reference) bool {
 			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })
@@ -158,13 +154,6 @@ func (e *External) interpret(t *externalToken) validation {
 		v.role = cairn.UserMember
 	case has(e.ReaderRoles):
 		v.role = cairn.UserReader
-	}
-	for _, service := range t.Catalog {
-		for _, endpoint := range service.Endpoints {
-			if service.Type == ImageType && endpoint.Interface == "public" && cmp.Or(endpoint.RegionID, e.region) == e.region {
-				v.imageURL = cmp.Or(v.imageURL, endpoint.URL)
-			}
-		}
 	}
 	return v
 }

@@ -61,7 +61,7 @@ func (id *Identity) Authenticate(r *rest.Request) (rest.Caller, error) {
 		}
 		session.Principal.Project = cairn.ProjectID(session.Project.ID)
 	}
-	return id.callerOf(r, session), nil
+	return id.callerOf(session), nil
 }
 
 func noProjectError() error {
@@ -72,19 +72,11 @@ func noProjectError() error {
 // because a user may list the projects for which the token can be exchanged.
 func (id *Identity) authenticateUser(r *rest.Request) (rest.Caller, error) {
 	session, err := id.sessionOf(r)
-	return id.callerOf(r, session), err
+	return id.callerOf(session), err
 }
 
-func (id *Identity) callerOf(r *rest.Request, s server.Session) rest.Caller {
-	caller := rest.Caller{
-		User: s.User.ID, Project: s.Project.ID, Admin: s.Role == cairn.UserAdmin, Conn: id.API.Conn(s.Principal), Token: r.HTTP.Header.Get(authHeader),
-	}
-	for _, e := range id.Catalog {
-		if e.Type == ImageType {
-			caller.ImageURL = e.URL
-		}
-	}
-	return caller
+func (id *Identity) callerOf(s server.Session) rest.Caller {
+	return rest.Caller{User: s.User.ID, Project: s.Project.ID, Admin: s.Role == cairn.UserAdmin, Conn: id.API.Conn(s.Principal)}
 }
 
 func (id *Identity) sessionOf(r *rest.Request) (server.Session, error) {

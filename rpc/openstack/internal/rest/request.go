@@ -16,9 +16,6 @@ type Caller struct {
 	Admin   bool
 	// Conn calls Cairn's API with the caller's rights.
 	Conn grpc.ClientConnInterface
-	// Token is the caller's secret, for calling the image service at ImageURL in the caller's name.
-	// ImageURL is empty if the catalog has no such service.
-	Token, ImageURL string
 }
 
 // Request is one request to a route.
