@@ -12,9 +12,10 @@ const MaxReplicas = 8
 // AddReplica adds a standby to a share. The standby receives the data and existing snapshots from
 // the active replica.
 type AddReplica struct {
-	Share       cairn.ShareID
-	Replica     Placement
-	Annotations map[string]string `since:"8"`
+	Share   cairn.ShareID
+	Replica Placement
+	// Annotations is a pointer so that the command stays comparable, as it was released.
+	Annotations *map[string]string `since:"8"`
 }
 
 // RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
@@ -58,8 +59,8 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
 		return "", err
 	}
-	if len(c.Annotations) > 0 {
-		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: c.Annotations}).apply(tx); err != nil {
+	if c.Annotations != nil {
+		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: *c.Annotations}).apply(tx); err != nil {
 			return "", err
 		}
 	}

@@ -87,7 +87,6 @@ data_dir = "%[2]s/n%[1]d/data"
 listen = "127.0.0.1:74%[1]d0"
 gossip = "127.0.0.1:74%[1]d1"
 http = "127.0.0.1:74%[1]d2"
-zone = %[3]q
 [openstack]
 [nfs]
 server = "ganesha"
@@ -123,12 +122,12 @@ func startTempestCloud(t *testing.T) (dir string) {
 	must(execCommand("cp", "-r", "../backup/testdata/repository", dir+"/backups"))
 	must(os.WriteFile(dir+"/password", []byte("secret"), 0o600))
 	var pools []string
-	for i, zone := range []string{"zone-a", "zone-a", "zone-b"} {
+	for i := range 3 {
 		node := filepath.Join(dir, fmt.Sprint("n", i+1))
 		pools = append(pools, node+"/pool")
 		must(os.MkdirAll(node+"/pool", 0o700))
 		mountBtrfsOfSize(t, node+"/pool", 300<<30)
-		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, tempestNode, i+1, dir, zone), 0o600))
+		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, tempestNode, i+1, dir), 0o600))
 	}
 	exposeSubvolumesToGanesha(t, pools)
 

@@ -47,7 +47,11 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
-			return &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}, Annotations: nilIfEmpty(req.GetAnnotations())}, err
+			cmd := &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}}
+			if len(req.GetAnnotations()) > 0 {
+				cmd.Annotations = new(req.GetAnnotations())
+			}
+			return cmd, err
 		},
 		func(share cairn.ShareID) fsm.Command {
 			return &fsm.AddReplica{Share: share, Replica: fsm.Placement{ID: id}}

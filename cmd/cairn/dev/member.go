@@ -41,7 +41,7 @@ func prepareMembers(cfg Config) ([]member, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 		if _, err := os.Stat(m.configFile); os.IsNotExist(err) {
-			if err := writeServerConfig(m.configFile, dir, name, cfg.PoolSize, i); err != nil {
+			if err := writeServerConfig(m.configFile, dir, name, cfg, i); err != nil {
 				return nil, err
 			}
 		} else if err != nil {
@@ -90,15 +90,19 @@ func findFreePorts(member int, taken ...string) (ports [4]int, err error) {
 }
 
 // writeServerConfig writes a configuration with free ports. Later runs reuse these ports.
-func writeServerConfig(file, dir, name, poolSize string, number int) error {
+func writeServerConfig(file, dir, name string, cfg Config, number int) error {
 	ports, err := findFreePorts(number)
 	if err != nil {
 		return err
 	}
+	zone := "zone-" + name
+	if cfg.OpenStack {
+		zone = "nova" // OpenStack's tools expect this zone, and replicas that fit into one zone.
+	}
 	text := fmt.Sprintf("name = %q\ndata_dir = %q\nlisten = \"127.0.0.1:%d\"\ngossip = \"127.0.0.1:%d\"\nhttp = \"127.0.0.1:%d\"\nzone = %q\n\n[nbd]\nlisten = \"127.0.0.1:%d\"\n\n[[pool]]\nname = \"data\"\ndriver = \"dir\"\npath = %q\n",
-		name, filepath.Join(dir, "data"), ports[0], ports[1], ports[2], "zone-"+name, ports[3], filepath.Join(dir, "pool"))
-	if poolSize != "" {
-		text += fmt.Sprintf("max_size = %q\n", poolSize)
+		name, filepath.Join(dir, "data"), ports[0], ports[1], ports[2], zone, ports[3], filepath.Join(dir, "pool"))
+	if cfg.PoolSize != "" {
+		text += fmt.Sprintf("max_size = %q\n", cfg.PoolSize)
 	}
 	return replaceFile(file, []byte(text), 0o600)
 }
