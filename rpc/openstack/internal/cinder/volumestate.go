@@ -88,7 +88,7 @@ func (v volumeState) display() resource.Display {
 }
 
 func (v volumeState) realStatus() string {
-	switch status := v.GetManilaStatus(); status {
+	switch status := resource.ManilaStatus(v.Share); status {
 	case "creating_from_snapshot", "manage_starting":
 		return "creating"
 	case string(cairn.StatusRestoring):

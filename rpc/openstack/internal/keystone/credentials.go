@@ -45,7 +45,7 @@ type credentialView struct {
 func credentialViewOf(r *rest.Request, t *pb.ApiToken) credentialView {
 	return credentialView{
 		ID: t.GetId(), Name: cmp.Or(t.GetDisplayName(), t.GetName()), Description: rest.Nullable(t.GetDescription()), UserID: t.GetUser(),
-		ProjectID: rest.Nullable(cmp.Or(t.GetProject(), t.GetDefaultProject())), ExpiresAt: rest.TimeOf(t.GetExpiresAt()),
+		ProjectID: rest.Nullable(cmp.Or(t.GetProject(), t.GetDefaultProject())), ExpiresAt: wholeSeconds(t.GetExpiresAt()),
 		Roles: impliedRoles(cairn.UserRole(t.GetRole())), Links: linksTo(r, "users", t.GetUser(), "application_credentials", t.GetId()),
 	}
 }
@@ -159,7 +159,8 @@ func (c credentialRequest) lifetime() (time.Duration, error) {
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", time.DateOnly} {
 		if at, err := time.Parse(layout, c.ExpiresAt); err == nil && time.Until(at) >= time.Second {
-			return min(time.Until(at), maxCredentialTTL), nil
+			// The API takes whole seconds. Rounding up here and down in the view shows the requested time.
+			return min(time.Until(at)+time.Second, maxCredentialTTL), nil
 		}
 	}
 	return 0, rest.BadRequest("expires_at %.60q: want a time in the future, such as 2030-01-31T12:00:00", c.ExpiresAt)
@@ -189,4 +190,13 @@ func (id *Identity) createCredential(r *rest.Request) (rest.Response, error) {
 	view := credentialViewOf(r, response.GetToken())
 	view.Secret = response.GetSecret()
 	return rest.Reply(http.StatusCreated, "application_credential", view)
+}
+
+// wholeSeconds rounds a timestamp of Cairn's API down.
+func wholeSeconds(rfc3339 string) rest.Time {
+	t, err := time.Parse(time.RFC3339Nano, rfc3339)
+	if err != nil {
+		return ""
+	}
+	return rest.NewTime(t.Truncate(time.Second))
 }

@@ -108,7 +108,7 @@ func parseShareProtocol(name string) (string, error) {
 }
 
 func shareStatusDisplay(s *pb.Share) resource.Display {
-	status := s.GetManilaStatus()
+	status := resource.ManilaStatus(s)
 	switch {
 	case isSoftDeleted(s):
 		status = "available"

@@ -3,6 +3,7 @@ package resource
 import (
 	"strings"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -40,4 +41,17 @@ func (d Display) Reset(r *rest.Request, id, value string) error {
 	}
 	_, err := r.Annotations.Annotate(r.Context(), request)
 	return err
+}
+
+// ManilaStatus returns the status of a share or volume in Manila's terms. It ignores that the node is
+// down: Cairn continues when the node returns, but OpenStack's clients treat an error as final.
+func ManilaStatus(s *pb.Share) string {
+	if s.GetFault().GetCode() != string(cairn.FaultNodeDown) || s.GetDeletedAt() != "" {
+		return s.GetManilaStatus()
+	}
+	healthy := &cairn.Share{Status: cairn.Status(s.GetStatus()), Source: cairn.SnapshotID(s.GetSourceSnapshot())}
+	if healthy.Status == cairn.StatusRestoring || healthy.Status == cairn.StatusImporting {
+		return s.GetStatus()
+	}
+	return cairn.ManilaStatus(healthy, &cairn.Task{Kind: cairn.TaskKind(s.GetTask().GetKind()), State: cairn.TaskState(s.GetTask().GetState())})
 }

@@ -28,7 +28,9 @@ func (r *Request) DecodeKey(key string, into any) error {
 func unmarshal(what string, data []byte, into any) error {
 	err := json.Unmarshal(data, into)
 	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return BadRequest("%s: want %s, not this %.60s", strings.TrimSuffix(what+"."+e.Field, "."), describeType(e.Type), e.Value)
+		// Use only the last part of the path, because the others may name embedded Go types.
+		field := e.Field[strings.LastIndex(e.Field, ".")+1:]
+		return BadRequest("%s: want %s, not this %.60s", strings.TrimSuffix(what+"."+field, "."), describeType(e.Type), e.Value)
 	}
 	if err != nil {
 		return BadRequest("%s: is not valid JSON: %v", what, err)
