@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -127,7 +128,7 @@ func TestCreateUsesPreferredProtocolIfServed(t *testing.T) {
 	c := newTestCluster(t, 1)
 	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
 	for _, want := range []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolISCSI} {
-		pool.Protocols = append(pool.Protocols, want)
+		pool.Protocols = slices.Sorted(slices.Values(append(slices.Clone(pool.Protocols), want)))
 		c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
 		request := &pb.CreateShareRequest{Name: string(want), Size: gib, Format: "block", PreferredProtocol: "iscsi"}
 		if response, err := c.adminClient("n1").Shares().CreateShare(t.Context(), request); err != nil || response.GetShare().GetProtocol() != string(want) {
