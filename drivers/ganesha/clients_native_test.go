@@ -62,6 +62,10 @@ func TestNativeIPRulesMatchClientNetworks(t *testing.T) {
 		{"ro 127.0.0.0/8, rw 127.0.0.1, ro ::/99", "rw", "ro"},
 		{"rw 127.0.0.0/8, ro 127.0.0.1, rw ::/120", "rw", "rw"},
 		{"ro ::ffff:127.0.0.1, ro ::2/127", "ro", ""},
+		{"rw ::/112, ro 127.0.0.0/8", "ro", "rw"},
+		{"rw ::200/119, ro ::/64", "", "ro"},
+		{"rw ::1000/116", "", ""},
+		{"rw 127.0.0.1, rw fd00::/100, ro 2001:db8:1111:2222:3333:4444:5555:8000/113", "rw", ""},
 	} {
 		spec := n.spec
 		spec.Rules = parseRules(tt.rules)
@@ -72,7 +76,7 @@ func TestNativeIPRulesMatchClientNetworks(t *testing.T) {
 	}
 	last := n.listExports()
 	spec := n.spec
-	spec.Rules = parseRules("rw 127.0.0.1, rw fd00::/112")
+	spec.Rules = parseRules("rw 127.0.0.1, rw ::/100")
 	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrNotSupported) || !reflect.DeepEqual(n.listExports(), last) {
 		t.Errorf("Export(unsupported network) = %v; want cairn.ErrNotSupported and the previous rules in force", err)
 	}

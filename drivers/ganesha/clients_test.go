@@ -1,7 +1,6 @@
 package ganesha
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -45,11 +44,6 @@ func TestRenderClientBlocks(t *testing.T) {
 			}
 		})
 	}
-	for _, who := range []string{"fd00::/100", "fd00::/112", "fd00::/119"} {
-		if text, err := renderClientBlocks(parseIPRules("rw "+who), false); !errors.Is(err, cairn.ErrNotSupported) {
-			t.Errorf("renderClientBlocks(%s) = %q, %v; want cairn.ErrNotSupported", who, text, err)
-		}
-	}
 }
 
 // Tokens of a client list in src/config_parsing/conf_lex.l of NFS-Ganesha 4.3 and 6.5. Anything
@@ -76,11 +70,10 @@ func TestFormatNetwork(t *testing.T) {
 			addr = netip.AddrFrom4([4]byte(raw[:4]))
 		}
 		network := netip.PrefixFrom(addr, 1+random.IntN(addr.BitLen())).Masked()
-		list, err := formatNetwork(network)
-		if wide := addr.Is6() && network.Bits() > 99 && network.Bits() < 120; wide != (err != nil) {
-			t.Fatalf("seed %d: formatNetwork(%s): %v", seed, network, err)
+		if needsWildcards(network) {
+			continue
 		}
-		covered := 0.0
+		list, covered := formatNetwork(network), 0.0
 		for _, text := range list {
 			if text == lexerAny || !lexerV4.MatchString(text) && !lexerV6.MatchString(text) {
 				t.Fatalf("seed %d: formatNetwork(%s) contains %q, which Ganesha cannot parse", seed, network, text)
@@ -91,7 +84,7 @@ func TestFormatNetwork(t *testing.T) {
 			}
 			covered += 1 / float64(uint64(1)<<(part.Bits()-network.Bits()))
 		}
-		if err == nil && covered != 1 {
+		if covered != 1 {
 			t.Fatalf("seed %d: formatNetwork(%s) = %q, which covers %g of the network", seed, network, list, covered)
 		}
 	}

@@ -36,7 +36,7 @@ func Clients(rules []cairn.AccessRule, readOnly bool) ([]Client, error) {
 		clients = append(clients, Client{network, cairn.AccessRW})
 	}
 	for _, network := range readers {
-		for _, rest := range subtractNetworks(network, writers) {
+		for _, rest := range SubtractNetworks(network, writers) {
 			clients = append(clients, Client{rest, cairn.AccessRO})
 		}
 	}
@@ -106,9 +106,9 @@ func compareNetworks(a, b netip.Prefix) int {
 	return cmp.Or(a.Addr().Compare(b.Addr()), cmp.Compare(a.Bits(), b.Bits()))
 }
 
-// subtractNetworks returns prefixes that cover the addresses which are in network but in none of
+// SubtractNetworks returns prefixes that cover the addresses which are in network but in none of
 // others. It halves network recursively.
-func subtractNetworks(network netip.Prefix, others []netip.Prefix) []netip.Prefix {
+func SubtractNetworks(network netip.Prefix, others []netip.Prefix) []netip.Prefix {
 	touched := false
 	for _, other := range others {
 		if other.Overlaps(network) && other.Bits() <= network.Bits() {
@@ -120,7 +120,7 @@ func subtractNetworks(network netip.Prefix, others []netip.Prefix) []netip.Prefi
 		return []netip.Prefix{network}
 	}
 	low, high := splitNetwork(network)
-	return slices.Concat(subtractNetworks(low, others), subtractNetworks(high, others))
+	return slices.Concat(SubtractNetworks(low, others), SubtractNetworks(high, others))
 }
 
 func splitNetwork(network netip.Prefix) (low, high netip.Prefix) {
