@@ -160,6 +160,7 @@ var eventTexts = map[string]string{
 	"share.promotion_failed": "promotion of share %s ended: %s",
 	"share.purging":          "share %s leaves the recycle bin, and its data is deleted",
 	"share.promotion_undone": "share %s returns to node %s: %s",
+	"share.reimaged":         "share %s was overwritten with an image",
 	"share.renamed":          "share %s is now %s",
 	"share.restored":         "share %s: node %s went back to older data, as after a restore from a backup; node %s has newer data and takes over",
 	"share.restored/kept":    "share %s: node %s lacks data that node %s has, as after a restore from a backup; node %[3]s keeps it as a snapshot",

@@ -146,6 +146,7 @@ const (
 	OpEndAttempt   Op = 203
 
 	OpOverwriteVolume Op = 252
+	OpStartReimage    Op = 253
 
 	OpExpireShare      Op = 210
 	OpExpireTask       Op = 211
@@ -280,6 +281,7 @@ var ops = map[Op]func() Command{
 	OpRestoreState: func() Command { return new(RestoreState) },
 
 	OpOverwriteVolume: func() Command { return new(OverwriteVolume) },
+	OpStartReimage:    func() Command { return new(StartReimage) },
 
 	OpReplaceAuthority: func() Command { return new(ReplaceAuthority) },
 	OpFinishAuthority:  func() Command { return new(FinishAuthority) },

@@ -9,6 +9,15 @@ type StartImport struct {
 	Lease  Lease
 }
 
+// StartReimage starts an import into an existing volume, which may still be being created. The
+// volume retains its snapshots and replicas. If the import fails, the volume remains, with partial
+// data.
+type StartReimage struct {
+	// Update names the volume. It is applied first, because the import's lock rejects updates.
+	Update UpdateShare
+	Lease  Lease
+}
+
 // AdvanceImport reports that the node of the volume has completed a step, or that the import
 // failed.
 type AdvanceImport struct {
@@ -24,6 +33,9 @@ type AdvanceImport struct {
 func (*StartImport) opCode() Op                  { return OpStartImport }
 func (c *StartImport) idempotencyTarget() string { return c.Create.idempotencyTarget() }
 
+func (*StartReimage) opCode() Op                  { return OpStartReimage }
+func (c *StartReimage) idempotencyTarget() string { return c.Update.idempotencyTarget() }
+
 func (*AdvanceImport) opCode() Op                  { return OpAdvanceImport }
 func (c *AdvanceImport) idempotencyTarget() string { return "task/" + string(c.Task) }
 
@@ -33,6 +45,12 @@ func (v *View) RunningImport(id cairn.ShareID) *cairn.Task {
 		return task
 	}
 	return nil
+}
+
+// isCreatedByImport reports whether a volume becomes available only when its import has succeeded.
+func (v *View) isCreatedByImport(id cairn.ShareID) bool {
+	task := v.RunningImport(id)
+	return task != nil && !IsOverwrite(task)
 }
 
 func (c *StartImport) apply(tx *Tx) (string, error) {
@@ -50,6 +68,24 @@ func (c *StartImport) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	return string(s.ID), c.Lease.startTask(tx, tx.Share(s.ID), cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepCreating}, cairn.AccessRW)
+}
+
+func (c *StartReimage) apply(tx *Tx) (string, error) {
+	s, err := tx.shareIfTaskCanStart(c.Update.ID, cairn.TaskImport)
+	if err != nil {
+		return "", err
+	}
+	if err := tx.checkCanOverwrite(s); err != nil {
+		return "", err
+	}
+	task := cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepOpening, Params: overwriteParams}
+	if s.Status == cairn.StatusCreating {
+		task.Step = cairn.StepCreating
+	}
+	if _, err := c.Update.apply(tx); err != nil {
+		return "", err
+	}
+	return string(s.ID), c.Lease.startTask(tx, tx.Share(s.ID), task, cairn.AccessRW)
 }
 
 func (c *AdvanceImport) apply(tx *Tx) (string, error) {
@@ -73,6 +109,9 @@ func (c *AdvanceImport) apply(tx *Tx) (string, error) {
 		row.Step = cairn.StepAttaching
 		tx.updateTask(&row)
 		tx.dispatchRuleBypassingQueue(rule, cairn.RuleApplying)
+	case c.Step == cairn.StepFinishing && rule == nil && IsOverwrite(task):
+		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+		tx.emitEvent("share.reimaged", share.Project, share.Ref(), share.Name)
 	case c.Step == cairn.StepFinishing && rule == nil:
 		if err := transitionStatus(share.Ref(), &share.Status, cairn.StatusAvailable); err != nil {
 			return "", err

@@ -197,7 +197,7 @@ func (tx *Tx) dispatchRuleBypassingQueue(rule *cairn.AccessRule, state cairn.Rul
 }
 
 // cleanUpImportOrExport removes the attachment of an unsuccessful import or export, and the volume
-// of an unsuccessful import.
+// that an unsuccessful import created.
 func (tx *Tx) cleanUpImportOrExport(task *cairn.Task, fault cairn.Fault) {
 	share := tx.Share(task.Share)
 	if share == nil || !isImportOrExport(task) {
@@ -209,7 +209,7 @@ func (tx *Tx) cleanUpImportOrExport(task *cairn.Task, fault cairn.Fault) {
 	tx.revokeAttachment(task)
 	// Delete the volume of a failed import. startDeletion fails only if the deletion has already
 	// started.
-	if task.Kind == cairn.TaskImport && tx.startDeletion(share) == nil {
+	if task.Kind == cairn.TaskImport && !IsOverwrite(task) && tx.startDeletion(share) == nil {
 		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
 	}
 }

@@ -17,6 +17,13 @@ var leaseVerbs = map[string]func(*story, *args) Command{
 		lease := newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)
 		return &StartImport{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, lease}
 	},
+	"reimage": func(s *story, a *args) Command {
+		update := UpdateShare{ID: cairn.ShareID(a.positionalArg(0))}
+		if a.hasFlag("bootable") {
+			update.Bootable = new(true)
+		}
+		return &StartReimage{update, newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
+	},
 	"export": func(s *story, a *args) Command {
 		return &StartExport{cairn.ShareID(a.positionalArg(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
 	},
@@ -42,7 +49,10 @@ func (h *history) randomImportOrExportCommand() Command {
 		return &StartImport{CreateFencedShare{Create: *c}, lease}
 	}
 	tasks, active := v.ImportsAndExportsOf(share), v.Replica(share.Active)
-	if len(tasks) == 0 {
+	switch {
+	case len(tasks) == 0 && h.withProbability(40):
+		return &StartReimage{UpdateShare{ID: id}, lease}
+	case len(tasks) == 0:
 		return &StartExport{id, lease}
 	}
 	task := tasks[0]
@@ -74,7 +84,7 @@ func checkImportExportInvariants(t rapid.TB, v *View) {
 		}
 	}
 	for task := range v.Tasks("") {
-		if task.Kind == cairn.TaskImport && task.State != cairn.TaskSucceeded && v.Share(task.Share).Status == cairn.StatusAvailable {
+		if task.Kind == cairn.TaskImport && !IsOverwrite(task) && task.State != cairn.TaskSucceeded && v.Share(task.Share).Status == cairn.StatusAvailable {
 			t.Fatalf("volume %s is available, but its import is %+v", task.Share, task)
 		}
 	}

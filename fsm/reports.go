@@ -180,7 +180,7 @@ func (r *report) finishReplicaRemoval() bool {
 // finishShareCreation makes a new share available once its active replica is present and healthy,
 // and ends its manage task, if any.
 func (r *report) finishShareCreation() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.RunningImport(r.share.ID) != nil {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.isCreatedByImport(r.share.ID) {
 		return nil
 	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {

@@ -91,7 +91,7 @@ func Version(c Command) uint32 {
 		introduced = annotationsVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
-	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:
+	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:
 		introduced = TasksVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4

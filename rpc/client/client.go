@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"time"
@@ -34,8 +35,12 @@ import (
 //     default 15 seconds), or after 3 seconds if no attempt can have had an effect. Other errors
 //     are not retried.
 type Client struct {
-	conn *grpc.ClientConn
+	conn grpc.ClientConnInterface
 }
+
+// New returns a client for an existing connection, such as server.Server.Conn. The connection is
+// responsible for idempotency tokens, the default project and retries.
+func New(conn grpc.ClientConnInterface) *Client { return &Client{conn} }
 
 // window is the HTTP/2 flow-control window. It is static because gRPC would otherwise send a ping
 // after each response to estimate the best size.
@@ -126,7 +131,12 @@ func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool) erro
 }
 
 // Close closes the connection and cancels all calls in progress.
-func (c *Client) Close() error { return c.conn.Close() }
+func (c *Client) Close() error {
+	if conn, ok := c.conn.(io.Closer); ok {
+		return conn.Close()
+	}
+	return nil
+}
 
 // Shares returns a ShareService client.
 func (c *Client) Shares() pb.ShareServiceClient { return pb.NewShareServiceClient(c.conn) }

@@ -71,6 +71,36 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB()}, nil
 }
 
+// ReimageVolume creates a leased attachment through which the client overwrites a volume.
+func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolumeRequest) (*pb.ReimageVolumeResponse, error) {
+	if err := checkPairsUpdate("annotation", req.GetSetAnnotations(), req.GetRemoveAnnotations()); err != nil {
+		return nil, err
+	}
+	lease := s.newImportExportLease(req.GetInitiator())
+	command := func(id string) fsm.Command {
+		return &fsm.StartReimage{Lease: lease, Update: fsm.UpdateShare{
+			ID: cairn.ShareID(id), Bootable: req.Bootable,
+			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
+		}}
+	}
+	out, err := s.commitMutation(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
+			if err != nil {
+				return nil, err
+			}
+			return command(string(volume.ID)), checkLeasesSupported(v)
+		},
+		replay: command,
+	})
+	if err != nil {
+		return nil, err
+	}
+	volume, err := lookUpSharePB(out.view, out.id)
+	return &pb.ReimageVolumeResponse{Volume: volume, Task: out.taskPB()}, err
+}
+
 // ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
 	lease := s.newImportExportLease(req.GetInitiator())

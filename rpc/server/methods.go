@@ -76,6 +76,7 @@ var methods = map[string]methodPolicy{
 
 	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_DetachVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
+	pb.VolumeService_ReimageVolume_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_ExportVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_ImportVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_RenewLease_FullMethodName:      {cairn.UserMember, scopeProject, leaderChange},

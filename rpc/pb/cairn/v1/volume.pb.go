@@ -912,6 +912,162 @@ func (x *ImportVolumeResponse) GetTask() *Task {
 	return nil
 }
 
+// ReimageVolumeRequest names a volume, and the changes that describe its new content. They apply
+// when the task starts, and have the meaning of those in UpdateShareRequest.
+type ReimageVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID or name of the volume.
+	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
+	Initiator string `protobuf:"bytes,4,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	// Whether a machine can boot from the volume. If absent, the flag does not change.
+	Bootable *bool `protobuf:"varint,5,opt,name=bootable,proto3,oneof" json:"bootable,omitempty"`
+	// Annotations to add or replace.
+	SetAnnotations map[string]string `protobuf:"bytes,6,rep,name=set_annotations,json=setAnnotations,proto3" json:"set_annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Keys of the annotations to remove.
+	RemoveAnnotations []string `protobuf:"bytes,7,rep,name=remove_annotations,json=removeAnnotations,proto3" json:"remove_annotations,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *ReimageVolumeRequest) Reset() {
+	*x = ReimageVolumeRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReimageVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReimageVolumeRequest) ProtoMessage() {}
+
+func (x *ReimageVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReimageVolumeRequest.ProtoReflect.Descriptor instead.
+func (*ReimageVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ReimageVolumeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ReimageVolumeRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *ReimageVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ReimageVolumeRequest) GetInitiator() string {
+	if x != nil {
+		return x.Initiator
+	}
+	return ""
+}
+
+func (x *ReimageVolumeRequest) GetBootable() bool {
+	if x != nil && x.Bootable != nil {
+		return *x.Bootable
+	}
+	return false
+}
+
+func (x *ReimageVolumeRequest) GetSetAnnotations() map[string]string {
+	if x != nil {
+		return x.SetAnnotations
+	}
+	return nil
+}
+
+func (x *ReimageVolumeRequest) GetRemoveAnnotations() []string {
+	if x != nil {
+		return x.RemoveAnnotations
+	}
+	return nil
+}
+
+// ReimageVolumeResponse holds the volume and its import.
+type ReimageVolumeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The volume.
+	Volume *Share `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// The import task. Its size field is the volume's size. Absent in a dry run.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReimageVolumeResponse) Reset() {
+	*x = ReimageVolumeResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReimageVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReimageVolumeResponse) ProtoMessage() {}
+
+func (x *ReimageVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReimageVolumeResponse.ProtoReflect.Descriptor instead.
+func (*ReimageVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ReimageVolumeResponse) GetVolume() *Share {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *ReimageVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // ExportVolumeRequest names a volume.
 type ExportVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -929,7 +1085,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	mi := &file_cairn_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1097,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	mi := &file_cairn_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1110,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExportVolumeRequest) GetMutation() *Mutation {
@@ -996,7 +1152,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	mi := &file_cairn_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1164,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	mi := &file_cairn_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1177,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ExportVolumeResponse) GetTask() *Task {
@@ -1049,7 +1205,7 @@ type RenewLeaseRequest struct {
 
 func (x *RenewLeaseRequest) Reset() {
 	*x = RenewLeaseRequest{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[11]
+	mi := &file_cairn_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1217,7 @@ func (x *RenewLeaseRequest) String() string {
 func (*RenewLeaseRequest) ProtoMessage() {}
 
 func (x *RenewLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[11]
+	mi := &file_cairn_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1230,7 @@ func (x *RenewLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeaseRequest.ProtoReflect.Descriptor instead.
 func (*RenewLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RenewLeaseRequest) GetMutation() *Mutation {
@@ -1117,7 +1273,7 @@ type RenewLeaseResponse struct {
 
 func (x *RenewLeaseResponse) Reset() {
 	*x = RenewLeaseResponse{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[12]
+	mi := &file_cairn_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1285,7 @@ func (x *RenewLeaseResponse) String() string {
 func (*RenewLeaseResponse) ProtoMessage() {}
 
 func (x *RenewLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[12]
+	mi := &file_cairn_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1298,7 @@ func (x *RenewLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeaseResponse.ProtoReflect.Descriptor instead.
 func (*RenewLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RenewLeaseResponse) GetTask() *Task {
@@ -1167,7 +1323,7 @@ type ListAttachmentsRequest struct {
 
 func (x *ListAttachmentsRequest) Reset() {
 	*x = ListAttachmentsRequest{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[13]
+	mi := &file_cairn_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1335,7 @@ func (x *ListAttachmentsRequest) String() string {
 func (*ListAttachmentsRequest) ProtoMessage() {}
 
 func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[13]
+	mi := &file_cairn_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1348,7 @@ func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListAttachmentsRequest) GetVolume() string {
@@ -1227,7 +1383,7 @@ type ListAttachmentsResponse struct {
 
 func (x *ListAttachmentsResponse) Reset() {
 	*x = ListAttachmentsResponse{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[14]
+	mi := &file_cairn_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1395,7 @@ func (x *ListAttachmentsResponse) String() string {
 func (*ListAttachmentsResponse) ProtoMessage() {}
 
 func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[14]
+	mi := &file_cairn_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1408,7 @@ func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsResponse.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListAttachmentsResponse) GetAttachments() []*Attachment {
@@ -1366,6 +1522,21 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"c\n" +
 	"\x14ImportVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x06volume\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x93\x03\n" +
+	"\x14ReimageVolumeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1c\n" +
+	"\tinitiator\x18\x04 \x01(\tR\tinitiator\x12\x1f\n" +
+	"\bbootable\x18\x05 \x01(\bH\x00R\bbootable\x88\x01\x01\x12[\n" +
+	"\x0fset_annotations\x18\x06 \x03(\v22.cairn.v1.ReimageVolumeRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
+	"\x12remove_annotations\x18\a \x03(\tR\x11removeAnnotations\x1aA\n" +
+	"\x13SetAnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
+	"\t_bootable\"d\n" +
+	"\x15ReimageVolumeResponse\x12'\n" +
+	"\x06volume\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x06volume\x12\"\n" +
 	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
 	"\x13ExportVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
@@ -1386,12 +1557,13 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"Q\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
-	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\xec\x03\n" +
+	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\xbe\x04\n" +
 	"\rVolumeService\x12M\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1e.cairn.v1.AttachVolumeResponse\x12M\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x1e.cairn.v1.DetachVolumeResponse\x12V\n" +
 	"\x0fListAttachments\x12 .cairn.v1.ListAttachmentsRequest\x1a!.cairn.v1.ListAttachmentsResponse\x12M\n" +
-	"\fImportVolume\x12\x1d.cairn.v1.ImportVolumeRequest\x1a\x1e.cairn.v1.ImportVolumeResponse\x12M\n" +
+	"\fImportVolume\x12\x1d.cairn.v1.ImportVolumeRequest\x1a\x1e.cairn.v1.ImportVolumeResponse\x12P\n" +
+	"\rReimageVolume\x12\x1e.cairn.v1.ReimageVolumeRequest\x1a\x1f.cairn.v1.ReimageVolumeResponse\x12M\n" +
 	"\fExportVolume\x12\x1d.cairn.v1.ExportVolumeRequest\x1a\x1e.cairn.v1.ExportVolumeResponse\x12G\n" +
 	"\n" +
 	"RenewLease\x12\x1b.cairn.v1.RenewLeaseRequest\x1a\x1c.cairn.v1.RenewLeaseResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -1408,7 +1580,7 @@ func file_cairn_v1_volume_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_volume_proto_rawDescData
 }
 
-var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_cairn_v1_volume_proto_goTypes = []any{
 	(*Attachment)(nil),              // 0: cairn.v1.Attachment
 	(*Connection)(nil),              // 1: cairn.v1.Connection
@@ -1419,55 +1591,64 @@ var file_cairn_v1_volume_proto_goTypes = []any{
 	(*DetachVolumeResponse)(nil),    // 6: cairn.v1.DetachVolumeResponse
 	(*ImportVolumeRequest)(nil),     // 7: cairn.v1.ImportVolumeRequest
 	(*ImportVolumeResponse)(nil),    // 8: cairn.v1.ImportVolumeResponse
-	(*ExportVolumeRequest)(nil),     // 9: cairn.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),    // 10: cairn.v1.ExportVolumeResponse
-	(*RenewLeaseRequest)(nil),       // 11: cairn.v1.RenewLeaseRequest
-	(*RenewLeaseResponse)(nil),      // 12: cairn.v1.RenewLeaseResponse
-	(*ListAttachmentsRequest)(nil),  // 13: cairn.v1.ListAttachmentsRequest
-	(*ListAttachmentsResponse)(nil), // 14: cairn.v1.ListAttachmentsResponse
-	nil,                             // 15: cairn.v1.ConnectionData.QosSpecsEntry
-	nil,                             // 16: cairn.v1.ImportVolumeRequest.MetadataEntry
-	(*Mutation)(nil),                // 17: cairn.v1.Mutation
-	(*Task)(nil),                    // 18: cairn.v1.Task
-	(*Share)(nil),                   // 19: cairn.v1.Share
-	(*Read)(nil),                    // 20: cairn.v1.Read
+	(*ReimageVolumeRequest)(nil),    // 9: cairn.v1.ReimageVolumeRequest
+	(*ReimageVolumeResponse)(nil),   // 10: cairn.v1.ReimageVolumeResponse
+	(*ExportVolumeRequest)(nil),     // 11: cairn.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),    // 12: cairn.v1.ExportVolumeResponse
+	(*RenewLeaseRequest)(nil),       // 13: cairn.v1.RenewLeaseRequest
+	(*RenewLeaseResponse)(nil),      // 14: cairn.v1.RenewLeaseResponse
+	(*ListAttachmentsRequest)(nil),  // 15: cairn.v1.ListAttachmentsRequest
+	(*ListAttachmentsResponse)(nil), // 16: cairn.v1.ListAttachmentsResponse
+	nil,                             // 17: cairn.v1.ConnectionData.QosSpecsEntry
+	nil,                             // 18: cairn.v1.ImportVolumeRequest.MetadataEntry
+	nil,                             // 19: cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),                // 20: cairn.v1.Mutation
+	(*Task)(nil),                    // 21: cairn.v1.Task
+	(*Share)(nil),                   // 22: cairn.v1.Share
+	(*Read)(nil),                    // 23: cairn.v1.Read
 }
 var file_cairn_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Attachment.connection:type_name -> cairn.v1.Connection
 	2,  // 1: cairn.v1.Connection.data:type_name -> cairn.v1.ConnectionData
-	15, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
-	17, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
+	20, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.AttachVolumeResponse.attachment:type_name -> cairn.v1.Attachment
-	18, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
-	17, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
-	17, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	16, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
-	19, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
-	18, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
-	17, // 12: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 13: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
-	17, // 14: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 15: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
-	20, // 16: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
-	0,  // 17: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
-	3,  // 18: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 19: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	13, // 20: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	7,  // 21: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
-	9,  // 22: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
-	11, // 23: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
-	4,  // 24: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 25: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	14, // 26: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	8,  // 27: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
-	10, // 28: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
-	12, // 29: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
-	24, // [24:30] is the sub-list for method output_type
-	18, // [18:24] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	21, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
+	20, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
+	20, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
+	22, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
+	21, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
+	20, // 12: cairn.v1.ReimageVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 13: cairn.v1.ReimageVolumeRequest.set_annotations:type_name -> cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	22, // 14: cairn.v1.ReimageVolumeResponse.volume:type_name -> cairn.v1.Share
+	21, // 15: cairn.v1.ReimageVolumeResponse.task:type_name -> cairn.v1.Task
+	20, // 16: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 17: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
+	20, // 18: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 19: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
+	23, // 20: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
+	0,  // 21: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
+	3,  // 22: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 23: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	15, // 24: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	7,  // 25: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
+	9,  // 26: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
+	11, // 27: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
+	13, // 28: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
+	4,  // 29: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 30: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	16, // 31: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	8,  // 32: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
+	10, // 33: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
+	12, // 34: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
+	14, // 35: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
+	29, // [29:36] is the sub-list for method output_type
+	22, // [22:29] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }
@@ -1478,13 +1659,14 @@ func file_cairn_v1_volume_proto_init() {
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_init()
 	file_cairn_v1_volume_proto_msgTypes[2].OneofWrappers = []any{}
+	file_cairn_v1_volume_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_volume_proto_rawDesc), len(file_cairn_v1_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,7 @@ const (
 	VolumeService_DetachVolume_FullMethodName    = "/cairn.v1.VolumeService/DetachVolume"
 	VolumeService_ListAttachments_FullMethodName = "/cairn.v1.VolumeService/ListAttachments"
 	VolumeService_ImportVolume_FullMethodName    = "/cairn.v1.VolumeService/ImportVolume"
+	VolumeService_ReimageVolume_FullMethodName   = "/cairn.v1.VolumeService/ReimageVolume"
 	VolumeService_ExportVolume_FullMethodName    = "/cairn.v1.VolumeService/ExportVolume"
 	VolumeService_RenewLease_FullMethodName      = "/cairn.v1.VolumeService/RenewLease"
 )
@@ -49,6 +50,10 @@ type VolumeServiceClient interface {
 	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
 	// complete. If the task fails or is cancelled, the volume is deleted.
 	ImportVolume(ctx context.Context, in *ImportVolumeRequest, opts ...grpc.CallOption) (*ImportVolumeResponse, error)
+	// ReimageVolume starts a task like that of ImportVolume for an existing volume, which must be
+	// detached. The volume retains its snapshots, its replicas and the data that the client does not
+	// overwrite. If the task fails or is cancelled, the volume remains, with partial data.
+	ReimageVolume(ctx context.Context, in *ReimageVolumeRequest, opts ...grpc.CallOption) (*ReimageVolumeResponse, error)
 	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a
 	// read-only attachment.
 	ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (*ExportVolumeResponse, error)
@@ -105,6 +110,16 @@ func (c *volumeServiceClient) ImportVolume(ctx context.Context, in *ImportVolume
 	return out, nil
 }
 
+func (c *volumeServiceClient) ReimageVolume(ctx context.Context, in *ReimageVolumeRequest, opts ...grpc.CallOption) (*ReimageVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReimageVolumeResponse)
+	err := c.cc.Invoke(ctx, VolumeService_ReimageVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *volumeServiceClient) ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (*ExportVolumeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExportVolumeResponse)
@@ -147,6 +162,10 @@ type VolumeServiceServer interface {
 	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
 	// complete. If the task fails or is cancelled, the volume is deleted.
 	ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error)
+	// ReimageVolume starts a task like that of ImportVolume for an existing volume, which must be
+	// detached. The volume retains its snapshots, its replicas and the data that the client does not
+	// overwrite. If the task fails or is cancelled, the volume remains, with partial data.
+	ReimageVolume(context.Context, *ReimageVolumeRequest) (*ReimageVolumeResponse, error)
 	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a
 	// read-only attachment.
 	ExportVolume(context.Context, *ExportVolumeRequest) (*ExportVolumeResponse, error)
@@ -174,6 +193,9 @@ func (UnimplementedVolumeServiceServer) ListAttachments(context.Context, *ListAt
 }
 func (UnimplementedVolumeServiceServer) ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportVolume not implemented")
+}
+func (UnimplementedVolumeServiceServer) ReimageVolume(context.Context, *ReimageVolumeRequest) (*ReimageVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReimageVolume not implemented")
 }
 func (UnimplementedVolumeServiceServer) ExportVolume(context.Context, *ExportVolumeRequest) (*ExportVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExportVolume not implemented")
@@ -274,6 +296,24 @@ func _VolumeService_ImportVolume_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _VolumeService_ReimageVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReimageVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).ReimageVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_ReimageVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).ReimageVolume(ctx, req.(*ReimageVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _VolumeService_ExportVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExportVolumeRequest)
 	if err := dec(in); err != nil {
@@ -332,6 +372,10 @@ var VolumeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportVolume",
 			Handler:    _VolumeService_ImportVolume_Handler,
+		},
+		{
+			MethodName: "ReimageVolume",
+			Handler:    _VolumeService_ReimageVolume_Handler,
 		},
 		{
 			MethodName: "ExportVolume",
