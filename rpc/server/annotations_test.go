@@ -128,6 +128,7 @@ func TestOnlyAdministratorsWriteClusterDocuments(t *testing.T) {
 	}
 	for name, err := range map[string]error{
 		"create":  errorOf(operator.PutDocument(ctx, &pb.PutDocumentRequest{Document: &pb.Document{Kind: "note"}})),
+		"with ID": errorOf(operator.PutDocument(ctx, &pb.PutDocumentRequest{Document: &pb.Document{Kind: "note", Id: testID(9), Project: "a"}})),
 		"replace": errorOf(operator.PutDocument(ctx, &pb.PutDocumentRequest{Document: &pb.Document{Kind: "note", Id: testID(1), Project: "a", Version: 1}})),
 		"delete":  errorOf(operator.DeleteDocument(ctx, &pb.DeleteDocumentRequest{Kind: "note", Id: testID(1)})),
 	} {

@@ -110,6 +110,9 @@ func (c *caller) setDocumentProject(v *fsm.View, row *cairn.Document, d *pb.Docu
 			return err
 		}
 		row.Project, row.Owner, row.Creator, row.CreatedAt = old.Project, old.Owner, old.Creator, old.CreatedAt
+	case d.GetId() != "" && c.rights.cluster != cairn.UserAdmin:
+		// All projects share the IDs, so a member could take one that another project needs.
+		return fmt.Errorf("user %s: choosing the ID of a document needs role admin; omit it: %w", c.user.Name, cairn.ErrDenied)
 	case d.GetOwner() != "":
 		owner, err := c.findDocumentOwner(v, d.GetOwner())
 		if err != nil {
