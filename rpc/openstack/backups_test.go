@@ -26,7 +26,29 @@ func startBackupCloud(t *testing.T) *cloud {
 		t.Fatal(err)
 	}
 	keys := fmt.Sprintf("repository = %q\npassword_file = %q", dir, passwordFile)
-	return startCloud(t, "[backup.open]", keys, "members = true")
+	c := startCloud(t, "[backup.open]", keys, "members = true")
+	c.restic = []string{"--repo", dir, "--password-file", passwordFile, "--no-cache"}
+	return c
+}
+
+// lockRepository runs a backup until unlock is called.
+func (c *cloud) lockRepository() (unlock func()) {
+	c.t.Helper()
+	cmd := exec.CommandContext(c.t.Context(), "restic", append(c.restic, "backup", "--stdin")...)
+	stdin, err := cmd.StdinPipe()
+	c.must(err)
+	c.must(cmd.Start())
+	// The write exceeds the pipe's buffer, so it returns only when restic has the lock and reads.
+	_, err = stdin.Write(make([]byte, 2<<20))
+	c.must(err)
+	return func() { c.must(errors.Join(stdin.Close(), cmd.Wait())) }
+}
+
+func (c *cloud) countBackups(project string) int {
+	c.t.Helper()
+	response, err := c.api.Backups().ListBackups(c.t.Context(), &pb.ListBackupsRequest{Repository: "open", Project: project})
+	c.must(err)
+	return len(response.GetBackups())
 }
 
 // createSmallVolume creates a volume that restic reads quickly.
@@ -115,6 +137,47 @@ func TestBackupRecordOfAnotherProjectGrantsNothing(t *testing.T) {
 	}
 	c.admin.expect(202, "DELETE "+path, "")
 	ann.awaitField("/volume/v3/backups/"+id, "backup.status", "available")
+}
+
+func TestBackupDeletionWaitsForLock(t *testing.T) {
+	t.Parallel()
+	c := startBackupCloud(t)
+	ann := c.member("ann")
+	volume := ann.createSmallVolume("ann")
+	// The administrator's record is in another project than its data.
+	paths := map[*session]string{}
+	for _, s := range []*session{ann, c.admin} {
+		paths[s] = "/volume/v3/backups/" + s.createBackup(`"volume_id": %q`, volume)
+	}
+	unlock := c.lockRepository()
+	for s, path := range paths {
+		s.expect(202, "DELETE "+path, "")
+		s.awaitField(path, "backup.status", "deleting")
+		s.expect(400, "POST "+path+"/restore", `{"restore": {}}`)
+	}
+	if n := c.countBackups("ann"); n != 2 {
+		t.Fatalf("the locked repository has %d backups, want 2", n)
+	}
+	unlock()
+	// No request drives the deletions: only Cairn's API is polled.
+	c.await("the deletions", func() bool { return c.countDocuments("cinder.backup-deletion") == 0 })
+	if data, records := c.countBackups("ann"), c.countDocuments("cinder.backup")+c.countDocuments("cinder.backup-grant"); data != 0 || records != 0 {
+		t.Errorf("%d backups and %d documents are left", data, records)
+	}
+}
+
+func TestStoredDeletionHasOnlyItsProjectsRights(t *testing.T) {
+	t.Parallel()
+	c := startBackupCloud(t)
+	ann := c.member("ann")
+	id := ann.createBackup(`"volume_id": %q`, ann.createSmallVolume("ann"))
+	data, err := c.api.Backups().ListBackups(t.Context(), &pb.ListBackupsRequest{Repository: "open", Project: "ann"})
+	c.must(err)
+	c.putDocument(&pb.Document{Kind: "cinder.backup-deletion", Project: "bob", Key: id + " " + data.GetBackups()[0].GetTask(), Data: "{}"})
+	c.await("the deletion", func() bool { return c.countDocuments("cinder.backup-deletion") == 0 })
+	if got := ann.expect(200, "GET /volume/v3/backups/"+id, "").get("backup.status"); got != "available" {
+		t.Errorf("status = %s, want available", got)
+	}
 }
 
 func TestBackupsNeedOpenRepository(t *testing.T) {

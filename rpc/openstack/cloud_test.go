@@ -34,6 +34,7 @@ type cloud struct {
 	server *local.Server  // the node's files
 	api    *client.Client // Cairn's API, as an administrator
 	admin  *session       // the same administrator, in the project "default"
+	restic []string       // arguments that select the backup repository, if there is one
 }
 
 // startCloud starts a node. extraConfig follows the header [openstack] in its configuration.

@@ -199,8 +199,10 @@ func plausibleValue(r route) string {
 // in the path, the query and the body. testdata/isolation.txt has the status of each route.
 func TestProjectsAreIsolated(t *testing.T) {
 	t.Parallel()
-	c := startCloud(t)
+	c := startBackupCloud(t)
 	owner, stranger := newTenant(c), c.member("stranger")
+	owner.ids["backup"] = owner.createBackup(`"volume_id": %q, "name": %q`, owner.createSmallVolume("owner"), secret)
+	owner.paths = append(owner.paths, "/volume/v3/backups/"+owner.ids["backup"])
 	before := owner.state()
 	var table strings.Builder
 	for _, r := range allRoutes(t) {

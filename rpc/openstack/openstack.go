@@ -32,7 +32,10 @@ type Config struct {
 }
 
 // Handler serves each API below its own path, such as /share.
-type Handler struct{ services []*rest.Service }
+type Handler struct {
+	config   Config
+	services []*rest.Service
+}
 
 // New returns a handler for all three APIs.
 func New(config Config) (*Handler, error) {
@@ -47,9 +50,9 @@ func New(config Config) (*Handler, error) {
 	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: identity.Authenticate}
 	if k := config.Keystone; k != nil {
 		host.IdentityURL, host.Authenticate = k.URL, keystone.NewExternal(*k, config.API, config.Logger).Authenticate
-		return &Handler{[]*rest.Service{manila.New(host), cinder.New(host)}}, nil
+		return &Handler{config, []*rest.Service{manila.New(host), cinder.New(host)}}, nil
 	}
-	return &Handler{[]*rest.Service{identity.Service(host), manila.New(host), cinder.New(host), newImageService(host)}}, nil
+	return &Handler{config, []*rest.Service{identity.Service(host), manila.New(host), cinder.New(host), newImageService(host)}}, nil
 }
 
 // Serves reports whether a URL's path belongs to one of the APIs.

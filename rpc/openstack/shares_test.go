@@ -102,12 +102,23 @@ func TestUnplacedShareHasMessage(t *testing.T) {
 			t.Fatalf("%s: messages: %s", name, messages.body)
 		}
 		message := "/share/v2/messages/" + messages.get("messages.0.id")
+		pool := c.server.Name + "/"
+		if details := c.admin.expect(200, "GET "+message, "").body; !strings.Contains(details, pool) || strings.Contains(messages.body, pool) {
+			t.Errorf("%s: only administrators may see the pool: they get %s, members %s", name, details, messages.body)
+		}
+		if used := ann.expect(200, "GET /share/v2/quota-sets/ann/detail", "").get("quota_set.shares.in_use"); used != "0" {
+			t.Errorf("%s: the quota's usage is %s, but the limit does not count the share", name, used)
+		}
 		bob.expect(404, "GET "+path, "")
 		bob.expect(404, "DELETE "+message, "")
 		ann.expect(204, "DELETE "+message, "")
 		ann.expect(404, "GET "+message, "")
 		ann.expect(202, "DELETE "+path, "")
 		ann.expect(404, "GET "+path, "")
+	}
+	extend := "POST " + sharesPath + "/" + ann.createShare("docs") + "/action"
+	if got := ann.expect(400, extend, `{"extend": {"new_size": 900}}`).body; strings.Contains(got, c.server.Name+"/") || strings.Contains(got, "GiB") {
+		t.Errorf("a member sees the pool: %s", got)
 	}
 	c.admin.expect(200, "PUT /share/v2/quota-sets/ann", `{"quota_set": {"gigabytes": 899}}`)
 	ann.expect(413, "POST "+sharesPath, `{"share": {"size": 900, "share_proto": "WEBDAV"}}`)

@@ -3,6 +3,7 @@ package openstack_test
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -86,5 +87,28 @@ func TestTypes(t *testing.T) {
 	c.admin.expect(400, "DELETE /share/v2/types/"+builtIn+"/extra_specs/snapshot_support", "")
 	if after := fmt.Sprint(c.realSpecs(builtIn)); after != before {
 		t.Errorf("built-in type: specs %s, were %s", after, before)
+	}
+}
+
+func TestEncryptedTypeIsRejectedWithoutItsFilter(t *testing.T) {
+	c := startBackupCloud(t)
+	ann, secret := c.member("ann"), c.createVolumeType("secret", "")
+	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/encryption", `{"encryption": {"provider": "luks", "control_location": "front-end"}}`)
+	_, err := c.api.Types().UpdateType(t.Context(), &pb.UpdateTypeRequest{Type: secret, RemoveSpecs: []string{"placement:filter"}})
+	c.must(err)
+	volume := ann.createSmallVolume("ann")
+	backup := ann.createBackup(`"volume_id": %q`, volume)
+	c.editDocument("cinder.backup", backup, func(data string) string {
+		return regexp.MustCompile(`"type":"[^"]*"`).ReplaceAllString(data, `"type":"`+secret+`"`)
+	})
+	for _, tt := range []struct{ name, path, body string }{
+		{"create", "volumes", `{"volume": {"size": 1, "volume_type": "secret"}}`},
+		{"retype", "volumes/" + volume + "/action", `{"os-retype": {"new_type": "secret"}}`},
+		{"manage", "manageable_volumes", `{"volume": {"host": "n@p#p", "ref": {"source-name": "v"}, "volume_type": "secret"}}`},
+		{"restore", "backups/" + backup + "/restore", `{"restore": {}}`},
+	} {
+		if got := c.admin.do("POST /volume/v3/"+tt.path, tt.body); got.status != 400 || !strings.Contains(got.body, "encryption record") {
+			t.Errorf("%s: got %d %s", tt.name, got.status, got.body)
+		}
 	}
 }

@@ -40,6 +40,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/replication"
+	"github.com/cairn-storage/cairn/rpc/openstack"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/peer"
 	"github.com/cairn-storage/cairn/rpc/server"
@@ -77,6 +78,7 @@ type Node struct {
 	replicator   *replicator
 	gateway      *gateway.Gateway
 	console      *console.Console
+	openStack    *openstack.Handler // nil if it is disabled
 	webhooks     []*webhook.Sender
 	failover     *leader.Leader
 	grpc         *grpc.Server
@@ -279,8 +281,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	openStack, err := newOpenStack(n, api)
-	if err != nil {
+	if n.openStack, err = newOpenStack(n, api); err != nil {
 		return prefixError("openstack", err)
 	}
 	options := admission.APIServerOptions(replication.ServerCodec())
@@ -293,7 +294,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
-	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, openStack}, n.logger)
+	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, n.openStack}, n.logger)
 	n.http.RegisterOnShutdown(jsonAPI.Close)
 	return nil
 }
@@ -322,6 +323,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
+	group.Go(func() error { n.resumeBackupDeletions(serving); return nil })
 	for _, gate := range n.fences {
 		group.Go(func() error { gate.Run(serving); return nil })
 		group.Go(func() error { n.republishNodeWhenFenceUsable(serving, gate); return nil })

@@ -2,8 +2,10 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"crypto/x509"
 	"fmt"
+	"iter"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -101,4 +103,11 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone,
 		Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
+}
+
+// resumeBackupDeletions completes the deletions that Cinder's API has accepted, until ctx ends.
+func (n *Node) resumeBackupDeletions(ctx context.Context) {
+	if n.openStack != nil {
+		n.openStack.ResumeDeletions(ctx, func(kind string) iter.Seq[*cairn.Document] { return n.member.View().Documents(kind, "", "") })
+	}
 }

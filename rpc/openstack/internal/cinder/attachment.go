@@ -21,7 +21,7 @@ import (
 // A document names its host before that host gets access, and is deleted only after the host has
 // lost it. A node that fails in between leaves a document that the client can update or delete
 // again. A host that no document names is presented as an attachment too, so no access is hidden.
-const attachmentDocuments resource.Documents[attachmentRecord] = "cinder.attachment"
+const attachmentDocuments resource.Documents[attachmentRecord] = resource.AttachmentKind
 
 type attachmentDocument = resource.Document[attachmentRecord]
 

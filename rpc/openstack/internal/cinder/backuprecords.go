@@ -62,9 +62,13 @@ type backup struct {
 	status, reason string
 	running        *pb.Task   // the backup task, while it runs
 	data           *pb.Backup // nil unless the backup is in the repository
+	deletions      []string   // IDs in backupDeletions
 }
 
 func (b backup) displayedStatus() string {
+	if len(b.deletions) > 0 {
+		return "deleting"
+	}
 	if reset := b.Value.Reset; reset != nil && reset.Real == b.status {
 		return reset.Status
 	}
@@ -80,11 +84,11 @@ func backupMayUse(r *rest.Request, d resource.Document[backupRecord], project st
 	if project == d.GetProject() {
 		return true, nil
 	}
-	grant, err := backupGrants.Get(r, backupGrantID(d))
+	_, err := backupGrants.Get(r, backupGrantID(d))
 	if errors.Is(err, cairn.ErrNotFound) {
 		return false, nil
 	}
-	return err == nil && grant.GetProject() == "", err
+	return err == nil, err
 }
 
 // grantBackup lets the record refer to the data of the project.
@@ -138,6 +142,9 @@ func deriveBackups(r *rest.Request, docs ...resource.Document[backupRecord]) ([]
 		if err := all[i].deriveFromTask(r); err != nil {
 			return nil, err
 		}
+	}
+	if err := markDeletions(r, all); err != nil {
+		return nil, err
 	}
 	if !slices.ContainsFunc(all, func(b backup) bool { return b.status == "error" && b.Value.Task != "" }) {
 		return all, nil

@@ -2,12 +2,9 @@ package cinder
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
@@ -282,59 +279,4 @@ func resetBackupStatus(r *rest.Request, b backup) (rest.Response, error) {
 		return nil
 	})
 	return rest.Empty(http.StatusAccepted, err)
-}
-
-// deleteBackup deletes the data before the record, so a failure in between leaves a record in the
-// status "error". With os-force_delete it also cancels a running backup.
-func deleteBackup(r *rest.Request, b backup) (rest.Response, error) {
-	hasDependents, err := backupHasDependents(r, b)
-	switch status := b.displayedStatus(); {
-	case err != nil:
-		return rest.Response{}, err
-	case b.status == "restoring" || r.Action == "" && status != "available" && status != "error":
-		return rest.Response{}, rest.BadRequest("backup %s: is %s; try again when that has ended", b.GetId(), b.status)
-	case hasDependents:
-		return rest.Response{}, rest.BadRequest("backup %s: has incremental backups; delete them first", b.GetId())
-	case b.running != nil:
-		if _, err = r.Tasks.CancelTask(r.Context(), &pb.CancelTaskRequest{Id: b.running.GetId()}); err == nil {
-			b, err = findBackup(r, b.GetId()) // The backup may have been complete.
-		}
-	}
-	if err == nil && b.data != nil {
-		err = deleteBackupData(r, b.data)
-	}
-	if err == nil {
-		err = backupRecords.Delete(r, b.GetId())
-	}
-	if err == nil && r.Caller.Admin {
-		if err = backupGrants.Delete(r, backupGrantID(b.Document)); errors.Is(err, cairn.ErrNotFound) {
-			err = nil
-		}
-	}
-	return rest.Empty(http.StatusAccepted, err)
-}
-
-// deleteBackupData waits for the repository's lock, which running backups hold. It leaves part of
-// the request's time to find out whether the backup is gone although freeing its space failed.
-func deleteBackupData(r *rest.Request, data *pb.Backup) (err error) {
-	const timeout, retryInterval = 35 * time.Second, time.Second
-	ctx, cancel := context.WithTimeout(r.Context(), timeout)
-	defer cancel()
-	for retry := true; retry; {
-		_, err = r.Backups.DeleteBackup(ctx, &pb.DeleteBackupRequest{Repository: data.GetRepository(), Id: data.GetId()})
-		if retry = errors.Is(err, cairn.ErrBusy); retry {
-			select {
-			case <-ctx.Done():
-				retry = false
-			case <-time.After(retryInterval):
-			}
-		}
-	}
-	if err == nil {
-		return nil
-	}
-	if left, listErr := listBackupData(r, data.GetRepository()); listErr == nil && left[data.GetTask()] == nil {
-		return nil
-	}
-	return err
 }

@@ -37,7 +37,7 @@ func listDefaultTypes(r *rest.Request) (rest.Response, error) {
 func showDefaultType(r *rest.Request) (rest.Response, error) {
 	d, err := resource.ProjectDefaults.Get(r, resource.ProjectDefaultID(r.Param("project")))
 	switch {
-	case errors.Is(err, cairn.ErrNotFound) || err == nil && !isProjectDefault(d):
+	case errors.Is(err, cairn.ErrNotFound):
 		return rest.Response{}, rest.NotFound("project %.80q: has no default type of its own", r.Param("project"))
 	case err != nil:
 		return rest.Response{}, err
@@ -62,11 +62,7 @@ func setDefaultType(r *rest.Request) (rest.Response, error) {
 	project := r.Param("project")
 	id := resource.ProjectDefaultID(project)
 	old, err := resource.ProjectDefaults.Get(r, id)
-	if err == nil && !isProjectDefault(old) {
-		// Another project has taken the ID.
-		old.Document, err = nil, resource.ProjectDefaults.Delete(r, id)
-	}
-	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
+	if err != nil && !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, resource.ErrUnreadable) {
 		return rest.Response{}, err
 	}
 	if _, err := resource.ProjectDefaults.Put(r, &pb.Document{Id: id, Project: project, Version: old.GetVersion()}, t.GetId()); err != nil {
@@ -76,9 +72,5 @@ func setDefaultType(r *rest.Request) (rest.Response, error) {
 }
 
 func unsetDefaultType(r *rest.Request) (rest.Response, error) {
-	err := resource.ProjectDefaults.Delete(r, resource.ProjectDefaultID(r.Param("project")))
-	if errors.Is(err, cairn.ErrNotFound) {
-		err = nil
-	}
-	return rest.Empty(http.StatusNoContent, err)
+	return rest.Empty(http.StatusNoContent, ignoreNotFound(resource.ProjectDefaults.Delete(r, resource.ProjectDefaultID(r.Param("project")))))
 }

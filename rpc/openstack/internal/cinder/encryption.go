@@ -12,11 +12,12 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // encryptionRoutes returns the routes of a type's encryption record. Cairn does not encrypt
-// volumes. While a type has a record, its placement filter rejects every pool, so nobody gets a
-// plain volume of it. For the same reason, only a type without volumes can get one.
+// volumes, so only a type without volumes can get a record. While it has one, checkNotEncrypted
+// rejects it, and its placement filter does the same for Cairn's API.
 func encryptionRoutes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET /types/{type}/encryption", Admin: true, Handle: showEncryption},
@@ -25,6 +26,14 @@ func encryptionRoutes() []rest.Route {
 		{Pattern: "PUT /types/{type}/encryption/{key}", Admin: true, Handle: updateEncryption},
 		{Pattern: "DELETE /types/{type}/encryption/{key}", Admin: true, Handle: deleteEncryption},
 	}
+}
+
+// checkNotEncrypted returns an error if the users of a type expect encrypted volumes.
+func checkNotEncrypted(t *pb.ShareType) error {
+	if t.GetAnnotations()[resource.EncryptionKey] != "" {
+		return rest.BadRequest("type %q: has an encryption record, but Cairn does not encrypt volumes; use another type", resource.TypeName(t))
+	}
+	return nil
 }
 
 type encryptionSettings struct {

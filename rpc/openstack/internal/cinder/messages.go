@@ -32,7 +32,7 @@ type messageView struct {
 
 func newMessageView(r *rest.Request, m resource.Message) messageView {
 	view := messageView{
-		ID: m.ID, Text: m.Fault.GetMessage(), Level: "ERROR", ResourceType: "VOLUME", ResourceID: m.Share.GetId(), RequestID: m.RequestID,
+		ID: m.ID, Text: m.Text(r), Level: "ERROR", ResourceType: "VOLUME", ResourceID: m.Share.GetId(), RequestID: m.RequestID,
 		CreatedAt: m.CreatedAt, ExpiresAt: m.ExpiresAt, Links: r.Links("messages", m.ID),
 	}
 	// An event ID has Cinder's numbers for an action and a cause. The cause 001 is "unknown".

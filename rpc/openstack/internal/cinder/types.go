@@ -65,6 +65,9 @@ func visibleTypeSpecs(r *rest.Request, t *pb.ShareType) map[string]string {
 
 // applyVolumeType applies the extra specs that concern the request for a new volume.
 func applyVolumeType(t *pb.ShareType, zone string, request *pb.CreateShareRequest) error {
+	if err := checkNotEncrypted(t); err != nil {
+		return err
+	}
 	if !resource.TypeAllowsZone(t, zone) {
 		return rest.BadRequest("availability zone %.60q: the volume type does not allow it", zone)
 	}
@@ -151,9 +154,14 @@ func deleteType(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
-	isItsDefault := func(d resource.Document[string]) bool { return isProjectDefault(d) && d.Value == t.GetId() }
-	if resource.IsBuiltInType(t) || slices.ContainsFunc(defaults, isItsDefault) {
-		return rest.Response{}, rest.BadRequest("type %q: is the default of the cluster or of a project, and cannot be deleted", resource.TypeName(t))
+	if resource.IsBuiltInType(t) {
+		return rest.Response{}, rest.BadRequest("type %q: is the default of the cluster, and cannot be deleted", resource.TypeName(t))
+	}
+	for _, d := range defaults {
+		// Members can change the document, so it protects only a type that their project can use.
+		if canUse := !t.GetPrivate() || slices.Contains(t.GetProjects(), d.GetProject()); canUse && isProjectDefault(d) && d.Value == t.GetId() {
+			return rest.Response{}, rest.BadRequest("type %q: is the default of project %s; unset that first", resource.TypeName(t), d.GetProject())
+		}
 	}
 	return rest.Empty(http.StatusAccepted, resource.DeleteType(r, t))
 }

@@ -37,7 +37,7 @@ type messageView struct {
 func newMessageView(r *rest.Request, m resource.Message) messageView {
 	v := messageView{
 		ID: m.ID, Project: m.Share.GetProject(), ResourceType: "SHARE", Resource: m.Share.GetId(), Action: "005", Detail: "001", Level: "ERROR",
-		Text: m.Fault.GetMessage(), Request: rest.Nullable(m.RequestID), CreatedAt: m.CreatedAt, ExpiresAt: m.ExpiresAt, Links: r.Links("messages", m.ID),
+		Text: m.Text(r), Request: rest.Nullable(m.RequestID), CreatedAt: m.CreatedAt, ExpiresAt: m.ExpiresAt, Links: r.Links("messages", m.ID),
 	}
 	if m.Task != nil {
 		v.Text = m.Task.GetKind() + ": " + v.Text

@@ -172,7 +172,7 @@ func startMigration(r *rest.Request, s *pb.Share) (rest.Response, error) {
 	}
 	moving, err := m.start(r, s, t, node+"/"+pool)
 	switch {
-	case resource.IsPlacementError(err) || errors.Is(err, cairn.ErrNotSupported):
+	case rest.IsPlacementError(err) || errors.Is(err, cairn.ErrNotSupported):
 		if err = resource.ReportRejection(r, s, fmt.Errorf("migration to %s: %w", m.Host, err)); err == nil {
 			err = shareTaskStateDisplay(s).ResetShare(r, s, "migration_error")
 		}

@@ -230,7 +230,7 @@ func createReplica(r *rest.Request) (rest.Response, error) {
 // only for a replica that it has placed.
 func addReplica(r *rest.Request, request *pb.AddReplicaRequest) (*pb.AddReplicaResponse, error) {
 	response, err := r.Replicas.AddReplica(r.Context(), request)
-	if resource.IsPlacementError(err) {
+	if rest.IsPlacementError(err) {
 		anywhere := &pb.AddReplicaRequest{Mutation: &pb.Mutation{DryRun: true}, Share: request.GetShare()}
 		if _, err := r.Replicas.AddReplica(r.Context(), anywhere); errors.Is(err, cairn.ErrQuota) {
 			return nil, err

@@ -12,8 +12,14 @@ import (
 
 // Documents stores values of type T as documents of one kind, such as "cinder.transfer". Members
 // can write the documents of their project through Cairn's API, so a value must never grant
-// anything.
+// anything. Only administrators can choose an ID.
 type Documents[T any] string
+
+// AttachmentKind is the only kind whose documents have an owner.
+const AttachmentKind = "cinder.attachment"
+
+// ErrUnreadable means that a document was written through Cairn's API, and is not valid.
+var ErrUnreadable = errors.New("was changed outside this API and cannot be read; delete it through Cairn's API")
 
 // Document is a stored value.
 type Document[T any] struct {
@@ -23,8 +29,10 @@ type Document[T any] struct {
 
 func (kind Documents[T]) decode(d *pb.Document) (Document[T], error) {
 	doc := Document[T]{Document: d}
-	if err := json.Unmarshal([]byte(d.GetData()), &doc.Value); err != nil {
-		return doc, rest.Conflict("%s %s: was changed outside this API and cannot be read; delete it: %v", kind, d.GetId(), err)
+	// A transfer takes the documents of a volume along, so an owner would let a member put any
+	// document into the recipient's project.
+	if hasOwner := d.GetOwner() != ""; hasOwner != (kind == AttachmentKind) || json.Unmarshal([]byte(d.GetData()), &doc.Value) != nil {
+		return doc, rest.Conflict("%s %s of project %q: %w", kind, d.GetId(), d.GetProject(), ErrUnreadable)
 	}
 	return doc, nil
 }
@@ -40,7 +48,7 @@ func (kind Documents[T]) Put(r *rest.Request, d *pb.Document, value T) (Document
 	return Document[T]{response.GetDocument(), value}, err
 }
 
-// Get returns the document with this ID.
+// Get returns the document with this ID. With ErrUnreadable, only its value is missing.
 func (kind Documents[T]) Get(r *rest.Request, id string) (Document[T], error) {
 	if !IsID(id) {
 		return Document[T]{}, notFound(string(kind), id)
@@ -87,17 +95,23 @@ func (kind Documents[T]) ListOwned(r *rest.Request, owner string) ([]Document[T]
 	return kind.list(r, &pb.ListDocumentsRequest{Owner: owner})
 }
 
-// list omits documents that do not decode, and Get reports them. Otherwise one member could break
-// an administrator's list of all projects.
+// list omits unreadable documents with a warning. An error would let one member break an
+// administrator's list of all projects.
 func (kind Documents[T]) list(r *rest.Request, request *pb.ListDocumentsRequest) (docs []Document[T], _ error) {
 	stored, err := rest.AllPages(func(token string) (*pb.ListDocumentsResponse, error) {
 		request.Kind, request.PageToken = string(kind), token
 		return r.Annotations.ListDocuments(r.Context(), request)
 	}, (*pb.ListDocumentsResponse).GetDocuments)
+	var unreadable error
 	for _, d := range stored {
 		if doc, err := kind.decode(d); err == nil {
 			docs = append(docs, doc)
+		} else {
+			unreadable = err
 		}
+	}
+	if unreadable != nil {
+		r.Warn(fmt.Errorf("%d of %d documents are left out, such as %w", len(stored)-len(docs), len(stored), unreadable))
 	}
 	return docs, err
 }

@@ -45,6 +45,32 @@ func newMessage(s *pb.Share, task *pb.Task, fault *pb.Fault) Message {
 	return m
 }
 
+// Text returns what the caller may read. Most faults name pools, paths or free space, so only
+// administrators get their text.
+func (m Message) Text(r *rest.Request) string {
+	text, code, kind := m.Fault.GetMessage(), cairn.FaultCode(m.Fault.GetCode()), cairn.TaskKind(m.Task.GetKind())
+	if m.Share.DisplayName != nil && m.Share.GetName() != "" {
+		text = strings.ReplaceAll(text, m.Share.GetName(), m.Share.GetId()) // Clients do not know the name.
+	}
+	isAboutRule := code == cairn.FaultUnsupport && (kind == cairn.TaskAllow || kind == cairn.TaskSetAccess)
+	switch {
+	case r.Caller.Admin || isAboutRule:
+		return text
+	case IsUnplaced(m.Share):
+		return rest.NoPoolFits
+	}
+	return cmp.Or(map[cairn.FaultCode]string{
+		cairn.FaultDataLoss:  "the operation would lose data",
+		cairn.FaultNoSpace:   "the storage lacks space",
+		cairn.FaultNoRevert:  "the storage lacks space for the revert, and the data is unchanged",
+		cairn.FaultInUse:     "the resource is still in use",
+		cairn.FaultExport:    "the data exists, but clients cannot reach it",
+		cairn.FaultNodeDown:  "the storage is unavailable",
+		cairn.FaultPool:      "the storage is unavailable",
+		cairn.FaultUnsupport: "the storage does not support the operation",
+	}[code], "the storage has reported an error") + "; an administrator can see the details"
+}
+
 // shareMessages returns the newest messages of a share, including hidden ones.
 func shareMessages(s *pb.Share, tasks []*pb.Task) (messages []Message) {
 	fault := s.GetFault()
@@ -90,7 +116,6 @@ func allMessages(r *rest.Request, format cairn.Format, project string) (messages
 		}
 	}
 	for _, s := range shares {
-		// A member chooses the ID of a document, so it may equal that of another project's share.
 		if IsUnplaced(s) {
 			messages = append(messages, newMessage(s, nil, s.GetFault()))
 		} else {

@@ -61,9 +61,9 @@ func GetTypeOrDefault(r *rest.Request, format cairn.Format, id string) (*pb.Shar
 func defaultType(r *rest.Request, format cairn.Format) (*pb.ShareType, error) {
 	if format == cairn.FormatBlock {
 		switch doc, err := ProjectDefaults.Get(r, ProjectDefaultID(r.Caller.Project)); {
-		case err == nil && doc.GetProject() == r.Caller.Project:
+		case err == nil:
 			return GetType(r, format, doc.Value)
-		case err != nil && !errors.Is(err, cairn.ErrNotFound):
+		case !errors.Is(err, cairn.ErrNotFound):
 			return nil, err
 		}
 	}

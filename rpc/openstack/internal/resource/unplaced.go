@@ -59,17 +59,11 @@ func unplacedShare(format cairn.Format, d Document[unplaced]) *pb.Share {
 	}
 }
 
-// IsPlacementError reports whether Cairn rejected a request because no pool fits.
-func IsPlacementError(err error) bool {
-	cause, _ := cairn.CauseOf(err)
-	return cause == cairn.CauseNoPoolFits || errors.Is(err, cairn.ErrCapacity)
-}
-
 // CreateShare creates a share or volume of the type t. If no pool fits, it returns an unplaced one.
 func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) (*pb.Share, error) {
 	request.Type = t.GetName()
 	response, err := r.Shares.CreateShare(r.Context(), request)
-	if !IsPlacementError(err) {
+	if !rest.IsPlacementError(err) {
 		return response.GetShare(), err
 	}
 	if err := CheckQuota(r, &pb.Share{Project: request.GetProject(), Creator: r.Caller.User, TypeId: t.GetId(), Format: t.GetFormat()}, request.GetSize()); err != nil {

@@ -47,6 +47,16 @@ func Remap(err error, from, to int) error {
 	return err
 }
 
+// IsPlacementError reports whether Cairn rejected a request because no pool fits.
+func IsPlacementError(err error) bool {
+	cause, _ := cairn.CauseOf(err)
+	return cause == cairn.CauseNoPoolFits || errors.Is(err, cairn.ErrCapacity)
+}
+
+// NoPoolFits replaces the text of a placement error for callers who are not administrators. That
+// text has the names and the free space of pools.
+const NoPoolFits = "no pool fits the request: none has enough space and supports the protocol, zone and type; an administrator can see the details"
+
 // StatusOf returns the HTTP status for an error of this package or of Cairn's API, and 200 for nil.
 func StatusOf(err error) int {
 	if e, ok := errors.AsType[statusError](err); ok {

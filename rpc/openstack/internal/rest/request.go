@@ -2,9 +2,12 @@ package rest
 
 import (
 	"context"
+	"log/slog"
 	"net/http"
 	"net/url"
 	"reflect"
+	"slices"
+	"strconv"
 
 	"google.golang.org/grpc"
 )
@@ -33,9 +36,23 @@ type Request struct {
 	ServiceURL string // such as https://cairn.example/share
 	RootURL    string // such as https://cairn.example/share/v2, with the project if the request has it
 
+	logger *slog.Logger
 	params map[string]string
 	body   []byte
 	fields map[reflect.Type][]field // cache of visibleFields
+}
+
+// NewBackgroundRequest returns a request for work that continues after its response.
+func NewBackgroundRequest(ctx context.Context, caller Caller, logger *slog.Logger) *Request {
+	return &Request{HTTP: new(http.Request).WithContext(ctx), Header: http.Header{}, Caller: caller, API: newAPI(caller.Conn), logger: logger}
+}
+
+// Warn reports a problem that does not fail the request, in the header Warning and in the log.
+func (r *Request) Warn(problem error) {
+	if text := "199 - " + strconv.QuoteToASCII(problem.Error()); !slices.Contains(r.Header.Values("Warning"), text) {
+		r.Header.Add("Warning", text)
+		r.logger.Warn("openstack response is incomplete", "request", r.ID, "error", problem)
+	}
 }
 
 // Context returns the request's context, which has a deadline.

@@ -68,7 +68,7 @@ type Host struct {
 func (s *Service) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), requestTimeout)
 	defer cancel()
-	r := &Request{HTTP: req.WithContext(ctx), ID: "req-" + uuid.NewString(), Header: w.Header(), BaseURL: s.URL}
+	r := &Request{HTTP: req.WithContext(ctx), ID: "req-" + uuid.NewString(), Header: w.Header(), BaseURL: s.URL, logger: s.Logger}
 	if r.BaseURL == "" {
 		r.BaseURL = "https://" + req.Host
 	}
@@ -96,6 +96,9 @@ func (s *Service) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 
 func (s *Service) errorResponse(r *Request, err error) (status int, body []byte) {
 	status, message := StatusOf(err), err.Error()
+	if IsPlacementError(err) && !r.Caller.Admin {
+		message = NoPoolFits
+	}
 	switch status {
 	case http.StatusInternalServerError:
 		s.Logger.Error("openstack request failed", "request", r.ID, "method", r.HTTP.Method, "path", r.HTTP.URL.EscapedPath(), "error", err)
