@@ -14,6 +14,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -31,6 +32,7 @@ type cloud struct {
 	t      testing.TB
 	url    string
 	http   *http.Client
+	layout *local.Cluster
 	server *local.Server  // the node's files
 	api    *client.Client // Cairn's API, as an administrator
 	admin  *session       // the same administrator, in the project "default"
@@ -47,13 +49,14 @@ func startCloud(t testing.TB, extraConfig ...string) *cloud {
 	return c
 }
 
-// startNode is like startCloud, but nobody logs in.
+// startNode is like startCloud, but does not log in.
 func startNode(t testing.TB, extraConfig ...string) *cloud {
 	t.Helper()
 	c := &cloud{t: t}
-	layout, err := local.New(local.Config{Dir: t.TempDir(), PoolSize: "100GiB"})
+	var err error
+	c.layout, err = local.New(local.Config{Dir: t.TempDir(), PoolSize: "100GiB"})
 	c.must(err)
-	c.server, err = layout.Prepare()
+	c.server, err = c.layout.Prepare()
 	c.must(err)
 	text, err := os.ReadFile(c.server.File)
 	c.must(err)
@@ -81,7 +84,8 @@ func startNode(t testing.TB, extraConfig ...string) *cloud {
 	return c
 }
 
-func (c *cloud) serve(config node.Config) {
+// serve runs a node until the test ends or shutDown is called.
+func (c *cloud) serve(config node.Config) (shutDown func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	logger := slog.New(slog.NewTextHandler(c.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	n, err := node.Open(ctx, config, node.Drivers(), logger)
@@ -91,12 +95,14 @@ func (c *cloud) serve(config node.Config) {
 	}
 	done := make(chan error)
 	go func() { done <- n.Serve(ctx) }()
-	c.t.Cleanup(func() {
+	shutDown = sync.OnceFunc(func() {
 		stop()
 		if err := <-done; err != nil && !errors.Is(err, context.Canceled) {
 			c.t.Error(err)
 		}
 	})
+	c.t.Cleanup(shutDown)
+	return shutDown
 }
 
 func (c *cloud) must(err error) {

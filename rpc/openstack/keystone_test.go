@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -142,4 +143,18 @@ func TestKeystoneApplicationCredentials(t *testing.T) {
 	_, err := c.api.Tokens().DeleteToken(t.Context(), &pb.DeleteTokenRequest{Name: id})
 	c.must(err)
 	tool.expect(401, "GET /share/v2/shares", "")
+}
+
+func TestApplicationCredentialShowsRequestedExpiry(t *testing.T) {
+	c := startCloud(t)
+	start := time.Now().UTC().Truncate(time.Second)
+	want := start.Add(time.Hour)
+	shown := c.admin.expect(201, "POST /identity/v3/users/admin/application_credentials",
+		fmt.Sprintf(`{"application_credential": {"name": "tool", "expires_at": %q}}`, want.Format(time.RFC3339))).get("application_credential.expires_at")
+	got, err := time.Parse("2006-01-02T15:04:05", shown)
+	c.must(err)
+	// Cairn's API takes a duration, so each second that starts during the request can add one.
+	if late := got.Sub(want); late < 0 || late > time.Since(start).Truncate(time.Second) {
+		t.Errorf("expires_at = %s, want %s", shown, want)
+	}
 }

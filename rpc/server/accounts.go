@@ -40,7 +40,7 @@ func checkShortText(what, text string) error {
 	return nil
 }
 
-// hashOptionalPassword returns "" for an empty password, with which nobody can log in.
+// hashOptionalPassword returns "" for an empty password, which allows no login.
 func (s *Server) hashOptionalPassword(ctx context.Context, text string) (string, error) {
 	if text == "" {
 		return "", nil

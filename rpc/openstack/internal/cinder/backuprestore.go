@@ -49,7 +49,7 @@ func restoreBackup(r *rest.Request, b backup) (rest.Response, error) {
 }
 
 // restoreAsOriginal creates a volume like the one that was backed up. It has the default type if
-// the original one is no longer available.
+// the caller cannot find the original one.
 func (b backup) restoreAsOriginal(r *rest.Request, name string) (*pb.Share, error) {
 	t, err := resource.FindType(r, cairn.FormatBlock, b.Value.Volume.Type)
 	if errors.Is(err, cairn.ErrNotFound) {

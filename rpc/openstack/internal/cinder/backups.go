@@ -30,13 +30,7 @@ func backupRoutes() []rest.Route {
 }
 
 func withBackup(handle func(*rest.Request, backup) (rest.Response, error)) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		b, err := findBackup(r, r.Param("backup"))
-		if err != nil {
-			return rest.Response{}, err
-		}
-		return handle(r, b)
-	}
+	return rest.With("backup", findBackup, handle)
 }
 
 type backupView struct {

@@ -39,13 +39,7 @@ func groupRoutes() []rest.Route {
 }
 
 func withGroup(handle func(*rest.Request, *pb.Group) (rest.Response, error)) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		g, err := groups.Get(r, r.Param("group"))
-		if err != nil {
-			return rest.Response{}, err
-		}
-		return handle(r, g)
-	}
+	return rest.With("group", groups.Get, handle)
 }
 
 type groupView struct {

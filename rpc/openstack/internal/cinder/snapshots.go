@@ -94,13 +94,7 @@ func checkSnapshotStatus(s *pb.Snapshot, operation string, allowed ...string) er
 
 // onSnapshot returns a handler that passes the snapshot of the URL to handle.
 func onSnapshot(handle func(*rest.Request, *pb.Snapshot) (rest.Response, error)) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		s, err := resource.GetSnapshot(r, cairn.FormatBlock, r.Param("snapshot"))
-		if err != nil {
-			return rest.Response{}, err
-		}
-		return handle(r, s)
-	}
+	return resource.WithSnapshot(cairn.FormatBlock, handle)
 }
 
 func createSnapshot(r *rest.Request) (rest.Response, error) {

@@ -159,7 +159,7 @@ func deleteType(r *rest.Request) (rest.Response, error) {
 	}
 	for _, d := range defaults {
 		// Members can change the document, so it protects only a type that their project can use.
-		if canUse := !t.GetPrivate() || slices.Contains(t.GetProjects(), d.GetProject()); canUse && isProjectDefault(d) && d.Value == t.GetId() {
+		if isProjectDefault(d) && d.Value == t.GetId() && resource.CanUse(d.GetProject(), t) {
 			return rest.Response{}, rest.BadRequest("type %q: is the default of project %s; unset that first", resource.TypeName(t), d.GetProject())
 		}
 	}

@@ -29,13 +29,7 @@ func groupSnapshotRoutes() []rest.Route {
 }
 
 func withGroupSnapshot(handle func(*rest.Request, resource.GroupSnapshot) (rest.Response, error)) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		s, err := groups.GetSnapshot(r, r.Param("snapshot"))
-		if err != nil {
-			return rest.Response{}, err
-		}
-		return handle(r, s)
-	}
+	return rest.With("snapshot", groups.GetSnapshot, handle)
 }
 
 type groupSnapshotView struct {

@@ -35,13 +35,7 @@ func snapshotRoutes() []rest.Route {
 
 // withSnapshot returns a handler that first finds the snapshot of the route.
 func withSnapshot(handle func(*rest.Request, *pb.Snapshot) (rest.Response, error)) rest.Handler {
-	return func(r *rest.Request) (rest.Response, error) {
-		snap, err := resource.GetSnapshot(r, cairn.FormatFiles, r.Param("snapshot"))
-		if err != nil {
-			return rest.Response{}, err
-		}
-		return handle(r, snap)
-	}
+	return resource.WithSnapshot(cairn.FormatFiles, handle)
 }
 
 type snapshotView struct {

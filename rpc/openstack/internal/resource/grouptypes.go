@@ -52,20 +52,10 @@ func (format GroupTypes) Find(r *rest.Request, text string) (*pb.GroupType, erro
 // the parameter is_public.
 func (format GroupTypes) List(r *rest.Request) ([]*pb.GroupType, error) {
 	types, err := format.all(r)
-	text := strings.ToLower(r.Query.Get("is_public"))
-	if err != nil || !r.Caller.Admin || text == "all" || text == "none" {
-		return types, err
+	if err != nil {
+		return nil, err
 	}
-	public, ok := rest.ParseBool(text)
-	if !ok && text != "" {
-		return nil, rest.BadRequest("is_public %.40q: want true, false or all", text)
-	}
-	return slices.DeleteFunc(types, func(t *pb.GroupType) bool {
-		if ok && !public {
-			return !t.GetPrivate()
-		}
-		return t.GetPrivate() && !slices.Contains(t.GetProjects(), r.Caller.Project)
-	}), nil
+	return selectByPrivacy(r, types)
 }
 
 // Create creates a group type with the display name. It sets the name and format of t.

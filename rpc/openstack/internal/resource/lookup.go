@@ -95,3 +95,8 @@ func Wait(r *rest.Request, task *pb.Task) (*pb.Task, error) {
 	response, err := r.Tasks.WaitTask(r.Context(), &pb.WaitTaskRequest{Id: task.GetId()})
 	return response.GetTask(), err
 }
+
+// WithSnapshot returns a handler that passes the snapshot of the path to handle.
+func WithSnapshot(format cairn.Format, handle func(*rest.Request, *pb.Snapshot) (rest.Response, error)) rest.Handler {
+	return rest.With("snapshot", func(r *rest.Request, id string) (*pb.Snapshot, error) { return GetSnapshot(r, format, id) }, handle)
+}

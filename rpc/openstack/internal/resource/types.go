@@ -95,20 +95,36 @@ func builtInType(r *rest.Request, format cairn.Format) (*pb.ShareType, error) {
 // are the types that the caller's project can use; only administrators can ask for others.
 func ListRequestedTypes(r *rest.Request, format cairn.Format) ([]*pb.ShareType, error) {
 	types, err := ListTypes(r, format)
+	if err != nil {
+		return nil, err
+	}
+	return selectByPrivacy(r, types)
+}
+
+// restricted is a type or group type.
+type restricted interface {
+	GetPrivate() bool
+	GetProjects() []string
+}
+
+// CanUse reports whether a project has access to a type or group type.
+func CanUse(project string, t restricted) bool {
+	return !t.GetPrivate() || slices.Contains(t.GetProjects(), project)
+}
+
+// selectByPrivacy applies the query parameter is_public.
+func selectByPrivacy[T restricted](r *rest.Request, types []T) ([]T, error) {
 	text := strings.ToLower(r.Query.Get("is_public"))
-	if err != nil || !r.Caller.Admin || text == "all" || text == "none" {
-		return types, err
-	}
 	public, ok := rest.ParseBool(text)
-	if !ok && text != "" {
+	switch {
+	case !r.Caller.Admin || text == "all" || text == "none":
+		return types, nil
+	case !ok && text != "":
 		return nil, rest.BadRequest("is_public %.40q: want true, false or all", text)
+	case ok && !public:
+		return slices.DeleteFunc(types, func(t T) bool { return !t.GetPrivate() }), nil
 	}
-	return slices.DeleteFunc(types, func(t *pb.ShareType) bool {
-		if ok && !public {
-			return !t.GetPrivate()
-		}
-		return t.GetPrivate() && !slices.Contains(t.GetProjects(), r.Caller.Project)
-	}), nil
+	return slices.DeleteFunc(types, func(t T) bool { return !CanUse(r.Caller.Project, t) }), nil
 }
 
 // TypeFields holds the attributes of a type that both APIs can set. A nil field is left unchanged.

@@ -123,3 +123,14 @@ func (r *Request) selectRoute(routes []*Route) (*Route, error) {
 	}
 	return nil, NotFound("operation: does not exist in the requested microversion")
 }
+
+// With returns a handler that finds the resource that a wildcard names, and passes it to handle.
+func With[T any](wildcard string, find func(*Request, string) (T, error), handle func(*Request, T) (Response, error)) Handler {
+	return func(r *Request) (Response, error) {
+		found, err := find(r, r.Param(wildcard))
+		if err != nil {
+			return Response{}, err
+		}
+		return handle(r, found)
+	}
+}
