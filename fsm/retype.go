@@ -17,6 +17,8 @@ type RetypeShare struct {
 	Task  cairn.TaskID
 	To    Placement
 	Held  bool
+	// AnyType allows a type that is private to other projects.
+	AnyType bool `since:"8"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -35,7 +37,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	}
 	t := tx.OfferedType(c.Type)
 	switch {
-	case t == nil || t.Name != share.Type && !t.IsOfferedTo(share.Project):
+	case t == nil || t.Name != share.Type && !c.AnyType && !t.IsOfferedTo(share.Project):
 		return "", notFoundError(cairn.KindType, c.Type)
 	case t.Name == share.Type:
 		return string(c.Share), nil
@@ -101,7 +103,7 @@ func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 	}
 	t := tx.OfferedType(m.Type)
 	err := notFoundError(cairn.KindType, m.Type)
-	if t != nil && t.IsOfferedTo(share.Project) {
+	if t != nil { // The project's access counts when the move starts.
 		err = tx.checkTypeCompatible(share, t)
 	}
 	if err != nil {

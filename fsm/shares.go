@@ -32,6 +32,8 @@ type CreateShare struct {
 	Found Found `since:"3"`
 	// Group is the group that the share joins, or "".
 	Group cairn.GroupID `since:"8"`
+	// AnyType allows a type that is private to other projects.
+	AnyType bool `since:"8"`
 }
 
 // UpdateShare renames a share and changes its description and metadata. A nil field is left
@@ -233,7 +235,7 @@ func quoted[S ~string](s S) string { return strconv.Quote(string(s)) }
 func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	s, t := &c.Share, tx.OfferedType(c.Share.Type)
 	switch {
-	case t == nil || !t.IsOfferedTo(s.Project):
+	case t == nil || !c.AnyType && !t.IsOfferedTo(s.Project):
 		return notFoundError(cairn.KindType, s.Type)
 	case t.Format != s.Format:
 		return wrapf(cairn.ErrInvalid, "share %s: type %s is for format %s, not %s", s.Name, t.Name, t.Format, s.Format)

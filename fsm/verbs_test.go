@@ -397,6 +397,7 @@ func (s *story) buildCreateShare(a *args) Command {
 		Replicas: []Placement{{cairn.ReplicaID(a.takeValue("replica", "r-"+name)), cairn.PoolID(a.takeValue("pool", "n1/fast"))}},
 		Adopt:    a.takeValue("adopt", ""),
 		Group:    cairn.GroupID(a.takeValue("group", "")),
+		AnyType:  a.hasFlag("any-type"),
 	}
 	if c.Adopt != "" {
 		c.Task = s.nextTaskID(a)

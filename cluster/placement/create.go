@@ -19,6 +19,7 @@ type Creation struct {
 	Protocol string // name of the access protocol; "" selects the default for the share's format
 	Replicas int
 	Address  string // service address of the share, or ""
+	AnyType  bool   // allows a type that is private to other projects
 
 	Group     cairn.GroupID // the group that the share joins, or ""
 	Zone      string
@@ -73,7 +74,7 @@ func (c *Creation) ReplayCommand() fsm.Command {
 }
 
 func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Command {
-	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found, Group: c.Group}
+	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found, Group: c.Group, AnyType: c.AnyType}
 	for _, pool := range pools {
 		id := uuid.Must(uuid.NewV7()).String()
 		if c.Found.Epoch > 0 {
@@ -108,7 +109,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err != nil {
 		return nil, err
 	}
-	kind, err := resolveShareType(v, &share)
+	kind, err := c.resolveShareType(v, &share)
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +168,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 }
 
 // resolveShareType returns the type that a new share names, or the default type of its format.
-func resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
+func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
 	name := cmp.Or(share.Type, cairn.DefaultType)
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
@@ -176,7 +177,7 @@ func resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error)
 	switch {
 	case kind == nil && name == cairn.VolumeType:
 		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
-	case kind == nil || !kind.IsOfferedTo(share.Project):
+	case kind == nil || !c.AnyType && !kind.IsOfferedTo(share.Project):
 		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
 	case share.Format != "" && share.Format != kind.Format:
 		return nil, fmt.Errorf("type %s: is for format %s, not %s: %w", kind.Name, kind.Format, share.Format, cairn.ErrInvalid)

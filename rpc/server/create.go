@@ -138,7 +138,7 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 		return err
 	}
 	id, err := parseOrGenerateID(cairn.KindShare, string(c.Share.ID))
-	c.Share.ID = cairn.ShareID(id)
+	c.Share.ID, c.AnyType = cairn.ShareID(id), c.caller.mayUseAnyType()
 	return cmp.Or(err, c.caller.checkMayPublish(c.Share.Public),
 		checkDetails(*cmp.Or(c.Share.DisplayName, new("")), c.Share.Description, c.Share.Metadata, c.Share.Annotations))
 }

@@ -22,10 +22,11 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			shareType := v.FindType(req.GetType())
-			if shareType == nil || shareType.Name != share.Type && !shareType.IsOfferedTo(share.Project) {
+			anyType := callerOf(ctx).mayUseAnyType()
+			if shareType == nil || shareType.Name != share.Type && !anyType && !shareType.IsOfferedTo(share.Project) {
 				return nil, typeNotFoundError(req.GetType())
 			}
-			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name}
+			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType}
 			why, err := s.retypeMoveReason(v, share, shareType)
 			if why == "" && req.GetPool() != "" {
 				why = "the request names a pool"
@@ -58,6 +59,12 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	response.Event, response.Task = out.view.LastEvent(), out.taskPB()
 	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
+}
+
+// mayUseAnyType reports whether the caller may give a share a type that is private to other
+// projects. OpenStack's administrators can, and Terraform's types are private by default.
+func (c *caller) mayUseAnyType() bool {
+	return c.via == cairn.ViaOpenStack && c.rights.cluster == cairn.UserAdmin
 }
 
 // retypeMoveReason returns why a share must move to get the given type, or "" if it can stay in its
