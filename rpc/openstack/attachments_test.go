@@ -217,6 +217,28 @@ func TestVolumeAttachments(t *testing.T) {
 			v.act(202, "os-terminate_connection", connector)
 			v.check("available")
 		}},
+		"swap with the older actions": {"", func(v testVolume) {
+			const connector = `{"connector": {"host": "h1"}}`
+			next := v.newTestVolume(v.t.(*testing.T), "")
+			complete := func(failed bool) {
+				body := fmt.Sprintf(`{"os-migrate_volume_completion": {"new_volume": %q, "error": %t}}`, next.id, failed)
+				if got := c.admin.do("POST "+v.path+"/action", body); got.get("save_volume_id") != next.id {
+					v.t.Fatalf("got %s, want the new volume's ID", got.body)
+				}
+			}
+			v.act(200, "os-initialize_connection", connector)
+			v.act(202, "os-attach", `{"instance_uuid": "`+instanceA+`", "mountpoint": "/dev/vdb"}`)
+			next.act(200, "os-initialize_connection", connector)
+			complete(false)
+			v.check("in-use", "h1 rw")
+			v.act(202, "os-terminate_connection", connector)
+			complete(true)
+			next.check("attaching", "h1 rw")
+			complete(false)
+			v.check("available")
+			next.check("in-use", "h1 rw")
+			next.awaitField(next.path, "volume.attachments.0.server_id", instanceA)
+		}},
 		"forced detach": {multiattach, func(v testVolume) {
 			v.attach(instanceA, "h1")
 			v.attach(instanceB, "h2")

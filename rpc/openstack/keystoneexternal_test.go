@@ -45,6 +45,8 @@ func TestExternalKeystoneAnswers(t *testing.T) {
 			w.WriteHeader(http.StatusCreated)
 		case r.Header.Get("X-Auth-Token") != "2": // The service's first token has expired.
 			w.WriteHeader(http.StatusUnauthorized)
+		case r.Header.Get("X-Subject-Token") == "expired" && r.URL.Query().Get("allow_expired") == "true":
+			fmt.Fprint(w, `{"token": {"user": {"id": "u1"}, "roles": [{"name": "member"}], "expires_at": "2000-01-01T00:00:00Z", "project": {"id": "p1"}}}`)
 		case !isValid:
 			w.WriteHeader(http.StatusNotFound)
 		default:
@@ -69,6 +71,21 @@ func TestExternalKeystoneAnswers(t *testing.T) {
 		if got := [2]int{s.do("GET /share/v2/shares", "").status, s.do("GET /share/v2/services", "").status}; got != want {
 			t.Errorf("%s: got %v for shares and services, want %v", token, got, want)
 		}
+	}
+	for _, test := range []struct {
+		token, serviceToken string
+		want                int
+	}{
+		{"expired", "service" + project, 200},
+		{"expired", "", 401},
+		{"expired", "expired", 401},
+		{"expired", "admin" + project, 401},
+		{"expired", "service malformed", 503},
+		{"unknown", "service" + project, 401},
+		{"", "service" + project, 401},
+		{"member" + project, "unknown", 200},
+	} {
+		(&session{c, test.token}).expect(test.want, "GET /volume/v3/volumes", "", "X-Service-Token: "+test.serviceToken)
 	}
 	isDown.Store(true)
 	cached := &session{c, "Member" + project}

@@ -64,7 +64,7 @@ func TestTypes(t *testing.T) {
 	if got := ann.expect(200, "GET /volume/v3/types/default", ""); got.get("volume_type.id") != fast || strings.Contains(got.body, "hidden") {
 		t.Errorf("ann's default: %s", got.body)
 	}
-	if got := c.admin.expect(200, "GET /volume/v3/types/default", "").get("volume_type.name"); got != cairn.VolumeType {
+	if got := c.admin.expect(200, "GET /volume/v3/types/default", "").get("volume_type.name"); got != "__DEFAULT__" {
 		t.Errorf("another project's default: %s", got)
 	}
 	if got := ann.expect(200, "GET /volume/v3/types?extra_specs=%7B'hidden':'1'%7D", "").get("volume_types.#"); got != "0" {

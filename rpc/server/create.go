@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/google/uuid"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
@@ -66,6 +68,10 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 	c.Share = cairn.Share{
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
+	}
+	// gophercloud, and so Terraform, rejects a UUIDv7 as the volume in a scheduler hint.
+	if who.via == cairn.ViaOpenStack && c.Share.Format == cairn.FormatBlock {
+		c.Share.ID = cairn.ShareID(uuid.NewString())
 	}
 	c.Protocol, c.group, c.preferredProtocol = req.GetProtocol(), req.GetGroup(), cairn.Protocol(req.GetPreferredProtocol())
 	return c, c.validateAndAssignID(project)

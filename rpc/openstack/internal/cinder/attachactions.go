@@ -24,6 +24,7 @@ func attachActionRoutes() []rest.Route {
 		{Pattern: volumeAction, Action: "os-terminate_connection", Handle: actOnVolume(terminateConnection)},
 		{Pattern: volumeAction, Action: "os-detach", Handle: actOnVolume(detachVolume)},
 		{Pattern: volumeAction, Action: "os-force_detach", Admin: true, Handle: actOnVolume(forceDetachVolume)},
+		{Pattern: volumeAction, Action: "os-migrate_volume_completion", Admin: true, Handle: onVolume(completeSwap)},
 	}
 }
 
@@ -88,16 +89,22 @@ func initializeConnection(r *rest.Request, v volumeState) (rest.Response, error)
 	return rest.OK("connection_info", rest.Object{"driver_volume_type": connection.GetDriverVolumeType(), "data": connectionData(connection.GetData())})
 }
 
-func attachVolume(r *rest.Request, v volumeState) (err error) {
-	var body struct {
-		Instance   string `json:"instance_uuid"`
-		HostName   string `json:"host_name"`
-		Mountpoint string `json:"mountpoint"`
-		Mode       string `json:"mode"`
-	}
+type attachRequest struct {
+	Instance   string `json:"instance_uuid"`
+	HostName   string `json:"host_name"`
+	Mountpoint string `json:"mountpoint"`
+	Mode       string `json:"mode"`
+}
+
+func attachVolume(r *rest.Request, v volumeState) error {
+	var body attachRequest
 	if err := r.DecodeKey(r.Action, &body); err != nil {
 		return err
 	}
+	return v.attach(r, body)
+}
+
+func (v volumeState) attach(r *rest.Request, body attachRequest) (err error) {
 	mode := cmp.Or(body.Mode, string(cairn.AccessRW))
 	switch err := firstError(checkAttachMode(mode), v.checkNotInMaintenance()); {
 	case err != nil:
@@ -224,4 +231,35 @@ func forceDetachVolume(r *rest.Request, v volumeState) error {
 		return rest.BadRequest("volume %s: has no attachment with this ID or host", v.GetId())
 	}
 	return removeAttachments(r, selected)
+}
+
+// completeSwap ends Nova's copy of a volume to another one, in place of os-attach for the new
+// volume and os-detach for the old one. Cairn's own migrations never involve Nova.
+func completeSwap(r *rest.Request, old volumeState) (rest.Response, error) {
+	var body struct {
+		NewVolume string    `json:"new_volume"`
+		Failed    rest.Bool `json:"error"`
+	}
+	if err := r.DecodeKey(r.Action, &body); err != nil {
+		return rest.Response{}, err
+	}
+	if body.NewVolume == "" || body.NewVolume == old.GetId() {
+		return rest.Response{}, rest.BadRequest("new_volume: want the ID of another volume")
+	}
+	v, err := findVolumeState(r, body.NewVolume)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	// Nova has terminated the connection of the swapped attachment. Others are still in use.
+	at := slices.IndexFunc(old.attachments, func(a attachment) bool { return a.Legacy && a.AttachedAt != "" && a.Host == "" })
+	if at >= 0 && !body.Failed {
+		a := old.attachments[at]
+		if err := v.attach(r, attachRequest{a.Instance, a.HostName, a.Device, a.Mode}); err != nil {
+			return rest.Response{}, err
+		}
+		if err := a.remove(r); err != nil {
+			return rest.Response{}, err
+		}
+	}
+	return rest.OK("save_volume_id", v.GetId())
 }

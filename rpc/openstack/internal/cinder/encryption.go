@@ -25,6 +25,7 @@ func encryptionRoutes() []rest.Route {
 		{Pattern: "POST /types/{type}/encryption", Admin: true, Handle: createEncryption},
 		{Pattern: "PUT /types/{type}/encryption/{key}", Admin: true, Handle: updateEncryption},
 		{Pattern: "DELETE /types/{type}/encryption/{key}", Admin: true, Handle: deleteEncryption},
+		{Pattern: "GET /volumes/{volume}/encryption", Handle: onVolume(showVolumeEncryption)},
 	}
 }
 
@@ -36,8 +37,12 @@ func checkNotEncrypted(t *pb.ShareType) error {
 	return nil
 }
 
+func showVolumeEncryption(*rest.Request, volumeState) (rest.Response, error) {
+	return rest.OK("encryption_key_id", nil)
+}
+
 type encryptionSettings struct {
-	Provider string    `json:"provider"`
+	Provider *string   `json:"provider"`
 	Location string    `json:"control_location"`
 	Cipher   *string   `json:"cipher"`
 	KeySize  *rest.Int `json:"key_size"`
@@ -95,7 +100,7 @@ func storeEncryption(r *rest.Request, edit *resource.TypeEdit, record *encryptio
 		return err
 	}
 	switch {
-	case record.Provider == "":
+	case record.Provider == nil: // gophercloud's updates send an empty one.
 		return rest.BadRequest("provider: is missing")
 	case record.Location != cairn.ConsumerFrontEnd && record.Location != cairn.ConsumerBackEnd:
 		return rest.BadRequest("control_location %.40q: want front-end or back-end", record.Location)

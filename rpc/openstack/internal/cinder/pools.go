@@ -76,8 +76,7 @@ func poolMatchesQuery(r *rest.Request, name string, capabilities map[string]any)
 }
 
 // findBackend returns the back end that the path names, with or without its pool.
-func findBackend(r *rest.Request) (resource.Service, error) {
-	host := r.Param("host")
+func findBackend(r *rest.Request, host string) (resource.Service, error) {
 	if node, pool, ok := resource.ParseHost(host); ok {
 		host = resource.Backend(node, pool)
 	}
@@ -85,7 +84,16 @@ func findBackend(r *rest.Request) (resource.Service, error) {
 }
 
 func showCapabilities(r *rest.Request) (rest.Response, error) {
-	s, err := findBackend(r)
+	pools, err := resource.ListPools(r, cairn.FormatBlock)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	// Like Cinder, accept a node for its first back end.
+	host := r.Param("host")
+	if at := slices.IndexFunc(pools, func(p *pb.Pool) bool { return p.GetNode() == host }); at >= 0 {
+		host = resource.Backend(host, resource.PoolName(pools[at]))
+	}
+	s, err := findBackend(r, host)
 	if err != nil {
 		return rest.Response{}, err
 	}
@@ -131,7 +139,7 @@ func listHosts(r *rest.Request) (rest.Response, error) {
 // showHost sums up the volumes whose active replica is on a back end, and their snapshots.
 func showHost(r *rest.Request) (rest.Response, error) {
 	const total = "(total)" // sorts before all projects
-	s, err := findBackend(r)
+	s, err := findBackend(r, r.Param("host"))
 	if err != nil {
 		return rest.Response{}, err
 	}

@@ -61,13 +61,17 @@ type externalToken struct {
 }
 
 // validate returns errInvalidToken only if Keystone has rejected the token itself.
-func (c *client) validate(ctx context.Context, token string) (*externalToken, error) {
+func (c *client) validate(ctx context.Context, token string, allowExpired bool) (*externalToken, error) {
+	query := ""
+	if allowExpired {
+		query = "?allow_expired=true"
+	}
 	for rejected := ""; ; {
 		own, err := c.serviceToken(ctx, rejected)
 		if err != nil {
 			return nil, err
 		}
-		response, body, err := c.call(ctx, http.MethodGet, http.Header{authHeader: {own}, subjectHeader: {token}}, nil)
+		response, body, err := c.call(ctx, http.MethodGet, query, http.Header{authHeader: {own}, subjectHeader: {token}}, nil)
 		switch {
 		case err != nil:
 			return nil, err
@@ -78,12 +82,12 @@ func (c *client) validate(ctx context.Context, token string) (*externalToken, er
 		case response.StatusCode != http.StatusOK:
 			return nil, fmt.Errorf("validation as %s: Keystone answered %s; the account needs the role service or admin", c.config.Username, response.Status)
 		default:
-			return parseExternalToken(body)
+			return parseExternalToken(body, allowExpired)
 		}
 	}
 }
 
-func parseExternalToken(body []byte) (*externalToken, error) {
+func parseExternalToken(body []byte, allowExpired bool) (*externalToken, error) {
 	var parsed struct {
 		Token externalToken `json:"token"`
 	}
@@ -96,7 +100,7 @@ func parseExternalToken(body []byte) (*externalToken, error) {
 	if err := cairn.CheckName("user", t.User.ID); err != nil {
 		return nil, fmt.Errorf("validation: %w", err)
 	}
-	if !time.Now().Before(t.ExpiresAt) {
+	if !allowExpired && !time.Now().Before(t.ExpiresAt) {
 		return nil, errInvalidToken
 	}
 	return t, nil
@@ -129,7 +133,7 @@ func (c *client) login(ctx context.Context) (string, error) {
 		}},
 		"scope": rest.Object{"project": rest.Object{"name": c.config.Project, "domain": domain}},
 	}})
-	response, _, err := c.call(ctx, http.MethodPost, http.Header{"Content-Type": {"application/json"}}, body)
+	response, _, err := c.call(ctx, http.MethodPost, "", http.Header{"Content-Type": {"application/json"}}, body)
 	if err != nil {
 		return "", err
 	}
@@ -140,8 +144,8 @@ func (c *client) login(ctx context.Context) (string, error) {
 }
 
 // call sends a request to /v3/auth/tokens, and returns the response with its body.
-func (c *client) call(ctx context.Context, method string, header http.Header, body []byte) (*http.Response, []byte, error) {
-	url := strings.TrimSuffix(strings.TrimSuffix(c.config.URL, "/"), "/v3") + "/v3/auth/tokens"
+func (c *client) call(ctx context.Context, method, query string, header http.Header, body []byte) (*http.Response, []byte, error) {
+	url := strings.TrimSuffix(strings.TrimSuffix(c.config.URL, "/"), "/v3") + "/v3/auth/tokens" + query
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return nil, nil, err

@@ -45,7 +45,7 @@ type credentialView struct {
 func credentialViewOf(r *rest.Request, t *pb.ApiToken) credentialView {
 	return credentialView{
 		ID: t.GetId(), Name: cmp.Or(t.GetDisplayName(), t.GetName()), Description: rest.Nullable(t.GetDescription()), UserID: t.GetUser(),
-		ProjectID: rest.Nullable(cmp.Or(t.GetProject(), t.GetDefaultProject())), ExpiresAt: wholeSeconds(t.GetExpiresAt()),
+		ProjectID: rest.Nullable(cmp.Or(t.GetProject(), t.GetDefaultProject())), ExpiresAt: requestedExpiry(t),
 		Roles: impliedRoles(cairn.UserRole(t.GetRole())), Links: linksTo(r, "users", t.GetUser(), "application_credentials", t.GetId()),
 	}
 }
@@ -192,11 +192,14 @@ func (id *Identity) createCredential(r *rest.Request) (rest.Response, error) {
 	return rest.Reply(http.StatusCreated, "application_credential", view)
 }
 
-// wholeSeconds rounds a timestamp of Cairn's API down.
-func wholeSeconds(rfc3339 string) rest.Time {
-	t, err := time.Parse(time.RFC3339Nano, rfc3339)
-	if err != nil {
+// requestedExpiry returns "" for a token with the longest lifetime. Terraform replaces a credential
+// in every run if it shows an expiry that was not requested.
+func requestedExpiry(t *pb.ApiToken) rest.Time {
+	const clockTolerance = time.Hour
+	expires, err := time.Parse(time.RFC3339Nano, t.GetExpiresAt())
+	created, createdErr := time.Parse(time.RFC3339Nano, t.GetCreatedAt())
+	if err != nil || createdErr == nil && expires.Sub(created) > maxCredentialTTL-clockTolerance {
 		return ""
 	}
-	return rest.NewTime(t.Truncate(time.Second))
+	return rest.NewTime(expires.Truncate(time.Second))
 }

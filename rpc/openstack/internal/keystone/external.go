@@ -1,10 +1,12 @@
 package keystone
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -55,6 +57,7 @@ type External struct {
 type validation struct {
 	user, project string
 	role          cairn.UserRole // empty if no role of the token is mapped
+	isService     bool           // the token has the role "service"
 	until         time.Time
 }
 
@@ -68,7 +71,7 @@ func NewExternal(c ExternalConfig, api API, logger *slog.Logger) *External {
 // Authenticate identifies the caller of a storage service. Projects keep their Keystone IDs.
 func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 	token := r.HTTP.Header.Get(authHeader)
-	v, err := e.validate(r.Context(), token)
+	v, err := e.validateOnBehalf(r.Context(), token, r.HTTP.Header.Get("X-Service-Token"))
 	switch {
 	case err != nil:
 		return rest.Caller{}, err
@@ -84,11 +87,25 @@ func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 	}, nil
 }
 
-func (e *External) validate(ctx context.Context, token string) (validation, error) {
+// validateOnBehalf also accepts an expired token if a service sends its own with it, because Nova
+// uses one token for the whole of a migration. Keystone limits for how long, and still rejects
+// revoked tokens. The service's token gives no rights.
+func (e *External) validateOnBehalf(ctx context.Context, token, serviceToken string) (validation, error) {
+	v, err := e.validate(ctx, token, false)
+	if rest.StatusOf(err) != http.StatusUnauthorized {
+		return v, err
+	}
+	if service, serviceErr := e.validate(ctx, serviceToken, false); !service.isService {
+		return validation{}, cmp.Or(serviceErr, err)
+	}
+	return e.validate(ctx, token, true)
+}
+
+func (e *External) validate(ctx context.Context, token string, allowExpired bool) (validation, error) {
 	if token == "" || len(token) > maxTokenBytes {
 		return validation{}, invalidTokenError()
 	}
-	key := sha256.Sum256([]byte(token))
+	key := sha256.Sum256(fmt.Appendf(nil, "%t %s", allowExpired, token))
 	e.mu.Lock()
 	cached := e.cache[key]
 	e.mu.Unlock()
@@ -99,7 +116,7 @@ func (e *External) validate(ctx context.Context, token string) (validation, erro
 		// Detach from the request, because other requests may wait for the same token.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keystoneTimeout)
 		defer cancel()
-		t, err := e.client.validate(ctx, token)
+		t, err := e.client.validate(ctx, token, allowExpired)
 		if errors.Is(err, errInvalidToken) {
 			return validation{}, invalidTokenError()
 		}
@@ -143,6 +160,7 @@ func (e *External) interpret(t *externalToken) validation {
 			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })
 		})
 	}
+	v.isService = has([]string{"service"})
 	// Do not make the administrator of a domain, or of a project other than Keystone's
 	// admin project, an administrator of all projects.
 	isGlobal := t.System.All || v.project != "" && (t.IsAdminProject == nil || *t.IsAdminProject)

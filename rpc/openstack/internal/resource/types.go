@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -18,8 +19,16 @@ const ProjectDefaults Documents[string] = "cinder.default-type"
 // ProjectDefaultID returns the ID of a project's document in ProjectDefaults.
 func ProjectDefaultID(project string) string { return DerivedID(string(ProjectDefaults), project) }
 
+// cinderDefault is the name of Cinder's built-in type, which clients have in their configurations.
+const cinderDefault = "__DEFAULT__"
+
 // TypeName returns the name that OpenStack's clients see.
-func TypeName(t *pb.ShareType) string { return DisplayName(t.GetName(), t.DisplayName) }
+func TypeName(t *pb.ShareType) string {
+	if t.GetFormat() == string(cairn.FormatBlock) && IsBuiltInType(t) {
+		return DisplayName(cinderDefault, t.DisplayName)
+	}
+	return DisplayName(t.GetName(), t.DisplayName)
+}
 
 // ListTypes returns the types of a format that the caller can see.
 func ListTypes(r *rest.Request, format cairn.Format) ([]*pb.ShareType, error) {
@@ -36,7 +45,7 @@ func FindType(r *rest.Request, format cairn.Format, text string) (*pb.ShareType,
 	switch {
 	case !errors.Is(err, cairn.ErrNotFound):
 		return response.GetType(), err
-	case text == "__DEFAULT__" && format == cairn.FormatBlock: // the name of Cinder's built-in type
+	case text == cinderDefault && format == cairn.FormatBlock:
 		return builtInType(r, format)
 	}
 	return nil, notFound(string(KindOf(format))+" type", text)
@@ -144,12 +153,19 @@ func (f TypeFields) validate() error {
 	return nil
 }
 
+func (f TypeFields) checkNotReserved(format cairn.Format) error {
+	if format == cairn.FormatBlock && f.Name != nil && *f.Name == cinderDefault {
+		return rest.Conflict("name %s: belongs to the built-in type", cinderDefault)
+	}
+	return nil
+}
+
 // CreateType creates a type with OpenStack's extra specs.
 func CreateType(r *rest.Request, format cairn.Format, f TypeFields, specs map[string]string) (*pb.ShareType, error) {
 	if f.Name == nil {
 		return nil, rest.BadRequest("name: is missing")
 	}
-	if err := f.validate(); err != nil {
+	if err := cmp.Or(f.validate(), f.checkNotReserved(format)); err != nil {
 		return nil, err
 	}
 	t := &pb.ShareType{Name: NewName(cairn.KindType, *f.Name), DisplayName: f.Name, Format: string(format), Private: f.Public != nil && !bool(*f.Public)}
@@ -199,7 +215,10 @@ func UpdateTypeFields(r *rest.Request, format cairn.Format, id string, f TypeFie
 	if err := f.validate(); err != nil {
 		return nil, err
 	}
-	return UpdateType(r, format, id, func(_ *pb.ShareType, request *pb.UpdateTypeRequest) error {
+	return UpdateType(r, format, id, func(t *pb.ShareType, request *pb.UpdateTypeRequest) error {
+		if err := f.checkNotReserved(format); err != nil && !IsBuiltInType(t) {
+			return err
+		}
 		request.DisplayName, request.Description = f.Name, f.Description
 		if f.Public != nil {
 			request.Private = new(!bool(*f.Public))

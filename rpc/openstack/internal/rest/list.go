@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"reflect"
 	"slices"
@@ -199,11 +200,12 @@ func (r *Request) page(l List, items []reflect.Value, k keys) (_ []reflect.Value
 }
 
 func (r *Request) queryCount(name string) (int, error) {
-	n, err := strconv.ParseUint(cmp.Or(r.Query.Get(name), "0"), 10, 31)
+	// gophercloud ends a list by requesting the largest offset of its platform.
+	n, err := strconv.ParseUint(cmp.Or(r.Query.Get(name), "0"), 10, 63)
 	if err != nil {
-		return 0, BadRequest("%s %.40q: want a whole number from 0 to 2147483647", name, r.Query.Get(name))
+		return 0, BadRequest("%s %.40q: want a whole number that is not negative", name, r.Query.Get(name))
 	}
-	return int(n), nil
+	return int(min(n, math.MaxInt32)), nil
 }
 
 func (r *Request) nextLink(marker string) Link {

@@ -131,6 +131,7 @@ func TestRequests(t *testing.T) {
 		"last page":            {"GET /v2/things?limit=1&marker=c", "", "", 200, `{"things":[{"id":"a"}]}`},
 		"count of all pages":   {"GET /v2/things?limit=1&size=9&with_count=yes", "", "Version:2.3", 200, `"count":2`},
 		"unknown marker":       {"GET /v2/things?marker=z", "", "", 404, "marker"},
+		"largest offset":       {"GET /v2/things?offset=9223372036854775807", "", "", 200, `{"things":[]}`},
 		"negative limit":       {"GET /v2/things?limit=-1", "", "", 400, "limit"},
 
 		"values as strings": {"POST /v2/things", "\ufeff" + `{"thing": {"size": "3", "public": "On", "name": null, "specs": {"a": true}}}`, "", 200, "{3 true { true true} map[a:True]}"},
