@@ -25,7 +25,8 @@ type Subvolumes struct {
 }
 
 // refreshInterval is how often /etc/mtab is updated. It is short because Ganesha exports a replica
-// very soon after its creation. It grows to maxRefreshInterval when listing many subvolumes is slow.
+// very soon after its creation. It grows to maxRefreshInterval when listing many subvolumes is
+// slow.
 const refreshInterval, maxRefreshInterval = 10 * time.Millisecond, 100 * time.Millisecond
 
 // PublishSubvolumes keeps /etc/mtab up to date with the replicas and snapshots in the given btrfs

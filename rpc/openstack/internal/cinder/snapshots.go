@@ -14,7 +14,7 @@ import (
 const snapshotAction = "POST /snapshots/{snapshot}/action"
 
 func snapshotRoutes() []rest.Route {
-	metadata := resource.Metadata{Path: "/snapshots/{snapshot}", Check: checkVolumeMetadata, Get: getSnapshotMetadata, Change: changeSnapshotMetadata}
+	metadata := resource.SnapshotMetadata(cairn.FormatBlock, 0, checkVolumeMetadata)
 	return append(metadata.Routes(), []rest.Route{
 		{Pattern: "POST /snapshots", Handle: createSnapshot},
 		{Pattern: "GET /snapshots", Handle: listSnapshots("id", "name", "description", "status", "size", "volume_id", "metadata", "created_at", "updated_at")},
@@ -243,18 +243,4 @@ func updateSnapshotStatus(r *rest.Request, s *pb.Snapshot) (rest.Response, error
 		}
 	}
 	return acceptedUnless(snapshotDisplay(s).Reset(r, s.GetId(), body.Status))
-}
-
-func getSnapshotMetadata(r *rest.Request) (map[string]string, error) {
-	s, err := resource.GetSnapshot(r, cairn.FormatBlock, r.Param("snapshot"))
-	return s.GetMetadata(), err
-}
-
-func changeSnapshotMetadata(r *rest.Request, set map[string]string, remove []string) (map[string]string, error) {
-	s, err := resource.GetSnapshot(r, cairn.FormatBlock, r.Param("snapshot"))
-	if err != nil {
-		return nil, err
-	}
-	response, err := r.Snapshots.UpdateSnapshot(r.Context(), &pb.UpdateSnapshotRequest{Snapshot: s.GetId(), SetMetadata: set, RemoveMetadata: remove})
-	return response.GetSnapshot().GetMetadata(), err
 }

@@ -159,7 +159,8 @@ func (c credentialRequest) lifetime() (time.Duration, error) {
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", time.DateOnly} {
 		if at, err := time.Parse(layout, c.ExpiresAt); err == nil && time.Until(at) >= time.Second {
-			// The API takes whole seconds. Rounding up here and down in the view shows the requested time.
+			// The API takes whole seconds. Rounding up here and down in the view shows the
+			// requested time.
 			return min(time.Until(at)+time.Second, maxCredentialTTL), nil
 		}
 	}

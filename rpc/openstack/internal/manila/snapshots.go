@@ -29,7 +29,7 @@ func snapshotRoutes() []rest.Route {
 	},
 		withLegacyAction(rest.Route{Pattern: snapshotAction, Action: "reset_status", Admin: true, Handle: withSnapshot(resetSnapshotStatus)}),
 		withLegacyAction(rest.Route{Pattern: snapshotAction, Action: "force_delete", Admin: true, Handle: withSnapshot(forceDeleteSnapshot)}),
-		resource.Metadata{Path: "/snapshots/{snapshot}", Since: 73, Check: checkShareMetadata, Get: getSnapshotMetadata, Change: changeSnapshotMetadata}.Routes(),
+		resource.SnapshotMetadata(cairn.FormatFiles, 73, checkShareMetadata).Routes(),
 	)
 }
 
@@ -204,20 +204,6 @@ func updateSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	return showSnapshot(r, response.GetSnapshot())
-}
-
-func getSnapshotMetadata(r *rest.Request) (map[string]string, error) {
-	s, err := resource.GetSnapshot(r, cairn.FormatFiles, r.Param("snapshot"))
-	return s.GetMetadata(), err
-}
-
-func changeSnapshotMetadata(r *rest.Request, set map[string]string, remove []string) (map[string]string, error) {
-	s, err := resource.GetSnapshot(r, cairn.FormatFiles, r.Param("snapshot"))
-	if err != nil {
-		return nil, err
-	}
-	response, err := r.Snapshots.UpdateSnapshot(r.Context(), &pb.UpdateSnapshotRequest{Snapshot: s.GetId(), SetMetadata: set, RemoveMetadata: remove})
-	return response.GetSnapshot().GetMetadata(), err
 }
 
 func deleteSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {

@@ -133,8 +133,8 @@ func protocolCapability(format cairn.Format) capability {
 	value := func(p *pb.Pool) any {
 		var served []string
 		for i, protocol := range protocols {
-			// Manila's tools compare the whole value and know only NFS and CIFS, so the other protocols
-			// appear only as a pool's first.
+			// Manila's tools compare the whole value and know only NFS and CIFS, so the other
+			// protocols appear only as a pool's first.
 			isListed := served == nil || protocol == cairn.ProtocolSMB
 			if isListed && slices.Contains(p.GetProtocols(), string(protocol)) {
 				served = append(served, names[i])

@@ -8,7 +8,9 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // Metadata serves the metadata of one kind of resource.
@@ -24,6 +26,25 @@ type Metadata struct {
 	Get func(*rest.Request) (map[string]string, error)
 	// Change changes the metadata of the request's resource, and returns the result.
 	Change func(r *rest.Request, set map[string]string, remove []string) (map[string]string, error)
+}
+
+// SnapshotMetadata returns the metadata of a format's snapshots.
+func SnapshotMetadata(format cairn.Format, since rest.Version, check func(map[string]string) error) Metadata {
+	return Metadata{
+		Path: "/snapshots/{snapshot}", Since: since, Check: check,
+		Get: func(r *rest.Request) (map[string]string, error) {
+			s, err := GetSnapshot(r, format, r.Param("snapshot"))
+			return s.GetMetadata(), err
+		},
+		Change: func(r *rest.Request, set map[string]string, remove []string) (map[string]string, error) {
+			s, err := GetSnapshot(r, format, r.Param("snapshot"))
+			if err != nil {
+				return nil, err
+			}
+			response, err := r.Snapshots.UpdateSnapshot(r.Context(), &pb.UpdateSnapshotRequest{Snapshot: s.GetId(), SetMetadata: set, RemoveMetadata: remove})
+			return response.GetSnapshot().GetMetadata(), err
+		},
+	}
 }
 
 // CheckMetadata applies OpenStack's limits, which count characters. Cairn's API applies its own.

@@ -43,8 +43,8 @@ func (d Display) Reset(r *rest.Request, id, value string) error {
 	return err
 }
 
-// ManilaStatus returns the status of a share or volume in Manila's terms. It ignores that the node is
-// down: Cairn continues when the node returns, but OpenStack's clients treat an error as final.
+// ManilaStatus returns the status of a share or volume in Manila's terms. It ignores that the node
+// is down: Cairn continues when the node returns, but OpenStack's clients treat an error as final.
 func ManilaStatus(s *pb.Share) string {
 	if s.GetFault().GetCode() != string(cairn.FaultNodeDown) || s.GetDeletedAt() != "" {
 		return s.GetManilaStatus()
