@@ -14,11 +14,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
+func hasRestic() bool {
+	_, err := exec.LookPath("restic")
+	return err == nil
+}
+
 // startBackupCloud starts a node with the repository "open", which members can use.
 // Its key is cheap to derive.
 func startBackupCloud(t *testing.T) *cloud {
 	t.Helper()
-	if _, err := exec.LookPath("restic"); err != nil {
+	if !hasRestic() {
 		t.Skip("needs restic: apt-get install restic")
 	}
 	dir, passwordFile := t.TempDir(), filepath.Join(t.TempDir(), "password")

@@ -199,10 +199,17 @@ func plausibleValue(r route) string {
 // in the path, the query and the body. testdata/isolation.txt has the status of each route.
 func TestProjectsAreIsolated(t *testing.T) {
 	t.Parallel()
-	c := startBackupCloud(t)
+	var c *cloud
+	if hasRestic() {
+		c = startBackupCloud(t)
+	} else {
+		c = startCloud(t) // The routes of backups then get an unknown ID.
+	}
 	owner, stranger := newTenant(c), c.member("stranger")
-	owner.ids["backup"] = owner.createBackup(`"volume_id": %q, "name": %q`, owner.createSmallVolume("owner"), secret)
-	owner.paths = append(owner.paths, "/volume/v3/backups/"+owner.ids["backup"])
+	if hasRestic() {
+		owner.ids["backup"] = owner.createBackup(`"volume_id": %q, "name": %q`, owner.createSmallVolume("owner"), secret)
+		owner.paths = append(owner.paths, "/volume/v3/backups/"+owner.ids["backup"])
+	}
 	before := owner.state()
 	var table strings.Builder
 	for _, r := range allRoutes(t) {
