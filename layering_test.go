@@ -82,6 +82,7 @@ var layers = map[string][]string{
 	"rpc/client":              {"", "rpc"},
 	"rpc/server":              {"", "audit", "fsm", "cluster/placement", "rpc", "schedule"},
 	"deploy/lab/labdisk":      {},
+	"deploy/lab/oldcloud":     {"rpc"},
 	"deploy/packages/manual":  {"cmd/cairn/cli"},
 	"deploy/lab/netlab":       {"", "drivers/tool"},
 	"chaos/bugs":              {},

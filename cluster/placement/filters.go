@@ -114,7 +114,8 @@ func checkFreeSpace(req Request, c Candidate) string {
 	reserved := c.Pool.Total / 100 * c.Pool.ReservedPercent
 	fits := c.Free > reserved
 	if slices.Contains(c.Pool.Capabilities, cairn.CapThick) {
-		fits = c.Free-reserved >= req.Size
+		// An object that is adopted already occupies its space.
+		fits = c.Free-reserved >= req.Size || slices.Contains(req.Needs, cairn.CapAdopt)
 	}
 	if c.Free < 0 || fits {
 		return ""

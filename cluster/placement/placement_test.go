@@ -84,6 +84,9 @@ func TestFiltersRejectUnsuitablePools(t *testing.T) {
 		{"thick: larger than what is free", newRequest(), newCandidate("n1", "data", func(c *Candidate) {
 			c.Free, c.Pool.Capabilities = gib, append(slices.Clone(c.Pool.Capabilities), cairn.CapThick)
 		}), "free space", "1GiB free on disk, 0B reserved"},
+		{"thick: adopted, and larger than what is free", newRequest(func(r *Request) { r.Needs = []cairn.Capability{cairn.CapAdopt} }), newCandidate("n1", "data", func(c *Candidate) {
+			c.Free, c.Pool.Capabilities = 0, append(slices.Clone(c.Pool.Capabilities), cairn.CapThick, cairn.CapAdopt)
+		}), "", ""},
 		{"pool cannot zero data", newRequest(func(r *Request) {
 			r.Type = &cairn.ShareType{Specs: map[string]string{cairn.SpecClear: cairn.ClearZero}}
 		}), newCandidate("n1", "data"),

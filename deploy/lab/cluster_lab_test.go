@@ -22,11 +22,13 @@ type operator struct {
 	cluster *local.Cluster
 }
 
-func newOperator(t *testing.T) *operator {
+func newOperator(t *testing.T) *operator { return newOperatorWithConfig(t, 512<<20, "") }
+
+func newOperatorWithConfig(t *testing.T, zpoolSize int64, config string) *operator {
 	dir := t.TempDir()
-	config := "\n[nfs]\nserver = \"kernel\"\n"
+	config += "\n[nfs]\nserver = \"kernel\"\n"
 	for _, name := range []string{"one", "two"} {
-		runCommand(t, "zpool", "create", "-m", filepath.Join(dir, name), "lab"+name, labdisk.New(t, 512<<20))
+		runCommand(t, "zpool", "create", "-m", filepath.Join(dir, name), "lab"+name, labdisk.New(t, zpoolSize))
 		t.Cleanup(func() { runCommand(t, "zpool", "destroy", "-f", "lab"+name) })
 		config = fmt.Sprintf("\n[[pool]]\nname = %q\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n", name, name) + config
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -76,7 +77,7 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	if err := o.runZFS("inherit", "mountpoint", target); err != nil {
 		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
-	limits := optionArgsToProperties(w.limits)
+	limits := slices.Concat(manilaOverrides(name), optionArgsToProperties(w.limits))
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
@@ -94,6 +95,19 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	}
 	return o.statCreatedReplica()
 }
+
+// manilaOverrides returns the properties that end the control of Manila's driver over a dataset, or
+// nil if the name is not one of that driver's. Its quota would defeat an extension. Its sharenfs
+// would keep exporting the data to clients whose rules are later revoked in Cairn.
+func manilaOverrides(name string) []string {
+	if !manilaName.MatchString(name) {
+		return nil
+	}
+	return []string{"quota=none", "sharenfs=off"}
+}
+
+// manilaName matches the datasets of Manila's driver: any prefix, and a UUID with underscores.
+var manilaName = regexp.MustCompile(`[0-9a-f]{8}(_[0-9a-f]{4}){3}_[0-9a-f]{12}$`)
 
 // optionArgsToProperties returns the name=value arguments of a list of "-o name=value" options.
 func optionArgsToProperties(options []string) []string {

@@ -7,3 +7,6 @@ func (c *Client) Tokens() pb.TokenServiceClient { return pb.NewTokenServiceClien
 
 // Roles returns a RoleService client.
 func (c *Client) Roles() pb.RoleServiceClient { return pb.NewRoleServiceClient(c.conn) }
+
+// Projects returns a ProjectService client.
+func (c *Client) Projects() pb.ProjectServiceClient { return pb.NewProjectServiceClient(c.conn) }
