@@ -150,7 +150,11 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, err
 	}
 	var pools []cairn.PoolID
-	set := replicaSet{Candidates(v, p.Free), c.Replicas}
+	candidates := Candidates(v, p.Free)
+	if c.Adopt != "" { // The other pools would only bury the reason in an error.
+		candidates = slices.DeleteFunc(candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
+	}
+	set := replicaSet{candidates, c.Replicas}
 	switch {
 	case c.CopyOf != "":
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))

@@ -175,8 +175,8 @@ func (p *store) Survey(ctx context.Context, after string, limit int) (found []dr
 				continue
 			}
 			entry := drivers.Foreign{Name: v.Name, Format: o.replicaFormat(), Size: int64(v.Size)}
-			if origin := all.findVolume(v.Origin); origin != nil {
-				entry.Replica = cairn.ReplicaID(origin.tags["id"])
+			if origin := all.findVolume(v.Origin); origin != nil && origin.tags["id"] != "" {
+				entry.Name, entry.Replica = unescapeSnapshotName(v.Name), cairn.ReplicaID(origin.tags["id"])
 			}
 			entry.Unfit = o.unadoptableReason(v)
 			unmanaged = append(unmanaged, entry)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -17,6 +18,7 @@ func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint
 		if err := errors.Join(cairn.CheckName("snapshot", string(snap)), checkName("logical volume", name)); err != nil {
 			return err
 		}
+		name := escapeSnapshotName(name)
 		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
@@ -50,6 +52,24 @@ func (p *Pool) AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint
 		}
 		return o.markVolumeComplete(v)
 	})
+}
+
+// reservedPrefix may not start the name of a logical volume. Like Cinder, the pool stores a
+// snapshot with such a name under a leading underscore, and lists it without one.
+const reservedPrefix = "snapshot"
+
+func escapeSnapshotName(name string) string {
+	if strings.HasPrefix(name, reservedPrefix) {
+		return "_" + name
+	}
+	return name
+}
+
+func unescapeSnapshotName(name string) string {
+	if strings.HasPrefix(name, "_"+reservedPrefix) {
+		return name[1:]
+	}
+	return name
 }
 
 // findAdoptableSnapshot returns the unmanaged thin snapshot of the replica that has the given name.
@@ -101,7 +121,7 @@ func (p *Pool) ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 		case err != nil:
 			return o.removeOrUnmanageVolume(v)
 		}
-		name = cmp.Or(v.tags["adopted"], name)
+		name = cmp.Or(v.tags["adopted"], escapeSnapshotName(name))
 		all, err := o.listVolumes()
 		if err != nil {
 			return err

@@ -108,13 +108,52 @@ func (f *fixture) runTool(line string) string {
 
 func (f *fixture) openPool(ctx context.Context, id cairn.PoolID, c node.PoolConfig, _ bool, logger *slog.Logger) (drivers.Pool, error) {
 	if c.ZFS != nil {
-		return zfs.Open(ctx, zfs.Config{Dataset: "tank", PoolID: id, Runner: f.zfs, Logger: logger})
+		p, err := zfs.Open(ctx, zfs.Config{Dataset: "tank", PoolID: id, Runner: f.zfs, Logger: logger})
+		return webDAVPool{p, f.TempDir()}, err
 	}
 	config := lvm.Config{Group: "vg", ThinPool: c.LVM.ThinPool, Disks: []string{"/dev/sdb"}, PoolID: id, Runner: f.lvm, Logger: logger}
 	if config.ThinPool != "" {
-		return lvm.Open(ctx, config)
+		p, err := lvm.Open(ctx, config)
+		return thinPool{p}, err
 	}
-	return lvm.OpenThick(ctx, config)
+	p, err := lvm.OpenThick(ctx, config)
+	return thickPool{p}, err
+}
+
+// webDAVPool lets WebDAV stand in for NFS, which needs a server.
+type webDAVPool struct {
+	*zfs.Pool
+	staging string
+}
+
+func (p webDAVPool) Info(ctx context.Context) (drivers.Info, error) {
+	info, err := p.Pool.Info(ctx)
+	info.Layout = drivers.LayoutDirectory
+	return info, err
+}
+
+func (p webDAVPool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
+	object, err := p.Pool.Stat(ctx, id)
+	object.Staging = p.staging
+	return object, err
+}
+
+// thinPool and thickPool do not depend on this machine's kernel modules.
+type (
+	thinPool  struct{ *lvm.Pool }
+	thickPool struct{ *lvm.Thick }
+)
+
+func (p thinPool) Info(ctx context.Context) (drivers.Info, error) {
+	return lackNothing(p.Pool.Info(ctx))
+}
+func (p thickPool) Info(ctx context.Context) (drivers.Info, error) {
+	return lackNothing(p.Thick.Info(ctx))
+}
+
+func lackNothing(info drivers.Info, err error) (drivers.Info, error) {
+	info.Lacks = nil
+	return info, err
 }
 
 func (f *fixture) startNode() {
@@ -166,7 +205,7 @@ func cloudOf(env map[string]string) takeover.Cloud {
 // run takes over from "manila" or "cinder", and returns the report.
 func (f *fixture) run(service string, o takeover.Options) (string, error) {
 	var report strings.Builder
-	o.Report, o.Note = func(line string) { report.WriteString(line + "\n") }, func(line string) { f.Log(line) }
+	o.Report, o.Note = func(line string) { report.WriteString(line + "\n") }, func(string) {}
 	read := func(ctx context.Context) (*takeover.Source, error) {
 		return takeover.ReadCinder(ctx, cloudOf(f.old.Env()))
 	}
@@ -181,7 +220,7 @@ func (f *fixture) run(service string, o takeover.Options) (string, error) {
 	return report.String(), err
 }
 
-// readManila changes the protocol, because the node has no NFS server. The lab's test uses one.
+// readManila changes the protocol of the shares. The lab's test uses NFS.
 func (f *fixture) readManila(ctx context.Context) (*takeover.Source, error) {
 	source, err := takeover.ReadManila(ctx, cloudOf(f.old.Env()), []string{oldcloud.ManilaHost})
 	if err != nil {

@@ -73,7 +73,7 @@ func (p *pool) findObject(accept func(*pb.PoolObject) bool, ids ...string) (*pb.
 	case len(found) > 1:
 		return nil, fmt.Errorf("pool %s has both %s and %s; rename the one that is not the data", p.GetName(), found[0].GetName(), found[1].GetName())
 	case found[0].GetUnfit() != "":
-		return nil, fmt.Errorf("object %s %s", found[0].GetName(), found[0].GetUnfit())
+		return nil, fmt.Errorf("object %s: %s", found[0].GetName(), found[0].GetUnfit())
 	}
 	return found[0], nil
 }

@@ -24,6 +24,25 @@ func (r *run) wait(ctx context.Context, request, response proto.Message) error {
 	return err
 }
 
+// waitForAdoption is like wait, but gives up as soon as the object turns out to be in use or
+// unsuitable. Cairn retries both, but they last until an operator acts.
+func (r *run) waitForAdoption(ctx context.Context, response proto.Message) error {
+	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
+	defer cancel()
+	var stuck *pb.Task
+	_, err := r.WaitFor(ctx, nil, response, func(t *pb.Task) {
+		if code := cairn.FaultCode(t.GetFault().GetCode()); code == cairn.FaultInUse || code == cairn.FaultPrecondition || code.IsPermanent() {
+			stuck = t
+			cancel()
+		}
+	})
+	if err != nil && stuck != nil {
+		stuck.Blocked = true
+		return &client.TaskError{Task: stuck}
+	}
+	return err
+}
+
 // validate lets the cluster check the adoption. Snapshots and rules cannot be tried before their
 // share exists, but their texts have the same limits as a share's.
 func (r *run) validate(ctx context.Context, i *item) error {
@@ -94,7 +113,7 @@ func (r *run) adopt(ctx context.Context, i *item) (err error) {
 	if i.share = response.GetShare(); i.share.GetStatus() != string(cairn.StatusCreating) {
 		return nil
 	}
-	err = r.wait(ctx, i.request, response)
+	err = r.waitForAdoption(ctx, response)
 	failed, ok := errors.AsType[*client.TaskError](err)
 	if !ok || errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrTimeout) {
 		return err
@@ -109,7 +128,7 @@ func (r *run) adopt(ctx context.Context, i *item) (err error) {
 		return fmt.Errorf("%w, and cancelling it failed: %w", err, undoErr)
 	}
 	i.share = nil
-	return err
+	return errors.New(cmp.Or(failed.Task.GetFault().GetMessage(), err.Error()))
 }
 
 // grantAccess copies the access rules and the bootable flag, and moves on to the next stage.
@@ -173,8 +192,6 @@ func (r *run) adoptSnapshots(ctx context.Context, i *item, p *pool) error {
 		switch found, err := r.Snapshots.GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: s.ID, Project: i.share.GetProject()}); {
 		case err == nil && found.GetSnapshot().GetStatus() != string(cairn.StatusCreating):
 			continue
-		case err == nil && cairn.FaultCode(found.GetSnapshot().GetFault().GetCode()).IsPermanent():
-			return fmt.Errorf("snapshot %s: %s", s.ID, found.GetSnapshot().GetFault().GetMessage())
 		case err == nil:
 			response = &pb.ManageSnapshotResponse{Snapshot: found.GetSnapshot()}
 		case !errors.Is(err, cairn.ErrNotFound):
@@ -193,7 +210,7 @@ func (r *run) adoptSnapshots(ctx context.Context, i *item, p *pool) error {
 				return fmt.Errorf("snapshot %s: %w", s.ID, err)
 			}
 		}
-		if err := r.wait(ctx, nil, response); err != nil {
+		if err := r.waitForAdoption(ctx, response); err != nil {
 			return fmt.Errorf("snapshot %s: %w", s.ID, err)
 		}
 	}

@@ -13,11 +13,11 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/takeover"
 	"github.com/cairn-storage/cairn/deploy/lab/oldcloud"
-	"github.com/cairn-storage/cairn/drivers/lvmsim"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -76,7 +76,7 @@ func TestTakeoverRetainsWhatClientsSee(t *testing.T) {
 	f.expectSameListings()
 	f.expectReport(f.runTool("zfs list -Hp -r -t filesystem -o quota tank"), "0\n", 3)
 
-	// Only the newest snapshot can be reverted to without deleting others.
+	// The snapshots have their old order.
 	_, err := f.api.Shares().RevertShare(t.Context(), &pb.RevertShareRequest{
 		Mutation: &pb.Mutation{DryRun: true}, Share: oldcloud.Volume, Snapshot: oldcloud.NewerVolumeSnapshot, NewestOnly: true,
 	})
@@ -233,17 +233,35 @@ func TestQuotasCountEarlierResourcesAndSnapshots(t *testing.T) {
 	}
 }
 
-func TestVolumeInUseIsReturnedAndTakenOverLater(t *testing.T) {
+func TestDatasetInUseIsReturnedAndTakenOverLater(t *testing.T) {
 	f := newFixture(t)
-	release, err := f.lvm.Occupy(oldcloud.CloneName, lvmsim.Mounted)
+	release, err := f.zfs.Occupy("tank/" + oldcloud.Dataset)
 	f.must(err)
-	report, err := f.run("cinder", takeover.Options{})
-	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(f.describe(), oldcloud.CloneName) {
+	report, err := f.run("manila", takeover.Options{})
+	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(f.describe(), oldcloud.Dataset) {
 		t.Fatalf("%v\n%s", err, report)
 	}
 	f.expectReport(report, "NOT TAKEN OVER", 1)
+	f.expectReport(f.runTool("zfs list -Hp -o quota tank/"+oldcloud.Dataset), "1073741824", 1)
 	release()
-	f.expectReport(f.mustRun("cinder", takeover.Options{}), ": taken over in", 1)
+	f.expectReport(f.mustRun("manila", takeover.Options{}), ": taken over in", 1)
+}
+
+func TestUnmanagingRestoresCindersNames(t *testing.T) {
+	f := newFixture(t)
+	f.mustRun("cinder", takeover.Options{})
+	wait := func(response proto.Message, err error) {
+		f.must(err)
+		_, err = f.api.WaitFor(t.Context(), nil, response, nil)
+		f.must(err)
+	}
+	for _, id := range []string{oldcloud.OlderVolumeSnapshot, oldcloud.NewerVolumeSnapshot} {
+		wait(f.api.Snapshots().UnmanageSnapshot(t.Context(), &pb.UnmanageSnapshotRequest{Snapshot: id}))
+	}
+	wait(f.api.Shares().UnmanageShare(t.Context(), &pb.UnmanageShareRequest{Share: oldcloud.Volume, Object: "volume-" + oldcloud.Volume}))
+	objects := f.describe()
+	f.expectReport(objects, "_snapshot-", 2)
+	f.expectReport(objects, "volume-"+oldcloud.Volume, 1)
 }
 
 func TestMissingZFSSnapshotIsReported(t *testing.T) {
