@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -247,18 +248,35 @@ func TestDatasetInUseIsReturnedAndTakenOverLater(t *testing.T) {
 	f.expectReport(f.mustRun("manila", takeover.Options{}), ": taken over in", 1)
 }
 
+func TestRevertToSnapshotFromBeforeAnExtension(t *testing.T) {
+	f := newFixture(t)
+	f.runTool("lvextend -L 2147483648b vg/volume-" + oldcloud.Volume)
+	f.old.Cinder.Find("volumes", oldcloud.Volume)["size"] = 2
+	f.mustRun("cinder", takeover.Options{})
+	f.wait(f.api.Shares().RevertShare(t.Context(), &pb.RevertShareRequest{Share: oldcloud.Volume, Snapshot: oldcloud.NewerVolumeSnapshot}))
+	response, err := f.api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: oldcloud.Volume})
+	f.must(err)
+	if volume := response.GetShare(); volume.GetSize() != 2*gib || volume.GetFault() != nil || !volume.GetReplicas()[0].GetSettled() {
+		t.Errorf("after the revert: %v", volume)
+	}
+}
+
+func (f *fixture) wait(response proto.Message, err error) {
+	f.Helper()
+	f.must(err)
+	ctx, cancel := context.WithTimeout(f.Context(), time.Minute)
+	defer cancel()
+	_, err = f.api.WaitFor(ctx, nil, response, nil)
+	f.must(err)
+}
+
 func TestUnmanagingRestoresCindersNames(t *testing.T) {
 	f := newFixture(t)
 	f.mustRun("cinder", takeover.Options{})
-	wait := func(response proto.Message, err error) {
-		f.must(err)
-		_, err = f.api.WaitFor(t.Context(), nil, response, nil)
-		f.must(err)
-	}
 	for _, id := range []string{oldcloud.OlderVolumeSnapshot, oldcloud.NewerVolumeSnapshot} {
-		wait(f.api.Snapshots().UnmanageSnapshot(t.Context(), &pb.UnmanageSnapshotRequest{Snapshot: id}))
+		f.wait(f.api.Snapshots().UnmanageSnapshot(t.Context(), &pb.UnmanageSnapshotRequest{Snapshot: id}))
 	}
-	wait(f.api.Shares().UnmanageShare(t.Context(), &pb.UnmanageShareRequest{Share: oldcloud.Volume, Object: "volume-" + oldcloud.Volume}))
+	f.wait(f.api.Shares().UnmanageShare(t.Context(), &pb.UnmanageShareRequest{Share: oldcloud.Volume, Object: "volume-" + oldcloud.Volume}))
 	objects := f.describe()
 	f.expectReport(objects, "_snapshot-", 2)
 	f.expectReport(objects, "volume-"+oldcloud.Volume, 1)
