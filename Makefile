@@ -147,7 +147,7 @@ smbtorture: ## compare a share with a plain Samba, using Samba's tests (root, sa
 	CAIRN_SMBTORTURE=1 $(GOTEST) -v -count=1 -timeout 10m -run '^TestTorture$$' ./drivers/samba
 
 openstack: ## run OpenStack's clients and a sample of its test suites (root); TESTS=all, or a regular expression
-	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -run '^TestOpenStack' ./systemtest
+	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -p 1 -run '^TestOpenStack' ./rpc/openstack ./systemtest
 
 lab: ## build the image of the lab, a virtual machine with a real storage kernel
 	deploy/lab/lab build

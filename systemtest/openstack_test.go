@@ -3,7 +3,9 @@ package systemtest
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -68,7 +70,7 @@ func TestOpenStackTempest(t *testing.T) {
 		dir := startTempestCloud(t)
 		for _, suite := range []struct{ name, all, sample string }{
 			{"manila", `^manila_tempest_tests\.tests\.api\.`, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
-			{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos)\.`},
+			{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos|test_volumes_actions)\.`},
 		} {
 			filter := os.Getenv(openStackDepth)
 			switch filter {
@@ -87,7 +89,9 @@ data_dir = "%[2]s/n%[1]d/data"
 listen = "127.0.0.1:74%[1]d0"
 gossip = "127.0.0.1:74%[1]d1"
 http = "127.0.0.1:74%[1]d2"
-[openstack]
+[openstack.glance]
+url = "http://127.0.0.1:9292"
+dir = "%[2]s"
 [nfs]
 server = "ganesha"
 port = 74%[1]d3
@@ -106,7 +110,7 @@ password_file = "%[2]s/password"
 members = true
 `
 
-// startTempestCloud starts three nodes with btrfs pools, Ganesha and tgt. It returns a directory
+// startTempestCloud starts Glance, and three nodes with btrfs pools, Ganesha and tgt. It returns a directory
 // that has tempest.conf.
 func startTempestCloud(t *testing.T) (dir string) {
 	t.Helper()
@@ -148,7 +152,33 @@ func startTempestCloud(t *testing.T) (dir string) {
 	must(err)
 	password := regexp.MustCompile(`password: (\S+)`).FindSubmatch(clouds)[1]
 	must(os.WriteFile(dir+"/tempest.conf", []byte(strings.NewReplacer("@DIR@", dir, "@PASSWORD@", string(password)).Replace(string(config))), 0o600))
+	startGlance(t, dir, string(password))
 	return dir
+}
+
+// startGlance starts Debian's Glance, which validates tokens with Cairn's Identity API. It stores
+// the image that tempest.conf names.
+func startGlance(t *testing.T, dir, password string) {
+	t.Helper()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9292})
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket, err := listener.File()
+	if err = errors.Join(err, listener.Close()); err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	glance := exec.CommandContext(t.Context(), "/usr/bin/python3", "../rpc/openstack/testdata/serve_glance.py", dir, "https://127.0.0.1:7412/identity/v3", "default", password, dir+"/ca.pem")
+	glance.ExtraFiles, glance.Stderr, glance.WaitDelay, glance.SysProcAttr = []*os.File{socket}, t.Output(), time.Minute, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := glance.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = glance.Wait() }) // The error only reports the cancellation.
+	runShell(t, dir, `. ./openrc
+qemu-img create -q -f qcow2 image 16M
+qemu-io -c 'write -P 7 1M 1M' image
+openstack image create --public --id 11111111-1111-4111-8111-111111111111 --disk-format qcow2 --file image disk`)
 }
 
 // runTempest runs the tests that match a regular expression, except those in excluded.txt.

@@ -1,28 +1,24 @@
 package openstack_test
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
-	"os/user"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // startCloudWithKeystone starts a node that accepts the tokens of the Keystone at url.
-func startCloudWithKeystone(t *testing.T, url string) *cloud {
+func startCloudWithKeystone(t *testing.T, url string, extraConfig ...string) *cloud {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "password")
-	c := startNode(t, "[openstack.keystone]", fmt.Sprintf("url = %q\npassword_file = %q", url, file), `username = "admin"`, `project = "admin"`, `user = "openstack"`)
+	c := startNode(t, "[openstack.keystone]", fmt.Sprintf("url = %q\npassword_file = %q", url, file), `username = "admin"`, `project = "admin"`, `user = "openstack"`,
+		strings.Join(extraConfig, "\n"))
 	c.must(os.WriteFile(file, []byte(password+"\n"), 0o600))
 	_, err := c.api.Accounts().CreateAccount(t.Context(), &pb.CreateAccountRequest{User: &pb.Account{DisplayName: "openstack"}})
 	c.must(err)
@@ -94,74 +90,4 @@ func TestExternalKeystoneAnswers(t *testing.T) {
 	_, err := c.api.Users().DeleteUser(t.Context(), &pb.DeleteUserRequest{Name: "openstack"})
 	c.must(err)
 	cached.expect(503, "GET /share/v2/shares", "")
-}
-
-// startDebianKeystone starts Debian's python3-keystone on SQLite, and returns its URL.
-func startDebianKeystone(t *testing.T) string {
-	t.Helper()
-	c, dir := &cloud{t: t}, t.TempDir()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	c.must(err)
-	socket, err := listener.(*net.TCPListener).File()
-	c.must(err)
-	c.must(listener.Close())
-	defer socket.Close()
-	self, err := user.Current()
-	c.must(err)
-	c.must(os.WriteFile(dir+"/keystone.conf", []byte(strings.ReplaceAll(`[database]
-connection = sqlite:///DIR/keystone.db
-[identity]
-password_hash_rounds = 4
-[fernet_tokens]
-key_repository = DIR/keys
-[fernet_receipts]
-key_repository = DIR/keys
-`, "DIR", dir)), 0o600))
-	for _, args := range [][]string{{"db_sync"}, {"fernet_setup", "--keystone-user", self.Uid, "--keystone-group", self.Gid}, {"bootstrap", "--bootstrap-password", password}} {
-		manage := append([]string{"-c", "from keystone.cmd.manage import main; main()", "--config-file", dir + "/keystone.conf"}, args...)
-		if out, err := exec.CommandContext(t.Context(), "/usr/bin/python3", manage...).CombinedOutput(); err != nil {
-			t.Fatalf("keystone-manage %s: %v\n%s", args[0], err, out)
-		}
-	}
-	ctx, stop := context.WithCancel(context.Background())
-	server := exec.CommandContext(ctx, "/usr/bin/python3", "-c", `
-from keystone.server import wsgi
-from werkzeug.serving import make_server
-make_server("127.0.0.1", 0, wsgi.initialize_public_application(), fd=3).serve_forever()`)
-	server.Env, server.ExtraFiles, server.Stderr = append(os.Environ(), "OS_KEYSTONE_CONFIG_DIR="+dir), []*os.File{socket}, t.Output()
-	c.must(server.Start())
-	t.Cleanup(func() {
-		stop()
-		_ = server.Wait() // It reports that the process was killed.
-	})
-	return "http://" + listener.Addr().String()
-}
-
-func TestDebianKeystone(t *testing.T) {
-	if os.Getenv("CAIRN_KEYSTONE") != "1" {
-		t.Skip("needs python3-keystone; set CAIRN_KEYSTONE=1")
-	}
-	keystone := &cloud{t: t, url: startDebianKeystone(t), http: &http.Client{Timeout: 2 * time.Minute}}
-	login := func(user, project string) string {
-		return (&session{cloud: keystone}).expect(201, "POST /v3/auth/tokens", passwordLogin(user, password, projectScope(project))).header.Get("X-Subject-Token")
-	}
-	admin := &session{keystone, login("admin", "admin")}
-	project := admin.expect(201, "POST /v3/projects", `{"project": {"name": "Web Team"}}`).get("project.id")
-	user := admin.expect(201, "POST /v3/users", fmt.Sprintf(`{"user": {"name": "ann", "password": %q}}`, password)).get("user.id")
-	admin.expect(204, "PUT /v3/projects/"+project+"/users/"+user+"/roles/"+admin.expect(200, "GET /v3/roles?name=member", "").get("roles.0.id"), "")
-
-	c := startCloudWithKeystone(t, keystone.url+"/v3")
-	ann := &session{c, login("ann", "Web Team")}
-	id := ann.createShare("data")
-	share, err := c.api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: id})
-	c.must(err)
-	if got := share.GetShare(); got.GetProject() != project || got.GetCreator() != user {
-		t.Errorf("got project %s and creator %s, want %s and %s", got.GetProject(), got.GetCreator(), project, user)
-	}
-	ann.expect(404, "GET /share/v2/shares/"+(&session{c, admin.token}).createShare("other"), "")
-	revoked := login("ann", "Web Team")
-	admin.expect(204, "DELETE /v3/auth/tokens", "", "X-Subject-Token: "+revoked)
-	for _, token := range []string{revoked, "garbage"} {
-		(&session{c, token}).expect(401, "GET /share/v2/shares", "")
-	}
 }

@@ -3,11 +3,14 @@
 package openstack
 
 import (
+	"cmp"
+	"crypto/x509"
 	"log/slog"
 	"net/http"
 	"strings"
 
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/cinder"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/glance"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/keystone"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/manila"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
@@ -28,13 +31,25 @@ type Config struct {
 	Region string
 	// Keystone, if set, issues the tokens, and the handler does not serve the Identity API.
 	Keystone *KeystoneConfig
+	Glance   GlanceConfig
 	Logger   *slog.Logger
+}
+
+// ImageCopier moves the data of images between Glance and volumes.
+type ImageCopier = cinder.ImageCopier
+
+// GlanceConfig describes the image service.
+type GlanceConfig struct {
+	URL    string         // empty means the one in the catalog of Config.Keystone, or none
+	Roots  *x509.CertPool // nil means the system's
+	Copier ImageCopier
 }
 
 // Handler serves each API below its own path, such as /share.
 type Handler struct {
 	config   Config
 	services []*rest.Service
+	cloud    *cinder.Cloud
 }
 
 // New returns a handler for all three APIs.
@@ -45,15 +60,20 @@ func New(config Config) (*Handler, error) {
 		{Type: "shared-file-system", Name: "manila", URL: manila.Path + "/v2"},
 		{Type: "volumev3", Name: "cinderv3", URL: cinder.Path + "/v3"},
 		{Type: "block-storage", Name: "cinder", URL: cinder.Path + "/v3"},
-		{Type: "image", Name: "images", URL: imagePath},
+		{Type: "image", Name: "images", URL: cmp.Or(config.Glance.URL, imagePath)},
 	}}
 	host := rest.Host{URL: strings.TrimSuffix(config.URL, "/"), Logger: config.Logger, Authenticate: identity.Authenticate}
+	cloud := &cinder.Cloud{GlanceURL: config.Glance.URL, GlanceHTTP: glance.NewHTTPClient(config.Glance.Roots), Copier: config.Glance.Copier, Logger: config.Logger}
 	if k := config.Keystone; k != nil {
-		host.IdentityURL, host.Authenticate = k.URL, keystone.NewExternal(*k, config.API, config.Logger).Authenticate
-		return &Handler{config, []*rest.Service{manila.New(host), cinder.New(host)}}, nil
+		external := keystone.NewExternal(*k, config.Region, config.API, config.Logger)
+		host.IdentityURL, host.Authenticate, cloud.PostAsService = k.URL, external.Authenticate, external.PostAsService
+		return &Handler{config, []*rest.Service{manila.New(host), cinder.New(host, cloud)}, cloud}, nil
 	}
-	return &Handler{config, []*rest.Service{identity.Service(host), manila.New(host), cinder.New(host), newImageService(host)}}, nil
+	return &Handler{config, []*rest.Service{identity.Service(host), manila.New(host), cinder.New(host, cloud), newImageService(host)}, cloud}, nil
 }
+
+// Close cancels the transfers of images, and waits for them.
+func (h *Handler) Close() { h.cloud.Close() }
 
 // Serves reports whether a URL's path belongs to one of the APIs.
 func (h *Handler) Serves(path string) bool { return h.serviceOf(path) != nil }

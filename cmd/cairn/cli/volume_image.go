@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/diskimage"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/imagecopy"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -76,8 +77,8 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if err != nil {
 		return err
 	}
-	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
-		return disk.writeImage(ctx, image, in.GetSize())
+	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error {
+		return disk.Write(ctx, image, in.GetSize())
 	})
 	if err != nil {
 		return err
@@ -139,7 +140,7 @@ func exportVolume(ctx context.Context, r *runner, ref, file, declared string) er
 		return explainOldServerError(err)
 	}
 	size := started.GetTask().GetSize()
-	err = r.runVolumeImportOrExport(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
+	err = r.runVolumeImportOrExport(ctx, ref, started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error { return image.CopyFrom(ctx, disk.Disk, size) })
 	if err != nil {
 		return err
 	}

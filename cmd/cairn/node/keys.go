@@ -160,11 +160,11 @@ func optionalSectionDocs() []section {
 			{name: "oldest_tls", example: `"1.2"`, defaultValue: `"1.3"`, description: "Oldest TLS version that clients may use. Windows 10 needs 1.2, which sends the client's certificate unencrypted."},
 		}},
 		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
-			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog. Their URLs start with `https.url`, or else name the host that the client addressed."},
+			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog, also of Glance and Nova in an existing Keystone. Cairn's URLs start with `https.url`, or else name the host that the client addressed."},
 		}},
 		{header: "[openstack.keystone]", description: "Accept the tokens of an existing Keystone, instead of serving the Identity API. Each project has the name of its ID in Keystone.", keys: []key{
 			{name: "url", required: true, example: `"https://keystone.example.com:5000/v3"`, description: "URL of Keystone."},
-			{name: "ca", example: `"/etc/cairn/keystone-ca.pem"`, description: "PEM file with the CAs of Keystone's certificate. Without it, the system's CAs apply."},
+			{name: "ca", example: `"/etc/cairn/keystone-ca.pem"`, description: "PEM file with the CAs of Keystone's and Nova's certificates. Without it, the system's CAs apply."},
 			{name: "username", required: true, example: `"cairn"`, description: "Keystone user that validates tokens. It needs the role `service` or `admin` in `project`."},
 			{name: "password_file", required: true, example: `"/etc/cairn/keystone.password"`, description: "File with the password of `username`."},
 			{name: "project", defaultValue: `"service"`, description: "Name of the project of `username`."},
@@ -173,6 +173,11 @@ func optionalSectionDocs() []section {
 			{name: "admin_roles", defaultValue: `["admin"]`, description: "Keystone roles that make an administrator of the cluster."},
 			{name: "member_roles", defaultValue: `["member", "_member_"]`, description: "Keystone roles that make a member of the token's project."},
 			{name: "reader_roles", defaultValue: `["reader"]`, description: "Keystone roles that make a reader of the token's project."},
+		}},
+		{header: "[openstack.glance]", description: "The image service that volumes are created from and uploaded to. The node needs `qemu-img`. With `[openstack.keystone]`, this section is optional.", keys: []key{
+			{name: "url", example: `"https://glance.example.com:9292"`, description: "URL of Glance. It is required without `[openstack.keystone]`, whose catalog is the default."},
+			{name: "ca", example: `"/etc/cairn/glance-ca.pem"`, description: "PEM file with the CAs of Glance's certificate. Without it, those of Keystone apply."},
+			{name: "dir", defaultValue: strconv.Quote(defaultImageDir), description: "Directory for the temporary copies of images. A copy fails when less than 1 GiB is free there."},
 		}},
 		{header: "[gateway]", description: "Forwarding of requests for shares on other nodes.", keys: []key{
 			{name: "wait", format: "a duration in quotes", defaultValue: strconv.Quote(gateway.DefaultWait.String()), description: "How long a request waits while no node serves its share, at most 5 minutes. `\"0s\"` does not wait."},

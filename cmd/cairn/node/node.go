@@ -323,7 +323,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
-	group.Go(func() error { n.resumeBackupDeletions(serving); return nil })
+	group.Go(func() error { n.runOpenStack(serving); return nil })
 	for _, gate := range n.fences {
 		group.Go(func() error { gate.Run(serving); return nil })
 		group.Go(func() error { n.republishNodeWhenFenceUsable(serving, gate); return nil })

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/imagecopy"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
@@ -20,7 +21,18 @@ import (
 type OpenStackConfig struct {
 	Region   string          `toml:"region"`
 	Keystone *KeystoneConfig `toml:"keystone"`
+	Glance   *GlanceConfig   `toml:"glance"`
 }
+
+// GlanceConfig configures the image service that volumes are created from and uploaded to.
+type GlanceConfig struct {
+	URL string `toml:"url"`
+	CA  string `toml:"ca"`
+	Dir string `toml:"dir"`
+}
+
+// defaultImageDir is not /tmp, which is often in memory.
+const defaultImageDir = "/var/tmp"
 
 // KeystoneConfig configures an existing Keystone, which replaces Cairn's own Identity API.
 type KeystoneConfig struct {
@@ -47,6 +59,14 @@ func (c *OpenStackConfig) validate() error {
 		results = append(results, checkServiceURL("openstack.keystone.url", k.URL), cairn.CheckName("openstack.keystone.user", k.User))
 		if k.Username == "" || !filepath.IsAbs(k.PasswordFile) {
 			results = append(results, fmt.Errorf("openstack.keystone: want a username, and the absolute path of its password_file: %w", cairn.ErrInvalid))
+		}
+	}
+	if g := c.Glance; g != nil {
+		if g.URL != "" || c.Keystone == nil {
+			results = append(results, checkServiceURL("openstack.glance.url", g.URL))
+		}
+		if g.Dir != "" && !filepath.IsAbs(g.Dir) {
+			results = append(results, fmt.Errorf("openstack.glance.dir: want an absolute path: %w", cairn.ErrInvalid))
 		}
 	}
 	return cmp.Or(results...)
@@ -76,17 +96,25 @@ func (k *KeystoneConfig) load() (*openstack.KeystoneConfig, error) {
 		URL: k.URL, Username: k.Username, PasswordFile: k.PasswordFile, Project: cmp.Or(k.Project, "service"), Domain: cmp.Or(k.Domain, "Default"), User: k.User,
 		AdminRoles: rolesOr(k.AdminRoles, "admin"), MemberRoles: rolesOr(k.MemberRoles, "member", "_member_"), ReaderRoles: rolesOr(k.ReaderRoles, "reader"),
 	}
-	if k.CA == "" {
-		return config, nil
+	var err error
+	config.Roots, err = readRoots("keystone.ca", k.CA)
+	return config, err
+}
+
+// readRoots returns the CAs in a file, or nil for an empty path.
+func readRoots(key, path string) (*x509.CertPool, error) {
+	if path == "" {
+		return nil, nil
 	}
-	pem, err := os.ReadFile(k.CA)
+	pem, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("keystone.ca: %w", err)
+		return nil, fmt.Errorf("%s: %w", key, err)
 	}
-	if config.Roots = x509.NewCertPool(); !config.Roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("keystone.ca: %s has no PEM certificate: %w", k.CA, cairn.ErrInvalid)
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("%s: %s has no PEM certificate: %w", key, path, cairn.ErrInvalid)
 	}
-	return config, nil
+	return roots, nil
 }
 
 // newOpenStack creates the handler of OpenStack's APIs. It returns nil if they are disabled.
@@ -99,15 +127,25 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 	if err != nil {
 		return nil, err
 	}
+	g := cmp.Or(c.Glance, &GlanceConfig{})
+	spool := imagecopy.NewSpool(cmp.Or(g.Dir, defaultImageDir), func() *x509.CertPool { return n.member.Identity().Roots() })
+	glance := openstack.GlanceConfig{URL: g.URL, Copier: spool}
+	if glance.Roots, err = readRoots("glance.ca", g.CA); err != nil {
+		return nil, err
+	}
+	if glance.Roots == nil && keystone != nil {
+		glance.Roots = keystone.Roots
+	}
 	return openstack.New(openstack.Config{
-		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone,
+		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone, Glance: glance,
 		Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
 }
 
-// resumeBackupDeletions completes the deletions that Cinder's API has accepted, until ctx ends.
-func (n *Node) resumeBackupDeletions(ctx context.Context) {
+// runOpenStack completes the work that Cinder's API has accepted, until ctx ends.
+func (n *Node) runOpenStack(ctx context.Context) {
 	if n.openStack != nil {
+		defer n.openStack.Close()
 		n.openStack.ResumeDeletions(ctx, func(kind string) iter.Seq[*cairn.Document] { return n.member.View().Documents(kind, "", "") })
 	}
 }

@@ -16,6 +16,7 @@ type Disk struct {
 	Options string // value for qemu-img's --image-opts
 	Object  string // value for qemu-img's --object; may be empty
 	Secret  string // text to redact from errors
+	HasData bool   // false if the disk reads as zeros
 }
 
 func (d Disk) qemuImgArgs(name string, args ...string) []string {
@@ -28,7 +29,7 @@ func (d Disk) qemuImgArgs(name string, args ...string) []string {
 // EscapeQEMUOption quotes a value in a list of QEMU options.
 func EscapeQEMUOption(value string) string { return strings.ReplaceAll(value, ",", ",,") }
 
-// CopyTo writes the first size bytes of the image to a disk that must read as zeros. It skips
+// CopyTo writes the first size bytes of the image to a disk. Unless the disk has data, it skips
 // zeros, so a thin disk stays thin. size must be a multiple of SectorSize, and may be less than the
 // size of the image only for raw images. The data is not durable on return, because qemu-img
 // ignores the result of its last flush.
@@ -40,8 +41,11 @@ func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64) error {
 	if size < i.Size {
 		source += fmt.Sprintf(",size=%d", size)
 	}
-	_, err := i.runQemuImg(ctx, disk.Secret, disk.qemuImgArgs("convert", "-n", "--target-is-zero", "-t", "writeback",
-		"--image-opts", "--target-image-opts", source, disk.Options)...)
+	args := []string{"-n", "-t", "writeback", "--image-opts", "--target-image-opts"}
+	if !disk.HasData {
+		args = append(args, "--target-is-zero")
+	}
+	_, err := i.runQemuImg(ctx, disk.Secret, disk.qemuImgArgs("convert", append(args, source, disk.Options)...)...)
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -95,6 +96,15 @@ func (e *Export) finishRawImage(size int64) error {
 		_ = unix.Fsetxattr(int(file.Fd()), rawTag, []byte("1"), 0)
 	}
 	return err
+}
+
+// Content returns the finished image, for a caller that does not commit it.
+func (e *Export) Content() (*io.SectionReader, error) {
+	info, err := e.partial.file.Stat()
+	if err != nil {
+		return nil, fmt.Errorf("image %s: %w", e.Path, err)
+	}
+	return io.NewSectionReader(e.partial.file, 0, info.Size()), nil
 }
 
 // Commit links the finished image to Path. It never replaces an existing file.

@@ -66,10 +66,10 @@ func newAmbiguousArchiveError(packing string) error {
 	return invalidf("is either a %s file or a raw disk that contains one; pass --unpack always, or --format raw --unpack never", packing)
 }
 
-// unpackToTempFile unpacks a stream into a temporary file and inspects the result. The file has no
-// name, so even a killed process does not leave it behind.
-func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string, options Options) error {
-	spooled, err := newPartialFile(cmp.Or(options.TempDir, os.TempDir()), "image")
+// createTempFile creates the image's file. It has no name, so even a killed process does not leave
+// it behind.
+func (i *Image) createTempFile(dir string) error {
+	spooled, err := newPartialFile(cmp.Or(dir, os.TempDir()), "image")
 	if err != nil {
 		return wrapTempFileError(err)
 	}
@@ -81,6 +81,24 @@ func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string,
 	}
 	if i.path, err = descriptorPath(i.file); err != nil {
 		return fmt.Errorf("temporary copy: %w", err)
+	}
+	return nil
+}
+
+// finishTempFile sets the size of a sparse file, and reports the write errors that the file system
+// deferred.
+func finishTempFile(file *os.File, size int64) error {
+	if err := errors.Join(file.Truncate(size), file.Sync()); err != nil {
+		return wrapTempFileError(err)
+	}
+	return nil
+}
+
+// unpackToTempFile unpacks a stream into a temporary file and inspects the result.
+func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string, options Options) error {
+	err := i.createTempFile(options.TempDir)
+	if err != nil {
+		return err
 	}
 	u := &unpacker{options: options, out: i.file}
 	done := make(chan error, 1)
@@ -315,11 +333,7 @@ func (u *unpacker) copySparse(in io.Reader) error {
 			}
 		}
 		if size += int64(n); err == io.EOF {
-			// Sync reports write errors that the file system deferred.
-			if err := errors.Join(u.out.Truncate(size), u.out.Sync()); err != nil {
-				return wrapTempFileError(err)
-			}
-			return nil
+			return finishTempFile(u.out, size)
 		}
 	}
 	return invalidf("is larger than the largest volume, %s; check the file", cairn.FormatSize(cairn.MaxSize))

@@ -67,6 +67,10 @@ func newVolumeState(volume *pb.Share, docs []attachmentDocument) volumeState {
 		if len(v.attachmentsOn(rule.GetWho())) > 0 {
 			continue
 		}
+		if status := transferStatus(rule.GetWho()); status != "" {
+			v.transfer = status
+			continue
+		}
 		a := attachment{id: rule.GetId(), volume: volume.GetId(), createdAt: rest.TimeOf(rule.GetCreatedAt())}
 		a.attachmentRecord = attachmentRecord{Status: attachmentAttached, Mode: rule.GetLevel(), Host: rule.GetWho(), AttachedAt: a.createdAt}
 		if cairn.RuleState(rule.GetState()).Denied() {

@@ -40,6 +40,10 @@ func newMessageView(r *rest.Request, m resource.Message) messageView {
 	switch kind := cairn.TaskKind(m.Task.GetKind()); kind {
 	case cairn.TaskAllow:
 		action = "002"
+	case cairn.TaskExport:
+		action = "003"
+	case cairn.TaskImport:
+		action = "005"
 	case cairn.TaskUnmanage:
 		action = "006"
 	case cairn.TaskExtend:

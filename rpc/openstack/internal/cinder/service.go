@@ -11,17 +11,16 @@ import (
 const Path = "/volume"
 
 // New returns the service.
-func New(host rest.Host) *rest.Service {
+func New(host rest.Host, cloud *Cloud) *rest.Service {
 	roots := []rest.Root{
 		{Path: "/v3", Versions: rest.Microversions{Major: 3, Max: 70, ServiceType: "volume"}},
 	}
 	return &rest.Service{
 		Path: Path, Roots: roots, Discovery: rest.Discovery("volume", "2022-08-31T00:00:00Z", roots),
 		ProjectInPath: true, HasStrictSlash: true, ErrorBody: rest.FaultBody, Host: host,
-		Routes: slices.Concat[[]rest.Route](
-			nil,
-			volumeRoutes(),
-			volumeActionRoutes(),
+		Routes: slices.Concat(
+			volumeRoutes(cloud),
+			volumeActionRoutes(cloud),
 			attachActionRoutes(),
 			attachmentRoutes(),
 			snapshotRoutes(),

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -13,9 +14,11 @@ import (
 
 const volumeAction = "POST /volumes/{volume}/action"
 
-func volumeActionRoutes() []rest.Route {
+func volumeActionRoutes(cloud *Cloud) []rest.Route {
 	return []rest.Route{
-		{Pattern: volumeAction, Action: "os-extend", Handle: actOnVolume(extendVolume)},
+		{Pattern: volumeAction, Action: "os-extend", Handle: actOnVolume(cloud.extendVolume)},
+		{Pattern: volumeAction, Action: "os-volume_upload_image", Handle: onVolume(cloud.uploadVolume)},
+		{Pattern: volumeAction, Action: "os-reimage", Since: 68, Handle: actOnVolume(cloud.reimageVolume)},
 		{Pattern: volumeAction, Action: "os-retype", Handle: actOnVolume(retypeVolume)},
 		{Pattern: volumeAction, Action: "revert", Since: 40, Handle: onVolume(revertVolume)},
 		{Pattern: volumeAction, Action: "os-set_bootable", Handle: onVolume(setVolumeBootable)},
@@ -34,7 +37,7 @@ func actOnVolume(act func(*rest.Request, volumeState) error) rest.Handler {
 	return onVolume(func(r *rest.Request, v volumeState) (rest.Response, error) { return acceptedUnless(act(r, v)) })
 }
 
-func extendVolume(r *rest.Request, v volumeState) error {
+func (c *Cloud) extendVolume(r *rest.Request, v volumeState) error {
 	var body struct {
 		Size rest.Int `json:"new_size"`
 	}
@@ -56,8 +59,19 @@ func extendVolume(r *rest.Request, v volumeState) error {
 	if err = firstError(err, resource.CheckTypeSize(t, size)); err != nil {
 		return err
 	}
-	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size})
-	return err
+	return c.continueAfter(r, func() (func(*rest.Request), error) {
+		response, err := r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size})
+		if err != nil || len(c.instancesToNotify(r, v)) == 0 {
+			return nil, err
+		}
+		return func(r *rest.Request) {
+			if _, err := client.New(r.Conn).WaitTask(r.Context(), response.GetTask(), nil); err != nil {
+				c.Logger.Warn("openstack extension did not finish, so Nova was not notified", "volume", v.GetId(), "error", err)
+				return
+			}
+			c.notifyNova(r, v, novaEvent{"volume-extended", "2.51"})
+		}, nil
+	})
 }
 
 func retypeVolume(r *rest.Request, v volumeState) error {

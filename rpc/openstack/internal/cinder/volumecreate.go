@@ -67,7 +67,7 @@ type volumeRequest struct {
 	BackupID   string `json:"backup_id"`
 }
 
-func createVolume(r *rest.Request) (rest.Response, error) {
+func (c *Cloud) createVolume(r *rest.Request) (rest.Response, error) {
 	var body volumeRequest
 	if err := r.DecodeKey("volume", &body); err != nil {
 		return rest.Response{}, err
@@ -78,12 +78,12 @@ func createVolume(r *rest.Request) (rest.Response, error) {
 	}
 	var volume *pb.Share
 	switch {
-	case body.ImageRef != "" || body.ImageID != "":
-		err = rest.BadRequest("imageRef: volumes cannot be created from images")
 	case body.BackupID != "":
 		volume, err = createVolumeFromBackup(r, body.BackupID, t, request)
 	case request.GetSize() == 0 && body.SnapshotID == "" && body.VolumeID == "":
 		err = rest.BadRequest("size: is required for a volume without a source")
+	case body.ImageRef != "" || body.ImageID != "":
+		volume, err = c.createVolumeFromImage(r, cmp.Or(body.ImageRef, body.ImageID), t, request)
 	default:
 		volume, err = resource.CreateShare(r, t, request)
 	}

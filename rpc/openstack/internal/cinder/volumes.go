@@ -11,10 +11,10 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func volumeRoutes() []rest.Route {
+func volumeRoutes(cloud *Cloud) []rest.Route {
 	metadata := resource.Metadata{Path: "/volumes/{volume}", ETagSince: 15, Check: checkVolumeMetadata, Get: getVolumeMetadata, Change: changeVolumeMetadata}
 	return append(metadata.Routes(), []rest.Route{
-		{Pattern: "POST /volumes", Handle: createVolume},
+		{Pattern: "POST /volumes", Handle: cloud.createVolume},
 		{Pattern: "GET /volumes", Handle: listVolumes("id", "name", "links")},
 		{Pattern: "GET /volumes/detail", Handle: listVolumes()},
 		{Pattern: "GET /volumes/summary", Since: 12, Handle: summarizeVolumes},

@@ -14,6 +14,8 @@ import (
 type volumeState struct {
 	*pb.Share
 	attachments []attachment
+	// transfer is "downloading" or "uploading" while an import or export has its attachment.
+	transfer string
 }
 
 // findVolume returns a volume by its ID. The volume may be unplaced.
@@ -108,6 +110,8 @@ func (v volumeState) realStatus() string {
 		return status
 	}
 	switch {
+	case v.transfer != "":
+		return v.transfer
 	case v.hasAttachment(attachmentAttached):
 		return "in-use"
 	case v.hasAttachment(attachmentDetaching):
@@ -118,10 +122,25 @@ func (v volumeState) realStatus() string {
 		return "reserved"
 	case v.GetTask().GetKind() == string(cairn.TaskRestore) && v.GetTask().GetState() == string(cairn.TaskFailed):
 		return "error_restoring"
+	case v.GetTask().GetKind() == string(cairn.TaskImport) && v.GetTask().GetState() != string(cairn.TaskSucceeded):
+		return "error"
 	case isOffered(v.Share):
 		return "awaiting-transfer"
 	}
 	return "available"
+}
+
+// transferStatus returns the status for the host name that Cairn gives an import or export, and ""
+// for other hosts.
+func transferStatus(host string) string {
+	switch kind, task, _ := strings.Cut(host, "-"); {
+	case !resource.IsID(task):
+	case kind == string(cairn.TaskImport):
+		return "downloading"
+	case kind == string(cairn.TaskExport):
+		return "uploading"
+	}
+	return ""
 }
 
 func (v volumeState) hasAttachment(status string) bool {

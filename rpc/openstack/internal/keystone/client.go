@@ -58,32 +58,56 @@ type externalToken struct {
 	System         struct {
 		All bool `json:"all"`
 	} `json:"system"`
+	Catalog []catalogEntry `json:"catalog"`
+}
+
+// endpoint returns the URL of a service in a region, or "". It prefers the internal interface.
+func (t *externalToken) endpoint(serviceType, region string) string {
+	for _, name := range []string{"internal", "public"} {
+		for _, service := range t.Catalog {
+			for _, e := range service.Endpoints {
+				if service.Type == serviceType && e.Interface == name && e.RegionID == region {
+					return e.URL
+				}
+			}
+		}
+	}
+	return ""
 }
 
 // validate returns errInvalidToken only if Keystone has rejected the token itself.
 func (c *client) validate(ctx context.Context, token string, allowExpired bool) (*externalToken, error) {
-	query := ""
+	url := c.tokensURL()
 	if allowExpired {
-		query = "?allow_expired=true"
+		url += "?allow_expired=true"
 	}
+	response, body, err := c.callAsService(ctx, http.MethodGet, url, http.Header{subjectHeader: {token}}, nil)
+	switch {
+	case err != nil:
+		return nil, err
+	case response.StatusCode == http.StatusNotFound:
+		return nil, errInvalidToken
+	case response.StatusCode != http.StatusOK:
+		return nil, fmt.Errorf("validation as %s: Keystone answered %s; the account needs the role service or admin", c.config.Username, response.Status)
+	}
+	return parseExternalToken(body, allowExpired)
+}
+
+// callAsService adds the service's token to a request. If the token is rejected, it logs in and
+// repeats the request once.
+func (c *client) callAsService(ctx context.Context, method, url string, header http.Header, body []byte) (*http.Response, []byte, error) {
 	for rejected := ""; ; {
 		own, err := c.serviceToken(ctx, rejected)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		response, body, err := c.call(ctx, http.MethodGet, query, http.Header{authHeader: {own}, subjectHeader: {token}}, nil)
-		switch {
-		case err != nil:
-			return nil, err
-		case response.StatusCode == http.StatusUnauthorized && rejected == "":
-			rejected = own
-		case response.StatusCode == http.StatusNotFound:
-			return nil, errInvalidToken
-		case response.StatusCode != http.StatusOK:
-			return nil, fmt.Errorf("validation as %s: Keystone answered %s; the account needs the role service or admin", c.config.Username, response.Status)
-		default:
-			return parseExternalToken(body, allowExpired)
+		header := header.Clone()
+		header.Set(authHeader, own)
+		response, reply, err := c.call(ctx, method, url, header, body)
+		if err != nil || response.StatusCode != http.StatusUnauthorized || rejected != "" {
+			return response, reply, err
 		}
+		rejected = own
 	}
 }
 
@@ -133,7 +157,7 @@ func (c *client) login(ctx context.Context) (string, error) {
 		}},
 		"scope": rest.Object{"project": rest.Object{"name": c.config.Project, "domain": domain}},
 	}})
-	response, _, err := c.call(ctx, http.MethodPost, "", http.Header{"Content-Type": {"application/json"}}, body)
+	response, _, err := c.call(ctx, http.MethodPost, c.tokensURL(), http.Header{}, body)
 	if err != nil {
 		return "", err
 	}
@@ -143,14 +167,19 @@ func (c *client) login(ctx context.Context) (string, error) {
 	return "", fmt.Errorf("login as %s in project %s: Keystone answered %s", c.config.Username, c.config.Project, response.Status)
 }
 
-// call sends a request to /v3/auth/tokens, and returns the response with its body.
-func (c *client) call(ctx context.Context, method, query string, header http.Header, body []byte) (*http.Response, []byte, error) {
-	url := strings.TrimSuffix(strings.TrimSuffix(c.config.URL, "/"), "/v3") + "/v3/auth/tokens" + query
+func (c *client) tokensURL() string {
+	return strings.TrimSuffix(strings.TrimSuffix(c.config.URL, "/"), "/v3") + "/v3/auth/tokens"
+}
+
+// call sends a request with an optional JSON body, and returns the response with its body.
+func (c *client) call(ctx context.Context, method, url string, header http.Header, body []byte) (*http.Response, []byte, error) {
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return nil, nil, err
 	}
-	request.Header = header
+	if request.Header = header; body != nil {
+		header.Set("Content-Type", "application/json")
+	}
 	response, err := c.http.Do(request)
 	if err != nil {
 		return nil, nil, err

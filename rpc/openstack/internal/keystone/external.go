@@ -44,6 +44,7 @@ type ExternalConfig struct {
 // External authenticates callers by the tokens of another Keystone.
 type External struct {
 	ExternalConfig
+	region  string
 	api     API
 	logger  *slog.Logger
 	client  *client
@@ -59,12 +60,14 @@ type validation struct {
 	role          cairn.UserRole // empty if no role of the token is mapped
 	isService     bool           // the token has the role "service"
 	until         time.Time
+
+	imageURL, computeURL string
 }
 
 // NewExternal returns an authenticator. It does not contact Keystone yet.
-func NewExternal(c ExternalConfig, api API, logger *slog.Logger) *External {
+func NewExternal(c ExternalConfig, region string, api API, logger *slog.Logger) *External {
 	return &External{
-		ExternalConfig: c, api: api, logger: logger, client: newClient(c), cache: map[[sha256.Size]byte]validation{},
+		ExternalConfig: c, region: region, api: api, logger: logger, client: newClient(c), cache: map[[sha256.Size]byte]validation{},
 	}
 }
 
@@ -84,7 +87,19 @@ func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 	}
 	return rest.Caller{
 		User: v.user, Project: v.project, Admin: v.role == cairn.UserAdmin, Conn: serviceConn{e.api.Conn(p), e},
+		ImageURL: v.imageURL, ComputeURL: v.computeURL,
 	}, nil
+}
+
+// PostAsService sends JSON to another service of the cloud, with the service account's token.
+func (e *External) PostAsService(ctx context.Context, url string, header http.Header, body []byte) (status int, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, keystoneTimeout)
+	defer cancel()
+	response, _, err := e.client.callAsService(ctx, http.MethodPost, url, header, body)
+	if err != nil {
+		return 0, err
+	}
+	return response.StatusCode, nil
 }
 
 // validateOnBehalf also accepts an expired token if a service sends its own with it, because Nova
@@ -155,6 +170,7 @@ func (e *External) remember(key [sha256.Size]byte, v validation) {
 
 func (e *External) interpret(t *externalToken) validation {
 	v := validation{user: t.User.ID, project: t.Project.ID, until: time.Now().Add(min(cacheTTL, time.Until(t.ExpiresAt)))}
+	v.imageURL, v.computeURL = t.endpoint("image", e.region), t.endpoint("compute", e.region)
 	has := func(names []string) bool {
 		return slices.ContainsFunc(t.Roles, func(role reference) bool {
 			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })

@@ -1,0 +1,185 @@
+package cinder
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"path"
+	"slices"
+	"strconv"
+
+	"github.com/cairn-storage/cairn/rpc/client"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/glance"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// glance returns a client that has the caller's rights.
+func (c *Cloud) glance(r *rest.Request) (glance.Client, error) {
+	url := cmp.Or(c.GlanceURL, r.Caller.ImageURL)
+	if url == "" {
+		return glance.Client{}, rest.BadRequest("image service: the catalog has none in this region; an operator can set openstack.glance.url")
+	}
+	return glance.Client{HTTP: c.GlanceHTTP, URL: url, Token: r.HTTP.Header.Get("X-Auth-Token")}, nil
+}
+
+// sourceImage is an image that can be written to a volume.
+type sourceImage struct {
+	glance.Image
+	glance glance.Client
+}
+
+// findImage returns the image with an ID, a URL or a name, if it fits a volume of the given size.
+func (c *Cloud) findImage(r *rest.Request, ref string, size int64) (image sourceImage, err error) {
+	if image.glance, err = c.glance(r); err != nil {
+		return image, err
+	}
+	if image.Image, err = lookUpImage(r.Context(), image.glance, ref); err != nil {
+		return image, err
+	}
+	switch need := max(image.Size, image.VirtualSize); {
+	case image.Status != "active":
+		err = fmt.Errorf("has the status %.20q, not active", image.Status)
+	case need > size || image.MinDisk > resource.GiB(size):
+		err = fmt.Errorf("needs a volume of %d GiB", max(resource.GiB(need), image.MinDisk))
+	case image.format() == "":
+		err = fmt.Errorf("has the disk format %.20q; convert it to raw or qcow2", image.DiskFormat)
+	case !slices.Contains([]string{"bare", "ovf", "ami", "aki", "ari"}, image.ContainerFormat):
+		err = fmt.Errorf("has the container format %.20q; upload its disk as bare", image.ContainerFormat)
+	case image.Properties["cinder_encryption_key_id"] != "":
+		err = errors.New("is encrypted, and there are no encrypted volumes")
+	default:
+		return image, nil
+	}
+	return image, rest.BadRequest("image %.40s: %w", image.ID, err)
+}
+
+func lookUpImage(ctx context.Context, images glance.Client, ref string) (glance.Image, error) {
+	if id := path.Base(ref); resource.IsID(id) {
+		if image, err := images.Get(ctx, id); rest.StatusOf(err) != http.StatusNotFound {
+			return image, err
+		}
+	}
+	switch found, err := images.List(ctx, ref); {
+	case err != nil:
+		return glance.Image{}, err
+	case len(found) == 0:
+		return glance.Image{}, rest.BadRequest("image %.60q: does not exist, or is not shared with the project", ref)
+	case len(found) > 1:
+		return glance.Image{}, rest.Conflict("image %.60q: several images have that name; use an ID", ref)
+	default:
+		return found[0], nil
+	}
+}
+
+// format returns the format for ImageCopier.Import, or "" if the image has another one.
+func (i sourceImage) format() string {
+	switch i.DiskFormat {
+	case "raw", "iso", "ami", "aki", "ari":
+		return "raw"
+	case "qcow2":
+		return "qcow2"
+	}
+	return ""
+}
+
+// annotations returns the image metadata of a volume that has the image's data.
+func (i sourceImage) annotations() map[string]string {
+	metadata := maps.Clone(i.Properties)
+	delete(metadata, "signature_verified") // Only a verification may set it, and Cairn does none.
+	for key, value := range map[string]string{
+		"image_id": i.ID, "image_name": i.Name, "checksum": i.Checksum, "container_format": i.ContainerFormat, "disk_format": i.DiskFormat,
+		"min_disk": strconv.FormatInt(i.MinDisk, 10), "min_ram": strconv.FormatInt(i.MinRAM, 10), "size": strconv.FormatInt(i.Size, 10),
+	} {
+		if value != "" {
+			metadata[key] = value
+		}
+	}
+	return imageAnnotations(metadata)
+}
+
+// startImport starts to overwrite a volume, and returns the volume as it is then.
+func (c *Cloud) startImport(r *rest.Request, v volumeState, image sourceImage, hasData bool) (*pb.Share, func(*rest.Request), error) {
+	set := image.annotations()
+	response, err := r.Volumes.ReimageVolume(r.Context(), &pb.ReimageVolumeRequest{
+		Volume: v.GetId(), Bootable: new(true),
+		SetAnnotations: set, RemoveAnnotations: resource.MissingKeys(imageAnnotations(imageMetadataOf(v.GetAnnotations())), set),
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	return response.GetVolume(), func(r *rest.Request) {
+		task := response.GetTask()
+		err := client.New(r.Conn).Transfer(r.Context(), task, func(ctx context.Context, to *pb.Attachment) error {
+			return c.Copier.Import(ctx, to, task.GetSize(), hasData, image.format(), func(ctx context.Context) (io.ReadCloser, error) {
+				return image.glance.Download(ctx, image.Image)
+			})
+		})
+		if err != nil {
+			c.Logger.Warn("openstack image was not written to its volume", "image", image.ID, "volume", v.GetId(), "error", err)
+			return
+		}
+		c.notifyNova(r, v, novaEvent{"volume-reimaged", "2.93"})
+	}, nil
+}
+
+// createVolumeFromImage creates an empty volume, and reimages it. If the node dies between the two
+// steps, the volume remains as what it is: empty, not bootable, and without image metadata.
+func (c *Cloud) createVolumeFromImage(r *rest.Request, ref string, t *pb.ShareType, request *pb.CreateShareRequest) (volume *pb.Share, _ error) {
+	image, err := c.findImage(r, ref, request.GetSize())
+	if err != nil {
+		return nil, err
+	}
+	err = c.continueAfter(r, func() (work func(*rest.Request), _ error) {
+		empty, err := resource.CreateShare(r, t, request)
+		if volume = empty; err != nil || resource.IsUnplaced(empty) {
+			return nil, err
+		}
+		if volume, work, err = c.startImport(r, volumeState{Share: empty}, image, false); err != nil {
+			_, cleanup := r.Shares.DeleteShare(r.Context(), &pb.DeleteShareRequest{Share: empty.GetId(), Now: true, LeaveGroup: true})
+			if cleanup != nil {
+				return nil, fmt.Errorf("%w; delete the empty volume %s", err, empty.GetId())
+			}
+		}
+		return work, err
+	})
+	return volume, err
+}
+
+func (c *Cloud) reimageVolume(r *rest.Request, v volumeState) error {
+	var body struct {
+		Image    string    `json:"image_id"`
+		Reserved rest.Bool `json:"reimage_reserved"`
+	}
+	if err := r.DecodeKey(r.Action, &body); err != nil {
+		return err
+	}
+	allowed := []string{"available", "error"}
+	if body.Reserved {
+		allowed = append(allowed, "reserved")
+	}
+	switch {
+	case !resource.IsID(body.Image):
+		return rest.BadRequest("image_id %.60q: want the ID of an image", body.Image)
+	case resource.IsUnplaced(v.Share):
+		return rest.BadRequest("volume %s: has no pool; delete it, and create another one", v.GetId())
+	case len(v.attachments) > 1:
+		return rest.Conflict("volume %s: has several attachments; delete all but one", v.GetId())
+	}
+	if err := v.checkStatus("reimaging it", allowed...); err != nil {
+		return err
+	}
+	image, err := c.findImage(r, body.Image, v.GetSize())
+	if err != nil {
+		return err
+	}
+	return c.continueAfter(r, func() (func(*rest.Request), error) {
+		_, work, err := c.startImport(r, v, image, true)
+		return work, err
+	})
+}
