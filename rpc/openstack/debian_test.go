@@ -53,6 +53,8 @@ key_repository = DIR/keys
 [fernet_receipts]
 key_repository = DIR/keys
 `, "DIR", dir)), 0o600))
+	// With SQLite's default journal, Keystone waits for its own lock when it creates a service.
+	c.must(exec.CommandContext(t.Context(), "/usr/bin/python3", "-c", `import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute("pragma journal_mode=wal")`, dir+"/keystone.db").Run())
 	for _, args := range [][]string{
 		{"db_sync"}, {"fernet_setup", "--keystone-user", self.Uid, "--keystone-group", self.Gid},
 		{"bootstrap", "--bootstrap-password", password, "--bootstrap-region-id", "RegionOne"},
@@ -96,7 +98,7 @@ func startExistingCloud(t *testing.T) *existingCloud {
 	e.user = admin.expect(201, "POST /v3/users", fmt.Sprintf(`{"user": {"name": "ann", "password": %q}}`, password)).get("user.id")
 	admin.expect(204, "PUT /v3/projects/"+e.project+"/users/"+e.user+"/roles/"+admin.expect(200, "GET /v3/roles?name=member", "").get("roles.0.id"), "")
 	for kind, url := range map[string]string{"identity": identityURL, "image": glanceURL, "compute": e.nova.URL + "/v2.1"} {
-		service := admin.expect(201, "POST /v3/services", fmt.Sprintf(`{"service": {"type": %q, "name": %[1]q}}`, kind)).get("service.id")
+		service := admin.expect(201, "POST /v3/services", fmt.Sprintf(`{"service": {"type": %q}}`, kind)).get("service.id")
 		admin.expect(201, "POST /v3/endpoints", fmt.Sprintf(`{"endpoint": {"service_id": %q, "interface": "internal", "region_id": "RegionOne", "url": %q}}`, service, url))
 	}
 	e.cloud = startCloudWithKeystone(t, identityURL, "[openstack.glance]", fmt.Sprintf("dir = %q", t.TempDir()))

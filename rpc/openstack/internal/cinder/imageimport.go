@@ -25,7 +25,7 @@ func (c *Cloud) glance(r *rest.Request) (glance.Client, error) {
 	if url == "" {
 		return glance.Client{}, rest.BadRequest("image service: the catalog has none in this region; an operator can set openstack.glance.url")
 	}
-	return glance.Client{HTTP: c.GlanceHTTP, URL: url, Token: r.HTTP.Header.Get("X-Auth-Token")}, nil
+	return glance.Client{HTTP: c.GlanceHTTP, URL: url, Header: r.HTTP.Header.Clone()}, nil
 }
 
 // sourceImage is an image that can be written to a volume.

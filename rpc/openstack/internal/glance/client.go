@@ -58,9 +58,10 @@ func (c stallConn) Write(p []byte) (int, error) {
 // Client calls Glance with the rights of one user. Its errors have the HTTP status that Cinder
 // reports for them.
 type Client struct {
-	HTTP  *http.Client
-	URL   string // with or without /v2
-	Token string
+	HTTP *http.Client
+	URL  string // with or without /v2
+	// Header has the tokens of the request on whose behalf the client calls.
+	Header http.Header
 }
 
 // Get returns the image with an ID.
@@ -138,7 +139,9 @@ func (c Client) send(ctx context.Context, method, path, contentType string, body
 	if err != nil {
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "image service: %w", err)
 	}
-	request.Header.Set("X-Auth-Token", c.Token)
+	for _, name := range []string{"X-Auth-Token", "X-Service-Token"} {
+		request.Header[name] = c.Header[name]
+	}
 	if body != nil {
 		request.Header.Set("Content-Type", contentType)
 		request.Body, request.ContentLength = io.NopCloser(body), body.Size()
