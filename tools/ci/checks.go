@@ -11,7 +11,7 @@ import (
 // budget.
 const (
 	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
-	budget        = 2350 // seconds allowed for all selected CI steps together
+	budget        = 2150 // seconds allowed for all selected CI steps together
 )
 
 // mandatorySteps lists the steps that run for every change.
@@ -22,8 +22,8 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 // over.
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
-		"race": 1050, "sweep": 120, "lab": 360, "virtual": 100, "chaos": 180, "failpoints": 105,
-		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110, "openstack": 200,
+		"race": 1050, "sweep": 60, "lab": 230, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"upgrade-d41cd92": 105, "upgrade-2a9d78e": 100, "openstack": 215,
 	}
 }
 
@@ -49,8 +49,8 @@ const server = "cmd/cairn"
 // allChecks lists every check that a plan can select.
 func allChecks(t *tree) []check {
 	checks := []check{
-		{step: "upgrade-d41cd92", sampleCost: 115, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
-		{step: "upgrade-2a9d78e", sampleCost: 110, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
+		{step: "upgrade-d41cd92", sampleCost: 105, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
+		{step: "upgrade-2a9d78e", sampleCost: 100, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
 		{step: "chaos", sampleCost: 180, roots: []string{server}},
 		{step: "virtual", sampleCost: 100, fullCost: 320, roots: t.packageAndTestImports("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
 		{step: "failpoints", sampleCost: 105, paths: []string{
@@ -59,7 +59,9 @@ func allChecks(t *tree) []check {
 		}},
 		{step: "bugs", sampleCost: 420, paths: []string{"chaos/bugs"}},
 		{step: "smbtorture", sampleCost: 180, paths: []string{"drivers/samba"}},
-		{step: "openstack", sampleCost: 200, paths: []string{"rpc/openstack", "rpc/pb", "rpc/server", "systemtest/openstack_test.go", "systemtest/testdata/tempest"}},
+		{step: "openstack", sampleCost: 215, paths: []string{
+			"rpc/openstack", "rpc/pb", "rpc/server", "cmd/cairn/internal/imagecopy", "systemtest/openstack_test.go", "systemtest/testdata/tempest",
+		}},
 		{step: "packages", sampleCost: 600, paths: []string{"deploy/packages"}},
 		{step: "bench", sampleCost: 600, paths: []string{"bench", "cluster/consensus", "cluster/raftlog"}},
 	}

@@ -2,7 +2,6 @@ package cinder
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -45,7 +44,7 @@ func (c *Cloud) notifyNova(r *rest.Request, v volumeState, event novaEvent) {
 		return
 	}
 	c.Logger.Warn("openstack event was not delivered to Nova", "event", event.name, "volume", v.GetId(), "status", status, "error", err)
-	if err := resource.ReportRejection(r, v.Share, fmt.Errorf("event %s: Nova did not accept it, so the instance does not know the change", event.name)); err != nil {
+	if err := resource.ReportNotice(r, v.Share, "event "+event.name+": Nova did not accept it, so the instance does not know the change"); err != nil {
 		c.Logger.Warn("openstack message was not stored", "volume", v.GetId(), "error", err)
 	}
 }

@@ -32,6 +32,9 @@ const (
 	// rejectionKey holds the time and the cause of the newest request that ReportRejection
 	// recorded.
 	rejectionKey = "openstack/rejection"
+	// noticeKey is like rejectionKey, for a text that members may read.
+	noticeKey                   = "openstack/notice"
+	faultNotice cairn.FaultCode = "notice"
 )
 
 func newMessage(s *pb.Share, task *pb.Task, fault *pb.Fault) Message {
@@ -53,8 +56,10 @@ func (m Message) Text(r *rest.Request) string {
 		text = strings.ReplaceAll(text, m.Share.GetName(), m.Share.GetId()) // Clients do not know the name.
 	}
 	isAboutRule := code == cairn.FaultUnsupport && (kind == cairn.TaskAllow || kind == cairn.TaskSetAccess)
-	switch {
-	case r.Caller.Admin || isAboutRule:
+	switch aboutImage, isAboutImage := strings.CutPrefix(text, "its client reported: "); {
+	case isAboutImage:
+		return aboutImage
+	case r.Caller.Admin || isAboutRule || code == faultNotice:
 		return text
 	case IsUnplaced(m.Share):
 		return rest.NoPoolFits
@@ -83,8 +88,10 @@ func shareMessages(s *pb.Share, tasks []*pb.Task) (messages []Message) {
 	if fault != nil {
 		messages = append(messages, newMessage(s, nil, fault))
 	}
-	if at, cause, ok := strings.Cut(s.GetAnnotations()[rejectionKey], " "); ok {
-		messages = append(messages, newMessage(s, nil, &pb.Fault{Code: string(cairn.FaultUnsupport), Message: cause, At: at}))
+	for key, code := range map[string]cairn.FaultCode{rejectionKey: cairn.FaultUnsupport, noticeKey: faultNotice} {
+		if at, text, ok := strings.Cut(s.GetAnnotations()[key], " "); ok {
+			messages = append(messages, newMessage(s, nil, &pb.Fault{Code: string(code), Message: text, At: at}))
+		}
 	}
 	slices.SortStableFunc(messages, func(a, b Message) int { return cmp.Compare(b.CreatedAt, a.CreatedAt) })
 	return messages[:min(len(messages), maxShareMessages)]
@@ -93,9 +100,18 @@ func shareMessages(s *pb.Share, tasks []*pb.Task) (messages []Message) {
 // ReportRejection turns the error of a request into a message of the share. It is for requests that
 // OpenStack's clients expect to be accepted and to fail later.
 func ReportRejection(r *rest.Request, s *pb.Share, cause error) error {
+	return storeMessage(r, s, rejectionKey, cause.Error())
+}
+
+// ReportNotice stores a message of the share that every member of its project can read.
+func ReportNotice(r *rest.Request, s *pb.Share, text string) error {
+	return storeMessage(r, s, noticeKey, text)
+}
+
+func storeMessage(r *rest.Request, s *pb.Share, key, text string) error {
 	const maxBytes = 1000 // below the limit of an annotation
-	text := time.Now().UTC().Format(time.RFC3339Nano) + " " + cause.Error()
-	return AnnotateShare(r, s, map[string]string{rejectionKey: strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")})
+	text = time.Now().UTC().Format(time.RFC3339Nano) + " " + text
+	return AnnotateShare(r, s, map[string]string{key: strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")})
 }
 
 func allMessages(r *rest.Request, format cairn.Format, project string) (messages []Message, _ error) {
