@@ -110,8 +110,8 @@ password_file = "%[2]s/password"
 members = true
 `
 
-// startTempestCloud starts Glance, and three nodes with btrfs pools, Ganesha and tgt. It returns a directory
-// that has tempest.conf.
+// startTempestCloud starts Glance, and three nodes with btrfs pools, Ganesha and tgt. It returns a
+// directory that has tempest.conf.
 func startTempestCloud(t *testing.T) (dir string) {
 	t.Helper()
 	must := func(err error) {

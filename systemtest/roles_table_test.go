@@ -200,7 +200,8 @@ func commandCases() []commandCase {
 		{role: administrator, line: "pool freeze n1/data"},
 		{role: administrator, line: "pool thaw n1/data"},
 		{role: administrator, line: "pool objects n1/data"},
-		{role: administrator, line: "takeover manila --pool old@zfs#tank=n1/data", code: exitUsage}, // no OpenStack credentials
+		// no OpenStack credentials
+		{role: administrator, line: "takeover manila --pool old@zfs#tank=n1/data", code: exitUsage},
 		{role: administrator, line: "takeover cinder --pool old@lvm#lvm=n1/data", code: exitUsage},
 		{role: administrator, line: "pool delete-object n1/data none --yes", code: exitUsage},
 		{role: administrator, line: "pool replace n1/none --yes", code: exitNotFound},

@@ -50,7 +50,8 @@ func testDisk(first, last byte) []byte {
 	return bytes.Join([][]byte{bytes.Repeat([]byte{first}, 1<<20), make([]byte, 1<<20), bytes.Repeat([]byte{last}, 1<<20)}, nil)
 }
 
-// qemuImg runs qemu-img in a directory where the file "in" has the input, and returns the file "out".
+// qemuImg runs qemu-img in a directory where the file "in" has the input, and returns the file
+// "out".
 func (c *cloud) qemuImg(input []byte, args string) []byte {
 	c.t.Helper()
 	cmd := exec.CommandContext(c.t.Context(), "qemu-img", strings.Fields(args)...)

@@ -36,8 +36,8 @@ func NewSpool(dir string, roots func() *x509.CertPool) *Spool {
 	return &Spool{dir, roots, make(chan struct{}, maxCopies)}
 }
 
-// Import writes the image that open returns to a volume of the given size. It reads the image to its
-// end before it writes anything. format is raw or qcow2.
+// Import writes the image that open returns to a volume of the given size. It reads the image to
+// its end before it writes anything. format is raw or qcow2.
 func (s *Spool) Import(ctx context.Context, to *pb.Attachment, size int64, hasData bool, format string, open func(context.Context) (io.ReadCloser, error)) error {
 	return s.withSlot(ctx, func() error {
 		var image *diskimage.Image
