@@ -27,7 +27,7 @@ func (d download) Read(p []byte) (int, error) {
 	return 0, d.ctx.Err()
 }
 
-func TestRootImportLeavesFreeSpace(t *testing.T) {
+func TestImportLeavesFreeSpace(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1040m"); errors.Is(err, os.ErrPermission) {
 		t.Skip("needs root")
