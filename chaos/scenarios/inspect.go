@@ -149,7 +149,7 @@ func (r *run) listUnconvergedResources(ctx context.Context) (map[string]string, 
 			if r.traffic.Readable(s) && replica.GetState() == "in_sync" && len(replica.GetLocations()) == 0 {
 				unsettled["replica/"+replica.GetId()] = "not readable on " + replica.GetNode()
 			}
-			if !replica.GetSettled() || replica.GetState() == "out_of_sync" || replica.GetFault() != nil {
+			if (!replica.GetSettled() || replica.GetState() == "out_of_sync" || replica.GetFault() != nil) && !awaitsOperator(replica) {
 				unsettled["replica/"+replica.GetId()] = fmt.Sprintf("%s on %s, settled %t (%s)", replica.GetState(), replica.GetNode(), replica.GetSettled(), replica.GetFault().GetMessage())
 			}
 		}
@@ -164,6 +164,13 @@ func (r *run) listUnconvergedResources(ctx context.Context) (map[string]string, 
 		}
 	}
 	return unsettled, r.addUnconvergedRules(ctx, unsettled)
+}
+
+// awaitsOperator reports whether a former active replica cannot follow until an operator deletes
+// its diverged snapshot, as docs/guarantees.md describes. The traffic causes that when it promotes
+// a new replica and deletes the last common snapshot.
+func awaitsOperator(replica *cairnv1.Replica) bool {
+	return strings.Contains(replica.GetFault().GetMessage(), "has no snapshot in common with the active replica, but has diverged snapshot")
 }
 
 func (r *run) addUnconvergedRules(ctx context.Context, unsettled map[string]string) error {
