@@ -4,6 +4,7 @@ package lab_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn/deploy/lab/labdisk"
 	"github.com/cairn-storage/cairn/deploy/lab/oldcloud"
+	"github.com/cairn-storage/cairn/drivers/tool"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -22,6 +24,7 @@ import (
 func TestLabTakeover(t *testing.T) {
 	old := oldcloud.New(t)
 	old.StopBackends()
+	old.Manila["shares"] = old.Manila["shares"][:1] // The other share would only add time.
 	for key, value := range old.Env() {
 		t.Setenv(key, value)
 	}
@@ -50,9 +53,7 @@ lvm = { volume_group = "cinder", disks = [%[1]q] }
 
 func (o *operator) takeOverShares(successor *oldcloud.Successor) {
 	dataset := "labone/" + oldcloud.Dataset
-	for _, name := range []string{dataset, "labone/" + oldcloud.PlainDataset} {
-		runCommand(o.T, "zfs", "create", "-o", "quota=1G", "-o", "readonly=off", name)
-	}
+	runCommand(o.T, "zfs", "create", "-o", "quota=1G", "-o", "readonly=off", dataset)
 	file := filepath.Join(strings.TrimSpace(runCommand(o.T, "zfs", "get", "-Hp", "-o", "value", "mountpoint", dataset)), "file")
 	for _, tag := range []string{oldcloud.OlderTag, oldcloud.NewerTag} {
 		writeFile(o.T, file, tag)
@@ -71,7 +72,7 @@ func (o *operator) takeOverShares(successor *oldcloud.Successor) {
 	if after := guids(); after != before {
 		o.Errorf("GUIDs of the datasets and snapshots:\n%s\nbefore the takeover:\n%s", after, before)
 	}
-	o.expectListed(successor, "/share/v2/shares", oldcloud.Share, oldcloud.PlainShare, oldcloud.ShareProject, "tempest-tempest-share-name-137091193")
+	o.expectListed(successor, "/share/v2/shares", oldcloud.Share, oldcloud.ShareProject, "tempest-tempest-share-name-137091193")
 	o.expectListed(successor, "/share/v2/snapshots", oldcloud.OlderShareSnapshot, oldcloud.NewerShareSnapshot)
 
 	share := o.getShare(oldcloud.Share)
@@ -131,12 +132,15 @@ func (o *operator) takeOverVolumes(successor *oldcloud.Successor, disk string) {
 	mustSucceed(o.T, err)
 	ctx, cancel := context.WithTimeout(o.Context(), 5*time.Minute)
 	defer cancel()
-	out, runErr := o.cluster.Run(ctx, command...)
-	o.Logf("%s%v", out, runErr)
+	_, runErr := o.cluster.Run(ctx, command...)
 	_, err = os.Stat(busy)
 	mustSucceed(o.T, holder.Close())
-	if runErr == nil || strings.Count(string(out), "NOT TAKEN OVER") != 1 || err != nil {
-		o.Fatalf("want the volume that is in use to stay as it is; its device: %v", err)
+	exit, ok := errors.AsType[*tool.ExitError](runErr)
+	if !ok {
+		o.Fatalf("with a volume in use: %v", runErr)
+	}
+	if exit.Code != 5 || strings.Count(string(exit.Stdout), "NOT TAKEN OVER") != 1 || err != nil {
+		o.Fatalf("want only the volume that is in use to stay as it is; its device: %v\n%s%v", err, exit.Stdout, exit)
 	}
 	o.Log(o.runCLI(command...))
 

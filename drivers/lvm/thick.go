@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -130,8 +131,12 @@ func (o *op) checkVolumeGroupOwnerTag(all *listing) error {
 	return nil
 }
 
+// cinderName matches the volumes of Cinder's driver, whatever its name template is.
+var cinderName = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
 // Info reports the capacity as the free space of the volume group plus the size of the pool's
-// volumes. Space used by other volumes does not count.
+// volumes. Space used by other volumes does not count, except that of Cinder's: they could not be
+// adopted from a full volume group otherwise.
 func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 	return runReadOnlyCall(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
 		all, err := o.listVolumes()
@@ -140,7 +145,8 @@ func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 		}
 		total := int64(all.group.Free)
 		for _, v := range all.volumes {
-			if v.Pool == "" && v.tags["id"]+v.tags["of"] != "" {
+			isCinders := len(v.tags) == 0 && o.unadoptableReason(v) == "" && cinderName.MatchString(v.Name)
+			if v.Pool == "" && v.tags["id"]+v.tags["of"] != "" || isCinders {
 				total += v.allocated
 			}
 		}

@@ -23,10 +23,10 @@ var recordings embed.FS
 const (
 	ManilaHost   = "ref@alpha#fake_pool_for_ALPHA"
 	ShareProject = "f0c08062b2c34d348c47a856239050c2"
-	// Share has two snapshots and two rules, and is public. PlainShare has nothing of that.
-	Share, Dataset           = "fa6b9e55-7f7f-474f-9b01-765b8d9a4154", "manila_share_01354e2c_fe65_470a_9e73_820f40d46963"
-	PlainShare, PlainDataset = "d48f13ab-f8d5-4e53-aec9-fa2d8e948ef5", "manila_share_bac03565_ee43_45fc_94b8_cda17b19e376"
-	ShareType                = "tempest-typeshare-type-2120549277"
+	// Share has two snapshots and two rules, and is public. The share of PlainDataset has neither.
+	Share, Dataset = "fa6b9e55-7f7f-474f-9b01-765b8d9a4154", "manila_share_01354e2c_fe65_470a_9e73_820f40d46963"
+	PlainDataset   = "manila_share_bac03565_ee43_45fc_94b8_cda17b19e376"
+	ShareType      = "tempest-typeshare-type-2120549277"
 
 	OlderShareSnapshot, OlderTag = "799972ab-b1f4-43dd-a7b3-ab59d76cc476", "manila_share_snapshot_d60f726c_8bf1_4c25_aa46_ef0787a06d73"
 	NewerShareSnapshot, NewerTag = "65d5ad3b-1567-4350-9565-beb46713f7b0", "manila_share_snapshot_789258c2_f253_42aa_8af6_fccfa2bcbd62"

@@ -61,7 +61,7 @@ func newFixture(t *testing.T) *fixture {
 	var err error
 	f.zfs, err = sim.NewZFS(t.TempDir(), sim.Pool{Name: "tank", Size: 64 * gib})
 	f.must(err)
-	f.lvm, err = lvmsim.New(t.TempDir(), lvmsim.Group{Name: "vg", Disks: []string{"/dev/sdb"}, Size: 16 * gib, Pool: "pool", PoolSize: 8 * gib})
+	f.lvm, err = lvmsim.New(t.TempDir(), lvmsim.Group{Name: "vg", Disks: []string{"/dev/sdb"}, Size: 9*gib + gib/2, Pool: "pool", PoolSize: 8 * gib})
 	f.must(err)
 	dataset, volume := "tank/"+oldcloud.Dataset, "volume-"+oldcloud.Volume
 	for _, line := range []string{

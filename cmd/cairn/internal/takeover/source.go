@@ -112,5 +112,5 @@ func (l Labels) cairnName(kind cairn.Kind) string {
 	const maxStem, suffixLength = 40, 12
 	words := strings.FieldsFunc(l.Name, func(r rune) bool { return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') })
 	stem := cmp.Or(strings.Join(words, "-"), string(kind))
-	return stem[:min(len(stem), maxStem)] + "-" + l.ID[max(0, len(l.ID)-suffixLength):]
+	return strings.TrimSuffix(stem[:min(len(stem), maxStem)], "-") + "-" + l.ID[max(0, len(l.ID)-suffixLength):]
 }
