@@ -308,7 +308,8 @@ func (a *attachment) releaseHost(r *rest.Request) error {
 				return nil, err
 			}
 		}
-		return rest.Errorf(http.StatusServiceUnavailable, "volume %s: its node has not confirmed that the host is locked out; repeat the request", a.volume), nil
+		// Nova repeats the deletion after 504, but not after 503.
+		return rest.Errorf(http.StatusGatewayTimeout, "volume %s: its node has not confirmed that the host is locked out; repeat the request", a.volume), nil
 	})
 }
 

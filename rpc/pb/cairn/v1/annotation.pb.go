@@ -153,7 +153,7 @@ func (x *AnnotateResponse) GetAnnotations() map[string]string {
 // Document is a piece of text that a program stores in the cluster.
 type Document struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique ID (UUID). When a document is created, empty generates one.
+	// Unique ID (UUID). Empty generates one; only an administrator can choose it.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Says which program the document belongs to and what it is, such as cinder.transfer. It has the
 	// form of a name.
