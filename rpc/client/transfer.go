@@ -138,7 +138,7 @@ func (c *Client) abortImportOrExport(ctx context.Context, task *pb.Task, cause e
 			return true, nil
 		}
 		attachment, err := c.findAttachment(ctx, task)
-		return attachment == nil && task.GetKind() == string(cairn.TaskExport), err
+		return attachment == nil && found.GetShare().GetStatus() != string(cairn.StatusDeleting), err
 	})
 	return cause
 }

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"os/user"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -81,6 +82,8 @@ type existingCloud struct {
 	glance        *session // ann
 	ann           *session
 	nova          *nova
+
+	corruptsUploads *atomic.Bool
 }
 
 func (e *existingCloud) login(user, project string) string {
@@ -90,14 +93,14 @@ func (e *existingCloud) login(user, project string) string {
 func startExistingCloud(t *testing.T) *existingCloud {
 	t.Helper()
 	remote := func(url string) *cloud { return &cloud{t: t, url: url, http: &http.Client{Timeout: 2 * time.Minute}} }
-	e := &existingCloud{keystone: &session{cloud: remote(startDebianKeystone(t))}, glanceDir: t.TempDir(), nova: startNova(t)}
+	e := &existingCloud{keystone: &session{cloud: remote(startDebianKeystone(t))}, glanceDir: t.TempDir(), nova: startNova(t), corruptsUploads: new(atomic.Bool)}
 	admin, identityURL := e.keystone, e.keystone.url+"/v3"
 	glanceURL := servePython(t, "LANG=C.UTF-8", "testdata/serve_glance.py", e.glanceDir, identityURL, "admin", password)
 	admin.token = e.login("admin", "admin")
 	e.project = admin.expect(201, "POST /v3/projects", `{"project": {"name": "Web Team"}}`).get("project.id")
 	e.user = admin.expect(201, "POST /v3/users", fmt.Sprintf(`{"user": {"name": "ann", "password": %q}}`, password)).get("user.id")
 	admin.expect(204, "PUT /v3/projects/"+e.project+"/users/"+e.user+"/roles/"+admin.expect(200, "GET /v3/roles?name=member", "").get("roles.0.id"), "")
-	for kind, url := range map[string]string{"identity": identityURL, "image": glanceURL, "compute": e.nova.URL + "/v2.1"} {
+	for kind, url := range map[string]string{"identity": identityURL, "image": e.proxyGlance(t, glanceURL), "compute": e.nova.URL + "/v2.1"} {
 		service := admin.expect(201, "POST /v3/services", fmt.Sprintf(`{"service": {"type": %q}}`, kind)).get("service.id")
 		admin.expect(201, "POST /v3/endpoints", fmt.Sprintf(`{"endpoint": {"service_id": %q, "interface": "internal", "region_id": "RegionOne", "url": %q}}`, service, url))
 	}
@@ -132,6 +135,7 @@ func TestOpenStackExistingCloud(t *testing.T) {
 		{"volume from an image, and back", testImageRoundTrip},
 		{"unsuitable images", testUnsuitableImages},
 		{"damaged images", testDamagedImages},
+		{"corrupted upload", testCorruptedUpload},
 		{"reimage", testReimage},
 		{"extension of an attached volume", testExtensionEvent},
 	} {

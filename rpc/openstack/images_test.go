@@ -6,6 +6,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -112,13 +114,38 @@ func (e *existingCloud) awaitMessage(path, text string) {
 
 func testImageRoundTrip(_ *testing.T, e *existingCloud) {
 	disk := testDisk(1, 2)
-	id := e.createImage("qcow2", `"name": "in:Debian 12", "hw_disk_bus": "scsi", "signature_verified": "True"`, e.qemuImg(disk, "convert -c -f raw -O qcow2 in out"))
+	(&session{e.cloud, e.keystone.token}).expect(200, "POST /volume/v3/types", `{"volume_type": {"name": "boot"}}`)
+	id := e.createImage("qcow2", `"name": "in:Debian 12", "cinder_img_volume_type": "boot", "hw_disk_bus": "scsi", "signature_verified": "True"`, e.qemuImg(disk, "convert -c -f raw -O qcow2 in out"))
 	path := e.createVolumeFrom("in:Debian 12", "available")
 	e.expectFields(e.ann.expect(200, "GET "+path, ""), map[string]string{
-		"volume.bootable": "true", "volume.attachments.#": "0", "volume.volume_image_metadata.image_id": id,
+		"volume.bootable": "true", "volume.volume_type": "boot", "volume.attachments.#": "0", "volume.volume_image_metadata.image_id": id,
 		"volume.volume_image_metadata.hw_disk_bus": "scsi", "volume.volume_image_metadata.signature_verified": "",
 	})
 	e.expectFields(e.expectData(path, disk), map[string]string{"status": "active", "owner": e.project, "hw_disk_bus": "scsi", "image_id": ""})
+}
+
+func testCorruptedUpload(_ *testing.T, e *existingCloud) {
+	path := "/volume/v3/volumes/" + e.ann.createVolume("data")
+	e.corruptsUploads.Store(true)
+	defer e.corruptsUploads.Store(false)
+	id := e.ann.expect(202, "POST "+path+"/action", `{"os-volume_upload_image": {"image_name": "copy", "disk_format": "qcow2"}}`).get("os-volume_upload_image.image_id")
+	e.awaitMessage(path, "another checksum")
+	e.ann.awaitField(path, "volume.status", "available")
+	e.await("the image's deletion", func() bool { return e.glance.do("GET /v2/images/"+id, "").status == http.StatusNotFound })
+}
+
+// proxyGlance returns the URL of a proxy that changes the first byte of uploads on demand.
+func (e *existingCloud) proxyGlance(t *testing.T, address string) string {
+	target, err := url.Parse(address)
+	e.keystone.must(err)
+	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		if r.SetURL(target); r.In.Method == http.MethodPut && e.corruptsUploads.Load() {
+			_, _ = r.In.Body.Read(make([]byte, 1)) // After an error, the upload fails as too short.
+			r.Out.Body = io.NopCloser(io.MultiReader(strings.NewReader("?"), r.In.Body))
+		}
+	}})
+	t.Cleanup(proxy.Close)
+	return proxy.URL
 }
 
 func testUnsuitableImages(t *testing.T, e *existingCloud) {
@@ -184,7 +211,7 @@ func testReimage(_ *testing.T, e *existingCloud) {
 		"volume.status": "reserved", "volume.volume_image_metadata.image_name": "next", "volume.volume_image_metadata.os_distro": "",
 	})
 	e.ann.expect(200, "DELETE "+attachment, "")
-	e.expectData(path, append(next, old[len(next):]...))
+	e.expectData(path, append(next, make([]byte, len(old)-len(next))...))
 }
 
 func testExtensionEvent(_ *testing.T, e *existingCloud) {

@@ -4,6 +4,7 @@ package openstack
 
 import (
 	"cmp"
+	"context"
 	"crypto/x509"
 	"log/slog"
 	"net/http"
@@ -72,8 +73,8 @@ func New(config Config) (*Handler, error) {
 	return &Handler{config, []*rest.Service{identity.Service(host), manila.New(host), cinder.New(host, cloud), newImageService(host)}, cloud}, nil
 }
 
-// Close cancels the transfers of images, and waits for them.
-func (h *Handler) Close() { h.cloud.Close() }
+// Close cancels the transfers of images, and waits for them until ctx ends.
+func (h *Handler) Close(ctx context.Context) { h.cloud.Close(ctx) }
 
 // Serves reports whether a URL's path belongs to one of the APIs.
 func (h *Handler) Serves(path string) bool { return h.serviceOf(path) != nil }

@@ -145,7 +145,9 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 // runOpenStack completes the work that Cinder's API has accepted, until ctx ends.
 func (n *Node) runOpenStack(ctx context.Context) {
 	if n.openStack != nil {
-		defer n.openStack.Close()
 		n.openStack.ResumeDeletions(ctx, func(kind string) iter.Seq[*cairn.Document] { return n.member.View().Documents(kind, "", "") })
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+		defer cancel()
+		n.openStack.Close(grace)
 	}
 }

@@ -45,6 +45,12 @@ func (i *Image) copyUntrusted(ctx context.Context, in io.Reader, format string, 
 	return checkDiskSize(uint64(i.Size), maxSize)
 }
 
+// Pad appends zeros to an image of OpenUntrusted, up to the given size.
+func (i *Image) Pad(size int64) error {
+	i.Size = size
+	return finishTempFile(i.file, size)
+}
+
 func checkDiskSize(size uint64, maxSize int64) error {
 	if size > uint64(maxSize) {
 		return invalidf("is a disk of %d bytes, which does not fit into %s; use a larger volume", size, cairn.FormatSize(maxSize))

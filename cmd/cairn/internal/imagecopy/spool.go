@@ -54,6 +54,11 @@ func (s *Spool) Import(ctx context.Context, to *pb.Attachment, size int64, hasDa
 			return err
 		}
 		defer image.Close()
+		if hasData { // Leave nothing of the old disk, such as its secrets or its backup GPT.
+			if err := image.Pad(size); err != nil {
+				return err
+			}
+		}
 		return WithDisk(ctx, to, s.roots(), func(disk Disk) error {
 			disk.HasData = hasData
 			return disk.Write(ctx, image, size)

@@ -20,8 +20,8 @@ const (
 
 // ImageCopier moves the data of images. Its formats have qemu-img's names.
 type ImageCopier interface {
-	// Import writes a raw or qcow2 image to a volume of the given size. It writes nothing unless it
-	// has read the whole image.
+	// Import writes a raw or qcow2 image to a volume of the given size, and zeros to the rest. It
+	// writes nothing unless it has read the whole image.
 	Import(ctx context.Context, to *pb.Attachment, size int64, hasData bool, format string, open func(context.Context) (io.ReadCloser, error)) error
 	// Export converts a volume of the given size, and passes the image to send.
 	Export(ctx context.Context, from *pb.Attachment, size int64, format string, send func(*io.SectionReader) error) error
@@ -93,13 +93,19 @@ func (c *Cloud) remove(j *job) {
 	c.running.Done()
 }
 
-// Close cancels the work in the background, and waits for it.
-func (c *Cloud) Close() {
+// Close cancels the work in the background, and waits for it until ctx ends. A task that is not
+// cancelled by then expires.
+func (c *Cloud) Close(ctx context.Context) {
 	c.mu.Lock()
 	c.isClosed = true
 	for j := range c.jobs {
 		j.cancel()
 	}
 	c.mu.Unlock()
-	c.running.Wait()
+	done := make(chan struct{})
+	go func() { c.running.Wait(); close(done) }()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
 }

@@ -11,7 +11,9 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/glance"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
@@ -34,14 +36,16 @@ type sourceImage struct {
 	glance glance.Client
 }
 
-// findImage returns the image with an ID, a URL or a name, if it fits a volume of the given size.
-func (c *Cloud) findImage(r *rest.Request, ref string, size int64) (image sourceImage, err error) {
-	if image.glance, err = c.glance(r); err != nil {
-		return image, err
+// findImage returns the image with an ID, a URL or a name.
+func (c *Cloud) findImage(r *rest.Request, ref string) (image sourceImage, err error) {
+	if image.glance, err = c.glance(r); err == nil {
+		image.Image, err = lookUpImage(r.Context(), image.glance, ref)
 	}
-	if image.Image, err = lookUpImage(r.Context(), image.glance, ref); err != nil {
-		return image, err
-	}
+	return image, err
+}
+
+// check returns an error unless the image can be written to a volume of the given size.
+func (image sourceImage) check(size int64) (err error) {
 	switch need := max(image.Size, image.VirtualSize); {
 	case image.Status != "active":
 		err = fmt.Errorf("has the status %.20q, not active", image.Status)
@@ -54,9 +58,9 @@ func (c *Cloud) findImage(r *rest.Request, ref string, size int64) (image source
 	case image.Properties["cinder_encryption_key_id"] != "":
 		err = errors.New("is encrypted, and there are no encrypted volumes")
 	default:
-		return image, nil
+		return nil
 	}
-	return image, rest.BadRequest("image %.40s: %w", image.ID, err)
+	return rest.BadRequest("image %.40s: %w", image.ID, err)
 }
 
 func lookUpImage(ctx context.Context, images glance.Client, ref string) (glance.Image, error) {
@@ -78,8 +82,8 @@ func lookUpImage(ctx context.Context, images glance.Client, ref string) (glance.
 }
 
 // format returns the format for ImageCopier.Import, or "" if the image has another one.
-func (i sourceImage) format() string {
-	switch i.DiskFormat {
+func (image sourceImage) format() string {
+	switch image.DiskFormat {
 	case "raw", "iso", "ami", "aki", "ari":
 		return "raw"
 	case "qcow2":
@@ -89,12 +93,12 @@ func (i sourceImage) format() string {
 }
 
 // annotations returns the image metadata of a volume that has the image's data.
-func (i sourceImage) annotations() map[string]string {
-	metadata := maps.Clone(i.Properties)
+func (image sourceImage) annotations() map[string]string {
+	metadata := maps.Clone(image.Properties)
 	delete(metadata, "signature_verified") // Only a verification may set it, and Cairn does none.
 	for key, value := range map[string]string{
-		"image_id": i.ID, "image_name": i.Name, "checksum": i.Checksum, "container_format": i.ContainerFormat, "disk_format": i.DiskFormat,
-		"min_disk": strconv.FormatInt(i.MinDisk, 10), "min_ram": strconv.FormatInt(i.MinRAM, 10), "size": strconv.FormatInt(i.Size, 10),
+		"image_id": image.ID, "image_name": image.Name, "checksum": image.Checksum, "container_format": image.ContainerFormat, "disk_format": image.DiskFormat,
+		"min_disk": strconv.FormatInt(image.MinDisk, 10), "min_ram": strconv.FormatInt(image.MinRAM, 10), "size": strconv.FormatInt(image.Size, 10),
 	} {
 		if value != "" {
 			metadata[key] = value
@@ -116,9 +120,11 @@ func (c *Cloud) startImport(r *rest.Request, v volumeState, image sourceImage, h
 	return response.GetVolume(), func(r *rest.Request) {
 		task := response.GetTask()
 		err := client.New(r.Conn).Transfer(r.Context(), task, func(ctx context.Context, to *pb.Attachment) error {
-			return c.Copier.Import(ctx, to, task.GetSize(), hasData, image.format(), func(ctx context.Context) (io.ReadCloser, error) {
-				return image.glance.Download(ctx, image.Image)
-			})
+			download := func(ctx context.Context) (io.ReadCloser, error) { return image.glance.Download(ctx, image.Image) }
+			if err := c.Copier.Import(ctx, to, task.GetSize(), hasData, image.format(), download); err != nil {
+				return err
+			}
+			return waitForStandbys(ctx, r.Replicas, v.GetId())
 		})
 		if err != nil {
 			c.Logger.Warn("openstack image was not written to its volume", "image", image.ID, "volume", v.GetId(), "error", err)
@@ -128,14 +134,54 @@ func (c *Cloud) startImport(r *rest.Request, v volumeState, image sourceImage, h
 	}, nil
 }
 
+// waitForStandbys waits until the healthy standbys have all that was written. Otherwise a failover
+// could leave an available volume without its image. It gives up if no transfer runs for a while,
+// because a type may replicate only rarely.
+func waitForStandbys(ctx context.Context, replicas pb.ReplicaServiceClient, volume string) error {
+	const interval, maxIdle = 500 * time.Millisecond, 2 * time.Minute
+	written := time.Now()
+	for busy := written; time.Since(busy) < maxIdle; {
+		age := time.Since(written).Milliseconds()
+		response, err := replicas.ListReplicas(ctx, &pb.ListReplicasRequest{Share: volume})
+		if err != nil {
+			return err
+		}
+		behind := slices.DeleteFunc(response.GetReplicas(), func(s *pb.ReplicaSync) bool {
+			return s.GetLagMs() >= 0 && s.GetLagMs() <= age || s.GetReplica().GetFault() != nil
+		})
+		if len(behind) == 0 {
+			return nil
+		}
+		if slices.ContainsFunc(behind, func(s *pb.ReplicaSync) bool { return s.GetReceived() > 0 }) {
+			busy = time.Now()
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(interval):
+		}
+	}
+	return nil
+}
+
+// volumeType returns the type that the image asks for, or "". Like Cinder, it ignores one that does
+// not exist.
+func (image sourceImage) volumeType(r *rest.Request) (string, error) {
+	name := image.Properties["cinder_img_volume_type"]
+	_, err := resource.FindType(r, cairn.FormatBlock, name)
+	if errors.Is(err, cairn.ErrNotFound) {
+		return "", nil
+	}
+	return name, err
+}
+
 // createVolumeFromImage creates an empty volume, and reimages it. If the node dies between the two
 // steps, the volume remains as what it is: empty, not bootable, and without image metadata.
-func (c *Cloud) createVolumeFromImage(r *rest.Request, ref string, t *pb.ShareType, request *pb.CreateShareRequest) (volume *pb.Share, _ error) {
-	image, err := c.findImage(r, ref, request.GetSize())
-	if err != nil {
+func (c *Cloud) createVolumeFromImage(r *rest.Request, image sourceImage, t *pb.ShareType, request *pb.CreateShareRequest) (volume *pb.Share, _ error) {
+	if err := image.check(request.GetSize()); err != nil {
 		return nil, err
 	}
-	err = c.continueAfter(r, func() (work func(*rest.Request), _ error) {
+	err := c.continueAfter(r, func() (work func(*rest.Request), _ error) {
 		empty, err := resource.CreateShare(r, t, request)
 		if volume = empty; err != nil || resource.IsUnplaced(empty) {
 			return nil, err
@@ -174,8 +220,8 @@ func (c *Cloud) reimageVolume(r *rest.Request, v volumeState) error {
 	if err := v.checkStatus("reimaging it", allowed...); err != nil {
 		return err
 	}
-	image, err := c.findImage(r, body.Image, v.GetSize())
-	if err != nil {
+	image, err := c.findImage(r, body.Image)
+	if err = firstError(err, image.check(v.GetSize())); err != nil {
 		return err
 	}
 	return c.continueAfter(r, func() (func(*rest.Request), error) {

@@ -72,6 +72,10 @@ func (c *Cloud) createVolume(r *rest.Request) (rest.Response, error) {
 	if err := r.DecodeKey("volume", &body); err != nil {
 		return rest.Response{}, err
 	}
+	image, err := c.applyImage(r, &body)
+	if err != nil {
+		return rest.Response{}, err
+	}
 	t, request, err := body.toCreateRequest(r)
 	if err != nil {
 		return rest.Response{}, err
@@ -82,8 +86,8 @@ func (c *Cloud) createVolume(r *rest.Request) (rest.Response, error) {
 		volume, err = createVolumeFromBackup(r, body.BackupID, t, request)
 	case request.GetSize() == 0 && body.SnapshotID == "" && body.VolumeID == "":
 		err = rest.BadRequest("size: is required for a volume without a source")
-	case body.ImageRef != "" || body.ImageID != "":
-		volume, err = c.createVolumeFromImage(r, cmp.Or(body.ImageRef, body.ImageID), t, request)
+	case image != nil:
+		volume, err = c.createVolumeFromImage(r, *image, t, request)
 	default:
 		volume, err = resource.CreateShare(r, t, request)
 	}
@@ -91,6 +95,19 @@ func (c *Cloud) createVolume(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	return rest.Reply(http.StatusAccepted, "volume", newVolumeView(r, volumeState{Share: volume}, t).volumeView)
+}
+
+// applyImage returns the image that the body names, or nil. The image may choose the type.
+func (c *Cloud) applyImage(r *rest.Request, body *volumeRequest) (*sourceImage, error) {
+	ref := cmp.Or(body.ImageRef, body.ImageID)
+	if ref == "" {
+		return nil, nil
+	}
+	image, err := c.findImage(r, ref)
+	if err == nil && body.Type == "" {
+		body.Type, err = image.volumeType(r)
+	}
+	return &image, err
 }
 
 // toCreateRequest translates everything but an image or backup as the source. The size is 0 if the

@@ -91,13 +91,21 @@ func (c Client) Delete(ctx context.Context, id string) error {
 	return c.call(ctx, http.MethodDelete, "/"+url.PathEscape(id), nil, nil)
 }
 
-// Upload stores the data of an image that has none yet.
+// Upload stores the data of an image that has none yet, and compares it with what Glance received.
 func (c Client) Upload(ctx context.Context, id string, data *io.SectionReader) error {
 	response, err := c.send(ctx, http.MethodPut, "/"+url.PathEscape(id)+"/file", "application/octet-stream", data)
 	if err != nil {
 		return err
 	}
-	return response.Body.Close()
+	if err := response.Body.Close(); err != nil {
+		return fmt.Errorf("image service: %w", err)
+	}
+	image, err := c.Get(ctx, id)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, newVerifier(image, io.NopCloser(io.NewSectionReader(data, 0, data.Size()))))
+	return err
 }
 
 // Download returns the data of an image. A read fails at the end if the size or checksum is wrong.

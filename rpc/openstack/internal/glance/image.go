@@ -84,11 +84,11 @@ func (v *verifier) Read(p []byte) (int, error) {
 	v.hash.Write(p[:n])
 	switch v.remaining -= int64(n); {
 	case v.remaining < 0, err == io.EOF && v.remaining > 0:
-		return 0, errors.New("download: has another size than the image's record")
+		return 0, errors.New("image data: has another size than the image's record")
 	case err == io.EOF && v.want != "" && !strings.EqualFold(hex.EncodeToString(v.hash.Sum(nil)), v.want):
-		return 0, errors.New("download: has another checksum than the image's record")
+		return 0, errors.New("image data: has another checksum than the image's record")
 	case err != nil && err != io.EOF:
-		return n, fmt.Errorf("download: %w", err)
+		return n, fmt.Errorf("image data: %w", err)
 	}
 	return n, err
 }

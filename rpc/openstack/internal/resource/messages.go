@@ -61,6 +61,8 @@ func (m Message) Text(r *rest.Request) string {
 		return aboutImage
 	case r.Caller.Admin || isAboutRule || code == faultNotice:
 		return text
+	case code == cairn.FaultTimeout && (kind == cairn.TaskImport || kind == cairn.TaskExport):
+		return "the copy was interrupted: a node has stopped, or the request's token has expired or was revoked"
 	case IsUnplaced(m.Share):
 		return rest.NoPoolFits
 	}
