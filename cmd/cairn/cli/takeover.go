@@ -61,7 +61,8 @@ func (a *App) newTakeoverServiceCmd(spec commandSpec, read readSource) *cobra.Co
 		return cmp.Or(err, printErr)
 	}
 	cmd := a.newCommand(spec)
-	cmd.Flags().Var((*keyValues)(&options.Hosts), "pool", "an old host and its pool, as `HOST=NODE/POOL`; may be repeated")
+	cmd.Flags().Var(&options.Hosts, "pool", "an old host and its pool, as `HOST=NODE/POOL`; may be repeated")
+	cmd.Flags().StringArrayVar(&options.Prefixes, "prefix", nil, "`TEXT` before the UUID in the old driver's names, if not the default; may be repeated")
 	cmd.Flags().StringVar(&cloud.Name, "os-cloud", "", "`NAME` of the cloud in clouds.yaml (default $OS_CLOUD)")
 	cmd.Flags().StringVar(&cloud.Endpoint, "endpoint", "", "`URL` of the old API, if the catalog already points to Cairn")
 	cmd.Flags().BoolVar(&options.DissolveGroups, "dissolve-groups", false, "take over the members of groups without their groups")

@@ -62,8 +62,9 @@ func (l Listings) Find(key, id string) Item {
 type Cloud struct {
 	URL            string
 	Manila, Cinder Listings
-	// Failing is the end of a path whose requests get the status 500.
-	Failing string
+	// Failing is the end of a path whose requests get the status FailingStatus, or else 500.
+	Failing       string
+	FailingStatus int
 }
 
 // New starts a cloud whose back ends are running.
@@ -80,9 +81,11 @@ func New(t testing.TB) *Cloud {
 	c.serve(mux, "/share/v2/", &c.Manila, map[string]string{
 		"{$}": "versions", "services": "services", "shares/detail": "shares", "share_instances": "share_instances",
 		"snapshots/detail": "snapshots", "snapshot-instances": "snapshot_instances", "share-access-rules": "access_list",
+		"shares/{id}": "shares",
 	})
 	c.serve(mux, "/volume/v3/", &c.Cinder, map[string]string{
 		"{$}": "versions", "{project}/os-services": "services", "{project}/volumes/detail": "volumes", "{project}/snapshots/detail": "snapshots",
+		"{project}/volumes/{id}": "volumes",
 	})
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		t.Errorf("the old cloud got the request %s %s", r.Method, r.URL)
@@ -137,12 +140,23 @@ func (c *Cloud) serve(mux *http.ServeMux, root string, listings *Listings, keys 
 			case r.Header.Get("X-Auth-Token") != token:
 				w.WriteHeader(http.StatusUnauthorized)
 			case c.Failing != "" && strings.HasSuffix(r.URL.Path, c.Failing):
-				w.WriteHeader(http.StatusInternalServerError)
+				http.Error(w, "<html>failed</html>", cmp.Or(c.FailingStatus, http.StatusInternalServerError))
+			case r.PathValue("id") != "":
+				serveItem(w, r, strings.TrimSuffix(key, "s"), (*listings)[key])
 			default:
 				_ = json.NewEncoder(w).Encode(Listings{key: selectItems((*listings)[key], r)})
 			}
 		})
 	}
+}
+
+func serveItem(w http.ResponseWriter, r *http.Request, key string, all []Item) {
+	i := slices.IndexFunc(all, func(item Item) bool { return item["id"] == r.PathValue("id") })
+	if i < 0 {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	_ = json.NewEncoder(w).Encode(Item{key: all[i]})
 }
 
 // selectItems applies a request's filters. A page has one item, as with osapi_max_limit = 1. Like

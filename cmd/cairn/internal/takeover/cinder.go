@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/url"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -42,7 +43,11 @@ func ReadCinder(ctx context.Context, cloud Cloud) (*Source, error) {
 	}
 	return cloud.read(ctx, spec, func(s *service, source *Source) (err error) {
 		source.Format = cairn.FormatBlock
-		if source.Running, err = s.listRunning(ctx, "os-services", "cinder-volume"); err != nil {
+		source.reread = func(ctx context.Context, r *Resource) (*Resource, error) {
+			v, err := get[cinderVolume](ctx, s, "volumes/"+url.PathEscape(r.ID), nil, "volume")
+			return v.resource(nil), err
+		}
+		if source.IsRunning, err = s.listBackends(ctx, "os-services", "cinder-volume"); err != nil {
 			return err
 		}
 		volumes, err := listDetails[cinderVolume](ctx, s, spec, "volumes", nil)

@@ -77,7 +77,7 @@ func (c Cloud) login(ctx context.Context) (*gophercloud.ProviderClient, gophercl
 		err = openstack.Authenticate(ctx, provider, auth)
 	}
 	if err != nil {
-		return nil, where, fmt.Errorf("login at %s: %w", auth.IdentityEndpoint, err)
+		return nil, where, fmt.Errorf("login at %s: %w", auth.IdentityEndpoint, requestError{err})
 	}
 	return provider, where, nil
 }
@@ -127,6 +127,10 @@ func (s *service) negotiate(ctx context.Context, spec serviceSpec) error {
 	if err != nil {
 		return err
 	}
+	// GetServiceVersions hides why its request failed.
+	if _, err := s.client.Get(ctx, root, nil, &gophercloud.RequestOpts{OkCodes: []int{http.StatusOK, http.StatusMultipleChoices}}); err != nil {
+		return requestError{err}
+	}
 	versions, err := utils.GetServiceVersions(ctx, s.client.ProviderClient, root, true)
 	if err != nil {
 		return err
@@ -138,7 +142,7 @@ func (s *service) negotiate(ctx context.Context, spec serviceSpec) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("does not respond, or does not offer microversion %d.%d", spec.major, spec.minMinor)
+	return fmt.Errorf("does not offer microversion %d.%d", spec.major, spec.minMinor)
 }
 
 func readProjects(ctx context.Context, provider *gophercloud.ProviderClient) (map[string]Project, error) {
@@ -146,7 +150,7 @@ func readProjects(ctx context.Context, provider *gophercloud.ProviderClient) (ma
 	if err != nil {
 		return nil, fmt.Errorf("service identity: %w", err)
 	}
-	list, err := get[Project](ctx, &service{client: identity}, "projects", nil, "projects")
+	list, err := get[[]Project](ctx, &service{client: identity}, "projects", nil, "projects")
 	if gophercloud.ResponseCodeIs(err, http.StatusForbidden) {
 		return nil, nil
 	}
@@ -157,26 +161,50 @@ func readProjects(ctx context.Context, provider *gophercloud.ProviderClient) (ma
 	return projects, err
 }
 
-// get returns the list that a response has under the given key. It is the only request that this
-// package sends after the login.
-func get[T any](ctx context.Context, s *service, path string, query url.Values, key string) (list []T, err error) {
+// requestError is a failed request to the old cloud. Its text omits the response's body, which can
+// be a whole page of HTML.
+type requestError struct{ err error }
+
+func (e requestError) Unwrap() error { return e.err }
+
+func (e requestError) Error() string {
+	err := e.err
+	if login, ok := errors.AsType[*gophercloud.ErrUnableToReauthenticate](err); ok {
+		err = login.ErrReauth
+	}
+	if network, ok := errors.AsType[*url.Error](err); ok {
+		return network.Err.Error()
+	}
+	response, ok := errors.AsType[gophercloud.ErrUnexpectedResponseCode](err)
+	if !ok {
+		return err.Error()
+	}
+	text := strings.TrimSpace(fmt.Sprintf("HTTP %d %s", response.Actual, http.StatusText(response.Actual)))
+	if response.Actual == http.StatusUnauthorized || response.Actual == http.StatusForbidden {
+		text += "; the command needs valid credentials of an OpenStack administrator"
+	}
+	return text
+}
+
+// get returns what a response has under the given key.
+func get[T any](ctx context.Context, s *service, path string, query url.Values, key string) (value T, err error) {
 	address := s.client.ServiceURL(path)
 	if len(query) > 0 {
 		address += "?" + query.Encode()
 	}
 	response, err := s.client.Get(ctx, address, nil, &gophercloud.RequestOpts{KeepResponseBody: true})
 	if err != nil {
-		return nil, fmt.Errorf("list of %s: %w", path, err)
+		return value, fmt.Errorf("GET %s: %w", s.client.ServiceURL(path), requestError{err})
 	}
 	defer func() { _ = response.Body.Close() }()
 	var body map[string]json.RawMessage
 	if err = json.NewDecoder(io.LimitReader(response.Body, maxResponseBytes)).Decode(&body); err == nil {
-		err = json.Unmarshal(body[key], &list) // fails if the key is missing
+		err = json.Unmarshal(body[key], &value) // fails if the key is missing
 	}
 	if err != nil {
-		return nil, fmt.Errorf("GET %s: want a list of %s in at most %s: %w", address, key, cairn.FormatSize(maxResponseBytes), err)
+		return value, fmt.Errorf("GET %s: want JSON with %q in at most %s: %w", address, key, cairn.FormatSize(maxResponseBytes), err)
 	}
-	return list, nil
+	return value, nil
 }
 
 // listDetails returns a collection of all projects. It ends at a page without new items, because
@@ -186,7 +214,7 @@ func listDetails[T interface{ key() string }](ctx context.Context, s *service, s
 	maps.Copy(query, filter)
 	seen := map[string]bool{}
 	for n := 0; n <= maxListed; {
-		page, err := get[T](ctx, s, collection+"/detail", query, collection)
+		page, err := get[[]T](ctx, s, collection+"/detail", query, collection)
 		before := len(all)
 		for _, item := range page {
 			if !seen[item.key()] {
@@ -202,13 +230,14 @@ func listDetails[T interface{ key() string }](ctx context.Context, s *service, s
 	return nil, fmt.Errorf("list of %s: has more than %d items", collection, maxListed)
 }
 
-// listRunning returns the hosts whose service of the given program is up.
-func (s *service) listRunning(ctx context.Context, path, binary string) (hosts []string, err error) {
-	services, err := get[struct{ Binary, Host, State string }](ctx, s, path, nil, "services")
+// listBackends returns whether the service of the given program is up, by its host.
+func (s *service) listBackends(ctx context.Context, path, binary string) (map[string]bool, error) {
+	services, err := get[[]struct{ Binary, Host, State string }](ctx, s, path, nil, "services")
+	isRunning := map[string]bool{}
 	for _, one := range services {
-		if one.Binary == binary && one.State != "down" {
-			hosts = append(hosts, one.Host)
+		if one.Binary == binary {
+			isRunning[one.Host] = isRunning[one.Host] || one.State != "down"
 		}
 	}
-	return hosts, err
+	return isRunning, err
 }

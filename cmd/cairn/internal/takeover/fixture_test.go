@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -37,6 +38,23 @@ type fixture struct {
 
 	cluster      takeover.Cluster
 	newSuccessor func() *oldcloud.Successor
+
+	afterListing func() // may be nil
+	notes        string // of the last run
+	failsRenames atomic.Bool
+}
+
+// lvmRunner is the simulator, whose lvrename fails on request.
+type lvmRunner struct {
+	*lvmsim.LVM
+	failsRenames *atomic.Bool
+}
+
+func (l lvmRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+	if c.Name == "lvrename" && l.failsRenames.Load() {
+		return tool.Result{}, errors.New("metadata is read-only")
+	}
+	return l.LVM.Run(ctx, c)
 }
 
 const poolConfig = `
@@ -111,7 +129,7 @@ func (f *fixture) openPool(ctx context.Context, id cairn.PoolID, c node.PoolConf
 		p, err := zfs.Open(ctx, zfs.Config{Dataset: "tank", PoolID: id, Runner: f.zfs, Logger: logger})
 		return webDAVPool{p, f.TempDir()}, err
 	}
-	config := lvm.Config{Group: "vg", ThinPool: c.LVM.ThinPool, Disks: []string{"/dev/sdb"}, PoolID: id, Runner: f.lvm, Logger: logger}
+	config := lvm.Config{Group: "vg", ThinPool: c.LVM.ThinPool, Disks: []string{"/dev/sdb"}, PoolID: id, Runner: lvmRunner{f.lvm, &f.failsRenames}, Logger: logger}
 	if config.ThinPool != "" {
 		p, err := lvm.Open(ctx, config)
 		return thinPool{p}, err
@@ -205,7 +223,8 @@ func cloudOf(env map[string]string) takeover.Cloud {
 // run takes over from "manila" or "cinder", and returns the report.
 func (f *fixture) run(service string, o takeover.Options) (string, error) {
 	var report strings.Builder
-	o.Report, o.Note = func(line string) { report.WriteString(line + "\n") }, func(string) {}
+	f.notes = ""
+	o.Report, o.Note = func(line string) { report.WriteString(line + "\n") }, func(line string) { f.notes += line + "\n" }
 	read := func(ctx context.Context) (*takeover.Source, error) {
 		return takeover.ReadCinder(ctx, cloudOf(f.old.Env()))
 	}
@@ -216,7 +235,12 @@ func (f *fixture) run(service string, o takeover.Options) (string, error) {
 	if o.Hosts == nil {
 		o.Hosts = hosts
 	}
-	err := takeover.Run(f.Context(), f.cluster, read, o)
+	err := takeover.Run(f.Context(), f.cluster, func(ctx context.Context) (*takeover.Source, error) {
+		if f.afterListing != nil {
+			defer f.afterListing()
+		}
+		return read(ctx)
+	}, o)
 	return report.String(), err
 }
 

@@ -51,7 +51,11 @@ func manilaSpec() serviceSpec {
 func ReadManila(ctx context.Context, cloud Cloud, hosts []string) (*Source, error) {
 	return cloud.read(ctx, manilaSpec(), func(s *service, source *Source) (err error) {
 		source.Format = cairn.FormatFiles
-		if source.Running, err = s.listRunning(ctx, "services", "manila-share"); err != nil {
+		source.reread = func(ctx context.Context, r *Resource) (*Resource, error) {
+			share, err := get[manilaShare](ctx, s, "shares/"+url.PathEscape(r.ID), nil, "share")
+			return share.resource([]string{r.ObjectID}), err
+		}
+		if source.IsRunning, err = s.listBackends(ctx, "services", "manila-share"); err != nil {
 			return err
 		}
 		if source.Resources, err = s.listShares(ctx); err != nil {
@@ -64,7 +68,7 @@ func ReadManila(ctx context.Context, cloud Cloud, hosts []string) (*Source, erro
 		for _, r := range source.Resources {
 			r.Snapshots = oldestFirst(snapshots[r.ID])
 			if r.Obstacle == "" && slices.Contains(hosts, r.Host) {
-				if r.Rules, err = get[Rule](ctx, s, "share-access-rules", url.Values{"share_id": {r.ID}}, "access_list"); err != nil {
+				if r.Rules, err = get[[]Rule](ctx, s, "share-access-rules", url.Values{"share_id": {r.ID}}, "access_list"); err != nil {
 					return err
 				}
 			}
@@ -85,7 +89,7 @@ func (s *service) listShares(ctx context.Context) (resources []*Resource, err er
 		}
 		shares = append(shares, deleted...)
 	}
-	all, err := get[manilaInstance](ctx, s, "share_instances", nil, "share_instances")
+	all, err := get[[]manilaInstance](ctx, s, "share_instances", nil, "share_instances")
 	instances := map[string][]string{}
 	for _, i := range all {
 		instances[i.Share] = append(instances[i.Share], i.ID)
@@ -121,7 +125,7 @@ func (s *service) listShareSnapshots(ctx context.Context) (map[string][]Snapshot
 	if err != nil {
 		return nil, err
 	}
-	list, err := get[manilaInstance](ctx, s, "snapshot-instances", nil, "snapshot_instances")
+	list, err := get[[]manilaInstance](ctx, s, "snapshot-instances", nil, "snapshot_instances")
 	instances := map[string][]string{}
 	for _, i := range list {
 		instances[i.Snapshot] = append(instances[i.Snapshot], i.ID)

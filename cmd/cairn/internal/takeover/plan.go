@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,12 +21,25 @@ const (
 	stageSnapshots = "snapshots"
 )
 
+// oldNameKey is the annotation with the name that the data had in the old service.
+const oldNameKey = "openstack/takeover-object"
+
 // item is the plan for one resource. Exactly one of request, share and problem is set.
 type item struct {
 	*Resource
 	request *pb.ManageShareRequest
 	share   *pb.Share // the result of an earlier run
 	problem error     // why the resource stays untouched
+}
+
+// oldName returns the name of the data in the old service, or "". Members can write annotations,
+// so it ignores one that names another resource's data, or that a shell would interpret.
+func (i *item) oldName() string {
+	name := cmp.Or(i.request.GetObject(), i.share.GetAnnotations()[oldNameKey])
+	if _, ok := cutID(name, i.ObjectID); !ok || !regexp.MustCompile(`^[\w.:+-]+$`).MatchString(name) {
+		return ""
+	}
+	return name
 }
 
 // plan decides what happens to each resource on a host that has a pool. It is pure.
@@ -73,7 +87,7 @@ func (p *planner) planAdoption(r *Resource) (*pb.ManageShareRequest, error) {
 	request := &pb.ManageShareRequest{
 		Id: r.ID, Project: r.Project, Name: r.cairnName(p.source.kind()), DisplayName: &r.Name, Description: r.Description, Metadata: r.Metadata,
 		Node: node, Pool: name, Object: object.GetName(), Size: r.Size, Type: t.GetName(), Format: string(p.source.Format), Protocol: string(r.Protocol),
-		Public: r.IsPublic, Annotations: map[string]string{stageKey: stageAccess},
+		Public: r.IsPublic, Annotations: map[string]string{stageKey: stageAccess, oldNameKey: object.GetName()},
 	}
 	maps.Copy(request.GetAnnotations(), r.Annotations)
 	if r.Protocol == cairn.ProtocolISCSI && !pool.servesISCSI() {
@@ -164,17 +178,16 @@ func (p *planner) findType(r *Resource) (*pb.ShareType, error) {
 }
 
 func (p *planner) missingTypeError(r *Resource) error {
+	name, rename := r.Type, ""
 	if cairn.CheckName("type", r.Type) != nil || slices.ContainsFunc(p.types, func(t *pb.ShareType) bool { return t.GetName() == r.Type }) {
-		return fmt.Errorf("%s type %.80q does not exist; create a type, and give it that display name", p.source.kind(), r.Type)
+		name, rename = "NAME", fmt.Sprintf(" && cairn type set NAME --display-name '%s'", strings.ReplaceAll(r.Type, "'", `'\''`))
 	}
-	command := fmt.Sprintf("cairn type create %s --format %s", r.Type, p.source.Format)
-	if len(r.Snapshots) > 0 {
-		command += " --spec snapshot_support=true"
-	}
+	command := fmt.Sprintf("cairn type create %s --format %s --spec snapshot_support=true", name, p.source.Format)
 	if r.IsMultiattach {
 		command += " --spec multiattach=true"
 	}
-	return fmt.Errorf("type %s does not exist; create it, with the extra specs that you need: %s", r.Type, command)
+	return fmt.Errorf("%s type %.80q does not exist; create it with the extra specs that you need, and with --private --allow %s if the old type is private: %s",
+		p.source.kind(), r.Type, r.Project, command+rename)
 }
 
 // findData returns the dataset or logical volume of a resource.

@@ -11,11 +11,36 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// Hosts maps old hosts, as host@backend#pool, to pools, as node/pool. It is the value of a flag.
+type Hosts map[string]string
+
+// Set adds a HOST=NODE/POOL.
+func (h *Hosts) Set(text string) error {
+	host, pool, _ := strings.Cut(text, "=")
+	switch {
+	case host == "" || pool == "":
+		return errors.New("want HOST=NODE/POOL")
+	case (*h)[host] != "":
+		return fmt.Errorf("host %s already has the pool %s", host, (*h)[host])
+	case *h == nil:
+		*h = Hosts{}
+	}
+	(*h)[host] = pool
+	return nil
+}
+
+// String returns the hosts without their pools.
+func (h *Hosts) String() string { return strings.Join(slices.Sorted(maps.Keys(*h)), ",") }
+
+// Type names the flag's argument.
+func (*Hosts) Type() string { return "HOST=NODE/POOL" }
+
 // Options configure a run.
 type Options struct {
-	// Hosts maps old hosts, as host@backend#pool, to pools, as node/pool. Resources on other hosts
-	// stay with the old service.
-	Hosts          map[string]string
+	// Hosts selects the resources. Those on other hosts stay with the old service.
+	Hosts Hosts
+	// Prefixes may precede the UUID in the names of objects, besides the old drivers' defaults.
+	Prefixes       []string
 	DryRun         bool
 	DissolveGroups bool
 	// Report receives one line for each resource, and Note the remarks about the whole run.
@@ -34,7 +59,7 @@ type run struct {
 // Run takes over what read returns. It continues after a problem with one resource, and then
 // returns cairn.ErrPrecondition.
 func Run(ctx context.Context, c Cluster, read func(context.Context) (*Source, error), o Options) error {
-	pools, err := c.readPools(ctx, o.Hosts)
+	pools, err := c.readPools(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -79,15 +104,19 @@ func (r *run) checkHosts(pools map[string]*pool) error {
 		counts[resource.Host]++
 	}
 	hosts := slices.DeleteFunc(slices.Sorted(maps.Keys(counts)), func(host string) bool { return host == "" })
+	advice := "; if the catalog already points to Cairn, pass the old API's URL as --endpoint"
+	if slices.ContainsFunc(hosts, func(host string) bool { return pools[host] != nil }) {
+		advice = ""
+	}
 	switch {
 	case len(hosts) == 0:
-		return problemError(fmt.Sprintf("the old service lists no %s with a host; only an administrator's credentials show hosts", kind))
+		return problemError(fmt.Sprintf("the old service lists no %s with a host; only an administrator's credentials show hosts%s", kind, advice))
 	case len(pools) == 0:
 		return fmt.Errorf("--pool is missing; the hosts are %s: %w", strings.Join(hosts, ", "), cairn.ErrInvalid)
 	}
 	for _, host := range slices.Sorted(maps.Keys(pools)) {
 		if counts[host] == 0 {
-			return fmt.Errorf("host %s: has no %ss; the hosts are %s: %w", host, kind, strings.Join(hosts, ", "), cairn.ErrInvalid)
+			return fmt.Errorf("host %s: has no %ss; the hosts are %s%s: %w", host, kind, strings.Join(hosts, ", "), advice, cairn.ErrInvalid)
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(counts)) {
@@ -104,9 +133,18 @@ func (r *run) checkHosts(pools map[string]*pool) error {
 // checkStopped rejects a takeover from a running back end. It could attach, change or delete data
 // between the listing and the adoption. Afterwards it cannot, because the data has another name.
 func (r *run) checkStopped(items []item) error {
+	backends := map[string]bool{}
 	for _, i := range items {
-		if backend, _, _ := strings.Cut(i.Host, "#"); i.request != nil && slices.Contains(r.source.Running, backend) {
+		if backend, _, _ := strings.Cut(i.Host, "#"); i.request != nil {
+			backends[backend] = true
+		}
+	}
+	for _, backend := range slices.Sorted(maps.Keys(backends)) {
+		switch isRunning, isListed := r.source.IsRunning[backend]; {
+		case isRunning:
 			return problemError(fmt.Sprintf("back end %s: is running; stop its service before the takeover, and wait until the old API shows it as down", backend))
+		case !isListed:
+			r.Note(fmt.Sprintf("warning: could not check that back end %s is stopped, because the old API lists no such service", backend))
 		}
 	}
 	return nil
@@ -127,7 +165,7 @@ func (r *run) takeOver(ctx context.Context, items []item) error {
 	if len(withSnapshots) == 0 {
 		return nil
 	}
-	pools, err := r.readPools(ctx, r.Hosts)
+	pools, err := r.readPools(ctx, r.Options)
 	if err != nil {
 		return err
 	}
@@ -172,9 +210,6 @@ func (r *run) summary(action string, i *item) string {
 	if r.source.Format == cairn.FormatFiles {
 		text += fmt.Sprintf(", rules: %d", len(i.Rules))
 	}
-	if i.request != nil {
-		text += ", old name: " + i.request.GetObject()
-	}
 	return text
 }
 
@@ -182,19 +217,26 @@ func (r *run) summary(action string, i *item) string {
 // the same way.
 func (r *run) report(ctx context.Context, i *item, outcome string, err error) error {
 	name := r.source.describe(i.Resource)
+	oldName := i.oldName()
+	if oldName != "" {
+		oldName = ", old name: " + oldName
+	}
 	if err == nil {
-		r.Report(name + ": " + outcome)
+		r.Report(name + ": " + outcome + oldName)
 		return nil
 	}
-	for _, fatal := range []error{ctx.Err(), cairn.ErrTimeout, cairn.ErrUnavailable, cairn.ErrUnknownOutcome, cairn.ErrDenied, cairn.ErrUnauthenticated} {
-		if errors.Is(err, fatal) {
-			return fmt.Errorf("%s: %w; repeat the command to continue", name, err)
-		}
+	if isFatal(ctx, err) {
+		return fmt.Errorf("%s%s: %w; repeat the command to continue", name, oldName, err)
 	}
 	r.problems++
 	if outcome = "NOT TAKEN OVER"; i.share != nil {
-		outcome = "INCOMPLETE"
+		outcome = "INCOMPLETE" + oldName
 	}
 	r.Report(fmt.Sprintf("%s: %s: %v", name, outcome, err))
 	return nil
+}
+
+func isFatal(ctx context.Context, err error) bool {
+	fatal := []error{ctx.Err(), cairn.ErrTimeout, cairn.ErrUnavailable, cairn.ErrUnknownOutcome, cairn.ErrDenied, cairn.ErrUnauthenticated}
+	return errors.As(err, new(requestError)) || slices.ContainsFunc(fatal, func(target error) bool { return errors.Is(err, target) })
 }

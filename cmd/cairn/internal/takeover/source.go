@@ -8,6 +8,7 @@ package takeover
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -19,10 +20,12 @@ import (
 type Source struct {
 	Format    cairn.Format
 	Resources []*Resource
-	// Running lists the back ends, as host@backend, whose service is up.
-	Running []string
+	// IsRunning has the back ends that the old API lists, as host@backend.
+	IsRunning map[string]bool
 	// Projects has the projects by ID. It is nil if the user may not list them.
 	Projects map[string]Project
+	// reread returns the present state of a resource, without its rules and snapshots.
+	reread func(context.Context, *Resource) (*Resource, error)
 }
 
 // Project is a project of the old cloud.

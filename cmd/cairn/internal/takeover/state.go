@@ -43,12 +43,13 @@ type state struct {
 // pool is a pool with its unmanaged objects.
 type pool struct {
 	*pb.Pool
-	// objects has each object under the UUIDs in its name. The old drivers' prefixes and templates
-	// are configurable, but the UUID is always there.
+	// objects has each object under the UUIDs in its name.
 	objects map[string][]*pb.PoolObject
+	// prefixes are what may precede the UUID in the name of a resource's data.
+	prefixes []string
 }
 
-func newPool(p *pb.Pool, objects []*pb.PoolObject) *pool {
+func newPool(p *pb.Pool, objects []*pb.PoolObject, extraPrefixes []string) *pool {
 	uuids := regexp.MustCompile(`[0-9a-f]{8}([-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}`)
 	index := map[string][]*pb.PoolObject{}
 	for _, o := range objects {
@@ -58,16 +59,38 @@ func newPool(p *pb.Pool, objects []*pb.PoolObject) *pool {
 			}
 		}
 	}
-	return &pool{p, index}
+	return &pool{p, index, append([]string{"volume-", "_snapshot-", "manila_share_", "manila_share_snapshot_"}, extraPrefixes...)}
 }
 
-// findObject returns the only accepted object whose name has one of the IDs.
-func (p *pool) findObject(accept func(*pb.PoolObject) bool, ids ...string) (*pb.PoolObject, error) {
-	var found []*pb.PoolObject
-	for _, id := range ids {
-		found = append(found, p.objects[id]...)
+// cutID returns the prefix of a name that ends with the UUID. Manila writes it with underscores.
+func cutID(name, id string) (prefix string, ok bool) {
+	if prefix, ok = strings.CutSuffix(name, id); ok {
+		return prefix, true
 	}
-	switch found = slices.DeleteFunc(found, func(o *pb.PoolObject) bool { return !accept(o) }); {
+	return strings.CutSuffix(name, strings.ReplaceAll(id, "-", "_"))
+}
+
+// findObject returns the only accepted object whose name is a known prefix and one of the IDs. Any
+// other name may be that of an outdated copy. Prefixes are not inferred from the pool, because such
+// copies are all that remains there after the first run.
+func (p *pool) findObject(accept func(*pb.PoolObject) bool, ids ...string) (*pb.PoolObject, error) {
+	var found, similar []*pb.PoolObject
+	for _, id := range ids {
+		for _, o := range p.objects[id] {
+			switch prefix, ok := cutID(o.GetName(), id); {
+			case !accept(o):
+			// LVM pools list the _snapshot-X of a managed volume as snapshot-X.
+			case ok && (slices.Contains(p.prefixes, prefix) || o.GetShare() != "" && slices.Contains(p.prefixes, "_"+prefix)):
+				found = append(found, o)
+			default:
+				similar = append(similar, o)
+			}
+		}
+	}
+	switch {
+	case len(found) == 0 && len(similar) > 0:
+		return nil, fmt.Errorf("pool %s has only %s, which may be a copy; if it is the data, give it the driver's default name, or pass the driver's --prefix",
+			p.GetName(), similar[0].GetName())
 	case len(found) == 0:
 		return nil, fmt.Errorf("pool %s has no unmanaged object with %s in its name", p.GetName(), ids[0])
 	case len(found) > 1:
@@ -79,9 +102,9 @@ func (p *pool) findObject(accept func(*pb.PoolObject) bool, ids ...string) (*pb.
 }
 
 // readPools returns the pools by the old host. Hosts with the same pool get the same value.
-func (c Cluster) readPools(ctx context.Context, names map[string]string) (map[string]*pool, error) {
+func (c Cluster) readPools(ctx context.Context, o Options) (map[string]*pool, error) {
 	byName, byHost := map[string]*pool{}, map[string]*pool{}
-	for host, name := range names {
+	for host, name := range o.Hosts {
 		if byName[name] == nil {
 			objects, err := allPages(func(token string) (*pb.ListPoolObjectsResponse, error) {
 				return c.Pools.ListPoolObjects(ctx, &pb.ListPoolObjectsRequest{Pool: name, PageSize: pageSize, PageToken: token})
@@ -93,7 +116,7 @@ func (c Cluster) readPools(ctx context.Context, names map[string]string) (map[st
 			if err != nil {
 				return nil, err
 			}
-			byName[name] = newPool(response.GetPool(), objects)
+			byName[name] = newPool(response.GetPool(), objects, o.Prefixes)
 		}
 		byHost[host] = byName[name]
 	}

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"path"
 	"time"
 
+	"github.com/gophercloud/gophercloud/v2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
@@ -17,20 +19,38 @@ import (
 
 const taskTimeout = 5 * time.Minute
 
-func (r *run) wait(ctx context.Context, request, response proto.Message) error {
+// wait waits for the task of a resource, given as KIND/ID. It notes each fault that Cairn retries.
+// progress may be nil.
+func (r *run) wait(ctx context.Context, ref string, request, response proto.Message, progress func(*pb.Task)) error {
 	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	_, err := r.WaitFor(ctx, request, response, nil)
+	var fault string
+	_, err := r.WaitFor(ctx, request, response, func(t *pb.Task) {
+		if progress != nil {
+			progress(t)
+		}
+		isRetried := t.GetState() == string(cairn.TaskRunning) && !t.GetBlocked() && ctx.Err() == nil
+		if message := t.GetFault().GetMessage(); isRetried && message != "" && message != fault {
+			fault = message
+			r.Note(fmt.Sprintf("%s: waiting for task %s, which Cairn retries: %s", ref, t.GetId(), fault))
+		}
+	})
+	if errors.Is(err, cairn.ErrTimeout) {
+		return fmt.Errorf("%w: %s; see: cairn why %s", err, cmp.Or(fault, "the task reports no fault"), ref)
+	}
 	return err
 }
 
+// ref returns a resource as KIND/ID.
+func (r *run) ref(i *item) string { return string(r.source.kind()) + "/" + i.ID }
+
 // waitForAdoption is like wait, but gives up as soon as the object turns out to be in use or
 // unsuitable. Cairn retries both, but they last until an operator acts.
-func (r *run) waitForAdoption(ctx context.Context, response proto.Message) error {
-	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
+func (r *run) waitForAdoption(ctx context.Context, ref string, response proto.Message) error {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var stuck *pb.Task
-	_, err := r.WaitFor(ctx, nil, response, func(t *pb.Task) {
+	err := r.wait(ctx, ref, nil, response, func(t *pb.Task) {
 		if code := cairn.FaultCode(t.GetFault().GetCode()); code == cairn.FaultInUse || code == cairn.FaultPrecondition || code.IsPermanent() {
 			stuck = t
 			cancel()
@@ -99,10 +119,31 @@ func (r *run) ensureProject(ctx context.Context, id string) error {
 	return err
 }
 
+// checkUnchanged reads a resource again. The old API needs no back end to reserve a volume or to
+// offer it for transfer, and the listing may be hours old.
+func (r *run) checkUnchanged(ctx context.Context, old *Resource) error {
+	switch now, err := r.source.reread(ctx, old); {
+	case gophercloud.ResponseCodeIs(err, http.StatusNotFound):
+		return errors.New("was deleted in the old service during this run")
+	case err != nil:
+		return err
+	case now.Obstacle != "":
+		return errors.New(now.Obstacle)
+	case now.Status != old.Status:
+		return fmt.Errorf("got the status %.40q during this run", now.Status)
+	case now.Project != old.Project || now.Host != old.Host || now.Size != old.Size || now.Type != old.Type || now.Group != old.Group || now.ObjectID != old.ObjectID:
+		return errors.New("was changed in the old service during this run")
+	}
+	return nil
+}
+
 // adopt makes the object a share, or waits for the adoption that an earlier run started.
 func (r *run) adopt(ctx context.Context, i *item) (err error) {
 	response := &pb.ManageShareResponse{Share: i.share, Task: i.share.GetTask()}
 	if i.share == nil {
+		if err := r.checkUnchanged(ctx, i.Resource); err != nil {
+			return err
+		}
 		if err := r.ensureProject(ctx, i.Project); err != nil {
 			return err
 		}
@@ -113,7 +154,7 @@ func (r *run) adopt(ctx context.Context, i *item) (err error) {
 	if i.share = response.GetShare(); i.share.GetStatus() != string(cairn.StatusCreating) {
 		return nil
 	}
-	err = r.waitForAdoption(ctx, response)
+	err = r.waitForAdoption(ctx, r.ref(i), response)
 	failed, ok := errors.AsType[*client.TaskError](err)
 	if !ok || errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrTimeout) {
 		return err
@@ -122,7 +163,7 @@ func (r *run) adopt(ctx context.Context, i *item) (err error) {
 	// started again. Cancelling returns it under its old name.
 	_, undoErr := r.Tasks.CancelTask(ctx, &pb.CancelTaskRequest{Id: failed.Task.GetId()})
 	if undoErr == nil {
-		undoErr = r.wait(ctx, nil, &pb.UnmanageShareResponse{Id: i.ID})
+		undoErr = r.wait(ctx, r.ref(i), nil, &pb.UnmanageShareResponse{Id: i.ID}, nil)
 	}
 	if undoErr != nil {
 		return fmt.Errorf("%w, and cancelling it failed: %w", err, undoErr)
@@ -167,7 +208,7 @@ func (r *run) grantAccess(ctx context.Context, i *item) error {
 		return err
 	}
 	for _, response := range responses {
-		if err := r.wait(ctx, request, response); err != nil {
+		if err := r.wait(ctx, r.ref(i), request, response, nil); err != nil {
 			return fmt.Errorf("rule for %s: %w", response.GetRule().GetWho(), err)
 		}
 	}
@@ -210,7 +251,7 @@ func (r *run) adoptSnapshots(ctx context.Context, i *item, p *pool) error {
 				return fmt.Errorf("snapshot %s: %w", s.ID, err)
 			}
 		}
-		if err := r.waitForAdoption(ctx, response); err != nil {
+		if err := r.waitForAdoption(ctx, "snapshot/"+s.ID, response); err != nil {
 			return fmt.Errorf("snapshot %s: %w", s.ID, err)
 		}
 	}

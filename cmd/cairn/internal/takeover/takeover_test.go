@@ -145,6 +145,8 @@ func TestTakeoverResumesAfterEveryChange(t *testing.T) {
 		}
 		f.expectReport(f.mustRun(service, takeover.Options{}), ": taken over in", 0)
 	}
+	f.expectReport(f.mustRun("manila", takeover.Options{}), "old name: "+oldcloud.Dataset+"\n", 1)
+	f.expectReport(f.mustRun("cinder", takeover.Options{}), "old name: "+oldcloud.CloneName+"\n", 1)
 	f.expectSameListings()
 }
 
@@ -178,7 +180,8 @@ func TestProblemsLeaveTheResourceUntouched(t *testing.T) {
 		{"missing", "cinder", volume("os-vol-mig-status-attr:name_id", oldcloud.Share), "has no unmanaged object"},
 		{"thick with snapshots", "cinder", volume("os-vol-host-attr:host", oldcloud.ThickHost), "pool n1/thick cannot take over"},
 		{"unknown type", "cinder", volume("volume_type", "gold"), "cairn type create gold --format block --spec snapshot_support=true"},
-		{"type name for a shell", "cinder", volume("volume_type", "a; b"), "give it that display name"},
+		{"type may be private", "cinder", volume("volume_type", "gold"), "--private --allow " + oldcloud.VolumeProject},
+		{"type name for a shell", "cinder", volume("volume_type", "a; b"), "--spec snapshot_support=true && cairn type set NAME --display-name 'a; b'"},
 		{"type without snapshots", "cinder", volume("volume_type", "bare"), "lacks snapshot_support"},
 		{"multiattach", "cinder", volume("multiattach", true), "lacks multiattach"},
 		{"invalid project", "cinder", volume("os-vol-tenant-attr:tenant_id", "*"), "project"},
@@ -287,7 +290,7 @@ func TestMissingZFSSnapshotIsReported(t *testing.T) {
 	f.runTool("zfs destroy tank/" + oldcloud.Dataset + "@" + oldcloud.OlderTag)
 	for range 2 {
 		report, err := f.run("manila", takeover.Options{})
-		f.expectReport(report, "INCOMPLETE: snapshot "+oldcloud.OlderShareSnapshot, 1)
+		f.expectReport(report, "INCOMPLETE, old name: "+oldcloud.Dataset+": snapshot "+oldcloud.OlderShareSnapshot, 1)
 		if !errors.Is(err, cairn.ErrPrecondition) {
 			t.Error(err)
 		}
@@ -309,10 +312,11 @@ func TestRunIsRejectedAsAWhole(t *testing.T) {
 		{name: "dry run", service: "cinder", options: takeover.Options{DryRun: true}, want: "back end ref@fake: is running"},
 		{name: "no pool", service: "cinder", options: takeover.Options{Hosts: map[string]string{}}, want: "the hosts are ref@fake#fake, ref@fake#thick"},
 		{name: "unknown host", service: "cinder", options: takeover.Options{Hosts: map[string]string{"x": "n1/thin"}}, want: "host x: has no volumes"},
-		{name: "snapshots of volumes fail", service: "cinder", failing: "snapshots/detail", want: "got 500"},
-		{name: "rules fail", service: "manila", failing: "share-access-rules", want: "got 500"},
-		{name: "instances fail", service: "manila", failing: "snapshot-instances", want: "got 500"},
-		{name: "services fail", service: "manila", failing: "services", want: "got 500"},
+		{name: "catalog points to Cairn", service: "cinder", options: takeover.Options{Hosts: map[string]string{"x": "n1/thin"}}, want: "--endpoint"},
+		{name: "snapshots of volumes fail", service: "cinder", failing: "snapshots/detail", want: "HTTP 500"},
+		{name: "rules fail", service: "manila", failing: "share-access-rules", want: "HTTP 500"},
+		{name: "instances fail", service: "manila", failing: "snapshot-instances", want: "HTTP 500"},
+		{name: "services fail", service: "manila", failing: "services", want: "HTTP 500"},
 	} {
 		f.old = oldcloud.New(t)
 		f.old.Failing = tc.failing
