@@ -20,6 +20,7 @@ const (
 	qcowZero       = 1
 
 	qcowSubclusters = 32
+	qcowMaxL1       = 32 << 20 // QEMU's limit, in bytes
 	// qcowMaxWindow bounds the memory for a zstd cluster. It is twice the largest cluster.
 	qcowMaxWindow = 4 << 20
 )
@@ -86,7 +87,11 @@ func (q qcow2) entrySize() uint64 {
 
 // walk visits the clusters that have data, until the first error.
 func (q qcow2) walk(visit func(qcowCluster)) {
-	l1 := q.readTable(bigEndian64At(q.header, 40), bigEndian32At(q.header, 36)*8)
+	size := bigEndian32At(q.header, 36) * 8
+	if size > qcowMaxL1 {
+		q.recordCorruptionError("table size")
+	}
+	l1 := q.readTable(bigEndian64At(q.header, 40), size)
 	span := q.cluster / q.entrySize() * q.cluster // bytes of the disk that one L2 table maps
 	if q.err == nil && q.diskSize > 0 && (q.diskSize-1)/span >= uint64(len(l1)/8) {
 		q.recordCorruptionError("table size")

@@ -64,6 +64,7 @@ func TestOpenUntrustedRejects(t *testing.T) {
 		{"data file", QCOW2, patched(72, qcowDataFile), "external data file"},
 		{"unknown feature", QCOW2, patched(72, 1<<5), "unknown feature"},
 		{"no L1 table", QCOW2, patched(32, 0), "table size"},
+		{"huge L1 table", QCOW2, append(patched(32, qcowMaxL1/8+1), make([]byte, qcowMaxL1)...), "table size"},
 		{"unaligned L2 table", QCOW2, patched(l1, l2+SectorSize), "table offset"},
 		{"unaligned cluster", QCOW2, patched(int(l2), l2+SectorSize), "cluster offset"},
 		{"truncated", QCOW2, plain[:len(plain)-64<<10], "is incomplete"},

@@ -91,7 +91,8 @@ func (c *Cloud) uploadVolume(r *rest.Request, v volumeState) (rest.Response, err
 	var image glance.Image
 	err = c.continueAfter(r, func() (func(*rest.Request), error) {
 		// The dry run keeps a rejected request from leaving an image, which may be protected.
-		if _, err = r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId(), Mutation: &pb.Mutation{DryRun: true}}); err != nil {
+		_, err := r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId(), Mutation: &pb.Mutation{DryRun: true}})
+		if err != nil {
 			return nil, err
 		}
 		if image, err = images.Create(r.Context(), body.imageFields(r, v)); err != nil {
