@@ -62,7 +62,7 @@ func (c *OpenStackConfig) validate() error {
 		}
 	}
 	if g := c.Glance; g != nil {
-		if g.URL != "" || c.Keystone == nil {
+		if g.URL != "" {
 			results = append(results, checkServiceURL("openstack.glance.url", g.URL))
 		}
 		if g.Dir != "" && !filepath.IsAbs(g.Dir) {
