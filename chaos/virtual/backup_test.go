@@ -74,8 +74,8 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 }
 
 // Save implements saver.Copier by backing up a share to the fake repository. It checks that the
-// backup contains all writes acknowledged before the backup began, unless a failover occurred in
-// between.
+// backup contains all writes acknowledged before the backup began, unless a failover or a
+// restore of the machine occurred in between.
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
 	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
@@ -98,7 +98,7 @@ func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.Bac
 	}
 	has := strings.Split(backup.lines, "\n")
 	for _, l := range w.history.acknowledgedLines(share) {
-		if l.epoch == epoch && l.at.Before(began) && !slices.Contains(has, l.text) {
+		if l.epoch == epoch && l.at.Before(began) && !l.isRolledBack && !slices.Contains(has, l.text) {
 			w.history.addViolation("backup %s of share %s from epoch %d lacks line %s, which was acknowledged in that epoch and before it", backup.ID, share, epoch, l.text)
 		}
 	}

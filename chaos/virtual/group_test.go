@@ -97,7 +97,7 @@ func (u *users) writeNextRecord() {
 	if serving := u.writableProcesses(share); len(serving) > 0 {
 		_ = serving[0].exporter.write(share, strconv.FormatInt(n, 10), func(spec drivers.ExportSpec) {
 			u.written.Store(n) // After a failed write, the same number is retried.
-			u.history.recordAck(ackedLine{strconv.FormatInt(n, 10), spec.Epoch, serving[0].self, time.Now()}, share, nil)
+			u.history.recordAck(ackedLine{text: strconv.FormatInt(n, 10), epoch: spec.Epoch, node: serving[0].self, at: time.Now()}, share, nil)
 		})
 	}
 }

@@ -42,6 +42,9 @@ type ackedLine struct {
 	epoch uint64
 	node  cairn.NodeID
 	at    time.Time
+	// isRolledBack is true if the node was then restored from an older image. If the standbys are
+	// unreachable at that time, the write remains only in a diverged snapshot.
+	isRolledBack bool
 }
 
 // addViolationLocked records a violation unless it is a duplicate. The caller must hold h.mu.
@@ -112,6 +115,19 @@ func (h *history) acknowledgedLines(share cairn.ShareID) []ackedLine {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.lines[share])
+}
+
+// recordRollback marks the writes that a node acknowledged after its image was taken.
+func (h *history) recordRollback(node cairn.NodeID, taken time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, lines := range h.lines {
+		for i, l := range lines {
+			if l.node == node && l.at.After(taken) {
+				lines[i].isRolledBack = true
+			}
+		}
+	}
 }
 
 // checkOneWriter checks that each epoch's writes were acknowledged by one node, and that no older

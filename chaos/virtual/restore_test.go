@@ -31,8 +31,8 @@ func (t *nemesis) backUpOrRestoreMachine() {
 			m = other
 		}
 	}
-	v := m.process.member.View()
-	for row := range v.ReplicasOn(m.process.self) {
+	v, node := m.process.member.View(), m.process.self
+	for row := range v.ReplicasOn(node) {
 		for i := range v.InstancesOn(row.ID) {
 			if v.Snapshot(i.Snapshot).Diverged {
 				return // Skip this machine: it has the only copy of a diverged snapshot, which a restore would lose.
@@ -46,6 +46,7 @@ func (t *nemesis) backUpOrRestoreMachine() {
 	} else {
 		t.logEvent("restore", "%s is restored, as it was at %s", m.name, t.history.sinceStart(m.image.taken))
 		t.forgetLostWrites(m)
+		t.history.recordRollback(node, m.image.taken)
 		m.restoreBackupImage()
 	}
 	t.startOneMachine()

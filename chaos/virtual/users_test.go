@@ -164,7 +164,7 @@ func (u *users) appendLinesToShare(share cairn.ShareID) {
 						others = append(others, other.name)
 					}
 				}
-				u.history.recordAck(ackedLine{text, spec.Epoch, p.self, time.Now()}, share, others)
+				u.history.recordAck(ackedLine{text: text, epoch: spec.Epoch, node: p.self, at: time.Now()}, share, others)
 			})
 		}
 		u.mu.Unlock()
