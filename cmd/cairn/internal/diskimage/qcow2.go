@@ -29,6 +29,8 @@ type qcow2 struct {
 	*layout
 	header                                   []byte
 	clusterBits, cluster, diskSize, features uint64
+	// checksAlignment is false if qemu-img will read the image, and report such damage itself.
+	checksAlignment bool
 }
 
 // qcowCluster is a cluster of the disk that has data.
@@ -98,9 +100,9 @@ func (q qcow2) walk(visit func(qcowCluster)) {
 	}
 	for i := uint64(0); q.err == nil && i < uint64(len(l1)/8); i++ {
 		switch l2 := bigEndian64At(l1, int(8*i)) & qcowOffset; {
-		case l2%q.cluster != 0:
+		case l2%q.cluster != 0 && q.checksAlignment:
 			q.recordCorruptionError("table offset")
-		case l2 != 0:
+		case l2%q.cluster == 0 && l2 != 0:
 			q.walkL2Table(min(i, q.diskSize/span+1)*span, q.readTable(l2, q.cluster), visit)
 		}
 	}
@@ -115,7 +117,7 @@ func (q qcow2) walkL2Table(guest uint64, table []byte, visit func(qcowCluster)) 
 		switch offset := c.entry & qcowOffset; {
 		case c.entry&qcowCompressed != 0:
 			visit(c)
-		case offset%q.cluster != 0:
+		case offset%q.cluster != 0 && q.checksAlignment:
 			q.recordCorruptionError("cluster offset")
 		case offset != 0 && c.entry&qcowZero == 0 && c.allocated != 0:
 			visit(c)

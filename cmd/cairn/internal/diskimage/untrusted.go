@@ -64,6 +64,7 @@ func (i *Image) decodeQCOW2(ctx context.Context, maxSize int64, dir string) erro
 	defer encoded.Close()
 	i.file = nil
 	q := (&layout{file: encoded.file, size: encoded.Size}).openQCOW2()
+	q.checksAlignment = true
 	// Decoding does not use the reference counts, which are all that a dirty image lacks.
 	if bigEndian32At(q.header, 4) > 3 || q.features&^(qcowDirty|qcowZstd|qcowExtendedL2) != 0 {
 		q.recordError(invalidf("is marked as corrupt, or uses an unknown feature; convert it with qemu-img convert first"))
