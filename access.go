@@ -36,6 +36,9 @@ const (
 	AccessUser AccessKind = "user" // Who is a user name. Cairn generates the password and shows it once.
 	AccessCert AccessKind = "cert" // Who is the common name of a client certificate from the cluster's CA.
 	AccessHost AccessKind = "host" // Who is a host with a volume attached. The secret derives from the rule ID.
+	// AccessDomain admits SMB clients that log in to an Active Directory domain. Who is the name of
+	// a user or group, with or without "DOMAIN\" before it.
+	AccessDomain AccessKind = "domain"
 )
 
 // HasSecret reports whether clients authenticate with a secret that Cairn generates.

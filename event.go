@@ -198,6 +198,27 @@ var eventTexts = map[string]string{
 	"snapshot.unmanaged":         "snapshot %s of share %s is not managed any more; its data stays as %q",
 	"snapshot.unmanaging":        "snapshot %s of share %s is let go of and stays on the pool as %q",
 
+	"segmentrange.created": "segment range %s created",
+	"segmentrange.deleted": "segment range %s deleted",
+
+	"securityservice.created": "security service %s created",
+	"securityservice.deleted": "security service %s deleted",
+	"securityservice.updated": "security service %s updated",
+
+	"sharenetwork.created": "share network %s created",
+	"sharenetwork.deleted": "share network %s deleted",
+	"sharenetwork.updated": "share network %s updated",
+
+	"shareserver.active":      "share server %s is active on node %s",
+	"shareserver.assigned":    "share %s is now served by share server %s, at other addresses",
+	"shareserver.creating":    "share server %s is being created on node %s, in share network %s",
+	"shareserver.deleted":     "share server %s deleted",
+	"shareserver.deleting":    "share server %s is being deleted",
+	"shareserver.fault":       "share server %s: %s",
+	"shareserver.move_failed": "share server %s was not moved to node %s: %s",
+	"shareserver.moved":       "share server %s follows its shares to node %s",
+	"shareserver.moving":      "share server %s is moving to node %s",
+
 	"task.cancelled": "task %s of share %s cancelled",
 	"task.failed":    "task %s of share %s failed: %s",
 

@@ -55,6 +55,7 @@ const (
 	ReasonPoolFault        Reason = "pool_fault"
 	ReasonPoolFull         Reason = "pool_full"
 	ReasonReplicaFault     Reason = "replica_fault"
+	ReasonServerFault      Reason = "share_server_fault"
 	ReasonSnapshotFault    Reason = "snapshot_fault"
 	ReasonStandbyDown      Reason = "standby_down"
 	ReasonStandbyFault     Reason = "standby_fault"

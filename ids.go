@@ -22,6 +22,14 @@ type (
 	TypeID string
 	// GroupTypeID identifies a group type.
 	GroupTypeID string
+	// ShareNetworkID identifies a share network.
+	ShareNetworkID string
+	// SubnetID identifies a subnet of a share network.
+	SubnetID string
+	// ShareServerID identifies a share server.
+	ShareServerID string
+	// SecurityServiceID identifies a security service.
+	SecurityServiceID string
 	// ProjectID is a name that the operator chooses, not a UUID.
 	ProjectID string
 	// PoolID has the form "<node ID>/<pool name>". See MakePoolID.
@@ -72,6 +80,12 @@ const (
 	KindProject       Kind = "project"
 	KindAPIToken      Kind = "apitoken"
 	KindDocument      Kind = "document"
+
+	KindShareNetwork    Kind = "share-network"
+	KindSubnet          Kind = "subnet"
+	KindSegmentRange    Kind = "segment-range"
+	KindShareServer     Kind = "share-server"
+	KindSecurityService Kind = "security-service"
 )
 
 // Ref identifies a resource in messages and events by its kind, its ID and, if it has one, its

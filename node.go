@@ -21,6 +21,8 @@ type Node struct {
 	Incarnation int64 `since:"3"`
 	// DownAt is when the node was declared down. It is 0 if the node is up or the time is unknown.
 	DownAt int64 `since:"8"`
+	// ShareServers is the zero value if the node runs no share servers.
+	ShareServers ShareServerSupport `json:",omitzero" since:"8"`
 }
 
 // Ref returns a reference to the node.

@@ -37,6 +37,7 @@ const (
 	QuotaReplicaSize    QuotaResource = "replica-size"
 	QuotaGroups         QuotaResource = "groups"
 	QuotaGroupSnapshots QuotaResource = "group-snapshots"
+	QuotaShareNetworks  QuotaResource = "share-networks"
 
 	QuotaVolumes            QuotaResource = "volumes"
 	QuotaVolumeSize         QuotaResource = "volume-size"       // every replica of a volume counts

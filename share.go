@@ -56,6 +56,11 @@ type Share struct {
 	Creator string `json:",omitempty" since:"8"`
 	// Public lets users of every project read this record. It grants no access to the data.
 	Public bool `json:",omitempty" since:"8"`
+	// Network is the share network in which the share is served, or "" for the nodes' own addresses.
+	Network ShareNetworkID `json:",omitempty" since:"8"`
+	// Server is the share server of a share with a network. It is "" only while no server can be
+	// created on the node of the active replica.
+	Server ShareServerID `json:",omitempty" since:"8"`
 }
 
 // Ref returns a reference to the share.

@@ -118,6 +118,9 @@ type Task struct {
 	ShareName string `since:"8"`
 	// DeleteThrough is the Order of the newest snapshot that a revert deletes, or 0.
 	DeleteThrough uint64 `since:"8"`
+	// Server is set if a promotion changes roles atomically with those of the share server's other
+	// shares.
+	Server ShareServerID `json:",omitempty" since:"8"`
 }
 
 // Target returns the replica that the promotion was originally requested for, even during or after

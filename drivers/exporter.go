@@ -120,6 +120,8 @@ type ExportSpec struct {
 	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
 	// protocols that are fenced by a packet filter (Traits.Gated).
 	MultiAttach bool `json:",omitempty"`
+	// Server is the share server that serves the export, or "" for the node's own server.
+	Server cairn.ShareServerID `json:",omitempty"`
 	// Layers is the pool of a volume, if the exporter must write and read snapshots through it. It
 	// is not a setting, so exporters neither record nor compare it.
 	Layers LayeredPool `json:"-"`
