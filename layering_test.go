@@ -38,6 +38,7 @@ var layers = map[string][]string{
 	"console":                 {"", "audit", "rpc/pb"},
 	"gateway":                 {"", "fsm"},
 	"history":                 {},
+	"internal/directory":      {"", "drivers"},
 	"program":                 {},
 	"schedule":                {""},
 	"webhook":                 {""},
