@@ -15,6 +15,8 @@ type ShareNetwork struct {
 	Subnets []Subnet
 	// SecurityServices lists the attached services, at most one of each kind.
 	SecurityServices []SecurityServiceID
+	// Deleting is true while the network waits for the deletion of its share servers.
+	Deleting bool
 }
 
 // Details holds the descriptive fields of a share network or security service.

@@ -201,6 +201,14 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportLoops:
 		subject = c.Node
+	case *fsm.DeclareServerSupport:
+		subject = c.Node
+	case *fsm.ReportShareServer:
+		subject = c.Node
+	case *fsm.ExpireShareServer:
+		subject = c.Node
+	case *fsm.AdvanceShareServerMove:
+		subject = c.Node
 	case *fsm.GiveWay:
 		subject = c.Node
 	case *fsm.MarkCorrupt:

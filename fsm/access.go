@@ -153,7 +153,7 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	rule := c.Rule
-	if err := checkRule(to, &rule); err != nil {
+	if err := tx.checkRule(to, &rule); err != nil {
 		return "", err
 	}
 	old := tx.findRule(to, &rule)
@@ -182,7 +182,7 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 }
 
 // checkRule rejects a rule that can never be applied, and converts Who to its canonical form.
-func checkRule(to ruleTarget, r *cairn.AccessRule) error {
+func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 	if err := checkID(cairn.KindRule, r.ID); err != nil {
 		return err
 	}
@@ -211,13 +211,17 @@ func checkRule(to ruleTarget, r *cairn.AccessRule) error {
 		}
 		r.Initiator = cairn.Login(to.share.Project, r.Who)
 		return cairn.CheckLogin(r.Who)
+	case cairn.AccessDomain:
+		if tx.hasVersion(ShareNetworksVersion) {
+			return checkDomainRule(to, r.Who)
+		}
 	case cairn.AccessCert:
 		if r.Who == "" {
 			return wrapf(cairn.ErrInvalid, "%s: a cert rule needs a common name", to.ref())
 		}
 		return checkText("common name", r.Who, cairn.MaxNameLength, false)
 	}
-	return wrapf(cairn.ErrInvalid, "%s: kind %q: want ip, user or cert", to.ref(), r.Kind)
+	return wrapf(cairn.ErrInvalid, "%s: kind %q: want ip, user, domain or cert", to.ref(), r.Kind)
 }
 
 // findRule returns the existing rule with the same target, kind and client, or nil.
@@ -303,7 +307,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	anyChanged, count := false, tx.rules.len()
 	for i := range c.Rules {
 		rule := c.Rules[i]
-		if err := checkRule(to, &rule); err != nil {
+		if err := tx.checkRule(to, &rule); err != nil {
 			return "", err
 		}
 		id, changed, err := tx.grantOrUpdateRule(to, &rule)

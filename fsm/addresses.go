@@ -84,6 +84,9 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	if !tx.Type(share.Type).NeedsNetworkFence(share.Protocol) {
 		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs nfs or iscsi, and a type with failover=auto", share.Ref())
 	}
+	if share.Network != "" {
+		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address, because it has the addresses of its share server", share.Ref())
+	}
 	prefix, err := netip.ParsePrefix(text)
 	address := prefix.Addr()
 	switch {

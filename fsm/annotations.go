@@ -7,15 +7,14 @@ const (
 	// MaxAnnotationBytes applies to each resource.
 	MaxAnnotationBytes = 64 << 10
 	// maxReplicaAnnotationBytes is small, because a replica does not count in its project's
-	// footprint, and every report rewrites its row.
+	// footprint, and every report rewrites its row. The same holds for a share server.
 	maxReplicaAnnotationBytes = 2 << 10
 	// maxRulePairBytes applies to all rules of a share or snapshot, which one response lists.
 	maxRulePairBytes = 1 << 20
 )
 
-// Annotate changes the annotations of a share, snapshot, replica, access rule, group or group
-// snapshot, whatever its status. It fails unless each annotation in Expect has that value; an
-// absent annotation has the value "".
+// Annotate changes the annotations of any resource that has them, whatever its status. It fails
+// unless each annotation in Expect has that value; an absent annotation has the value "".
 type Annotate struct {
 	ID     string
 	Set    map[string]string
@@ -72,6 +71,21 @@ func (v *View) Annotated(id string) *Annotated {
 	if r := v.rules.get(id); r != nil {
 		row := *r
 		return newAnnotated(v.Share(r.Share).Project, &row.Annotations, func(tx *Tx) error { return tx.putRuleWithPairs(&row) })
+	}
+	if n := v.networks.get(id); n != nil {
+		row := *n
+		return newAnnotated(n.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.networks, &row); return nil })
+	}
+	if s := v.securityServices.get(id); s != nil {
+		row := *s
+		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.securityServices, &row); return nil })
+	}
+	if s := v.servers.get(id); s != nil {
+		row := *s
+		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error {
+			putRow(tx, tx.servers, &row)
+			return checkAnnotations(row.Annotations, maxReplicaAnnotationBytes)
+		})
 	}
 	return nil
 }

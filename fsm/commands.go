@@ -153,6 +153,24 @@ const (
 	OpStartRebalance   Op = 212
 	OpAdvanceRebalance Op = 213
 	OpFinishRebalance  Op = 214
+
+	OpCreateSegmentRange     Op = 141
+	OpDeleteSegmentRange     Op = 142
+	OpCreateShareNetwork     Op = 143
+	OpUpdateShareNetwork     Op = 144
+	OpDeleteShareNetwork     Op = 145
+	OpCreateSecurityService  Op = 146
+	OpUpdateSecurityService  Op = 147
+	OpDeleteSecurityService  Op = 148
+	OpDeclareServerSupport   Op = 149
+	OpManageShareServer      Op = 150
+	OpDeleteShareServer      Op = 151
+	OpExpireShareServer      Op = 152
+	OpReportShareServer      Op = 153
+	OpMoveShareServer        Op = 154
+	OpCutOverShareServer     Op = 155
+	OpCancelShareServerMove  Op = 156
+	OpAdvanceShareServerMove Op = 157
 )
 
 // ops maps each op number to the constructor of its command.
@@ -289,6 +307,24 @@ var ops = map[Op]func() Command{
 	OpReportFill:       func() Command { return new(ReportFill) },
 
 	OpCreateShares: func() Command { return new(CreateShares) },
+
+	OpCreateSegmentRange:     func() Command { return new(CreateSegmentRange) },
+	OpDeleteSegmentRange:     func() Command { return new(DeleteSegmentRange) },
+	OpCreateShareNetwork:     func() Command { return new(CreateShareNetwork) },
+	OpUpdateShareNetwork:     func() Command { return new(UpdateShareNetwork) },
+	OpDeleteShareNetwork:     func() Command { return new(DeleteShareNetwork) },
+	OpCreateSecurityService:  func() Command { return new(CreateSecurityService) },
+	OpUpdateSecurityService:  func() Command { return new(UpdateSecurityService) },
+	OpDeleteSecurityService:  func() Command { return new(DeleteSecurityService) },
+	OpDeclareServerSupport:   func() Command { return new(DeclareServerSupport) },
+	OpManageShareServer:      func() Command { return new(ManageShareServer) },
+	OpDeleteShareServer:      func() Command { return new(DeleteShareServer) },
+	OpExpireShareServer:      func() Command { return new(ExpireShareServer) },
+	OpReportShareServer:      func() Command { return new(ReportShareServer) },
+	OpMoveShareServer:        func() Command { return new(MoveShareServer) },
+	OpCutOverShareServer:     func() Command { return new(CutOverShareServer) },
+	OpCancelShareServerMove:  func() Command { return new(CancelShareServerMove) },
+	OpAdvanceShareServerMove: func() Command { return new(AdvanceShareServerMove) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.

@@ -21,6 +21,10 @@ type Fit struct {
 	Replicated bool
 	// Needs lists required capabilities beyond those of the type, such as clone or adopt.
 	Needs []cairn.Capability
+	// Network, if set, is the share's network. The node must reach Subnet, or any subnet if that is
+	// "".
+	Network *cairn.ShareNetwork
+	Subnet  cairn.SubnetID
 }
 
 // Misfit describes the first rule that a pool violates.
@@ -42,6 +46,7 @@ var fitRules = []struct {
 	{"protocol", true, 0, (*Fit).protocolMismatch},
 	{"protocol", true, 0, (*Fit).fenceMismatch},
 	{"protocol", true, writersVersion, (*Fit).liveSnapshotMismatch},
+	{"network", true, 0, (*Fit).networkMismatch},
 	{"capability", true, 0, (*Fit).capabilityMismatch},
 	{"node", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
 		if n == nil {
@@ -129,6 +134,21 @@ func (f *Fit) liveSnapshotMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	}
 	return fmt.Sprintf("%s cannot create snapshots while clients of %s write, which replicas need; use %s, or another driver",
 		p.Driver, f.Protocol, cairn.Protocols(f.Protocol.Traits().Format)[0])
+}
+
+// networkMismatch returns why no share server on the pool's node can serve the share, or "".
+func (f *Fit) networkMismatch(n *cairn.Node, p *cairn.Pool) string {
+	switch {
+	case f.Network == nil || n == nil:
+		return ""
+	case f.Network.SubnetFor(n) == nil:
+		return "its node reaches no subnet of share network " + f.Network.Name
+	case f.Subnet != "" && !f.Network.Subnet(f.Subnet).IsReachableFrom(n):
+		return "its node does not reach the subnet of the share server, which failover=auto needs"
+	case f.Protocol == cairn.ProtocolNFS && !slices.Contains(p.Capabilities, cairn.CapTenantNFS):
+		return "its shares are in one file system, where NFS cannot separate tenants; use zfs or lvm, or set share_servers.allow_shared_file_systems"
+	}
+	return ""
 }
 
 func (f *Fit) needsReplication() bool {

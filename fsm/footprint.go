@@ -9,8 +9,8 @@ import (
 // Every node keeps all rows in memory. A user with the member role can therefore create only a
 // limited number of rows, even in a project without a quota. The counted rows are called records:
 // shares and volumes (including recycled ones), snapshots, access rules, attachments, groups,
-// group snapshots and documents. Every other row of a project belongs to a record, and each record
-// has a bounded number of such rows.
+// group snapshots, documents, share networks and security services. Every other row of a project
+// belongs to a record, and each record has a bounded number of such rows.
 
 // Default limits on a project's number of records and bytes of metadata, for a project whose quota
 // does not set them.
@@ -33,7 +33,7 @@ type Footprint struct {
 
 // Footprint returns the project's current number of records and bytes of metadata.
 func (v *View) Footprint(project cairn.ProjectID) (f Footprint) {
-	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally, v.documents.tally} {
+	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally, v.documents.tally, v.networks.tally, v.securityServices.tally} {
 		c := t.get(string(project))
 		f.Records, f.MetadataBytes = f.Records+int64(c.rows), f.MetadataBytes+int64(c.bytes)
 	}

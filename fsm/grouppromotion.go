@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -38,7 +39,7 @@ func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 	if err := tx.checkMembersMatch(group, requested); err != nil {
 		return "", err
 	}
-	promoted := false
+	var promoted []cairn.ShareID
 	for _, m := range c.Members {
 		share, err := tx.shareIfTaskCanStart(m.Share, cairn.TaskPromote)
 		if err != nil {
@@ -47,15 +48,20 @@ func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 		if share.Active == m.Replica {
 			continue
 		}
-		if _, err := (&PromoteShare{Share: m.Share, Replica: m.Replica, Task: m.Task}).apply(tx); err != nil {
+		if err := (&PromoteShare{Share: m.Share, Replica: m.Replica, Task: m.Task}).start(tx); err != nil {
 			return "", err
 		}
 		row := *tx.Task(m.Share)
 		row.Group = c.Group
 		putRow(tx, tx.tasks, &row)
-		promoted = true
+		promoted = append(promoted, m.Share)
 	}
-	if !promoted {
+	for _, id := range promoted {
+		if err := tx.promoteSiblings(id); err != nil {
+			return "", err
+		}
+	}
+	if len(promoted) == 0 {
 		return "", wrapf(cairn.ErrInvalid, "%s: all members are already active there", group.Ref())
 	}
 	return string(c.Group), nil
@@ -78,15 +84,29 @@ func (tx *Tx) checkMembersMatch(group *cairn.Group, requested []cairn.ShareID) e
 }
 
 // linkedPromotions returns the promotions that change roles atomically with task, starting with
-// task itself. After the role change, each promotion finishes independently.
+// task itself. A group can span share servers and the reverse, so links are transitive. After the
+// role change, each promotion finishes independently.
 func (tx *Tx) linkedPromotions(task *cairn.Task) []*cairn.Task {
 	all := []*cairn.Task{task}
-	if task.Group == "" || tx.Share(task.Share).Active == task.Replica {
+	if task.Group == "" && task.Server == "" || tx.Share(task.Share).Active == task.Replica {
 		return all
 	}
-	for s := range tx.Members(task.Group) {
-		if other := tx.Task(s.ID); other.Running() && other.Group == task.Group && other.ID != task.ID {
-			all = append(all, other)
+	seen := map[string]bool{"": true, string(task.Share): true} // IDs of shares, groups and servers
+	for i := 0; i < len(all); i++ {
+		link := func(members iter.Seq[*cairn.Share], isLinked func(*cairn.Task) bool) {
+			for s := range members {
+				if other := tx.Task(s.ID); !seen[string(s.ID)] && other.Running() && isLinked(other) {
+					all, seen[string(s.ID)] = append(all, other), true
+				}
+			}
+		}
+		if group := all[i].Group; !seen[string(group)] {
+			seen[string(group)] = true
+			link(tx.Members(group), func(t *cairn.Task) bool { return t.Group == group })
+		}
+		if server := tx.ShareServer(all[i].Server); server != nil && !seen[string(server.ID)] {
+			seen[string(server.ID)] = true
+			link(tx.SharesOfServer(server), func(t *cairn.Task) bool { return t.Server == server.ID })
 		}
 	}
 	return all

@@ -26,6 +26,12 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 	}
 	if !s.Deleted() {
 		all = append(all, v.standbyConditions(s)...)
+		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
+			all = append(all, cairn.Condition{
+				Health: cairn.HealthDegraded, Reason: cairn.ReasonServerFault, Since: server.Fault.At,
+				Message: "share server " + server.Name + ": " + server.Fault.Message,
+			})
+		}
 	}
 	for snap := range v.snapshots.scanIndex(snapshotsFaulty, string(s.ID)+"\x00") {
 		all = append(all, cairn.Condition{
@@ -156,8 +162,9 @@ func (v *View) appendLoopFailureConditions(ref cairn.Ref, project cairn.ProjectI
 	return all
 }
 
-// Conditions yields the conditions of all nodes, pools, groups, shares and volumes. The pools of a
-// node that is down are left out. It reads indexes, so healthy shares cost nothing.
+// Conditions yields the conditions of all nodes, pools, share servers, groups, shares and volumes.
+// The pools and share servers of a node that is down are left out. It reads indexes, so healthy
+// shares cost nothing.
 func (v *View) Conditions() iter.Seq[cairn.Condition] {
 	return func(yield func(cairn.Condition) bool) {
 		emit := func(conditions []cairn.Condition) bool {
@@ -171,6 +178,11 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 				if n.State != cairn.NodeDown && !emit(v.PoolConditions(p)) {
 					return
 				}
+			}
+		}
+		for server := range v.ShareServers("") {
+			if v.Node(server.Node).State != cairn.NodeDown && !emit(v.ShareServerConditions(server)) {
+				return
 			}
 		}
 		for _, id := range v.possiblyUnhealthyIDs() {
@@ -198,6 +210,13 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 	}
 	for f := range v.failures.scan("") {
 		ids = append(ids, f.Owner)
+	}
+	for server := range v.ShareServers("") {
+		if !server.Fault.Healthy() {
+			for s := range v.LiveSharesOfServer(server) {
+				ids = append(ids, string(s.ID))
+			}
+		}
 	}
 	for p := range v.Pools() {
 		// Include all shares in a faulty pool: their standbys still count as in sync until the node

@@ -48,6 +48,7 @@ const (
 	meterGroups
 	meterGroupSnapshots
 	meterDocuments
+	meterShareNetworks
 )
 
 // charge is a number of items and their size.
@@ -211,6 +212,10 @@ func chargeOfGroup(g *cairn.Group) charge {
 
 func chargeOfGroupSnapshot(s *cairn.GroupSnapshot) charge {
 	return charge{account{s.Project, meter{item: meterGroupSnapshots}, s.Creator, string(s.Group)}, 1, 0}
+}
+
+func chargeOfShareNetwork(n *cairn.ShareNetwork) charge {
+	return charge{account{n.Project, meter{item: meterShareNetworks}, n.Creator, ""}, 1, 0}
 }
 
 func chargeOfDocument(d *cairn.Document) charge {

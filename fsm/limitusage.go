@@ -29,6 +29,7 @@ var resourceRules = []resourceRule{
 	{cairn.QuotaReplicaSize, []meteredItem{meterOnlyReplicas, meterReplicas}, false, ""},
 	{cairn.QuotaGroups, []meteredItem{meterGroups}, false, ""},
 	{cairn.QuotaGroupSnapshots, []meteredItem{meterGroupSnapshots}, false, ""},
+	{cairn.QuotaShareNetworks, []meteredItem{meterShareNetworks}, false, ""},
 	{cairn.QuotaVolumes, []meteredItem{meterShares}, true, ""},
 	{cairn.QuotaVolumeSize, []meteredItem{meterOnlyReplicas, meterReplicas}, true, ""},
 	{cairn.QuotaVolumeTotalSize, []meteredItem{meterShares, meterSnapshots}, true, ""},

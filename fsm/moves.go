@@ -141,32 +141,45 @@ func (v *View) MoveCooldownEnd(m *cairn.Move) int64 {
 }
 
 func (c *MoveShare) apply(tx *Tx) (string, error) {
+	if share := tx.Share(c.Share); share != nil && c.From == share.Active {
+		if err := tx.checkServerNotMoving(share); err != nil {
+			return "", err
+		}
+		if node, _ := c.To.Pool.Split(); tx.takesServerAlong(share, node) {
+			return "", wrapf(cairn.ErrPrecondition, "%s: leaves its node only with all shares of %s; move the share server instead", share.Ref(), tx.serverOf(share).Ref())
+		}
+	}
+	return string(c.Task), c.start(tx)
+}
+
+// start starts the move of this share alone.
+func (c *MoveShare) start(tx *Tx) error {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
-		return "", err
+		return err
 	}
 	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
-		return "", err
+		return err
 	}
 	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskMove)
 	if err != nil {
-		return "", err
+		return err
 	}
 	from := tx.Replica(c.From)
 	if from == nil || from.Share != c.Share {
-		return "", wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.From)
+		return wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.From)
 	}
 	if err := tx.checkCanMove(share, from, c); err != nil {
-		return "", err
+		return err
 	}
 	putRow(tx, tx.moves, &cairn.Move{
 		ID: c.Task, Share: c.Share, Project: share.Project, From: from.ID, To: c.To.ID, Source: from.Pool, Target: c.To.Pool,
 		State: cairn.TaskRunning, Held: c.Held, Lost: c.Lost, StartedAt: tx.meta.At,
 	})
 	if err := tx.addStandby(share, c.To, from); err != nil {
-		return "", err
+		return err
 	}
 	tx.emitEvent("share.moving", share.Project, share.Ref(), share.Name, tx.poolLabel(tx.Pool(from.Pool)), tx.poolLabel(tx.Pool(c.To.Pool)))
-	return string(c.Task), nil
+	return nil
 }
 
 // checkCanMove rejects a move that could not complete.
@@ -241,6 +254,9 @@ func (c *CutOver) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is not moving", share.Ref())
 	case !move.Held:
 		return string(c.Share), nil
+	}
+	if err := tx.checkServerNotMoving(share); err != nil {
+		return "", err
 	}
 	row := *move
 	row.Held = false

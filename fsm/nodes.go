@@ -8,7 +8,7 @@ import (
 )
 
 // RegisterNode records that a node has joined or restarted. It updates the node's addresses, zone,
-// labels and command version and marks it up, but keeps Draining and JoinedAt. Every new node
+// labels and command version and marks it up, but keeps its other fields. Every new node
 // except the first needs a consumed join token with its ID and name.
 type RegisterNode struct {
 	Node cairn.Node
@@ -65,7 +65,7 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 		tx.emitEvent("node.joined", "", row.Ref(), row.Name, row.Address)
 		return string(row.ID), nil
 	}
-	row.Draining, row.JoinedAt = old.Draining, old.JoinedAt
+	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
 	putRow(tx, tx.nodes, &row)
 	if old.State != cairn.NodeUp {
 		tx.emitEvent("node.up", "", row.Ref(), row.Name)

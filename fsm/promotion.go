@@ -21,42 +21,50 @@ func (*PromoteShare) opCode() Op                  { return OpPromoteShare }
 func (c *PromoteShare) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *PromoteShare) apply(tx *Tx) (string, error) {
-	if err := checkID(cairn.KindTask, c.Task); err != nil {
+	if err := c.start(tx); err != nil {
 		return "", err
+	}
+	return string(c.Task), tx.promoteSiblings(c.Share)
+}
+
+// start starts the promotion of this share alone.
+func (c *PromoteShare) start(tx *Tx) error {
+	if err := checkID(cairn.KindTask, c.Task); err != nil {
+		return err
 	}
 	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskPromote)
 	if err != nil {
-		return "", err
+		return err
 	}
 	from, to := tx.Replica(share.Active), tx.Replica(c.Replica)
 	if to == nil || to.Share != c.Share {
-		return "", wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.Replica)
+		return wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.Replica)
 	}
 	node := tx.Node(to.Node)
 	switch clone := tx.cloneInProgressFrom(from); {
 	case clone != nil && clone.CopyOf != "":
-		return "", tx.copyInProgressError(share, clone)
+		return tx.copyInProgressError(share, clone)
 	case to.ID == from.ID:
-		return "", wrapf(cairn.ErrInvalid, "%s: is the active replica already", to.Ref())
+		return wrapf(cairn.ErrInvalid, "%s: is the active replica already", to.Ref())
 	case to.Want.Presence != cairn.Present:
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being removed", to.Ref())
+		return wrapf(cairn.ErrPrecondition, "%s: is being removed", to.Ref())
 	case tx.Node(from.Node).State != cairn.NodeUp:
-		return "", cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, and the new one lacks what was written since the last sync",
+		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, and the new one lacks what was written since the last sync",
 			share.Ref(), tx.Node(from.Node).Name), share.Ref())
 	case node.State != cairn.NodeUp:
-		return "", wrapf(cairn.ErrPrecondition, "%s: its node %s is down", to.Ref(), node.Name)
+		return wrapf(cairn.ErrPrecondition, "%s: its node %s is down", to.Ref(), node.Name)
 	case !to.Corrupt.Healthy():
-		return "", tx.corruptError(share, to)
+		return tx.corruptError(share, to)
 	case to.State != cairn.ReplicaInSync:
-		return "", wrapf(cairn.ErrPrecondition, "%s: is %s; wait until it is in_sync", to.Ref(), to.State)
+		return wrapf(cairn.ErrPrecondition, "%s: is %s; wait until it is in_sync", to.Ref(), to.State)
 	}
 	if err := tx.checkPromotionCanSucceed(share, to); err != nil {
-		return "", err
+		return err
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskPromote, Replica: to.ID})
 	tx.updateDesiredState(from, func(w *cairn.ReplicaWant) { w.Sealed = true })
 	tx.emitEvent("share.promoting", share.Project, share.Ref(), share.Name, tx.Node(from.Node).Name, node.Name)
-	return string(c.Task), nil
+	return nil
 }
 
 // isPromotionTarget reports whether the replica is the target of a running promotion, before or

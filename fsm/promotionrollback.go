@@ -19,8 +19,8 @@ import (
 // share.
 func (v *View) CheckPoolCanExport(r *cairn.Replica) error {
 	share, pool := v.Share(r.Share), v.Pool(r.Pool)
-	fit := Fit{Type: v.Type(share.Type), Protocol: share.Protocol}
-	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool)); reason != "" {
+	fit := v.FitOf(share)
+	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool), fit.networkMismatch(v.Node(pool.Node), pool)); reason != "" {
 		return fmt.Errorf("pool %s/%s: %s", v.Node(pool.Node).Name, pool.Name, reason)
 	}
 	return nil
@@ -106,6 +106,7 @@ func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
 	why.Message += "; node " + node + " serves it again, and no data was lost"
 	row := *task
 	row.Replica, row.Previous, row.Group, row.Rollback = task.Previous, task.Replica, "", tx.mergeFault(cairn.Fault{}, why)
+	row.Server = ""
 	putRow(tx, tx.tasks, &row)
 	if tx.targetWasNeverExported(task) {
 		tx.switchActiveReplica(share, previous, cairn.Divergence{Base: task.Base})

@@ -66,6 +66,9 @@ func (tx *Tx) dropShare(s *cairn.Share) {
 	removeRow(tx, tx.moves, string(s.ID))
 	removeRow(tx, tx.addresses, string(s.ID))
 	removeRow(tx, tx.shares, string(s.ID))
+	if s.Server != "" {
+		tx.vacatedServers = append(tx.vacatedServers, s.Server)
+	}
 	tx.deleteTemporaryCopySnapshot(s)
 	tx.refundQuota(s, cairn.Limits{Shares: 1})
 	tx.dropTypeIfUnused(s.Type)
@@ -101,6 +104,8 @@ func (tx *Tx) deriveShareFault(s *cairn.Share, active *cairn.Replica) cairn.Faul
 		found = cairn.Fault{Code: cairn.FaultPool, Message: "pool " + tx.poolLabel(pool) + ": " + pool.Fault.Message}
 	case found.Healthy() && s.Status == cairn.StatusAvailable && have.Presence != cairn.Present:
 		found = cairn.Fault{Code: cairn.FaultMissing, Message: "is not in pool " + tx.poolLabel(pool) + " any more"}
+	case found.Healthy() && tx.IsStranded(s):
+		found = tx.strandedFault(s, node)
 	}
 	return tx.mergeFault(s.Fault, found)
 }

@@ -93,6 +93,9 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	if err := c.checkType(tx, opts.fenced); err != nil {
 		return "", err
 	}
+	if err := tx.checkShareNetwork(&c.Share); err != nil {
+		return "", err
+	}
 	row := c.Share
 	row.Creator = tx.meta.Creator
 	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {
@@ -112,6 +115,11 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 			role = cairn.RoleActive
 		}
 		if err := c.createReplica(tx, &row, placement, role, opts.from); err != nil {
+			return "", err
+		}
+	}
+	if row.Network != "" {
+		if err := tx.assignNewShare(row); err != nil {
 			return "", err
 		}
 	}
@@ -220,6 +228,8 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 		return mismatchError("managed object", quoted(active.Want.Adopt), quoted(c.Adopt))
 	case c.Group != "" && old.Group != c.Group:
 		return mismatchError("group", quoted(old.Group), quoted(c.Group))
+	case old.Network != s.Network:
+		return mismatchError("share network", quoted(old.Network), quoted(s.Network))
 	case !maps.Equal(old.Metadata, s.Metadata):
 		return wrapf(cairn.ErrExists, "%s: exists with other metadata", old.Ref())
 	case s.Public && !old.Public:
@@ -344,8 +354,8 @@ func (tx *Tx) placeReplica(s *cairn.Share, placement Placement, row, replaces *c
 // checkPoolFits returns an error unless the pool and its node meet the replica's requirements,
 // apart from space.
 func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool) error {
-	t, standby := tx.Type(s.Type), row.Role == cairn.RoleStandby
-	fit := Fit{Type: t, Protocol: s.Protocol, Replicated: standby}
+	fit, standby := tx.FitOf(s), row.Role == cairn.RoleStandby
+	fit.Replicated = standby
 	if row.Want.Adopt != "" {
 		fit.Needs = []cairn.Capability{cairn.CapAdopt}
 	}
@@ -358,7 +368,7 @@ func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool
 		}
 		// Check that the active replica's pool can replicate: a type without replication does not
 		// guarantee it.
-		if t.Replication == cairn.ReplicationNone && !slices.Contains(active.Capabilities, cairn.CapReplicate) {
+		if fit.Type.Replication == cairn.ReplicationNone && !slices.Contains(active.Capabilities, cairn.CapReplicate) {
 			return wrapf(cairn.ErrNotSupported, "pool %s: has the active replica, and does not support %s", tx.poolLabel(active), cairn.CapReplicate)
 		}
 	}

@@ -47,6 +47,12 @@ const (
 	TableRequests       Table = "requests"
 	TableHorizons       Table = "horizons"
 	TableDivergence     Table = "divergence"
+
+	TableSegmentRanges    Table = "segmentranges"
+	TableSegments         Table = "segments"
+	TableShareNetworks    Table = "sharenetworks"
+	TableSecurityServices Table = "securityservices"
+	TableShareServers     Table = "shareservers"
 )
 
 // clusterTables holds the tables of nodes, pools, types, quotas and users.
@@ -116,6 +122,7 @@ const (
 	sharesCreating = 4
 	sharesFaulty   = 5
 	sharesPublic   = 6
+	sharesByServer = 7
 
 	replicasByShare   = 0
 	replicasByPool    = 1
@@ -172,6 +179,7 @@ func newView() *View {
 		historyTables: newHistoryTables(),
 		ledger:        newLedger(),
 		accountTables: newAccountTables(),
+		networkTables: newNetworkTables(),
 	}
 }
 
@@ -224,7 +232,7 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished).
+			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished, serverIndexKey).
 			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
 			withCharges(chargesAffectedByShare).
 			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {
@@ -363,6 +371,7 @@ func (v *View) tables() []anyTable {
 		v.events, v.requests, v.horizons, v.running, v.ended,
 		v.groupTypes,
 		v.projects, v.revocations, v.tombstones,
+		v.segmentRanges, v.segments, v.networks, v.securityServices, v.servers,
 	}
 }
 
@@ -382,5 +391,6 @@ func (v *View) clone(mode cloneMode) *View {
 		},
 		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
 		accountTables: accountTables{v.projects.clone(mode), v.revocations.clone(mode), v.tombstones.clone(mode)},
+		networkTables: v.networkTables.clone(mode),
 	}
 }

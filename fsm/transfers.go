@@ -55,6 +55,8 @@ func (c *OfferShare) apply(tx *Tx) (string, error) {
 		return string(c.ID), nil
 	case c.Offer.Until == 0:
 		c.Offer = cairn.Offer{}
+	case old.Network != "":
+		return "", wrapf(cairn.ErrNotSupported, "%s: cannot be transferred, because its share network belongs to its project; copy its data instead", old.Ref())
 	case len(c.Offer.Secret.Hash) != sha256.Size || len(c.Offer.Secret.Salt) == 0:
 		return "", wrapf(cairn.ErrInvalid, "%s: an offer needs a secret", old.Ref())
 	case c.Offer.Until <= tx.meta.At:

@@ -25,6 +25,8 @@ type Tx struct {
 	charges []charge     // what the command has added to the ledger
 	// requestsQuota is set if the command asks for resources, so that scoped limits apply to it.
 	requestsQuota bool
+	// vacatedServers lists the share servers of the shares that the command has removed.
+	vacatedServers []cairn.ShareServerID
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -122,6 +124,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	if !hadTenancy && tx.hasVersion(tenancyVersion) {
 		tx.deduplicateLogins()
 	}
+	tx.updateShareServers()
 	tx.endFinishedTasks()
 	result.Each, result.Task = tx.each, tx.task
 	tx.recordRequest(c, result.ID)

@@ -44,6 +44,7 @@ const (
 	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
 	RevertToAnyVersion             = 8 // a revert may have any snapshot as its target
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
+	ShareNetworksVersion           = 8 // shares may be in a share network, and rules may name domain accounts
 	SharedSnapshotsVersion         = 8 // snapshots on dir pools may share data with their replica
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
 	TransferSecretsVersion  uint32 = 8 // AcceptShare.Secrets may carry passwords for the new project
@@ -89,6 +90,11 @@ func Version(c Command) uint32 {
 		introduced = GroupTypesVersion
 	case OpAnnotate, OpPutDocument, OpDeleteDocument, OpUpdateSnapshot, OpUpdateAccess:
 		introduced = annotationsVersion
+	case OpCreateSegmentRange, OpDeleteSegmentRange, OpCreateShareNetwork, OpUpdateShareNetwork, OpDeleteShareNetwork,
+		OpCreateSecurityService, OpUpdateSecurityService, OpDeleteSecurityService,
+		OpDeclareServerSupport, OpManageShareServer, OpDeleteShareServer, OpExpireShareServer, OpReportShareServer,
+		OpMoveShareServer, OpCutOverShareServer, OpCancelShareServerMove, OpAdvanceShareServerMove:
+		introduced = ShareNetworksVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

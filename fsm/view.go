@@ -23,6 +23,7 @@ type View struct {
 	historyTables
 	ledger ledger
 	accountTables
+	networkTables
 }
 
 // Index returns the log index of the last entry applied to this state.

@@ -89,6 +89,6 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 // canMoveReplica reports whether a replica can be moved now.
 func canMoveReplica(v *fsm.View, share *cairn.Share, r *cairn.Replica) bool {
 	node := v.Node(r.Node)
-	return !share.Deleted() && share.Status == cairn.StatusAvailable && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp &&
+	return share.Network == "" && !share.Deleted() && share.Status == cairn.StatusAvailable && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp &&
 		!v.Task(share.ID).Running() && !v.Move(share.ID).Running()
 }

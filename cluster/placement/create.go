@@ -120,6 +120,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
 		share.Protocol = old.Protocol
+	case c.Protocol == "" && share.Protocol == "" && share.Network != "":
+		share.Protocol = cairn.ProtocolNFS
 	case c.Protocol != "" || share.Protocol == "":
 		if share.Protocol, err = names.FindProtocol(v, c.Protocol, share.Format); err != nil {
 			return nil, err
@@ -136,6 +138,14 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return c.buildCommand(share, make([]cairn.PoolID, c.Replicas)), nil
 	}
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: zone}
+	if share.Network != "" {
+		if req.Network = v.ShareNetwork(share.Network); req.Network == nil {
+			return nil, fmt.Errorf("share network %s: %w", share.Network, cairn.ErrNotFound)
+		}
+		if err := fsm.CheckNetworkProtocol(share.Protocol); err != nil {
+			return nil, err
+		}
+	}
 	if c.Adopt != "" {
 		req.Needs = []cairn.Capability{cairn.CapAdopt}
 	}
@@ -154,7 +164,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if c.Adopt != "" { // The other pools would only bury the reason in an error.
 		candidates = slices.DeleteFunc(candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
 	}
-	set := replicaSet{candidates, c.Replicas}
+	set := replicaSet{candidates, c.Replicas, v}
 	switch {
 	case c.CopyOf != "":
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
@@ -216,6 +226,7 @@ func (c *Creation) inheritFromSource(v *fsm.View, share *cairn.Share, names Reso
 		return nil, fmt.Errorf("size %s: is smaller than %s, which has %s: %w", cairn.FormatSize(share.Size), from, cairn.FormatSize(size), cairn.ErrInvalid)
 	}
 	share.Type, share.Bootable, share.Protocol = cmp.Or(share.Type, origin.Type), origin.Bootable, origin.Protocol
+	share.Network = cmp.Or(share.Network, origin.Network)
 	return origin, nil
 }
 
@@ -249,6 +260,7 @@ func NodesOf(v *fsm.View, share *cairn.Share) (nodes []cairn.NodeID) {
 type replicaSet struct {
 	candidates []Candidate
 	count      int
+	view       *fsm.View
 }
 
 // placeAllReplicas places the active replica, and then each standby on a different node. The source
@@ -259,7 +271,9 @@ func (s replicaSet) placeAllReplicas(req Request) (pools []cairn.PoolID, err err
 		if err != nil {
 			return nil, fmt.Errorf("replica %d of %d: %w", len(pools)+1, s.count, err)
 		}
-		pools = append(pools, pool.ID)
+		if pools = append(pools, pool.ID); len(pools) == 1 {
+			s.constrainStandbys(&req, pool.Node)
+		}
 		req.Pool, req.Needs, req.Driver, req.Near = "", nil, pool.Driver, nil
 		req.Apart = append(req.Apart, pool.Node)
 	}

@@ -69,10 +69,8 @@ func bestSurvivingReplica(v *fsm.View, share *cairn.Share, left []*cairn.Replica
 // placeReplacementReplica chooses a pool for the replica that replaces a lost one. It adds the
 // share's size to that pool's provisioned bytes, for later placements to see.
 func (l *Loss) placeReplacementReplica(v *fsm.View, others []*cairn.Replica, left []Candidate) {
-	req := Request{
-		Fit:  fsm.Fit{Protocol: l.Share.Protocol, Type: v.Type(l.Share.Type), Replicated: true, Driver: v.Pool(l.Active.Pool).Driver},
-		Size: l.Share.Size,
-	}
+	req := ReplicaRequest(v, l.Share)
+	req.Driver = v.Pool(l.Active.Pool).Driver
 	for _, r := range others {
 		req.Apart = append(req.Apart, r.Node)
 	}

@@ -11,7 +11,7 @@ import (
 // MoveRequest returns the placement request for moving a replica. The destination must use the same
 // driver, and be on a node that has no replica of the share.
 func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
-	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type), Replicated: true}, Size: share.Size}
+	req := ReplicaRequest(v, share)
 	if source := v.Pool(from.Pool); source != nil {
 		req.Driver = source.Driver
 	}
@@ -53,7 +53,7 @@ func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica
 // it also avoids the pool that was tried before that one.
 func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	failed := v.Replica(share.Active).Pool
-	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type)}, Size: share.Size}
+	req := Request{Fit: v.FitOf(share), Size: share.Size}
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
 			req.Replicated, req.Driver = true, v.Pool(r.Pool).Driver

@@ -30,6 +30,8 @@ type Request struct {
 	// Near lists the shares whose node the replica must use (affinity). Far lists those whose nodes
 	// it must avoid (anti-affinity).
 	Near, Far []Neighbour
+	// Preferred lists nodes that win over all others, whatever their pools' scores.
+	Preferred []cairn.NodeID
 }
 
 // Neighbour is another share that a new replica must be placed with (affinity) or away from
@@ -79,8 +81,12 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	}
 	var best *cairn.Pool
 	var bestScore float64
+	isPreferred := func(c Candidate) bool {
+		return slices.Contains(req.Preferred, c.Pool.Node) && j.firstFilterRejection(c) == nil
+	}
+	hasPreferred := slices.ContainsFunc(candidates, isPreferred)
 	for _, c := range candidates {
-		if j.firstFilterRejection(c) != nil {
+		if j.firstFilterRejection(c) != nil || hasPreferred && !isPreferred(c) {
 			continue
 		}
 		if score := j.scorePool(c, nil); best == nil || score > bestScore || score == bestScore && c.Pool.ID < best.ID {

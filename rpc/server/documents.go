@@ -3,16 +3,13 @@ package server
 import (
 	"cmp"
 	"context"
-	"crypto/aes"
-	"crypto/cipher"
-	"crypto/hkdf"
-	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -45,20 +42,6 @@ func (c *caller) checkMayChangeDocuments(project cairn.ProjectID) error {
 	return nil
 }
 
-// documentCipher returns the cipher for the secrets of documents. Its key is derived from the
-// cluster key, which never changes and is part of a backup of the cluster.
-func (s *Server) documentCipher() (cipher.AEAD, error) {
-	key, err := hkdf.Key(sha256.New, s.cfg.AttachmentKey, nil, "document-secret", 32)
-	if err != nil {
-		return nil, fmt.Errorf("document key: %w", err)
-	}
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, fmt.Errorf("document key: %w", err)
-	}
-	return cipher.NewGCMWithRandomNonce(block)
-}
-
 // documentPB converts a document, with its secret if the caller may change the document.
 func (s *Server) documentPB(who *caller, d *cairn.Document) (*pb.Document, error) {
 	out := &pb.Document{
@@ -68,13 +51,9 @@ func (s *Server) documentPB(who *caller, d *cairn.Document) (*pb.Document, error
 	if len(d.SealedSecret) == 0 || who.checkMayChangeDocuments(d.Project) != nil {
 		return out, nil
 	}
-	aead, err := s.documentCipher()
+	secret, err := seal.Key(s.cfg.AttachmentKey).Open(seal.DocumentSecret, d.Ref().Name, d.SealedSecret)
 	if err != nil {
-		return nil, err
-	}
-	secret, err := aead.Open(nil, nil, d.SealedSecret, []byte(d.Ref().Name))
-	if err != nil {
-		return nil, fmt.Errorf("%s: its secret cannot be decrypted with the cluster key: %w", d.Ref(), cairn.ErrCorrupt)
+		return nil, fmt.Errorf("%s: %w", d.Ref(), err)
 	}
 	out.Secret = string(secret)
 	return out, nil
@@ -89,15 +68,11 @@ func (s *Server) parseDocument(d *pb.Document) (row cairn.Document, err error) {
 	}
 	err = cmp.Or(cairn.CheckName("document kind", row.Kind), checkBytes("document key", row.Key, fsm.MaxDocumentKey),
 		checkBytes("document data", row.Data, fsm.MaxDocumentData), checkBytes("document secret", d.GetSecret(), fsm.MaxDocumentSecret))
-	if err != nil || d.GetSecret() == "" {
-		return row, err
-	}
-	aead, err := s.documentCipher()
 	if err != nil {
 		return row, err
 	}
-	row.SealedSecret = aead.Seal(nil, nil, []byte(d.GetSecret()), []byte(row.Ref().Name))
-	return row, nil
+	row.SealedSecret, err = seal.Key(s.cfg.AttachmentKey).Seal(seal.DocumentSecret, row.Ref().Name, []byte(d.GetSecret()))
+	return row, err
 }
 
 // setDocumentProject sets the project and owner of the row that a request writes. When the request

@@ -73,10 +73,8 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 
 // placeReplica chooses a pool for an additional replica.
 func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplicaRequest) (cairn.PoolID, error) {
-	want := placement.Request{
-		Fit:  fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type), Replicated: true},
-		Size: share.Size, Zone: req.GetZone(),
-	}
+	want := placement.ReplicaRequest(v, share)
+	want.Zone = req.GetZone()
 	if !v.OffersReplicas(want.Type) {
 		return "", fmt.Errorf("share %s: type %s does not offer replicas: %w", share.Name, share.Type, cairn.ErrNotSupported)
 	}
