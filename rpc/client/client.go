@@ -153,6 +153,19 @@ func (c *Client) Groups() pb.GroupServiceClient { return pb.NewGroupServiceClien
 // GroupTypes returns a GroupTypeService client.
 func (c *Client) GroupTypes() pb.GroupTypeServiceClient { return pb.NewGroupTypeServiceClient(c.conn) }
 
+// Networks returns a NetworkService client.
+func (c *Client) Networks() pb.NetworkServiceClient { return pb.NewNetworkServiceClient(c.conn) }
+
+// SecurityServices returns a SecurityServiceService client.
+func (c *Client) SecurityServices() pb.SecurityServiceServiceClient {
+	return pb.NewSecurityServiceServiceClient(c.conn)
+}
+
+// ShareServers returns a ShareServerService client.
+func (c *Client) ShareServers() pb.ShareServerServiceClient {
+	return pb.NewShareServerServiceClient(c.conn)
+}
+
 // Backups returns a BackupService client.
 func (c *Client) Backups() pb.BackupServiceClient { return pb.NewBackupServiceClient(c.conn) }
 

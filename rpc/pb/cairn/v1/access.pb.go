@@ -90,9 +90,9 @@ type AccessRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// "ip", "user" or "cert".
+	// "ip", "user", "cert" or "domain".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// An address or CIDR, a user name, or the common name of a certificate.
+	// An address or CIDR, a user name, the common name of a certificate, or a domain's user or group.
 	Who string `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
 	// "rw" or "ro".
 	Level string `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
@@ -266,9 +266,9 @@ type AllowAccessRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The share or snapshot to grant access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// "ip", "user" or "cert".
+	// "ip", "user", "cert" or "domain".
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	// An address or CIDR, a user name, or the common name of a certificate.
+	// An address or CIDR, a user name, the common name of a certificate, or a domain's user or group.
 	Who string `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`
 	// "rw" or "ro".
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`

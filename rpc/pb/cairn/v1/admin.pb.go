@@ -880,9 +880,9 @@ func (x *Quota) GetScopedLimits() []*Limit {
 type Limit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For file shares: shares, size, logical-size, max-share-size, snapshots, snapshot-size,
-	// replicas, replica-size, groups or group-snapshots. For volumes: volumes, volume-size,
-	// volume-total-size, max-volume-size, volume-snapshots, volume-snapshot-size or volume-groups.
-	// For documents: documents:KIND or document-size:KIND. Sizes are in bytes.
+	// replicas, replica-size, groups, group-snapshots or share-networks. For volumes: volumes,
+	// volume-size, volume-total-size, max-volume-size, volume-snapshots, volume-snapshot-size or
+	// volume-groups. For documents: documents:KIND or document-size:KIND. Sizes are in bytes.
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// If set, only what this user created counts.
 	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`

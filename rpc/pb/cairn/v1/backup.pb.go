@@ -562,8 +562,8 @@ type RestoreBackupRequest struct {
 	Backup *Backup `protobuf:"bytes,10,opt,name=backup,proto3" json:"backup,omitempty"`
 	// Return when the task has started.
 	NoWait bool `protobuf:"varint,11,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
-	// Further attributes of the new share, such as its metadata, zone and group. The name, project,
-	// size, type and protocol in it are ignored.
+	// Further attributes of the new share, such as its metadata, zone, group and network. The name,
+	// project, size, type and protocol in it are ignored.
 	Attributes *CreateShareRequest `protobuf:"bytes,12,opt,name=attributes,proto3" json:"attributes,omitempty"`
 	// Instead of name: ID or name of a volume whose data is replaced. It must be detached and have one
 	// replica. If the task fails, the volume remains with partial data.

@@ -861,7 +861,11 @@ type ExplainPlacementRequest struct {
 	// As in CreateShareRequest.
 	Near []string `protobuf:"bytes,5,rep,name=near,proto3" json:"near,omitempty"`
 	// As in CreateShareRequest.
-	ApartFrom     []string `protobuf:"bytes,6,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	ApartFrom []string `protobuf:"bytes,6,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	// ID or name of a share network, as in CreateShareRequest.
+	Network string `protobuf:"bytes,7,opt,name=network,proto3" json:"network,omitempty"`
+	// Project in which the name of the network is resolved; empty means the caller's.
+	Project       string `protobuf:"bytes,8,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -936,6 +940,20 @@ func (x *ExplainPlacementRequest) GetApartFrom() []string {
 		return x.ApartFrom
 	}
 	return nil
+}
+
+func (x *ExplainPlacementRequest) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *ExplainPlacementRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // ExplainPlacementResponse holds every pool's verdict.
@@ -2055,9 +2073,11 @@ type Node struct {
 	// One of: healthy, degraded, at_risk, unavailable.
 	Health string `protobuf:"bytes,15,opt,name=health,proto3" json:"health,omitempty"`
 	// The reasons why the resource is not healthy, most severe first.
-	Conditions    []*Condition `protobuf:"bytes,16,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Conditions []*Condition `protobuf:"bytes,16,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// The networks in which the node can run share servers.
+	PhysicalNetworks []*PhysicalNetwork `protobuf:"bytes,17,rep,name=physical_networks,json=physicalNetworks,proto3" json:"physical_networks,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -2202,6 +2222,68 @@ func (x *Node) GetConditions() []*Condition {
 	return nil
 }
 
+func (x *Node) GetPhysicalNetworks() []*PhysicalNetwork {
+	if x != nil {
+		return x.PhysicalNetworks
+	}
+	return nil
+}
+
+// PhysicalNetwork is a network that a node is connected to.
+type PhysicalNetwork struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name that segment ranges refer to.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The kinds of segment that the node can attach to: flat, vlan or vxlan.
+	Kinds         []string `protobuf:"bytes,2,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PhysicalNetwork) Reset() {
+	*x = PhysicalNetwork{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PhysicalNetwork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PhysicalNetwork) ProtoMessage() {}
+
+func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
+func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *PhysicalNetwork) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PhysicalNetwork) GetKinds() []string {
+	if x != nil {
+		return x.Kinds
+	}
+	return nil
+}
+
 // CreateNodeTokenRequest names the future node.
 type CreateNodeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2221,7 +2303,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2233,7 +2315,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2246,7 +2328,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -2292,7 +2374,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2386,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2399,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -2352,7 +2434,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2446,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2459,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -2398,7 +2480,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2492,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2505,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -2448,7 +2530,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2542,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2555,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeToken) GetId() string {
@@ -2510,7 +2592,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2604,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2617,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -2561,7 +2643,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2655,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2668,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 // ListNodesRequest has no filters.
@@ -2600,7 +2682,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2694,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2707,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -2646,7 +2728,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2740,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2753,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -2694,7 +2776,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2788,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2801,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -2749,7 +2831,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2843,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2856,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -2806,7 +2888,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +2900,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +2913,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -2872,7 +2954,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +2966,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +2979,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -2937,7 +3019,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3031,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3044,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -2998,7 +3080,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3092,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3105,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -3044,7 +3126,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3138,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3151,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -3092,7 +3174,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3186,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3199,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -3177,7 +3259,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3189,7 +3271,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3202,7 +3284,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Pool) GetName() string {
@@ -3335,7 +3417,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3429,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3442,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -3381,7 +3463,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3393,7 +3475,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3406,7 +3488,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -3429,7 +3511,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3523,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3536,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -3482,7 +3564,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3576,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3589,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -3532,7 +3614,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3626,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3639,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -3592,7 +3674,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3686,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3699,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -3641,7 +3723,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3735,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3748,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -3701,7 +3783,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3713,7 +3795,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3726,7 +3808,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -3772,7 +3854,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +3866,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +3879,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -3836,7 +3918,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3848,7 +3930,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3861,7 +3943,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -3900,7 +3982,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3912,7 +3994,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3925,7 +4007,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -3966,7 +4048,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4060,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4073,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -4048,7 +4130,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4142,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4155,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PoolObject) GetName() string {
@@ -4161,7 +4243,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4255,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4268,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -4249,7 +4331,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +4343,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +4356,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -4295,7 +4377,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4307,7 +4389,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4320,7 +4402,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -4343,7 +4425,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4437,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4450,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Zone) GetName() string {
@@ -4445,7 +4527,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\bbegan_at\x18\x03 \x01(\tR\abeganAt\x12!\n" +
 	"\fstep_seconds\x18\x04 \x01(\x03R\vstepSeconds\x12\x16\n" +
 	"\x06values\x18\x05 \x03(\x01R\x06values\x12\x12\n" +
-	"\x04size\x18\x06 \x01(\x03R\x04size\"\xa4\x01\n" +
+	"\x04size\x18\x06 \x01(\x03R\x04size\"\xd8\x01\n" +
 	"\x17ExplainPlacementRequest\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x1a\n" +
@@ -4453,7 +4535,9 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x12\n" +
 	"\x04near\x18\x05 \x03(\tR\x04near\x12\x1d\n" +
 	"\n" +
-	"apart_from\x18\x06 \x03(\tR\tapartFrom\"j\n" +
+	"apart_from\x18\x06 \x03(\tR\tapartFrom\x12\x18\n" +
+	"\anetwork\x18\a \x01(\tR\anetwork\x12\x18\n" +
+	"\aproject\x18\b \x01(\tR\aproject\"j\n" +
 	"\x18ExplainPlacementResponse\x12\x16\n" +
 	"\x06chosen\x18\x01 \x01(\tR\x06chosen\x126\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x1a.cairn.v1.PlacementVerdictR\bverdicts\"\xcb\x01\n" +
@@ -4519,7 +4603,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x16FinishAuthorityRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x19\n" +
-	"\x17FinishAuthorityResponse\"\x96\x04\n" +
+	"\x17FinishAuthorityResponse\"\xde\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -4539,10 +4623,14 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x06health\x18\x0f \x01(\tR\x06health\x123\n" +
 	"\n" +
 	"conditions\x18\x10 \x03(\v2\x13.cairn.v1.ConditionR\n" +
-	"conditions\x1a9\n" +
+	"conditions\x12F\n" +
+	"\x11physical_networks\x18\x11 \x03(\v2\x19.cairn.v1.PhysicalNetworkR\x10physicalNetworks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
+	"\x0fPhysicalNetwork\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05kinds\x18\x02 \x03(\tR\x05kinds\"\x95\x01\n" +
 	"\x16CreateNodeTokenRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
@@ -4733,7 +4821,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -4768,155 +4856,157 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*FinishAuthorityRequest)(nil),     // 30: cairn.v1.FinishAuthorityRequest
 	(*FinishAuthorityResponse)(nil),    // 31: cairn.v1.FinishAuthorityResponse
 	(*Node)(nil),                       // 32: cairn.v1.Node
-	(*CreateNodeTokenRequest)(nil),     // 33: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 34: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 35: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 36: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 37: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 38: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 39: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 40: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 41: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 42: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 43: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 44: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 45: cairn.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),          // 46: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 47: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 48: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 49: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 50: cairn.v1.Pool
-	(*ListPoolsRequest)(nil),           // 51: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 52: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 53: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 54: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 55: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 56: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 57: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 58: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 59: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 60: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 61: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 62: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 63: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 64: cairn.v1.Orphan
-	(*ListZonesRequest)(nil),           // 65: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 66: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 67: cairn.v1.Zone
-	nil,                                // 68: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 69: cairn.v1.Condition
-	(*Mutation)(nil),                   // 70: cairn.v1.Mutation
-	(*Task)(nil),                       // 71: cairn.v1.Task
-	(*Read)(nil),                       // 72: cairn.v1.Read
-	(*Fault)(nil),                      // 73: cairn.v1.Fault
+	(*PhysicalNetwork)(nil),            // 33: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 34: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 35: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 36: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 37: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 38: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 39: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 40: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 41: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 42: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 43: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 44: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 45: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 46: cairn.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),          // 47: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 48: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 49: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 50: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 51: cairn.v1.Pool
+	(*ListPoolsRequest)(nil),           // 52: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 53: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 54: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 55: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 56: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 57: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 58: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 59: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 60: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 61: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 62: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 63: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 64: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 65: cairn.v1.Orphan
+	(*ListZonesRequest)(nil),           // 66: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 67: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 68: cairn.v1.Zone
+	nil,                                // 69: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 70: cairn.v1.Condition
+	(*Mutation)(nil),                   // 71: cairn.v1.Mutation
+	(*Task)(nil),                       // 72: cairn.v1.Task
+	(*Read)(nil),                       // 73: cairn.v1.Read
+	(*Fault)(nil),                      // 74: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	69, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	70, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	70, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	71, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	15, // 5: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
 	16, // 6: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	19, // 7: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	24, // 8: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	70, // 9: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	71, // 9: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	24, // 10: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	71, // 11: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	72, // 12: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	72, // 11: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	73, // 12: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	27, // 13: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	70, // 14: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	70, // 15: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	68, // 16: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	69, // 17: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	70, // 18: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	72, // 19: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	37, // 20: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	70, // 21: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	72, // 22: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	32, // 23: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	72, // 24: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	32, // 25: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	50, // 26: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	70, // 27: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	32, // 28: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	70, // 29: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	73, // 30: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	69, // 31: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	72, // 32: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	50, // 33: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	72, // 34: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	50, // 35: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	70, // 36: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	50, // 37: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	70, // 38: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	50, // 39: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	63, // 40: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	70, // 41: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 42: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	71, // 43: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	64, // 44: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	72, // 45: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	67, // 46: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	2,  // 47: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 48: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 49: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 50: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 51: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 52: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	17, // 53: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	20, // 54: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	22, // 55: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	25, // 56: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	28, // 57: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	30, // 58: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	65, // 59: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	33, // 60: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	35, // 61: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	38, // 62: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	40, // 63: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	42, // 64: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	44, // 65: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	46, // 66: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	48, // 67: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	51, // 68: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	53, // 69: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	55, // 70: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	57, // 71: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	59, // 72: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	61, // 73: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 74: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 75: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 76: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 77: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 78: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 79: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	18, // 80: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	21, // 81: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	23, // 82: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	26, // 83: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	29, // 84: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	31, // 85: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	66, // 86: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	34, // 87: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	36, // 88: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	39, // 89: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	41, // 90: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	43, // 91: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	45, // 92: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	47, // 93: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	49, // 94: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	52, // 95: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	54, // 96: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	56, // 97: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	58, // 98: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	60, // 99: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	62, // 100: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	74, // [74:101] is the sub-list for method output_type
-	47, // [47:74] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	71, // 14: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	71, // 15: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	69, // 16: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	70, // 17: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	33, // 18: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	71, // 19: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	73, // 20: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	38, // 21: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	71, // 22: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	73, // 23: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	32, // 24: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	73, // 25: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	32, // 26: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	51, // 27: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	71, // 28: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	32, // 29: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	71, // 30: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	74, // 31: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	70, // 32: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	73, // 33: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	51, // 34: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	73, // 35: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	51, // 36: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	71, // 37: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 38: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	71, // 39: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 40: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	64, // 41: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	71, // 42: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	64, // 43: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	72, // 44: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	65, // 45: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	73, // 46: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	68, // 47: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	2,  // 48: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 49: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 50: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 51: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 52: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 53: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	17, // 54: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	20, // 55: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	22, // 56: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	25, // 57: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	28, // 58: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	30, // 59: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	66, // 60: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	34, // 61: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	36, // 62: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	39, // 63: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	41, // 64: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	43, // 65: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	45, // 66: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	47, // 67: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	49, // 68: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	52, // 69: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	54, // 70: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	56, // 71: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	58, // 72: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	60, // 73: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	62, // 74: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 75: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 76: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 77: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 78: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 79: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 80: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	18, // 81: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	21, // 82: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	23, // 83: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	26, // 84: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	29, // 85: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	31, // 86: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	67, // 87: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	35, // 88: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	37, // 89: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	40, // 90: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	42, // 91: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	44, // 92: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	46, // 93: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	48, // 94: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	50, // 95: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	53, // 96: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	55, // 97: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	57, // 98: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	59, // 99: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	61, // 100: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	63, // 101: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	75, // [75:102] is the sub-list for method output_type
+	48, // [48:75] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -4931,7 +5021,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   69,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -105,7 +105,15 @@ type Share struct {
 	AccessState string `protobuf:"bytes,37,opt,name=access_state,json=accessState,proto3" json:"access_state,omitempty"`
 	// The attachments of a volume, as rules of the kind "host". ListAttachments also returns their
 	// connection parameters.
-	Attachments   []*AccessRule `protobuf:"bytes,38,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	Attachments []*AccessRule `protobuf:"bytes,38,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	// Name of the share network in which it is served; empty if it is served at the nodes' addresses.
+	Network string `protobuf:"bytes,39,opt,name=network,proto3" json:"network,omitempty"`
+	// ID of that network.
+	NetworkId string `protobuf:"bytes,40,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
+	// Name of its share server; empty if it has none.
+	Server string `protobuf:"bytes,41,opt,name=server,proto3" json:"server,omitempty"`
+	// ID of that server.
+	ServerId      string `protobuf:"bytes,42,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -406,6 +414,34 @@ func (x *Share) GetAttachments() []*AccessRule {
 	return nil
 }
 
+func (x *Share) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *Share) GetNetworkId() string {
+	if x != nil {
+		return x.NetworkId
+	}
+	return ""
+}
+
+func (x *Share) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *Share) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
 // Replica is one copy of a share on one pool.
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -622,8 +658,11 @@ type CreateShareRequest struct {
 	Group string `protobuf:"bytes,20,opt,name=group,proto3" json:"group,omitempty"`
 	// Used instead of the default protocol if a pool serves it. Clones ignore it.
 	PreferredProtocol string `protobuf:"bytes,21,opt,name=preferred_protocol,json=preferredProtocol,proto3" json:"preferred_protocol,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// ID or name of the share network in which an NFS or SMB share is served. If empty, a clone uses
+	// the network of its source, and any other share the nodes' addresses.
+	Network       string `protobuf:"bytes,23,opt,name=network,proto3" json:"network,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateShareRequest) Reset() {
@@ -806,6 +845,13 @@ func (x *CreateShareRequest) GetGroup() string {
 func (x *CreateShareRequest) GetPreferredProtocol() string {
 	if x != nil {
 		return x.PreferredProtocol
+	}
+	return ""
+}
+
+func (x *CreateShareRequest) GetNetwork() string {
+	if x != nil {
+		return x.Network
 	}
 	return ""
 }
@@ -1045,7 +1091,10 @@ type ListSharesRequest struct {
 	// List the deleted shares that can be restored, instead of those that exist.
 	Deleted bool `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// Also list the public shares of other projects.
-	Public        bool `protobuf:"varint,7,opt,name=public,proto3" json:"public,omitempty"`
+	Public bool `protobuf:"varint,7,opt,name=public,proto3" json:"public,omitempty"`
+	// List only the shares of the share network with this ID or name. An ID selects the network's
+	// project.
+	Network       string `protobuf:"bytes,8,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1127,6 +1176,13 @@ func (x *ListSharesRequest) GetPublic() bool {
 		return x.Public
 	}
 	return false
+}
+
+func (x *ListSharesRequest) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
 }
 
 // ListSharesResponse is one page.
@@ -2140,7 +2196,11 @@ type ManageShareRequest struct {
 	Public bool `protobuf:"varint,15,opt,name=public,proto3" json:"public,omitempty"`
 	// An unused UUID for the share, to retain the ID that another system gave it. Empty generates
 	// one.
-	Id            string `protobuf:"bytes,16,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,16,opt,name=id,proto3" json:"id,omitempty"`
+	// ID or name of the share network in which the share is served. Empty means the network of server.
+	Network string `protobuf:"bytes,17,opt,name=network,proto3" json:"network,omitempty"`
+	// ID or name of a share server on the node. If empty, a share with a network gets any.
+	Server        string `protobuf:"bytes,18,opt,name=server,proto3" json:"server,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2283,6 +2343,20 @@ func (x *ManageShareRequest) GetPublic() bool {
 func (x *ManageShareRequest) GetId() string {
 	if x != nil {
 		return x.Id
+	}
+	return ""
+}
+
+func (x *ManageShareRequest) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *ManageShareRequest) GetServer() string {
+	if x != nil {
+		return x.Server
 	}
 	return ""
 }
@@ -3427,7 +3501,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa7\v\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\x95\f\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3471,7 +3545,12 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04zone\x18# \x01(\tR\x04zone\x12\x19\n" +
 	"\bgroup_id\x18$ \x01(\tR\agroupId\x12!\n" +
 	"\faccess_state\x18% \x01(\tR\vaccessState\x126\n" +
-	"\vattachments\x18& \x03(\v2\x14.cairn.v1.AccessRuleR\vattachments\x1a;\n" +
+	"\vattachments\x18& \x03(\v2\x14.cairn.v1.AccessRuleR\vattachments\x12\x18\n" +
+	"\anetwork\x18' \x01(\tR\anetwork\x12\x1d\n" +
+	"\n" +
+	"network_id\x18( \x01(\tR\tnetworkId\x12\x16\n" +
+	"\x06server\x18) \x01(\tR\x06server\x12\x1b\n" +
+	"\tserver_id\x18* \x01(\tR\bserverId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3498,7 +3577,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_lag_ms\"\x88\a\n" +
+	"\a_lag_ms\"\xa2\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3523,7 +3602,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\vannotations\x18\x12 \x03(\v2-.cairn.v1.CreateShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
 	"\x06public\x18\x13 \x01(\bR\x06public\x12\x14\n" +
 	"\x05group\x18\x14 \x01(\tR\x05group\x12-\n" +
-	"\x12preferred_protocol\x18\x15 \x01(\tR\x11preferredProtocol\x1a;\n" +
+	"\x12preferred_protocol\x18\x15 \x01(\tR\x11preferredProtocol\x12\x18\n" +
+	"\anetwork\x18\x17 \x01(\tR\anetwork\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3545,7 +3625,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\adeleted\x18\x05 \x01(\bR\adeleted\"O\n" +
 	"\x10GetShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xd7\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\"\xf1\x01\n" +
 	"\x11ListSharesRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -3554,7 +3634,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
 	"\x06format\x18\x05 \x01(\tR\x06format\x12\x18\n" +
 	"\adeleted\x18\x06 \x01(\bR\adeleted\x12\x16\n" +
-	"\x06public\x18\a \x01(\bR\x06public\"e\n" +
+	"\x06public\x18\a \x01(\bR\x06public\x12\x18\n" +
+	"\anetwork\x18\b \x01(\tR\anetwork\"e\n" +
 	"\x12ListSharesResponse\x12'\n" +
 	"\x06shares\x18\x01 \x03(\v2\x0f.cairn.v1.ShareR\x06shares\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc5\x01\n" +
@@ -3637,7 +3718,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12'\n" +
 	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\"B\n" +
 	"\x19SetServiceAddressResponse\x12%\n" +
-	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xa7\x05\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xd9\x05\n" +
 	"\x12ManageShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3655,7 +3736,9 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\fdisplay_name\x18\r \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12O\n" +
 	"\vannotations\x18\x0e \x03(\v2-.cairn.v1.ManageShareRequest.AnnotationsEntryR\vannotations\x12\x16\n" +
 	"\x06public\x18\x0f \x01(\bR\x06public\x12\x0e\n" +
-	"\x02id\x18\x10 \x01(\tR\x02id\x1a;\n" +
+	"\x02id\x18\x10 \x01(\tR\x02id\x12\x18\n" +
+	"\anetwork\x18\x11 \x01(\tR\anetwork\x12\x16\n" +
+	"\x06server\x18\x12 \x01(\tR\x06server\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
