@@ -38,6 +38,7 @@ var layers = map[string][]string{
 	"console":                 {"", "audit", "rpc/pb"},
 	"gateway":                 {"", "fsm"},
 	"history":                 {},
+	"internal/sandbox":        {"", "drivers", "internal/directory"},
 	"internal/directory":      {"", "drivers"},
 	"program":                 {},
 	"schedule":                {""},
@@ -101,7 +102,7 @@ var layers = map[string][]string{
 	"chaos/traffic":           {"", "chaos/dav", "chaos/local", "chaos/model", "chaos/nfs", "drivers/nbd/client", "drivers/webdav", "rpc"},
 	"chaos/validate":          {"chaos/model"},
 	"chaos/virtual":           {},
-	"cmd":                     {"", "fsm", "audit", "backup", "barrier", "cluster", "console", "actors", "drivers", "replication", "failover", "gateway", "history", "program", "rpc", "schedule", "tracing", "usage", "webhook", "chaos", "cmd"},
+	"cmd":                     {"", "fsm", "audit", "backup", "barrier", "cluster", "console", "actors", "drivers", "replication", "failover", "gateway", "history", "internal", "program", "rpc", "schedule", "tracing", "usage", "webhook", "chaos", "cmd"},
 	"bench":                   {"", "fsm", "cluster", "actors", "drivers", "replication", "failover", "rpc", "chaos", "cmd"},
 	"systemtest":              {"", "fsm", "cluster", "actors", "drivers", "replication", "failover", "rpc", "chaos", "cmd"},
 }

@@ -143,7 +143,33 @@ func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Contex
 	return g.openUnlessDelayed(ctx, lease, "flush set inet %[1]s open\n", verify)
 }
 
-// openUnlessDelayed opens the gate with a timeout that is guaranteed to expire before the lease.
+// openUnlessDelayed runs verify, and then the nft command before, as part of the ticket protocol.
+func (g *Gate) openUnlessDelayed(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	addTicket := func(life time.Duration) error {
+		// Use a new ticket (an expiring set element) each time, so that an abandoned nft command
+		// cannot consume a later ticket.
+		g.ticket = g.ticket%65535 + 1
+		_, err := g.runNft(ctx, fmt.Sprintf("add element inet %s ticket { %d timeout %dms }\n", g.Table, g.ticket, life.Milliseconds()))
+		return err
+	}
+	var verifyErr error
+	timeout, err := WithTicket(lease, addTicket, func(timeout time.Duration) error {
+		if verifyErr = verify(ctx); verifyErr != nil {
+			return verifyErr
+		}
+		_, err := g.runNft(ctx, fmt.Sprintf("delete element inet %[1]s ticket { %[3]d }\n"+before+"add element inet %[1]s open { %[2]d timeout %[4]dms }\n",
+			g.Table, g.Port, g.ticket, timeout.Milliseconds()))
+		return err
+	})
+	if err != nil && verifyErr == nil {
+		err = fmt.Errorf("gate: %w", err)
+	}
+	return timeout, err
+}
+
+// WithTicket opens a gate with a timeout that is guaranteed to expire before the lease.
 // The kernel starts the timeout when it receives the command, which can be arbitrarily late,
 // because this process may be paused just before. So the command also deletes a ticket, which is an
 // expiring set element that was added before the lease was read. If the ticket has expired, the
@@ -154,30 +180,22 @@ func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Contex
 //	t3 < t1 + quarter   the kernel applies the command
 //
 // The gate closes at t3 + (L - quarter) < t1 + L <= t2 + L, which is when the lease expires.
-func (g *Gate) openUnlessDelayed(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+//
+// addTicket adds the ticket, and open runs the command. WithTicket returns the gate's timeout.
+func WithTicket(lease Lease, addTicket, open func(timeout time.Duration) error) (time.Duration, error) {
 	quarter := (lease() / 4).Truncate(time.Millisecond)
 	if quarter <= safetyMargin {
-		return 0, fmt.Errorf("gate: this node holds no lease: %w", cairn.ErrUnavailable)
+		return 0, fmt.Errorf("this node holds no lease: %w", cairn.ErrUnavailable)
 	}
-	// Use a new ticket (an expiring set element) each time, so that an abandoned nft command cannot
-	// consume a later ticket.
-	g.ticket = g.ticket%65535 + 1
-	if _, err := g.runNft(ctx, fmt.Sprintf("add element inet %s ticket { %d timeout %dms }\n", g.Table, g.ticket, quarter.Milliseconds())); err != nil {
-		return 0, fmt.Errorf("gate: %w", err)
+	if err := addTicket(quarter); err != nil {
+		return 0, err
 	}
 	timeout := (lease() - quarter - safetyMargin).Truncate(time.Millisecond)
 	if timeout <= 0 {
-		return 0, fmt.Errorf("gate: the lease is about to expire: %w", cairn.ErrUnavailable)
+		return 0, fmt.Errorf("the lease is about to expire: %w", cairn.ErrUnavailable)
 	}
-	if err := verify(ctx); err != nil {
+	if err := open(timeout); err != nil {
 		return 0, err
-	}
-	_, err := g.runNft(ctx, fmt.Sprintf("delete element inet %[1]s ticket { %[3]d }\n"+before+"add element inet %[1]s open { %[2]d timeout %[4]dms }\n",
-		g.Table, g.Port, g.ticket, timeout.Milliseconds()))
-	if err != nil {
-		return 0, fmt.Errorf("gate: %w", err)
 	}
 	return timeout, nil
 }

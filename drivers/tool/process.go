@@ -25,6 +25,10 @@ type Spec struct {
 	// OwnGroup puts the child in its own process group. Ctrl-C in the terminal then does not reach
 	// it, and Kill also kills its descendants.
 	OwnGroup bool
+	// Files become the child's descriptors 3 and up.
+	Files []*os.File
+	// Namespaces has a CLONE_NEW flag of clone(2) for each namespace to create for the child.
+	Namespaces uintptr
 }
 
 // outputDelay is how long to wait for output after a child has exited, if a descendant keeps the
@@ -48,8 +52,8 @@ func Start(s Spec) (*Process, error) {
 	cmd := exec.Command(s.Name, s.Args...)
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Dir, s.Stdin, s.Stdout, s.Stderr
 	cmd.Env = slices.Concat(childEnv(), s.Env)
-	cmd.WaitDelay = outputDelay
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: s.OwnGroup, Pdeathsig: syscall.SIGKILL}
+	cmd.WaitDelay, cmd.ExtraFiles = outputDelay, s.Files
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: s.OwnGroup, Pdeathsig: syscall.SIGKILL, Cloneflags: s.Namespaces}
 	p := &Process{cmd: cmd, ownGroup: s.OwnGroup, done: make(chan struct{})}
 	started := make(chan error)
 	go func() {

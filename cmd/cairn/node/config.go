@@ -58,6 +58,8 @@ type ClientsConfig struct {
 	Gateway   GatewayConfig    `toml:"gateway"`
 	Metrics   MetricsConfig    `toml:"metrics"`
 	OpenStack *OpenStackConfig `toml:"openstack"`
+	// ShareServers serve shares inside the networks of projects.
+	ShareServers *ShareServersConfig `toml:"share_servers"`
 }
 
 // LogConfig configures the server log, the audit log and tracing.
@@ -175,6 +177,9 @@ func (c *Config) validate() []error {
 	}
 	if c.SMB != nil {
 		results = append(results, wrapWithConfigKey("smb", c.SMB.validate()))
+	}
+	if c.ShareServers != nil {
+		results = append(results, wrapWithConfigKey("share_servers", c.ShareServers.validate()))
 	}
 	if c.NBD != nil {
 		results = append(results, wrapWithConfigKey("nbd", c.NBD.validate()))

@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/gateway"
+	"github.com/cairn-storage/cairn/internal/sandbox"
 )
 
 // section documents one section of the configuration file. docs/configuration.md, the example
@@ -142,6 +143,19 @@ func optionalSectionDocs() []section {
 			{name: "port", format: "a port without quotes", defaultValue: strconv.Itoa(int(samba.DefaultConfig().Port)), description: "Port of the SMB server. Most clients support only 445."},
 			{name: "encrypt", defaultValue: "false", description: "Encrypt the traffic of clients that log in with a password and support SMB 3. Costs CPU time."},
 			{name: "ignore_size", defaultValue: "false", description: "Also serve pools that cannot enforce the size of a share. A share can then fill its pool."},
+		}},
+		{header: "[share_servers]", description: "Run share servers, which serve the shares of a share network at addresses inside it. They use the settings of `[nfs]` and `[smb]`, and always Ganesha and the standard ports.", keys: []key{
+			{name: "max_shares_per_share_server", example: "50", defaultValue: "0", description: "Number of shares after which a share network gets another server. 0 is no limit."},
+			{name: "max_share_server_size", format: "a size in quotes", example: `"10TiB"`, description: "Total size of shares after which a share network gets another server. Default: no limit."},
+			{name: "unused_delay", format: "a duration in quotes", defaultValue: strconv.Quote(defaultUnusedDelay), description: "How long a server without shares is kept."},
+			{name: "allow_shared_file_systems", defaultValue: "false", description: "Also serve NFS from `dir` and `btrfs` pools. A client that forges file handles can then reach the files of other projects in the pool."},
+		}},
+		{header: "[[share_servers.networks]]", description: "A physical network that this node is connected to. It has VXLAN segments if `vxlan_peers` or `vxlan_group` is set, and otherwise a flat segment and VLANs.", keys: []key{
+			{name: "name", example: `"tenants"`, required: true, description: "Name of the network in segment ranges. It must mean the same network on every node."},
+			{name: "device", example: `"eth1"`, required: true, description: "A bridge or interface. If it is on the network of `listen`, it has no flat segment. With VXLAN, the interface that reaches the peers."},
+			{name: "vxlan_peers", format: "a list of IP addresses", example: `["10.1.0.1", "10.1.0.2"]`, description: "VXLAN endpoints that receive broadcasts: all nodes, and the hosts of the clients. The list may include this node."},
+			{name: "vxlan_group", example: `"239.1.1.1"`, description: "Multicast group that receives broadcasts, instead of `vxlan_peers`."},
+			{name: "vxlan_port", format: "a port without quotes", defaultValue: strconv.Itoa(sandbox.DefaultVXLANPort), description: "UDP port of VXLAN. Each network needs its own. VXLAN has no authentication, so tenants must not reach this port."},
 		}},
 		{header: "[nbd]", description: "Serve volumes over NBD. NBD is disabled without this section.", keys: []key{
 			{name: "listen", format: "host:port in quotes", example: `"0.0.0.0:10809"`, required: true, description: "Address that hosts connect to for their attached volumes."},
