@@ -6,6 +6,7 @@ import "google.golang.org/protobuf/reflect/protoreflect"
 // because they could contain a secret, such as a transfer's key.
 var resourceFields = []string{
 	"project", "share", "volume", "group", "snapshot", "replica", "node", "pool", "type", "name", "id", "rule", "kind", "who", "level", "user", "role", "host", "size",
+	"network", "server", "service",
 }
 
 // ResourceOf returns the names and values of the request fields that identify its resource.
@@ -24,7 +25,7 @@ func collectResourceFields(message protoreflect.Message, found map[string]string
 		}
 		found[name] = message.Get(f).String()
 	}
-	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document", "project"} {
+	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document", "project", "range"} {
 		if f := known.ByName(part); f != nil && !f.IsList() && f.Message() != nil && message.Has(f) {
 			collectResourceFields(message.Get(f).Message(), found)
 		}

@@ -62,6 +62,11 @@ type change struct {
 	buildLocal func(v *fsm.View) (fsm.Command, error)
 }
 
+// fixedChange returns a change whose command does not depend on the state.
+func fixedChange(m *pb.Mutation, cmd fsm.Command) change {
+	return change{mutation: m, build: func(*fsm.View) (fsm.Command, error) { return cmd, nil }, replay: func(string) fsm.Command { return cmd }}
+}
+
 // outcome is the result of a committed change or a dry run.
 type outcome struct {
 	id       string      // ID of the object that the command returned
@@ -105,6 +110,17 @@ func (s *Server) commitMutation(ctx context.Context, c change) (outcome, error) 
 		err = callerOf(ctx).checkRetryResultVisible(v, result)
 	}
 	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
+}
+
+// viewWithChange returns a state that includes the change, even if it was a dry run. The response
+// can then show what the state machine would choose, such as a segment.
+func (s *Server) viewWithChange(ctx context.Context, out outcome) (*fsm.View, error) {
+	if !out.isDryRun || out.replayed {
+		return out.view, nil
+	}
+	draft := s.cfg.State.Machine().Draft()
+	result := draft.Try(fsm.Meta{At: s.nowNanos(), Creator: callerOf(ctx).creator()}, out.cmd)
+	return draft.View, result.Err
 }
 
 // checkRetryResultVisible rejects a retried request if the caller may no longer see the resource

@@ -153,6 +153,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolFull:
 		return "extend the pool, or delete snapshots or shares: cairn share list --usage --project '*'"
+	case cairn.ReasonServerFault:
+		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
 	case cairn.ReasonStandbyDown:
 		return "start the node, or add another replica: cairn replica list " + target
 	case cairn.ReasonStandbyOutOfSync:

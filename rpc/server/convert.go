@@ -73,6 +73,12 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	if g := v.Group(s.Group); g != nil {
 		out.Group = g.Name
 	}
+	if n := v.ShareNetwork(s.Network); n != nil {
+		out.Network, out.NetworkId = n.Name, string(n.ID)
+	}
+	if server := v.ShareServer(s.Server); server != nil {
+		out.Server, out.ServerId = server.Name, string(server.ID)
+	}
 	replicas := slices.SortedStableFunc(v.ReplicasOf(s.ID), func(a, b *cairn.Replica) int { return cmp.Compare(a.Role, b.Role) })
 	for _, r := range replicas {
 		replica := replicaPB(v, r)
@@ -260,6 +266,9 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 	}
 	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.nodeWithCurrentLiveness(n)))
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
+	for _, physical := range n.ShareServers.Networks {
+		out.PhysicalNetworks = append(out.PhysicalNetworks, &pb.PhysicalNetwork{Name: physical.Name, Kinds: toStrings(physical.Kinds)})
+	}
 	for _, m := range raft.Members {
 		if m.Node == n.ID {
 			out.Version = m.Version

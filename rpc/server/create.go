@@ -21,6 +21,8 @@ type creation struct {
 	placement.Creation
 	caller *caller
 	group  string // ID or name of the group that the share joins, or ""
+	// network and server are the IDs or names of the share network and share server, or "".
+	network, server string
 	// preferredProtocol replaces the default protocol if a pool serves it.
 	preferredProtocol cairn.Protocol
 }
@@ -74,6 +76,7 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 		c.Share.ID = cairn.ShareID(uuid.NewString())
 	}
 	c.Protocol, c.group, c.preferredProtocol = req.GetProtocol(), req.GetGroup(), cairn.Protocol(req.GetPreferredProtocol())
+	c.network = req.GetNetwork()
 	return c, c.validateAndAssignID(project)
 }
 
@@ -94,7 +97,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 		ID: cairn.ShareID(req.GetId()), Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(),
 		Format: cairn.Format(req.GetFormat()), DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
 	}
-	c.Protocol = req.GetProtocol()
+	c.Protocol, c.network, c.server = req.GetProtocol(), req.GetNetwork(), req.GetServer()
 	if err := checkPoolObjectName(c.Adopt); err != nil {
 		return nil, err
 	}
@@ -155,8 +158,8 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 		buildLocal: func(v *fsm.View) (fsm.Command, error) {
 			cmd, err := s.planCreateShare(v, c)
 			// Retry with a linearizable read, because the share found in stale state may have been
-			// deleted.
-			if err == nil && c.Exists {
+			// deleted, and a name may denote another network by now.
+			if err == nil && (c.Exists || c.network != "" || c.server != "") {
 				err = errNeedsCurrentState
 			}
 			return cmd, err
@@ -181,8 +184,35 @@ func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) 
 		}
 		c.Group = g.ID
 	}
+	if err := c.resolveNetworkAndServer(v); err != nil {
+		return nil, err
+	}
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	return planner.Create(v, &c.Creation, c)
+}
+
+// resolveNetworkAndServer sets the network and the share server that the request names.
+func (c *creation) resolveNetworkAndServer(v *fsm.View) error {
+	network := c.network
+	if c.server != "" {
+		server, err := c.caller.findShareServer(v, c.server)
+		if err != nil {
+			return err
+		}
+		c.Share.Server, network = server.ID, cmp.Or(network, string(server.Network))
+	}
+	if network == "" {
+		return nil
+	}
+	found, err := c.caller.findShareNetwork(v, network, string(c.Share.Project))
+	if err != nil {
+		return err
+	}
+	if found.Project != c.Share.Project {
+		return fmt.Errorf("share network %s: belongs to project %s, not to %s: %w", found.Name, found.Project, c.Share.Project, cairn.ErrInvalid)
+	}
+	c.Share.Network = found.ID
+	return nil
 }
 
 // FindShare implements placement.Resolver.

@@ -97,6 +97,10 @@ func (s subject) id() string {
 		return string(s.snapshot.ID)
 	case s.replica != nil:
 		return string(s.replica.ID)
+	case s.network != nil:
+		return string(s.network.ID)
+	case s.server != nil:
+		return string(s.server.ID)
 	case s.node != nil:
 		return string(s.node.ID)
 	}

@@ -34,6 +34,10 @@ func (q *explainer) explainResource(about subject) *pb.WhyResponse {
 		return q.explainSnapshot(about.snapshot)
 	case about.replica != nil:
 		return q.explainReplica(about.replica)
+	case about.network != nil:
+		return q.explainShareNetwork(about.network)
+	case about.server != nil:
+		return q.explainShareServer(about.server)
 	case about.node != nil:
 		return q.explainNode(about.node)
 	}
@@ -62,7 +66,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	if task != nil {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
-	move := q.explainMove(&f, s)
+	move, server := q.explainMove(&f, s), q.explainShareServerOf(&f, s)
 	q.explainEachReplica(&f, s)
 	q.explainNetworkFence(&f, s)
 	q.explainAttachments(&f, s)
@@ -80,7 +84,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	if move != "" && !task.Running() && s.Fault.Healthy() {
 		summary = move
 	}
-	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + summary, Lines: f}
+	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + cmp.Or(server, summary), Lines: f}
 }
 
 // shareSummary returns the one-line description of a share's state, without the leading share name.

@@ -9,11 +9,11 @@ import (
 
 // explainNetworkFence adds two details about a share to an explanation: its fencing by packet
 // filter, and its floating IP address. It applies only if the share has automatic failover and its
-// file server runs outside Cairn's process.
+// file server runs outside Cairn's process. A share server has its own fence and addresses.
 func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	shareType, address := q.view.Type(s.Type), q.view.ServiceAddress(s.ID)
 	active := q.view.Replica(s.Active)
-	if shareType == nil || !shareType.NeedsNetworkFence(s.Protocol) || active == nil {
+	if shareType == nil || !shareType.NeedsNetworkFence(s.Protocol) || active == nil || s.Network != "" {
 		return
 	}
 	f.addLine("fence", "the packet filter of node %s admits clients only while the node holds a lease; on the node: nft list table inet cairn_%s", nodeName(q.view, active.Node), s.Protocol)

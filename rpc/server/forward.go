@@ -46,6 +46,10 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.PrincipalVersion && !caller.claim.isUnrestrictedCert() {
 		return nil, fmt.Errorf("leader %s: is too old for calls through %s; upgrade it: %w", node.Name, caller.via, cairn.ErrUpgrade)
 	}
+	// An older leader would ignore the network, and serve the share at the nodes' addresses.
+	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.ShareNetworksVersion && namesShareNetwork(req) {
+		return nil, fmt.Errorf("leader %s: is too old for share networks; upgrade it: %w", node.Name, cairn.ErrUpgrade)
+	}
 	response, err := newResponse(info.FullMethod)
 	if err != nil {
 		return nil, err

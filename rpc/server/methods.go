@@ -120,6 +120,30 @@ var methods = map[string]methodPolicy{
 	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
+	pb.NetworkService_CreateSegmentRange_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NetworkService_ListSegmentRanges_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.NetworkService_DeleteSegmentRange_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NetworkService_CreateShareNetwork_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.NetworkService_GetShareNetwork_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.NetworkService_ListShareNetworks_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.NetworkService_UpdateShareNetwork_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.NetworkService_DeleteShareNetwork_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+
+	pb.SecurityServiceService_CreateSecurityService_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.SecurityServiceService_GetSecurityService_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.SecurityServiceService_ListSecurityServices_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.SecurityServiceService_UpdateSecurityService_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.SecurityServiceService_DeleteSecurityService_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+
+	pb.ShareServerService_GetShareServer_FullMethodName:        {cairn.UserReader, scopeProject, localRead},
+	pb.ShareServerService_ListShareServers_FullMethodName:      {cairn.UserReader, scopeProject, localRead},
+	pb.ShareServerService_ManageShareServer_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.ShareServerService_UnmanageShareServer_FullMethodName:   {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.ShareServerService_DeleteShareServer_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.ShareServerService_MoveShareServer_FullMethodName:       {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.ShareServerService_CutOverShareServer_FullMethodName:    {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.ShareServerService_CancelShareServerMove_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},
+
 	// Below the role operator, checkRepositoryAccess allows only the members' repository.
 	pb.BackupService_GetMemberRepository_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 	pb.BackupService_CreateBackup_FullMethodName:        {cairn.UserMember, scopeProject, leaderChange},

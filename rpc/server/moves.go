@@ -160,7 +160,9 @@ func (q *explainer) explainMove(f *facts, s *cairn.Share) string {
 		if state := q.sync[move.To]; state != nil && state.Pause > 0 {
 			progress += fmt.Sprintf(", and clients will wait for about %s when it takes over", state.Pause.Round(time.Second))
 		}
-		progress += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
+		if server := q.view.ShareServer(s.Server); server == nil || !server.Move.Running() {
+			progress += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
+		}
 	case progress == string(fsm.MoveCopies):
 		progress = cmp.Or(q.describeLag(q.view.Replica(move.To)), progress)
 	case q.view.MoveCooldownEnd(move) > q.now.UnixNano():

@@ -49,6 +49,15 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 		return nil, err
 	}
 	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: shareType}, Size: req.GetSize(), Zone: req.GetZone()}
+	if req.GetNetwork() != "" {
+		if req.GetProtocol() == "" {
+			want.Protocol = cairn.ProtocolNFS
+		}
+		want.Network, err = callerOf(ctx).findShareNetwork(v, req.GetNetwork(), req.GetProject())
+		if err = cmp.Or(err, fsm.CheckNetworkProtocol(want.Protocol)); err != nil {
+			return nil, err
+		}
+	}
 	find := func(v *fsm.View, text string) (*cairn.Share, error) { return callerOf(ctx).findShare(v, text, "") }
 	if err := want.AddNeighbours(v, req.GetNear(), req.GetApartFrom(), find); err != nil {
 		return nil, err

@@ -35,6 +35,20 @@ func (c *caller) findShareToRead(v *fsm.View, req *pb.GetShareRequest) (*cairn.S
 	return nil, err
 }
 
+// hideForeignNetwork removes from another project's public share whatever describes its network:
+// names, addresses, and the messages of faults, which may quote them.
+func (c *caller) hideForeignNetwork(s *pb.Share) *pb.Share {
+	if s.GetNetworkId() == "" || c.canSee(cairn.ProjectID(s.GetProject())) {
+		return s
+	}
+	s.Network, s.NetworkId, s.Server, s.ServerId = "", "", "", ""
+	s.Locations, s.Fault, s.Conditions, s.Task, s.Move = nil, nil, nil, nil, nil
+	for _, r := range s.GetReplicas() {
+		r.Locations, r.Fault = nil, nil
+	}
+	return s
+}
+
 // withPublicShares adds the public shares of other projects to the shares of a project, and retains
 // the order by project and name.
 func withPublicShares(v *fsm.View, project cairn.ProjectID, own iter.Seq[*cairn.Share]) iter.Seq[*cairn.Share] {

@@ -27,7 +27,7 @@ func (s *shareService) GetShare(ctx context.Context, req *pb.GetShareRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.GetShareResponse{Share: sharePB(v, share, v.Task(share.ID)), Event: v.LastEvent()}
+	response := &pb.GetShareResponse{Share: callerOf(ctx).hideForeignNetwork(sharePB(v, share, v.Task(share.ID))), Event: v.LastEvent()}
 	if callerOf(ctx).canSeeShare(share) {
 		s.addShareUsage(ctx, v, req.GetRead(), response.GetShare())
 	}
@@ -51,14 +51,24 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	key := func(s *cairn.Share) string {
 		return string(s.Project) + "\x00" + s.Name + "\x00" + string(s.Format) + "\x00" + fmt.Sprintf("%020d", s.Bin.At)
 	}
+	who := callerOf(ctx)
+	var network cairn.ShareNetworkID
+	if req.GetNetwork() != "" {
+		found, err := who.findShareNetwork(v, req.GetNetwork(), string(project))
+		if err != nil {
+			return nil, err
+		}
+		network, project = found.ID, found.Project
+	}
 	all := sharesFromPageToken(v, project, req.GetPageToken())
 	if req.GetDeleted() {
 		all = v.InBin(project)
 	} else if req.GetPublic() && project != "" {
 		all = withPublicShares(v, project, all)
 	}
-	who := callerOf(ctx)
-	isVisible := func(s *cairn.Share) bool { return who.canSeeShare(s) || req.GetPublic() && s.IsPublished() }
+	isVisible := func(s *cairn.Share) bool {
+		return (who.canSeeShare(s) || req.GetPublic() && s.IsPublished()) && (network == "" || s.Network == network)
+	}
 	rows := func(yield func(*cairn.Share) bool) {
 		for share := range filter(all, isVisible) {
 			if (format == "" || share.IsVolume() == (format == cairn.FormatBlock)) && !yield(share) {
@@ -68,7 +78,9 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	}
 	relays := findProxyNodes(v)
 	shares, next, err := paginate(rows, req.GetPageSize(), req.GetPageToken(), key,
-		func(share *cairn.Share) *pb.Share { return relays.sharePB(v, share, v.Task(share.ID)) })
+		func(share *cairn.Share) *pb.Share {
+			return who.hideForeignNetwork(relays.sharePB(v, share, v.Task(share.ID)))
+		})
 	own := slices.DeleteFunc(slices.Clone(shares), func(s *pb.Share) bool { return !who.canSee(cairn.ProjectID(s.GetProject())) })
 	s.addShareUsage(ctx, v, req.GetRead(), own...)
 	return &pb.ListSharesResponse{Shares: shares, NextPageToken: next}, err

@@ -207,8 +207,10 @@ func parseAccessRuleClient(kind cairn.AccessKind, who string) (string, error) {
 			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", quoteTruncated(who), cairn.MaxNameLength, cairn.ErrInvalid)
 		}
 		return who, nil
+	case cairn.AccessDomain:
+		return who, checkBytes("domain account", who, cairn.MaxNameLength)
 	}
-	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
+	return "", fmt.Errorf("access kind %s: want ip, user, domain or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
 }
 
 // shortenAddressParseError returns a shorter error if the client address that failed to parse is

@@ -31,7 +31,7 @@ func (s *clusterService) Why(ctx context.Context, req *pb.WhyRequest) (*pb.WhyRe
 		return nil, err
 	}
 	q := &explainer{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), actors: s.fetchReconcileStatuses(ctx, v, about)}
-	q.sync = s.fetchSyncStates(ctx, v, about.replicasToQuery(v))
+	q.sync = s.fetchSyncStates(ctx, v, append(about.replicasToQuery(v), about.serverMoveTargets(v)...))
 	if about.share != nil && unreachableActiveReplica(v, about.share) != nil {
 		q.failoverWait = s.cfg.Replication.Waits(about.share.ID)
 	}
@@ -50,6 +50,8 @@ type subject struct {
 	replica  *cairn.Replica
 	node     *cairn.Node
 	pool     *cairn.Pool
+	network  *cairn.ShareNetwork
+	server   *cairn.ShareServer
 }
 
 // findResource finds the resource given as kind/name or kind/ID.
@@ -68,6 +70,10 @@ func (c *caller) findResource(v *fsm.View, resource, project string) (about subj
 		about.replica, err = c.findReplica(v, name)
 	case cairn.KindTask:
 		about.share, err = c.findTaskShare(v, name, project)
+	case cairn.KindShareNetwork:
+		about.network, err = c.findShareNetwork(v, name, project)
+	case cairn.KindShareServer:
+		about.server, err = c.findShareServer(v, name)
 	case cairn.KindNode, cairn.KindPool:
 		if c.boundProject() != "" {
 			return about, fmt.Errorf("%s: user %s is bound to project %s: %w", quoteTruncated(resource), c.user.Name, c.boundProject(), cairn.ErrDenied)
@@ -78,7 +84,8 @@ func (c *caller) findResource(v *fsm.View, resource, project string) (about subj
 			about.pool, err = findPool(v, name)
 		}
 	default:
-		err = fmt.Errorf("resource %s: want share/NAME, volume/NAME, snapshot/SHARE/NAME, groupsnapshot/GROUP/NAME, replica/ID, task/SHARE, node/NAME or pool/NODE/NAME: %w",
+		err = fmt.Errorf("resource %s: want share/NAME, volume/NAME, snapshot/SHARE/NAME, groupsnapshot/GROUP/NAME, replica/ID, task/SHARE, "+
+			"share-network/NAME, share-server/NAME, node/NAME or pool/NODE/NAME: %w",
 			quoteTruncated(resource), cairn.ErrInvalid)
 	}
 	return about, err
@@ -139,6 +146,21 @@ func (about subject) replicasToQuery(v *fsm.View) (all []*cairn.Replica) {
 	}
 	for r := range v.ReplicasOf(share) {
 		all = append(all, r)
+	}
+	return all
+}
+
+// serverMoveTargets returns the replicas that the resource's moving share servers wait for.
+func (about subject) serverMoveTargets(v *fsm.View) (all []*cairn.Replica) {
+	switch {
+	case about.server != nil:
+		return moveTargets(v, about.server)
+	case about.share != nil && about.share.Server != "":
+		return moveTargets(v, v.ShareServer(about.share.Server))
+	case about.network != nil:
+		for server := range v.ShareServersIn(about.network.ID) {
+			all = append(all, moveTargets(v, server)...)
+		}
 	}
 	return all
 }
