@@ -56,6 +56,7 @@ var layers = map[string][]string{
 	"drivers/archive":         {"", "drivers/tree"},
 	"drivers/image":           {""},
 	"drivers/internal/watch":  {"drivers/tree"},
+	"drivers/internal/daemon": {""},
 	"drivers/internal/cow":    {"", "drivers"},
 	"drivers/pooldir":         {"", "drivers"},
 	"drivers/btrfs":           {"", "drivers"},

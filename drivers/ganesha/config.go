@@ -34,7 +34,7 @@ const header = `# Written by Cairn for the Ganesha that it runs. Do not edit: ch
 //
 // tracing makes Ganesha log when the last request of a removed export has ended. It also logs every
 // request, so it is enabled only while a caller waits for that line.
-func (c Config) renderFile(r *record.Record, served map[string]record.Entry, tracing bool) ([]byte, error) {
+func (c Config) renderFile(r *record.Record, served map[string]record.Entry, security Security, tracing bool) ([]byte, error) {
 	var out bytes.Buffer
 	out.WriteString(header)
 	out.Write(r.Lines())
@@ -45,7 +45,7 @@ func (c Config) renderFile(r *record.Record, served map[string]record.Entry, tra
 	fmt.Fprintf(&out, `
 LOG { Default_Log_Level = EVENT; COMPONENTS { EXPORT = %s; } }
 NFS_CORE_PARAM { Protocols = 4; NFS_Port = %d; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; }
-NFS_KRB5 { Active_krb5 = false; }
+NFS_KRB5 { %s }
 NFSv4 {
 	Minor_Versions = 0, 1, 2;
 	Grace_Period = %d;
@@ -54,8 +54,9 @@ NFSv4 {
 	RecoveryRoot = "%s";
 	Only_Numeric_Owners = true;
 }
-EXPORT_DEFAULTS { Access_Type = NONE; SecType = sys; Protocols = 4; Transports = TCP; Squash = %s; }
-`, level, c.Port, wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"), c.Squash)
+EXPORT_DEFAULTS { Access_Type = NONE; %s Protocols = 4; Transports = TCP; Squash = %s; }
+`, level, c.Port, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"),
+		security.renderDefaults(), c.Squash)
 	for _, name := range slices.Sorted(maps.Keys(served)) {
 		if err := c.renderExport(&out, name, served[name]); err != nil {
 			return nil, err

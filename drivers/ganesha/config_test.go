@@ -34,7 +34,7 @@ func TestRenderConfigFile(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		text, err := newTestConfig().renderFile(r, r.Served(), d.HasArg("tracing"))
+		text, err := newTestConfig().renderFile(r, r.Served(), Security{}, d.HasArg("tracing"))
 		if err != nil {
 			return err.Error()
 		}

@@ -21,7 +21,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -29,6 +28,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/drivers/internal/daemon"
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
@@ -79,14 +79,12 @@ type Exporter struct {
 	server *server
 	file   *configFile
 
-	start   sync.Once
-	cancel  context.CancelFunc
-	running context.Context
-	wg      sync.WaitGroup
+	daemon daemon.Switch
 
-	state  *semaphore.Weighted // guards the fields below; held while Ganesha reloads
-	record *record.Record
-	stale  bool // whether Ganesha may not have read the current file yet
+	state    *semaphore.Weighted // guards the fields below; held while Ganesha reloads
+	record   *record.Record
+	security Security
+	stale    bool // whether Ganesha may not have read the current file yet
 	// rejected holds the rule changes that Ganesha rejected. They are not retried, because each
 	// attempt would interrupt the share.
 	rejected map[drivers.ExportID]rejection
@@ -119,15 +117,13 @@ func New(config Config) (*Exporter, error) {
 		rejected: make(map[drivers.ExportID]rejection)}
 	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart,
 		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.Port) }}
-	e.running, e.cancel = context.WithCancel(context.Background())
+	e.daemon.Supervise = e.server.supervise
 	return e, nil
 }
 
 // Close kills Ganesha and waits for it to exit.
 func (e *Exporter) Close() error {
-	e.start.Do(func() {})
-	e.cancel()
-	e.wg.Wait()
+	e.daemon.Close()
 	return nil
 }
 
@@ -219,10 +215,8 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 	if err := e.applyRecordedExports(ctx, ""); err != nil {
 		return err
 	}
-	e.start.Do(func() {
-		e.server.updateState(func() { e.server.started = true })
-		e.wg.Go(func() { e.server.supervise(e.running) })
-	})
+	e.server.updateState(func() { e.server.started = true })
+	e.daemon.Start()
 	if err := e.server.waitReady(ctx); err != nil {
 		return err
 	}
@@ -361,7 +355,7 @@ func (e *Exporter) renderConfig(omit string) (text []byte, wanted []uint16, err 
 	for _, entry := range served {
 		wanted = append(wanted, entry.Number)
 	}
-	text, err = e.config.renderFile(e.record, served, tracing)
+	text, err = e.config.renderFile(e.record, served, e.security, tracing)
 	return text, wanted, err
 }
 

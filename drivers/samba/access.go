@@ -18,11 +18,12 @@ type Account struct {
 	UID uint32
 }
 
-// accessList lists who may use an export: either users with passwords, or all clients from certain
-// networks.
+// accessList lists who may use an export: users with passwords, users and groups of a domain, or
+// all clients from certain networks.
 type accessList struct {
-	readers, writers []Account
-	hosts            []netip.Prefix
+	readers, writers             []Account
+	domainReaders, domainWriters []string
+	hosts                        []netip.Prefix
 	// hostsWrite grants write access to all hosts. Samba has no per-host access level.
 	hostsWrite bool
 }
@@ -36,7 +37,7 @@ func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a acce
 		case rule.State.Denied():
 		case rule.Kind == cairn.AccessIP:
 			hosts = append(hosts, rule)
-		case rule.Kind == cairn.AccessUser && rule.Level != cairn.AccessRO && rule.Level != cairn.AccessRW:
+		case (rule.Kind == cairn.AccessUser || rule.Kind == cairn.AccessDomain) && rule.Level != cairn.AccessRO && rule.Level != cairn.AccessRW:
 			return a, fmt.Errorf("access rule %s: level %q is not rw or ro: %w", rule.ID, rule.Level, cairn.ErrInvalid)
 		case rule.Kind == cairn.AccessUser:
 			account, err := c.Account(rule)
@@ -48,6 +49,15 @@ func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a acce
 			} else {
 				a.readers = append(a.readers, account)
 			}
+		case rule.Kind == cairn.AccessDomain:
+			if err := checkDomainName(rule.Who); err != nil {
+				return a, fmt.Errorf("access rule %s: %w", rule.ID, err)
+			}
+			if rule.Level == cairn.AccessRW && !readOnly {
+				a.domainWriters = append(a.domainWriters, rule.Who)
+			} else {
+				a.domainReaders = append(a.domainReaders, rule.Who)
+			}
 		default:
 			return a, fmt.Errorf("access rule %s: SMB identifies clients by password or address; use a user or an ip rule: %w", rule.ID, cairn.ErrNotSupported)
 		}
@@ -58,6 +68,8 @@ func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a acce
 		return a, err
 	case len(hosts) > 0 && len(a.readers)+len(a.writers) > 0:
 		return a, fmt.Errorf("a share over SMB has either user rules or ip rules, which need no password; remove those of one kind: %w", cairn.ErrNotSupported)
+	case len(a.domainNames()) > 0 && len(hosts)+len(a.accounts()) > 0:
+		return a, fmt.Errorf("a share over SMB with domain rules has no user or ip rules; remove those of one kind: %w", cairn.ErrNotSupported)
 	case len(writers) > 0 && len(readers) > 0:
 		return a, fmt.Errorf("all ip rules of a share over SMB must have the same level: %w", cairn.ErrNotSupported)
 	}
@@ -67,7 +79,8 @@ func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a acce
 
 // includes reports whether this list grants every client of the other list the same access.
 func (a accessList) includes(other accessList) bool {
-	return a.hostsWrite == other.hostsWrite && containsAll(a.readers, other.readers) && containsAll(a.writers, other.writers) && containsAll(a.hosts, other.hosts)
+	return a.hostsWrite == other.hostsWrite && containsAll(a.readers, other.readers) && containsAll(a.writers, other.writers) && containsAll(a.hosts, other.hosts) &&
+		containsAll(a.domainReaders, other.domainReaders) && containsAll(a.domainWriters, other.domainWriters)
 }
 
 func containsAll[T comparable](all, some []T) bool {
@@ -75,9 +88,10 @@ func containsAll[T comparable](all, some []T) bool {
 }
 
 // renderConfig returns the smb.conf lines that admit exactly these clients.
-func (a accessList) renderConfig() string {
+func (a accessList) renderConfig(domain *Domain) string {
 	if len(a.hosts) == 0 {
-		return fmt.Sprintf("\tvalid users = %s\n\twrite list = %s\n", formatUserList(a.accounts()), formatUserList(a.writers))
+		return fmt.Sprintf("\tvalid users = %s\n\twrite list = %s\n",
+			formatUserList(a.accounts())+domain.formatNames(a.domainNames()), formatUserList(a.writers)+domain.formatNames(a.domainWriters))
 	}
 	var hosts []string
 	for _, network := range a.hosts {
@@ -113,3 +127,5 @@ func formatNetwork(network netip.Prefix) string {
 }
 
 func (a accessList) accounts() []Account { return slices.Concat(a.readers, a.writers) }
+
+func (a accessList) domainNames() []string { return slices.Concat(a.domainReaders, a.domainWriters) }

@@ -109,7 +109,11 @@ type bindMount struct {
 const configFile = "smb.conf"
 
 // renderSMBConf returns the contents of smb.conf, for Samba 4.17 and later.
-func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
+func (c Config) renderSMBConf(dir string, services map[string]service, domain *Domain) []byte {
+	role := standaloneSettings
+	if domain != nil {
+		role = domain.Settings
+	}
 	mapToGuest := "Never"
 	for _, s := range services {
 		// Clients admitted by IP address have no account, so map any unknown user name to the
@@ -121,10 +125,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 	var out bytes.Buffer
 	fmt.Fprintf(&out, `# Written by Cairn for the Samba that it runs, anew with each change. Use "cairn access allow" and "deny".
 [global]
-	server role = standalone server
-	netbios name = cairn
-	workgroup = CAIRN
-	disable netbios = yes
+%[6]s	disable netbios = yes
 	smb ports = %[2]d
 	# With Samba's default, a second Samba could bind the port and receive half of the clients.
 	socket options = TCP_NODELAY SO_REUSEPORT=0
@@ -148,10 +149,10 @@ func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 	acl_xattr:ignore system acls = yes
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
-`, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "))
+`, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "), role)
 	for _, name := range slices.Sorted(maps.Keys(services)) {
 		s := services[name]
-		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig())
+		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig(domain))
 		// Do not encrypt shares with IP rules, because their guest sessions have no encryption key.
 		if c.Encrypt && len(s.access.hosts) == 0 {
 			out.WriteString("\tserver smb encrypt = desired\n")
@@ -165,7 +166,12 @@ func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
 		if s.fenced {
 			out.WriteString("\tdurable handles = no\n")
 		}
-		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %%u\n", filepath.Join(dir, preexecFile), s.admission)
+		// The domain's administrator chooses the names of its users, so they never reach a shell.
+		user := "%u"
+		if len(s.access.domainNames()) > 0 {
+			user = placeholderUser
+		}
+		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %s\n", filepath.Join(dir, preexecFile), s.admission, user)
 	}
 	return out.Bytes()
 }

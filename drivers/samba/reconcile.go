@@ -175,7 +175,7 @@ func (e *Exporter) writeConfigFiles() error {
 	if err := write(revokedFile, revoked, 0o600); err != nil {
 		return err
 	}
-	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services), 0o600)
+	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services, e.domain), 0o600)
 }
 
 // servedAccounts returns the accounts of all smb.conf shares, sorted by name. It deletes the

@@ -25,6 +25,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/drivers/internal/daemon"
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
@@ -37,10 +38,7 @@ type Exporter struct {
 	config Config
 	server *server
 
-	start   sync.Once
-	cancel  context.CancelFunc
-	running context.Context
-	wg      sync.WaitGroup
+	daemon daemon.Switch
 
 	calls calls.Calls // serializes the operations on each smb.conf share
 	exportState
@@ -63,6 +61,9 @@ type exportState struct {
 	space           map[string]string // contents of each smb.conf share's free-space file
 
 	revocations revocations
+
+	domain    *Domain // nil for a standalone server
+	suspended bool
 }
 
 var (
@@ -88,7 +89,12 @@ func New(config Config) (*Exporter, error) {
 			space: make(map[string]string),
 		},
 	}
-	e.running, e.cancel = context.WithCancel(context.Background())
+	e.daemon.Supervise = func(ctx context.Context) {
+		var wg sync.WaitGroup
+		wg.Go(func() { e.refreshSpaceLoop(ctx) })
+		e.server.superviseDaemon(ctx)
+		wg.Wait()
+	}
 	return e, nil
 }
 
@@ -140,9 +146,7 @@ func (c Config) createRunDir() (string, error) {
 
 // Close stops smbd, waits for it to exit, and removes its runtime directory.
 func (e *Exporter) Close() error {
-	e.start.Do(func() {})
-	e.cancel()
-	e.wg.Wait()
+	e.daemon.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
 	if err := removeRunDir(ctx, e.server.dir); err != nil {
@@ -200,6 +204,9 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 		return err
 	}
 	err = e.updateExports(ctx, record.Name(spec), func() error {
+		if err := e.checkDomainRules(admitted); err != nil {
+			return err
+		}
 		if err := e.record.Put(spec); err != nil {
 			return err
 		}
@@ -212,10 +219,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if err != nil {
 		return err
 	}
-	e.start.Do(func() {
-		e.wg.Go(func() { e.server.superviseDaemon(e.running) })
-		e.wg.Go(func() { e.refreshSpaceLoop(e.running) })
-	})
+	e.daemon.Start()
 	return e.server.waitUntilReady(ctx)
 }
 
@@ -309,7 +313,8 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	defer e.mu.Unlock()
 	var list []drivers.ExportSpec
 	for _, entry := range e.record.Entries() {
-		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && e.services[record.Name(entry.Spec)].admission == "" {
+		served := e.services[record.Name(entry.Spec)]
+		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && served.admission == "" || e.checkDomainRules(served.access) != nil {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)

@@ -42,6 +42,7 @@ type server struct {
 	ready     bool
 	failure   error // why smbd is down; nil before the first start and while it runs
 	logTail   []string
+	domain    *Domain // changes only while smbd is suspended
 }
 
 // superviseDaemon keeps smbd running until ctx is done.
@@ -60,18 +61,20 @@ func (s *server) runProcess(ctx context.Context) error {
 	if err := fence.CheckPortOwner(s.port, func() int { return 0 }); err != nil {
 		return s.recordExit(err)
 	}
-	if err := s.resetStateDirs(); err != nil {
+	var domain *Domain
+	s.updateState(func() { s.logTail, domain = nil, s.domain })
+	if err := s.resetStateDirs(ctx, domain); err != nil {
 		return s.recordExit(err)
 	}
-	s.updateState(func() { s.logTail = nil })
+	env := []string{"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group")}
+	if domain != nil {
+		env = append(env, "NSS_WRAPPER_MODULE_SO_PATH=libnss_winbind.so.2", "NSS_WRAPPER_MODULE_FN_PREFIX=winbind")
+	}
 	log := &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
 		Name: s.binary,
 		Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(s.dir, configFile)},
-		Env: []string{
-			"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group"),
-		},
-		Stdout: log, Stderr: log, OwnGroup: true,
+		Env:  env, Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
 		return s.recordExit(err)
@@ -100,7 +103,7 @@ func (s *server) runProcess(ctx context.Context) error {
 
 // resetStateDirs clears smbd's databases. Its old locks and open files are stale, because another
 // node may have been the writer in between.
-func (s *server) resetStateDirs() error {
+func (s *server) resetStateDirs(ctx context.Context, domain *Domain) error {
 	for _, name := range []string{"private", "lock", "state", "cache", "pid", "ncalrpc", sessionsDir} {
 		path := filepath.Join(s.dir, name)
 		if err := errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o755)); err != nil {
@@ -108,8 +111,17 @@ func (s *server) resetStateDirs() error {
 		}
 	}
 	private := filepath.Join(s.dir, "private")
+	if err := os.Chmod(private, 0o700); err != nil {
+		return err
+	}
+	if domain != nil {
+		if err := os.WriteFile(filepath.Join(private, "secrets.tdb"), domain.Secrets, 0o600); err != nil {
+			return err
+		}
+		return s.setLocalSID(ctx, filepath.Join(s.dir, configFile))
+	}
 	// Samba imports its SID from this file (source3/passdb/machine_sid.c).
-	return errors.Join(os.Chmod(private, 0o700), os.WriteFile(filepath.Join(private, "MACHINE.SID"), []byte(domainSID(s.cluster)+"\n"), 0o600))
+	return os.WriteFile(filepath.Join(private, "MACHINE.SID"), []byte(domainSID(s.cluster)+"\n"), 0o600)
 }
 
 // waitUntilListening waits until smbd accepts connections or exits. It marks the server ready in
