@@ -11,6 +11,8 @@ description: |
   File shares and volumes with snapshots, replicas and access rules, on ZFS, LVM, btrfs or plain directories.
 homepage: https://github.com/cairn-storage/cairn
 license: Apache-2.0
+# for security services
+suggests: [winbind, libnss-winbind, krb5-user, nslcd, libnss-ldapd, ldap-utils]
 contents:
   - {src: bin/packages/root/usr, dst: /usr, type: tree}
   - {src: deploy/packages/cairn.toml, dst: /etc/cairn/cairn.toml, type: config|noreplace}

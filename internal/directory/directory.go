@@ -34,6 +34,13 @@ type Config struct {
 // String omits the password, so that formatting a Config cannot reveal it.
 func (s Service) String() string { return string(s.Kind) + " " + s.Domain }
 
+// DegradedError reports a failure that does not keep the server from serving its shares, such as an
+// unreachable controller of a domain that it has joined.
+type DegradedError struct{ Err error }
+
+func (e *DegradedError) Error() string { return e.Err.Error() }
+func (e *DegradedError) Unwrap() error { return e.Err }
+
 // Server is a protocol server whose authentication is configured by settings of type S.
 type Server[S any] interface {
 	// Suspend stops serving, and makes exports fail with the cause.
@@ -47,8 +54,8 @@ type Server[S any] interface {
 type Host struct {
 	Name      string // the host name, and so the name of the machine account
 	Addresses []netip.Addr
-	SMB       Server[*samba.Domain]
-	NFS       Server[ganesha.Security]
+	SMB       Server[*samba.Domain]    // nil if disabled
+	NFS       Server[ganesha.Security] // nil if disabled
 	Logger    *slog.Logger
 }
 
@@ -84,8 +91,8 @@ func New(host Host) *Member {
 // Configure sets up the services and checks that they work. It is idempotent. It returns the
 // current identity even with an error, or nil if the server has no account.
 //
-// A protocol is suspended until its services have been set up. An error after that leaves it
-// serving, so the caller may export shares whatever the result.
+// A protocol is suspended until its services have been set up. If a later check fails, the server
+// keeps serving, and the error is a *DegradedError.
 func (m *Member) Configure(ctx context.Context, config Config) ([]byte, error) {
 	if err := m.lock.Acquire(ctx, 1); err != nil {
 		return config.Identity, fmt.Errorf("security services: another call is in progress: %w", err)
@@ -94,8 +101,8 @@ func (m *Member) Configure(ctx context.Context, config Config) ([]byte, error) {
 	wanted, err := m.load(config)
 	if err != nil {
 		err = joinErrors(err, m.smb.close(ctx, err), m.nfs.close(ctx, err))
-	} else {
-		err = m.configure(ctx, wanted)
+	} else if err = m.configure(ctx, wanted); err != nil && !m.smb.closed && !m.nfs.closed {
+		err = &DegradedError{err}
 	}
 	if !m.loaded {
 		return config.Identity, err

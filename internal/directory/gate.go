@@ -7,8 +7,8 @@ import (
 
 // gate suspends a protocol server while its authentication is not what the services require.
 type gate[S any] struct {
-	server Server[S]
-	key    string // identifies the required authentication; "" without security services
+	server Server[S] // nil if the protocol is disabled
+	key    string    // identifies the required authentication; "" without security services
 	closed bool
 }
 
@@ -31,13 +31,17 @@ func (g *gate[S]) close(ctx context.Context, cause error) error {
 		text = cause.Error()
 	}
 	g.closed = true
+	if g.server == nil {
+		return nil
+	}
 	// The cause loses its type, because cairn.ErrInvalid from an export would reject access rules.
 	return g.server.Suspend(ctx, errors.New(text))
 }
 
 // open resumes the server if the gate is closed.
 func (g *gate[S]) open(ctx context.Context, settings S) error {
-	if !g.closed {
+	if !g.closed || g.server == nil {
+		g.closed = false
 		return nil
 	}
 	if err := g.server.Resume(ctx, settings); err != nil {

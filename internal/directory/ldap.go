@@ -36,7 +36,7 @@ func (m *Member) setUpLDAP(ctx context.Context, s *Service) error {
 		args = append(args, "-o", "tls_cacert="+trustedCAs)
 	}
 	if s.User != "" {
-		args = append(args, "-D", s.User, "-y", "/dev/stdin")
+		args = append(args, "-D", s.User, "-y", "/proc/self/fd/0")
 	}
 	output, err := command{action: "search " + s.OU, user: s.User, password: s.Password, args: append(args, "-LLL", "1.1")}.run(ctx)
 	if err != nil && strings.Contains(output, "No such object") {

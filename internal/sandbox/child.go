@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/samba"
+	"github.com/cairn-storage/cairn/internal/directory"
 )
 
 const (
@@ -99,11 +100,12 @@ type child struct {
 	logger   *slog.Logger
 
 	// exportersMu is held for reading during each call to an exporter, and for writing while
-	// exporters are replaced. It also guards their configurations.
+	// exporters are created. It also guards their configurations.
 	exportersMu sync.RWMutex
 	nfs         ganesha.Config
 	smb         samba.Config
 	exporters   map[cairn.Protocol]closingExporter
+	member      *directory.Member
 
 	mu    sync.Mutex
 	roots map[string]*attachedRoot // by mount point
@@ -112,13 +114,15 @@ type child struct {
 // methods returns the calls that the parent can make with Sandbox.call.
 func (c *child) methods() map[string]handler {
 	return map[string]handler{
-		"start":    handle(c.start),
-		"ping":     handle(func(context.Context, struct{}) (any, error) { return nil, nil }),
-		"export":   handleFiles(c.export),
-		"unexport": handle(c.unexport),
-		"exports":  handle(c.exports),
-		"fence":    handle(c.fence),
-		"usage":    handle(c.setUsage),
+		"start":     handle(c.start),
+		"ping":      handle(func(context.Context, struct{}) (any, error) { return nil, nil }),
+		"export":    handleFiles(c.export),
+		"unexport":  handle(c.unexport),
+		"exports":   handle(c.exports),
+		"fence":     handle(c.fence),
+		"usage":     handle(c.setUsage),
+		"configure": handle(c.configure),
+		"leave":     handle(c.leave),
 	}
 }
 
@@ -156,6 +160,7 @@ func (c *child) start(_ context.Context, s settings) (any, error) {
 		c.smb = m
 		err = errors.Join(err, c.openExporter(cairn.ProtocolSMB))
 	}
+	c.member = c.newMember(addresses)
 	return nil, err
 }
 
@@ -173,33 +178,7 @@ func (c *child) openExporter(protocol cairn.Protocol) (err error) {
 	return err
 }
 
-// reopenExporter replaces an exporter, and restores its exports. The change function runs while
-// there is none, and may modify c.nfs or c.smb. The caller must not use a disabled protocol.
-func (c *child) reopenExporter(ctx context.Context, protocol cairn.Protocol, change func()) (err error) {
-	c.exportersMu.Lock()
-	defer c.exportersMu.Unlock()
-	var specs []drivers.ExportSpec
-	if old := c.exporters[protocol]; old != nil {
-		if specs, err = old.Exports(ctx); err != nil {
-			return err
-		}
-		delete(c.exporters, protocol)
-		err = old.Close()
-	}
-	change()
-	if openErr := c.openExporter(protocol); openErr != nil {
-		return errors.Join(err, openErr)
-	}
-	for _, spec := range specs {
-		// The replica's actor sees that an export is missing, repeats it and reports the cause.
-		if _, err := c.exporters[protocol].Export(ctx, spec); err != nil {
-			c.logger.Warn("export was not restored", "error", err)
-		}
-	}
-	return err
-}
-
-// withExporter calls do with the protocol's exporter, which is not replaced meanwhile.
+// withExporter calls do with the protocol's exporter.
 func (c *child) withExporter(protocol cairn.Protocol, do func(drivers.Exporter) error) error {
 	c.exportersMu.RLock()
 	defer c.exportersMu.RUnlock()
