@@ -79,6 +79,7 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 	shares := sharesNeedingFailover(view)
 	querySyncStates(ctx, t.Config, standbysToQuery(shares))
 	var decided []decision
+	targets := t.serverTargets(view, shares)
 	for i := range shares {
 		s := &shares[i]
 		last, why := t.lastPossibleWriteTime(view, s)
@@ -86,7 +87,7 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 			reasons[s.share.ID] = why
 			continue
 		}
-		best, window, why := chooseStandby(s.shareType, s.standbys, last)
+		best, window, why := s.chooseStandbyOn(targets[s.share.Server], last)
 		if best == nil {
 			reasons[s.share.ID] = why
 			continue

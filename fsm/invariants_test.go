@@ -22,6 +22,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 	checkNoDanglingReferences(t, v)
 	checkReplicaInvariants(t, v)
 	checkGroupInvariants(t, v)
+	checkNetworkInvariants(t, v)
 	clone := cloneViaSnapshot(t, m)
 	if clone.View().Digest() != v.Digest() || clone.View().Index() != v.Index() {
 		t.Errorf("restored: digest %016x at %d, want %016x at %d", clone.View().Digest(), clone.View().Index(), v.Digest(), v.Index())
@@ -348,6 +349,7 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 	checkSameIndexes(t, maintained.ended, rebuilt.ended)
 	checkSameIndexes(t, maintained.moves, rebuilt.moves)
 	checkSameIndexes(t, maintained.requests, rebuilt.requests)
+	checkSameIndexes(t, maintained.servers, rebuilt.servers)
 	checkSameIndexes(t, maintained.documents, rebuilt.documents)
 	checkSameIndexes(t, maintained.groups, rebuilt.groups)
 	checkSameIndexes(t, maintained.groupSnapshots, rebuilt.groupSnapshots)

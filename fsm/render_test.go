@@ -125,6 +125,9 @@ func renderRow(v *View, c Change) string {
 			return fmt.Sprintf("token %s for %s (%s)%s used=%v", t.ID, t.Name, t.Node, rejoin, len(t.UsedBy) > 0)
 		})
 	}
+	if row, ok := renderNetworkTableRow(v, c); ok {
+		return row
+	}
 	return renderShareTableRow(v, c)
 }
 

@@ -100,7 +100,7 @@ func (tx *Tx) findOrCreateServer(s *cairn.Share) (*cairn.ShareServer, error) {
 		}
 	}
 	row := &cairn.ShareServer{Node: node.ID, Failover: policy}
-	for n := tx.index; row.ID == "" || tx.Annotated(string(row.ID)) != nil; n++ {
+	for n := tx.LastEvent(); row.ID == "" || tx.Annotated(string(row.ID)) != nil; n++ {
 		row.ID = cairn.ShareServerID(SubtaskID(cairn.TaskID(s.Active), fmt.Sprint("server", n)))
 	}
 	return row, tx.createServer(row, network, subnet, nil)

@@ -74,6 +74,12 @@ func (s *story) runDirective(d *datadriven.TestData) string {
 			}
 			return "  would be " + renderResult(result) + "\n"
 		})
+	case "converge":
+		const rounds = 6 // enough for all steps of a promotion
+		reportReplicas(s.t, s.m, rounds)
+		return renderServers(s.m.View())
+	case "servers":
+		return renderServers(s.m.View())
 	case "show":
 		return s.showTables(d)
 	}
@@ -134,18 +140,11 @@ func renderResult(r Result) string {
 
 func (s *story) parseCommand(line string) (Meta, Command) {
 	a := parseArgs(s.t, line)
-	build := verbs[a.verb]
-	if build == nil {
-		build = groupVerbs[a.verb]
-	}
-	if build == nil {
-		build = lifecycleVerbs[a.verb]
-	}
-	if build == nil {
-		build = leaseVerbs[a.verb]
-	}
-	if build == nil {
-		build = annotationVerbs[a.verb]
+	var build func(*story, *args) Command
+	for _, set := range []map[string]func(*story, *args) Command{verbs, groupVerbs, lifecycleVerbs, leaseVerbs, annotationVerbs, networkVerbs} {
+		if build = set[a.verb]; build != nil {
+			break
+		}
 	}
 	if build == nil {
 		s.t.Fatalf("no such verb: %s", line)

@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -69,6 +70,9 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 	for s := range view.SharesBeingCreated() {
 		add(s, view.CanRetryInAnotherPool(s))
 	}
+	for s := range view.StrandedShares() {
+		add(s, true)
+	}
 	for node := range view.Nodes() {
 		if !node.Draining && node.State != cairn.NodeDown {
 			continue
@@ -85,6 +89,11 @@ func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
+			l.moves++
+		}
+	}
+	for server := range view.ShareServers("") {
+		if server.Move.Running() && !server.Move.Held {
 			l.moves++
 		}
 	}
@@ -178,12 +187,19 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		attempt.ToNode = view.Node(attempt.To.Node)
 	case *fsm.MoveShare:
 		if l.moves >= maxMoves {
-			return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves)), nil
+			return noMoveSlotReason(step), nil
 		}
 		slots, attempt.From = &l.moves, view.Replica(c.From)
-		if c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From); err != nil {
+		if step.Action == share.Reunite {
+			c.To.Pool, err = l.planner().PlaceOn(view, s, view.ShareServer(s.Server).Node)
+		} else {
+			c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From)
+		}
+		if err != nil {
 			return handover.NewWaitReason(step.Trigger, "no pool fits the replica", err.Error()), nil
 		}
+	case *fsm.MoveShareServer:
+		return l.moveServer(ctx, view, view.ShareServer(c.ID), step)
 	case *fsm.PlaceElsewhere:
 		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
 			// No other pool fits. Return no wait reason, because the share's fault already explains
@@ -211,3 +227,32 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 	}
 	return why, nil
 }
+
+// moveServer starts to move a share server off a draining node. It takes one slot for moves.
+func (l *limiter) moveServer(ctx context.Context, view *fsm.View, server *cairn.ShareServer, step share.Step) (why handover.Reason, err error) {
+	if l.moves >= maxMoves {
+		return noMoveSlotReason(step), nil
+	}
+	c, rejected := l.planner().MoveServer(view, server, "", "")
+	// A rejection depends on the rows of all the server's shares, so they are checked here. Only a
+	// race then writes a rejected command to the log.
+	for s := range view.LiveSharesOfServer(server) {
+		rejected = cmp.Or(rejected, view.CheckLocks(s.ID, cairn.TaskMove))
+	}
+	if rejected == nil {
+		if rejected, err = l.propose(ctx, c); err != nil {
+			return why, err
+		}
+	}
+	if rejected != nil {
+		return handover.NewWaitReason(step.Trigger, "a share server cannot move", rejected.Error()), nil
+	}
+	l.moves++
+	return why, nil
+}
+
+func noMoveSlotReason(step share.Step) handover.Reason {
+	return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves))
+}
+
+func (l *limiter) planner() *placement.Planner { return &placement.Planner{Free: l.freeBytes} }

@@ -132,6 +132,14 @@ func (s *exportTable) unexport(ctx context.Context, id drivers.ExportID) error {
 	return nil
 }
 
+// InvalidateExports makes the actor list the exports of a protocol again, after they have changed
+// without a call of the actor.
+func (a *Actor) InvalidateExports(protocol cairn.Protocol) {
+	if table := a.exportTables[protocol]; table != nil {
+		table.invalidate()
+	}
+}
+
 func (s *exportTable) invalidate() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

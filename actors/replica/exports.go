@@ -29,7 +29,7 @@ func (l wantedExportList) findBySnapshot(snapshot cairn.SnapshotID) (drivers.Exp
 // sync points, plus each existing snapshot that clients may access. A share in the recycle bin has
 // no exports.
 func wantedExports(w *Want, h *observation) wantedExportList {
-	if w.Share.Deleted() {
+	if w.Share.Deleted() || w.lacksServer() {
 		return nil
 	}
 	list := wantedStandbyExports(w, h)
@@ -82,6 +82,9 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 			},
 		})
 	}
+	for i := range list {
+		list[i].spec.Server = w.server
+	}
 	return list
 }
 
@@ -89,7 +92,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
-		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize &&
+		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server &&
 		slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 

@@ -193,6 +193,12 @@ func (v *ExclusiveSession) atomicGroupPool() drivers.GroupSnapshotter {
 	return pool
 }
 
+// router is an exporter that passes each export to one of several servers. Only the clients of a
+// replica's own server are paused for its snapshot.
+type router interface {
+	ExporterOf(cairn.ReplicaID) (drivers.Exporter, cairn.ShareServerID)
+}
+
 // Hold quiesces the replicas. After it returns, this node acknowledges no write to them until
 // Release is called or ctx ends.
 //
@@ -205,18 +211,25 @@ func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	if alone && v.atomicGroupPool() != nil {
 		return nil
 	}
-	withheld := make(map[cairn.Protocol]bool)
+	type server struct {
+		protocol cairn.Protocol
+		id       cairn.ShareServerID
+	}
+	withheld := make(map[server]bool)
 	var holds []func() (func(context.Context) error, error)
 	for _, c := range v.replicas {
-		exporter := v.cfg.Exporters[c.protocol]
+		exporter, key := v.cfg.Exporters[c.protocol], server{protocol: c.protocol}
+		if r, ok := exporter.(router); ok {
+			exporter, key.id = r.ExporterOf(c.Replica)
+		}
 		withholder, withholds := exporter.(drivers.Withholder)
 		quiescer, quiesces := exporter.(drivers.Quiescer)
 		switch {
-		case exporter == nil || withheld[c.protocol] && c.info.AtomicSnapshots:
+		case exporter == nil || withheld[key] && c.info.AtomicSnapshots:
 			// Nothing to pause: the replica has no exporter, or the exporter's responses are
 			// already being delayed.
 		case withholds && c.info.AtomicSnapshots:
-			withheld[c.protocol] = true
+			withheld[key] = true
 			holds = append(holds, func() (func(context.Context) error, error) {
 				until, _ := ctx.Deadline()
 				return withholder.Withhold(ctx, time.Until(until))

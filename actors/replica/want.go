@@ -34,6 +34,8 @@ type Want struct {
 	// some were rejected on the last try. Denying is true if some are being revoked.
 	InFlight, Refused, Denying bool
 
+	// server is the share's server if that is on the replica's node, and otherwise "".
+	server       cairn.ShareServerID
 	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
 }
 
@@ -72,6 +74,9 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		w.Share = &cairn.Share{ID: row.Share}
 	}
 	w.isIncomplete = v.IsRestoreIncomplete(row.Share)
+	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
+		w.server = server.ID
+	}
 	versions := false
 	if t := v.TypeOf(w.Share, row); t != nil {
 		versions = t.MountSnapshots && w.Share.Protocol.Traits().Versions
@@ -191,8 +196,12 @@ func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s
 // shouldExport reports whether the replica itself should be exported. It is false while a revert is
 // requested; planSteps explains why.
 func (w *Want) shouldExport() bool {
-	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && w.isWritable() && w.Replica.Want.Revert == ""
+	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && !w.lacksServer() && w.isWritable() && w.Replica.Want.Revert == ""
 }
+
+// lacksServer reports whether the share needs a share server, and has none on this node. Nothing is
+// exported then, because the node's own server would offer the data to other networks.
+func (w *Want) lacksServer() bool { return w.Share.Network != "" && w.server == "" }
 
 // isWritable reports whether clients may write to the replica.
 func (w *Want) isWritable() bool {

@@ -36,16 +36,15 @@ type Telemetry struct {
 	NeedsSpace bool
 }
 
-// planPlacement plans at most one purge, relocation, drain or rebuild step, for the leader to
-// propose. The command for a move or relocation has no target pool yet, because the leader chooses
-// the pool.
+// planPlacement plans at most one purge, relocation, reunion, drain or rebuild step, for the leader
+// to propose. The command for a move or relocation has no target yet, because the leader chooses it.
 func (p *planner) planPlacement() {
 	switch {
 	case isRecycled(p.share) && p.Telemetry.NeedsSpace:
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At})
 	case p.share.Deleted():
 	default:
-		for _, plan := range []func(){p.planCreationInOtherPool, p.planDrain, p.planStandbyRebuild} {
+		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planDrain, p.planStandbyRebuild} {
 			if plan(); len(p.Steps) > 0 {
 				return
 			}
@@ -80,6 +79,13 @@ func (p *planner) planDrain() {
 	if !IsActiveOnDrainingNode(p.view, p.share) {
 		return
 	}
+	if p.view.IsStranded(p.share) && p.share.Server != "" {
+		return // The share leaves the node when it is reunited with its server.
+	}
+	if p.view.HasSiblings(p.share) {
+		p.planServerDrain()
+		return
+	}
 	from, t := p.view.Replica(p.share.Active), p.Telemetry
 	if move := p.view.Move(p.share.ID); len(t.Standbys) == 0 || move.Running() && move.From == from.ID {
 		p.planMoveOffNode(Evacuate, from, triggerDraining)
@@ -88,9 +94,7 @@ func (p *planner) planDrain() {
 	ready := slices.DeleteFunc(slices.Clone(t.Standbys), func(s handover.Standby) bool { return !s.IsReady() || s.Node.Draining })
 	switch {
 	case p.recordWaitReasonIfBusy(triggerDraining):
-	case t.Cooldown > 0:
-		p.setWaitReason(triggerDraining, "a promotion was cancelled",
-			fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", t.Cooldown.Round(time.Second)))
+	case p.recordWaitReasonIfCoolingDown(triggerDraining):
 	case len(ready) == 0:
 		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is also draining"))
 	default:
@@ -157,6 +161,16 @@ func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
 		return false
 	}
 	return true
+}
+
+// recordWaitReasonIfCoolingDown is like recordWaitReasonIfBusy, for the time after a promotion was
+// cancelled.
+func (p *planner) recordWaitReasonIfCoolingDown(trigger string) bool {
+	if p.Telemetry.Cooldown > 0 {
+		p.setWaitReason(trigger, "a promotion was cancelled",
+			fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", p.Telemetry.Cooldown.Round(time.Second)))
+	}
+	return p.Telemetry.Cooldown > 0
 }
 
 // setWaitReason records why the share has to wait, unless a reason is already recorded.

@@ -31,6 +31,8 @@ const (
 	Evacuate Action = "evacuate"
 	// Rebuild replaces a lost standby. The leader limits concurrent moves and chooses the pool.
 	Rebuild Action = "rebuild"
+	// Reunite promotes or moves a share to the node of its share server.
+	Reunite Action = "reunite"
 	// Relocate retries the share's creation in another pool, which the leader chooses.
 	Relocate Action = "relocate"
 )

@@ -88,7 +88,7 @@ func (d *Dispatcher) queueChanges(changes []fsm.Change) {
 	for _, change := range changes {
 		switch change.Table {
 		case fsm.TableReplicas, fsm.TableShares, fsm.TableSnapshots, fsm.TableTypes, fsm.TableGroups,
-			fsm.TableGroupSnapshots, fsm.TableMoves, fsm.TableTasks, fsm.TableRunningTasks:
+			fsm.TableGroupSnapshots, fsm.TableMoves, fsm.TableTasks, fsm.TableRunningTasks, fsm.TableShareServers, fsm.TableNodes:
 			d.pending = append(d.pending, change)
 		}
 	}
