@@ -293,5 +293,8 @@ func (v *View) deriveLedger() ledger {
 	for d := range v.documents.scan("") {
 		all.add(chargeOfDocument(d))
 	}
+	for n := range v.networks.scan("") {
+		all.add(chargeOfShareNetwork(n))
+	}
 	return all
 }

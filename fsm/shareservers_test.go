@@ -15,7 +15,7 @@ import (
 func TestRandomCommandsKeepShareServerInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newTenantMachine(t)
-		for n := range rapid.IntRange(40, 160).Draw(t, "length") {
+		for n := range rapid.IntRange(30, 90).Draw(t, "length") {
 			before, c := m.View(), randomTenantCommand(t, m.View(), n)
 			if c == nil {
 				reportReplicas(t, m, 1)

@@ -306,7 +306,11 @@ var verbs = map[string]func(*story, *args) Command{
 		return &CutOver{Share: cairn.ShareID(a.positionalArg(0)), Move: cairn.TaskID(a.positionalArg(1))}
 	},
 	"advance-move": func(s *story, a *args) Command {
-		return &AdvanceMove{Node: cairn.NodeID(a.positionalArg(0)), Share: cairn.ShareID(a.positionalArg(1)), Move: cairn.TaskID(a.positionalArg(2)), Promotion: s.nextTaskID(a)}
+		c := &AdvanceMove{Node: cairn.NodeID(a.positionalArg(0)), Share: cairn.ShareID(a.positionalArg(1)), Move: cairn.TaskID(a.positionalArg(2)), Promotion: s.nextTaskID(a)}
+		if c.Move == "current" {
+			c.Move = s.m.View().Move(c.Share).ID
+		}
+		return c
 	},
 	"failover": (*story).buildFailover,
 	"give-way": func(s *story, a *args) Command {

@@ -114,6 +114,8 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 			row = p.DescribeMissing(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
 		} else if row, err = p.Describe(ctx, n.exporters, n.fences); err != nil {
 			return err
+		} else {
+			n.config.ShareServers.addTenantCapability(&row)
 		}
 		config := live.findPool(p.Config.Name)
 		row.ReservedPercent, row.OverSubscriptionPercent = config.ReservedPercent, config.OverSubscriptionPercent

@@ -39,6 +39,7 @@ import (
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
+	"github.com/cairn-storage/cairn/internal/sandbox"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -72,8 +73,9 @@ type Node struct {
 	fencer    *replica.Fencer
 	// fences holds, by protocol, the packet filters that block clients when the node's lease
 	// expires. Only protocols whose servers outlive this process have one.
-	fences  map[cairn.Protocol]*fence.FencedExporter
-	volumes *volumeServer // NBD server; nil if NBD is disabled
+	fences    map[cairn.Protocol]*fence.FencedExporter
+	volumes   *volumeServer // NBD server; nil if NBD is disabled
+	sandboxes *sandbox.Host // runs share servers; nil if they are disabled
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -201,10 +203,14 @@ func (n *Node) createComponents(ctx context.Context) error {
 		}
 		n.exporters[cairn.ProtocolNBD] = n.volumes
 	}
+	servers, exporters, err := n.openShareServers(guard)
+	if err != nil {
+		return prefixError("share_servers", err)
+	}
 	n.replicator = newReplicator(n.member)
 	actor := replica.New(replica.Config{
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
-		Exporters: n.exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
+		Exporters: exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
 		},
@@ -217,6 +223,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.runtime = actors.New(actors.Config{Logger: n.logger, PassTimeout: saver.MaxDuration})
 	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.WrapActor(cairn.LoopReconcile, loops.FixedTimeLimit(copyLimit), actor), n.shareOfReplica))
 	n.runtime.Handle(cairn.KindPool, n.loops.WrapActor(cairn.LoopSweep, loops.FixedTimeLimit(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
+	n.runtime.Handle(cairn.KindShareServer, servers)
 	shares := &share.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: id.Patience,
 		Workers: make(map[share.Action]share.Worker),
@@ -236,8 +243,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.traces = traces
 	n.waker = &wake.Dispatcher{
 		Node: self, Machine: n.member.Machine(),
-		Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake},
-		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt},
+		Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake, servers.KeysToWake},
+		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt, servers.Interrupt},
 		Wake: func(key actors.Key) {
 			actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
 			n.runtime.Wake(key)
@@ -348,7 +355,8 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	defer n.audit.Close()
-	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), closeExporters(n.exporters), n.member.Close(), n.pools.Close())
+	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), n.closeShareServers(),
+		closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
@@ -383,7 +391,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, closeExporters(n.exporters), n.pools.Close())
+	return errors.Join(err, n.closeShareServers(), closeExporters(n.exporters), n.pools.Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

@@ -44,14 +44,7 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 	settings := samba.DefaultConfig()
 	settings.StateDir, settings.ServiceAddresses, settings.Port, settings.IgnoreSize = filepath.Join(config.DataDir, "samba"), addresses, config.SMB.port(), config.SMB.IgnoreSize
 	settings.Cluster, settings.Encrypt, settings.Guard, settings.Logger = string(id.Cluster.ID), config.SMB.Encrypt, guard, logger
-	settings.Used = used
-	settings.Account = func(rule cairn.AccessRule) (samba.Account, error) {
-		password := cairn.LoginPassword(id.ClusterKey, rule.Secret.Salt)
-		if !rule.Secret.Matches(password) {
-			return samba.Account{}, fmt.Errorf("user %s: has the password of another cluster; remove the rule and add it again: %w", rule.Who, cairn.ErrNotSupported)
-		}
-		return samba.Account{Name: rule.Initiator, Password: password, UID: rule.UID}, nil
-	}
+	settings.Used, settings.Account = used, smbAccountFunc(id.ClusterKey)
 	exporter, err := samba.New(settings)
 	if err != nil {
 		return nil, err
@@ -61,4 +54,15 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 		Foreign: func() error { return fence.CheckPortOwner(settings.Port, exporter.PID) },
 		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: fenceTableName(cairn.ProtocolSMB), Port: settings.Port},
 	}, config.SMB.Interface, member)
+}
+
+// smbAccountFunc returns a function that derives the login of a user rule from the cluster's key.
+func smbAccountFunc(clusterKey []byte) func(cairn.AccessRule) (samba.Account, error) {
+	return func(rule cairn.AccessRule) (samba.Account, error) {
+		password := cairn.LoginPassword(clusterKey, rule.Secret.Salt)
+		if !rule.Secret.Matches(password) {
+			return samba.Account{}, fmt.Errorf("user %s: has the password of another cluster; remove the rule and add it again: %w", rule.Who, cairn.ErrNotSupported)
+		}
+		return samba.Account{Name: rule.Initiator, Password: password, UID: rule.UID}, nil
+	}
 }

@@ -1,0 +1,89 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/sandbox"
+	"github.com/cairn-storage/cairn/internal/shareserver"
+)
+
+// openShareServers creates the actor of this node's share servers. It returns the node's exporters,
+// of which those for NFS and SMB route each export to its server.
+//
+// A node without the section [share_servers] has the actor too: it may have had servers, whose
+// shares must not reach its own exporters.
+func (n *Node) openShareServers(guard drivers.Guard) (*shareserver.Actor, map[cairn.Protocol]drivers.Exporter, error) {
+	id, protocols := n.member.Identity(), []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB}
+	config := shareserver.Config{
+		Node: id.Node, Cluster: n.member, Key: id.ClusterKey, Guard: guard,
+		Start: func(context.Context, sandbox.Spec) (shareserver.Sandbox, error) {
+			return nil, fmt.Errorf("node %s: its configuration has no section [share_servers]: %w", id.Name, cairn.ErrNotSupported)
+		},
+		RemoveState: func(func(cairn.ShareServerID) bool) error { return nil },
+		Wake:        func(key actors.Key) { n.runtime.Wake(key) },
+		ExportsChanged: func() {
+			for _, protocol := range protocols {
+				n.actor.InvalidateExports(protocol)
+			}
+		},
+	}
+	if n.config.ShareServers != nil {
+		if err := n.openSandboxHost(&config); err != nil {
+			return nil, nil, err
+		}
+	}
+	actor, exporters := shareserver.New(config), maps.Clone(n.exporters)
+	for _, protocol := range protocols {
+		if own := exporters[protocol]; own != nil {
+			exporters[protocol] = actor.Router(protocol, own)
+		}
+	}
+	return actor, exporters, nil
+}
+
+// openSandboxHost creates n.sandboxes, and lets the actor with the given configuration use it.
+func (n *Node) openSandboxHost(config *shareserver.Config) error {
+	section, id := n.config.ShareServers, n.member.Identity()
+	settings, err := section.sandboxConfig(n.config)
+	if err != nil {
+		return err
+	}
+	settings.Cluster, settings.Account, settings.Used = string(id.Cluster.ID), smbAccountFunc(id.ClusterKey), n.usedBytes
+	settings.Lease, settings.Logger = n.member.LeaseLeft, n.logger
+	if n.sandboxes, err = sandbox.NewHost(settings); err != nil {
+		return err
+	}
+	config.Support.Networks, config.UnusedDelay, config.RemoveState = n.sandboxes.Networks(), section.unusedDelay(), n.sandboxes.RemoveState
+	config.Support.MaxShares, config.Support.MaxSize = section.support()
+	config.Start = func(ctx context.Context, spec sandbox.Spec) (shareserver.Sandbox, error) {
+		box, err := n.sandboxes.Start(ctx, spec)
+		if err != nil {
+			return nil, err
+		}
+		return box, nil
+	}
+	return nil
+}
+
+// closeShareServers stops the node's share servers, if it has any.
+func (n *Node) closeShareServers() error {
+	if n.sandboxes == nil {
+		return nil
+	}
+	return n.sandboxes.Close()
+}
+
+// addTenantCapability marks a pool that share servers may export over NFS. Only ZFS and LVM give
+// each share a file system of its own, beyond which no forged file handle reaches.
+func (c *ShareServersConfig) addTenantCapability(pool *cairn.Pool) {
+	if c != nil && (c.AllowSharedFileSystems || pool.Driver == "zfs" || pool.Driver == "lvm") {
+		pool.Capabilities = append(pool.Capabilities, cairn.CapTenantNFS)
+		slices.Sort(pool.Capabilities)
+	}
+}
