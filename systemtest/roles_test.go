@@ -90,6 +90,7 @@ func TestCommandsEnforceRoles(t *testing.T) {
 	c.mustSucceed(c.AddRepository(t.Context()))
 	c.mustSucceed(c.Start(t.Context(), 2))
 	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "snapshot_support=true", "--spec", "cairn:replication_interval=300ms")
+	c.mustRun(nil, "segment-range", "create", "tenants", "overlay:vxlan:100-199", "--cidr", "10.0.0.0/24", "--allocation", "10.0.0.200-10.0.0.250")
 	dir := t.TempDir()
 	create := func(name string, args ...string) string {
 		file := filepath.Join(dir, name+".toml")

@@ -46,7 +46,7 @@ func networkStatus(v *fsm.View, n *cairn.ShareNetwork) cairn.ServerStatus {
 	}
 	status := cairn.ServerActive
 	for server := range v.ShareServersIn(n.ID) {
-		switch server.Status() {
+		switch serverStatus(server) {
 		case cairn.ServerError:
 			return cairn.ServerError
 		case cairn.ServerUpdating:

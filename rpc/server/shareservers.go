@@ -30,6 +30,16 @@ func (c *caller) findShareServer(v *fsm.View, text string) (*cairn.ShareServer, 
 	return nil, fmt.Errorf("share server %s: %w", quoteTruncated(text), cairn.ErrNotFound)
 }
 
+// serverStatus reports an error only once the node has tried the newest change. Otherwise a client
+// that corrects a password would take the old fault for the result.
+func serverStatus(s *cairn.ShareServer) cairn.ServerStatus {
+	row := *s
+	if row.Observed != row.Generation {
+		row.Fault = cairn.Fault{}
+	}
+	return row.Status()
+}
+
 // serverDNSName returns the name under which Kerberos clients reach the server, or "".
 func serverDNSName(v *fsm.View, s *cairn.ShareServer) (name string) {
 	for _, id := range v.ShareNetwork(s.Network).SecurityServices {
@@ -45,7 +55,7 @@ func serverDNSName(v *fsm.View, s *cairn.ShareServer) (name string) {
 func shareServerPB(v *fsm.View, s *cairn.ShareServer, states map[cairn.ReplicaID]*SyncState) *pb.ShareServer {
 	out := &pb.ShareServer{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Network: v.ShareNetwork(s.Network).Name, NetworkId: string(s.Network), SubnetId: string(s.Subnet),
-		Addresses: s.Addresses, DnsName: serverDNSName(v, s), Node: nodeName(v, s.Node), Zone: v.Node(s.Node).Zone, Status: string(s.Status()), Fault: faultPB(s.Fault),
+		Addresses: s.Addresses, DnsName: serverDNSName(v, s), Node: nodeName(v, s.Node), Zone: v.Node(s.Node).Zone, Status: string(serverStatus(s)), Fault: faultPB(s.Fault),
 		Failover: string(s.Failover), Managed: s.Managed, UnusedSince: formatTimestamp(s.UnusedSince), Move: serverMovePB(v, s, states),
 		Annotations: s.Annotations, CreatedAt: formatTimestamp(s.CreatedAt),
 	}

@@ -31,15 +31,16 @@ var ruleView = view[*pb.AccessRule]{
 }
 
 var (
-	kindArg  = arg{"KIND", completeFixed("ip", "user", "cert")}
+	kindArg  = arg{"KIND", completeFixed("ip", "user", "cert", "domain")}
 	whoArg   = arg{name: "WHO"}
 	levelArg = arg{"LEVEL", completeFixed("rw", "ro")}
 )
 
 const passwordHelp = `
 
-KIND is ip (WHO is an address or CIDR), user (a name) or cert (the common name of a certificate). Cairn generates a
-password for each new user and shows it only once, because it stores only a hash.`
+KIND is ip (WHO is an address or CIDR), user (a name), cert (the common name of a certificate) or, for SMB, domain (a user
+or group of Active Directory). Cairn generates a password for each new rule of kind user and shows it only once, because it
+stores only a hash.`
 
 func (a *App) newAccessCmd() *cobra.Command {
 	return a.newParentCommand("access", "Access rules of shares", a.newAccessAllowCmd(), a.newAccessDenyCmd(), a.newAccessSetCmd(), a.newAccessResetPasswordCmd(), a.newAccessListCmd())

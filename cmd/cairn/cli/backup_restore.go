@@ -15,6 +15,7 @@ import (
 func (a *App) newBackupRestoreCmd() *cobra.Command {
 	in := &pb.RestoreBackupRequest{}
 	var bytes sizeFlag
+	var network string
 	cmd := a.newCommand(commandSpec{
 		use: "restore", args: backupArgs, short: "Create a share from a backup",
 		long: `Create a share or volume from a backup. Nothing is overwritten. If BACKUP matches several, the newest is used.
@@ -28,6 +29,12 @@ access allow.
 		features: withOutput | withProject | withWait | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Size, in.Repository, in.NoWait = int64(bytes), args[0], true
+			if network != "" {
+				in.Attributes = &pb.CreateShareRequest{Network: network}
+				if err := r.resolveNetworkFlag(ctx, &in.Attributes.Network); err != nil {
+					return err
+				}
+			}
 			return restoreBackup(ctx, r, in, args[1])
 		},
 	})
@@ -35,6 +42,7 @@ access allow.
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "share type (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access protocol (default: as in the backup)")
+	a.addNetworkFlag(cmd, &network, "serve it in this share network (default: none, because a backup does not record it)")
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	return cmd

@@ -102,7 +102,8 @@ func (a *App) newWhyCmd() *cobra.Command {
 		long: `Explain the state of a resource: its task, the node that hosts it, what it is waiting for, the last error and the next
 attempt.
 
-RESOURCE is KIND/NAME, as printed by -o name: share/NAME, snapshot/SHARE/NAME, node/NAME, pool/NODE/POOL, or a kind with an ID.`,
+RESOURCE is KIND/NAME, as printed by -o name: share/NAME, snapshot/SHARE/NAME, share-network/NAME, share-server/NAME,
+node/NAME, pool/NODE/POOL, or a kind with an ID.`,
 		example:  "cairn why share/docs",
 		features: withOutput | withProject,
 		run: func(ctx context.Context, r *runner, args []string) error {

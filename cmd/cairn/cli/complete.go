@@ -162,7 +162,7 @@ func completeResources(ctx context.Context, r *runner, args []string) ([]string,
 		complete completer
 	}{
 		{cairn.KindShare, completeShares}, {cairn.KindVolume, completeVolumes}, {cairn.KindSnapshot, completeSnapshotPaths},
-		{cairn.KindNode, completeNodes}, {cairn.KindPool, completePools},
+		{cairn.KindShareNetwork, completeShareNetworks}, {cairn.KindShareServer, completeShareServers}, {cairn.KindNode, completeNodes}, {cairn.KindPool, completePools},
 	} {
 		names, err := kind.complete(ctx, r, args)
 		if err != nil {

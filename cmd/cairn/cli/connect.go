@@ -119,6 +119,24 @@ func trimKindPrefix(kind cairn.Kind, name string) string {
 	return strings.TrimPrefix(name, string(kind)+"/")
 }
 
+// kindRef returns KIND/NAME for a name given with or without the kind prefix.
+func kindRef(kind cairn.Kind, name string) string {
+	return string(kind) + "/" + trimKindPrefix(kind, name)
+}
+
+// listAllPages calls fetch with each page token, starting with "", and returns all items.
+func listAllPages[T any](fetch func(token string) (items []T, next string, err error)) (all []T, _ error) {
+	for token := ""; ; {
+		items, next, err := fetch(token)
+		if err != nil {
+			return nil, err
+		}
+		if all, token = append(all, items...), next; token == "" {
+			return all, nil
+		}
+	}
+}
+
 // suggestCommand formats a command for the user to run next. It appends this invocation's --config
 // and --project, so that the command cannot act on a resource of the same name elsewhere.
 func (r *runner) suggestCommand(format string, args ...any) string {

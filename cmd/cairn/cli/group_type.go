@@ -11,7 +11,7 @@ import (
 )
 
 func groupTypeRef(name string) string {
-	return string(cairn.KindGroupType) + "/" + trimKindPrefix(cairn.KindGroupType, name)
+	return kindRef(cairn.KindGroupType, name)
 }
 
 var groupTypeView = view[*pb.GroupType]{

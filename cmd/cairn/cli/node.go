@@ -30,6 +30,9 @@ var nodeView = view[*pb.Node]{
 		{Header: "VERSION", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetVersion() }},
 		healthColumn[*pb.Node](),
 		conditionsColumn[*pb.Node](),
+		{Header: "NETWORKS", Wide: true, Cell: func(_ formatter, n *pb.Node) string {
+			return strings.Join(mapToStrings(n.GetPhysicalNetworks(), func(p *pb.PhysicalNetwork) string { return p.GetName() + ":" + strings.Join(p.GetKinds(), "+") }), "\n")
+		}},
 	},
 }
 

@@ -49,6 +49,9 @@ is the one that would be chosen. -o wide shows how each score is calculated.`,
 			if in.Size = int64(bytes); in.Size == 0 {
 				return usagef("placement: --size is missing; give one, such as --size 10GiB")
 			}
+			if err := r.resolveNetworkFlag(ctx, &in.Network); err != nil {
+				return err
+			}
 			resp, err := r.ExplainPlacement(ctx, in)
 			if err != nil {
 				return err
@@ -67,6 +70,7 @@ is the one that would be chosen. -o wide shows how each score is calculated.`,
 	explain.Flags().Var(&bytes, "size", "size, such as 10GiB")
 	explain.Flags().StringVar(&in.Type, "type", "", "share type (default: default)")
 	explain.Flags().StringVar(&in.Protocol, "proto", "", "access protocol, such as webdav (default: the first one that the cluster serves)")
+	a.addNetworkFlag(explain, &in.Network, "only pools that can serve this share network; for one of another project, give its ID")
 	explain.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(explain, &in.Near, &in.ApartFrom)
 	mustRegisterCompletion(explain, "type", a.completeFlag(completeTypes))

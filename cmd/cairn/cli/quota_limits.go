@@ -86,6 +86,7 @@ func (o *limitOptions) addFlags(flags *pflag.FlagSet) {
 		cairn.QuotaReplicaSize:     "total size of the replicas of replicated shares",
 		cairn.QuotaGroups:          "number of groups",
 		cairn.QuotaGroupSnapshots:  "number of group snapshots",
+		cairn.QuotaShareNetworks:   "number of share networks",
 		cairn.QuotaVolumeTotalSize: "total size of volumes and their snapshots, each counted once",
 		cairn.QuotaMaxVolumeSize:   "size of one volume",
 		cairn.QuotaVolumeGroups:    "number of groups with a group type for volumes",

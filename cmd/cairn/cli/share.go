@@ -46,6 +46,8 @@ var shareView = view[*pb.Share]{
 		healthColumn[*pb.Share](),
 		conditionsColumn[*pb.Share](),
 		displayNameColumn[*pb.Share](),
+		{Header: "NETWORK", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetNetwork() }},
+		{Header: "SERVER", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetServer() }},
 	},
 }
 
@@ -123,6 +125,9 @@ cairn share create docs --size 10GiB --dry-run`,
 	mustRegisterCompletion(cmd, "from-snapshot", a.completeFlag(completeSnapshotPaths))
 	n.addProtocolFlag(cmd, &in.Protocol)
 	cmd.Flags().StringVar(&in.ServiceAddress, "service-address", "", "floating address for "+n.serviceAddressProtocols+" clients that follows the serving node, such as 10.0.0.9/24; for types with failover=auto")
+	if n == fileShares {
+		a.addNetworkFlag(cmd, &in.Network, "serve it over NFS or SMB in this share network (default: that of the source, or none)")
+	}
 	return cmd
 }
 
@@ -150,6 +155,9 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 		}
 		in.SourceSnapshot = source.GetId()
 	}
+	if err := r.resolveNetworkFlag(ctx, &in.Network); err != nil {
+		return err
+	}
 	resp, err := r.CreateShare(ctx, in)
 	if err != nil {
 		return err
@@ -164,6 +172,9 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
 		return r.print(shareView.newRowResult(share))
 	}
+	if err := r.waitForServerOf(ctx, share); err != nil {
+		return err
+	}
 	if share, err = r.waitForShare(ctx, in, resp); err != nil {
 		return err
 	}
@@ -174,18 +185,23 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 }
 
 func (a *App) newShareListCmd(n shareKind) *cobra.Command {
-	deleted, usage := false, false
+	deleted, usage, network := false, false, ""
 	cmd := n.newCommand(a, commandSpec{
 		use: "list", short: "List shares", features: withOutput | withProject | withStale,
 		long: "List the shares of a project by name; --project '*' lists those of all projects.",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			switch {
+			case network != "" && (deleted || usage):
+				return usagef("share list: --network cannot be combined with --deleted or --usage")
 			case deleted:
 				return r.printDeletedShares(ctx, n)
 			case usage:
 				return r.printShareUsage(ctx, n)
 			}
-			shares, err := r.listShares(ctx, n.format)
+			if err := r.resolveNetworkFlag(ctx, &network); err != nil {
+				return err
+			}
+			shares, err := r.listAllSharePages(ctx, &pb.ListSharesRequest{Format: string(n.format), Network: network})
 			if err != nil {
 				return err
 			}
@@ -194,6 +210,9 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 	})
 	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptHelpText("list deleted shares that cairn share restore can bring back"))
 	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptHelpText("list how full shares are, fullest first"))
+	if n == fileShares {
+		a.addNetworkFlag(cmd, &network, "only the shares in this share network")
+	}
 	return cmd
 }
 

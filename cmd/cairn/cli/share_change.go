@@ -154,6 +154,11 @@ times.`,
 	cmd.Flags().Var(&bytes, "size", "size limit; the command fails if the object contains more data")
 	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptHelpText("share type")+" (default: "+n.defaultType+")")
 	n.addProtocolFlag(cmd, &in.Protocol)
+	if n == fileShares {
+		a.addNetworkFlag(cmd, &in.Network, "serve it over NFS or SMB in this share network")
+		cmd.Flags().StringVar(&in.Server, "server", "", "serve it with this share server, which must be on the pool's node")
+		mustRegisterCompletion(cmd, "server", a.completeFlag(completeShareServers))
+	}
 	mustRegisterCompletion(cmd, "pool", a.completeFlag(completePools))
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	return cmd
@@ -176,12 +181,25 @@ func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool 
 	if in.Node, in.Pool, err = splitPoolName(pool); err != nil {
 		return err
 	}
+	if in.GetServer() != "" {
+		server, err := r.getShareServer(ctx, in.GetServer())
+		if err != nil {
+			return err
+		}
+		in.Server = server.GetId()
+	}
+	if err := r.resolveNetworkFlag(ctx, &in.Network); err != nil {
+		return err
+	}
 	resp, err := r.ManageShare(ctx, in)
 	if err != nil {
 		return err
 	}
 	share := resp.GetShare()
 	if !r.printIfDryRun("manage %[2]s in pool %[3]s as %[1]s", shareRef(share), in.GetObject(), pool) {
+		if err := r.waitForServerOf(ctx, share); err != nil {
+			return err
+		}
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err
 		}
