@@ -8,6 +8,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -57,6 +58,9 @@ func (c *child) export(ctx context.Context, request exportRequest, files []*os.F
 		c.mu.Lock()
 		c.roots[spec.Root].finished++
 		c.mu.Unlock()
+		// No Unexport follows an export that was canceled before the exporter recorded it.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		defer cancel()
 		return errors.Join(err, c.detachUnusedRoots(ctx, request.Protocol, e))
 	})
 	return locations, err

@@ -98,13 +98,18 @@ func (g *gate) maintain(ctx context.Context) {
 		}
 		wasOpen := g.isOpen
 		err := g.openOrRenew(ctx)
+		if err != nil && wasOpen {
+			// If only the ticket has expired, the gate is still open, and clients notice nothing.
+			err = g.openOrRenew(ctx)
+		}
+		if err != nil && g.lease() <= 0 {
+			err = errors.Join(err, g.shut()) // The lease may have ended before the kernel's timeout.
+		}
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil && wasOpen:
-			// The lease may have been revoked before the kernel's timeout.
-			err = errors.Join(err, g.shut())
-			g.logger.Warn("share server's gate is closed", "error", err)
+			g.logger.Warn("share server's gate was not renewed; clients are blocked or soon will be", "error", err)
 		case err == nil && !wasOpen:
 			g.logger.Info("share server's gate is open")
 		}
@@ -165,21 +170,23 @@ func (g *gate) openOrRenew(ctx context.Context) error {
 }
 
 func (g *gate) shut() error {
+	if time.Now().After(g.closesAt) {
+		return nil
+	}
 	frames, replies, _ := gateSets()
-	return g.filter.apply(func(c *nftables.Conn) error {
+	err := g.filter.apply(func(c *nftables.Conn) error {
 		c.FlushSet(frames)
 		c.FlushSet(replies)
 		return nil
 	})
+	if err == nil {
+		g.closesAt = time.Time{}
+	}
+	return err
 }
 
 // close shuts the gate for good.
-func (g *gate) close() (err error) {
-	if time.Now().Before(g.closesAt) {
-		err = g.shut()
-	}
-	return errors.Join(err, g.filter.close())
-}
+func (g *gate) close() error { return errors.Join(g.shut(), g.filter.close()) }
 
 // withhold drops the packets of a TCP port until release is called, or the kernel ends the pause
 // after limit. Each call has a table of its own.

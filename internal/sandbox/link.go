@@ -95,15 +95,13 @@ func (h *Host) findNetwork(segment cairn.Segment) (Network, netlink.Link, error)
 		return Network{}, nil, fmt.Errorf("this node is not connected to network %s: %w", segment.Physical, cairn.ErrNotSupported)
 	}
 	network := h.config.Networks[i]
-	device, err := network.findDevice()
+	device, err := network.findActiveDevice()
 	if err != nil {
 		return network, nil, err
 	}
 	switch {
 	case (network.VXLAN != nil) != (segment.Kind == cairn.SegmentVXLAN):
 		err = fmt.Errorf("network %s has no %s segments on this node: %w", network.Name, segment.Kind, cairn.ErrNotSupported)
-	case device.Attrs().Flags&net.FlagUp == 0:
-		err = fmt.Errorf("device %s of network %s: is down: %w", network.Device, network.Name, cairn.ErrUnavailable)
 	case segment.Kind == cairn.SegmentFlat:
 		var kinds []cairn.SegmentKind
 		if kinds, err = network.Kinds(h.config.Management); err == nil && !slices.Contains(kinds, cairn.SegmentFlat) {

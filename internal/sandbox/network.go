@@ -94,6 +94,20 @@ func findBaseDevice(index int) (int, error) {
 	return index, nil
 }
 
+// CheckDevice returns nil if the network's device exists and is up.
+func (n Network) CheckDevice() error {
+	_, err := n.findActiveDevice()
+	return err
+}
+
+func (n Network) findActiveDevice() (netlink.Link, error) {
+	device, err := n.findDevice()
+	if err == nil && device.Attrs().Flags&net.FlagUp == 0 {
+		return nil, fmt.Errorf("device %s of network %s: is down: %w", n.Device, n.Name, cairn.ErrUnavailable)
+	}
+	return device, err
+}
+
 func (n Network) findDevice() (netlink.Link, error) {
 	device, err := netlink.LinkByName(n.Device)
 	if isLinkMissing(err) {

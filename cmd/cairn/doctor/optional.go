@@ -29,6 +29,9 @@ func optionalChecks(config node.Config) (checks []Check) {
 	if config.SMB != nil {
 		checks = append(checks, Check{"SMB server", checkSMBServer})
 	}
+	if config.ShareServers != nil {
+		checks = append(checks, shareServerChecks(config)...)
+	}
 	if config.ISCSI != nil && config.ISCSI.Server == node.ISCSILIO {
 		checks = append(checks, Check{"iSCSI target", func(context.Context) Finding { return checkKernelTarget() }})
 	}

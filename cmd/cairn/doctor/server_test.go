@@ -42,6 +42,7 @@ func TestServerChecks(t *testing.T) {
 		"audit log without a parent directory": {free + "[log]\naudit = \"DIR/no/audit\"\n", "log.audit DIR/no/audit: "},
 		"one port by two names":                {"listen = \"localhost:7459\"\ngossip = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:7459\"\n", `http "127.0.0.1:7459": is also the port of listen`},
 		"pool without a disk":                  {pool("dir", "/proc"), `pool "data": /proc is on a file system without a size`},
+		"share servers without a device":       {free + "[[share_servers.networks]]\nname = \"t\"\ndevice = \"cairn-none\"\n", "device cairn-none of network t: does not exist"},
 		"no program":                           {free + "[iscsi]\nserver = \"tgt\"\n", "tgtd: is not installed; install the package tgt"},
 	} {
 		t.Run(name, func(t *testing.T) {

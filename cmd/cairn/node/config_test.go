@@ -39,7 +39,16 @@ func TestParseConfig(t *testing.T) {
 }
 
 func TestParseConfigRejectsInvalid(t *testing.T) {
+	const network = "[[share_servers.networks]]\nname = \"a\"\ndevice = \"eth1\"\n"
+	const peers = "vxlan_peers = [\"10.1.0.1\"]\n"
+	renamed := strings.Replace(network, `"a"`, `"b"`, 1)
 	cases := map[string]struct{ config, want string }{
+		"negative unused delay":             {goodConfig + "[share_servers]\nunused_delay = \"-1s\"\n", `share_servers.unused_delay "-1s"`},
+		"one device, two networks":          {goodConfig + network + renamed, `device or VXLAN port of network "a"`},
+		"one port, two networks":            {goodConfig + network + peers + renamed + peers, `device or VXLAN port of network "a"`},
+		"peers and group":                   {goodConfig + network + peers + "vxlan_group = \"239.1.1.1\"\n", "either vxlan_peers or vxlan_group"},
+		"unicast group":                     {goodConfig + network + "vxlan_group = \"10.1.1.1\"\n", "want a multicast address"},
+		"peers of two IP versions":          {goodConfig + network + "vxlan_peers = [\"10.1.0.1\", \"fd00::1\"]\n", "of one IP version"},
 		"unknown key":                       {"data_dir = \"/d\"\nlisen = \"x\"\n", `line 2: unknown key "lisen"`},
 		"unknown key in pool":               {goodConfig + "sise = 1\n", `line 7: unknown key "pool.sise"`},
 		"not TOML":                          {"data_dir = \"/d\"\nname = \n", "line 2"},

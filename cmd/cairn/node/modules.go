@@ -30,6 +30,17 @@ func Modules(config Config) (names []string) {
 	if config.ISCSI != nil && config.ISCSI.Server == ISCSILIO {
 		names = append(names, "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
 	}
+	if config.ShareServers != nil {
+		names = append(names, "nf_tables", "macvlan")
+		networks, _ := config.ShareServers.networks() // Validated when the configuration was read.
+		for _, network := range networks {
+			if network.VXLAN != nil {
+				names = append(names, "vxlan")
+			} else {
+				names = append(names, "veth", "8021q")
+			}
+		}
+	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -151,6 +151,13 @@ func (c *ShareServersConfig) sandboxConfig(config Config) (settings sandbox.Conf
 	return settings, err
 }
 
+// ShareServerNetworks returns the physical networks of share servers, and the node's addresses in
+// the management network.
+func ShareServerNetworks(config Config) ([]sandbox.Network, []netip.Addr, error) {
+	settings, err := config.ShareServers.sandboxConfig(config)
+	return settings.Networks, settings.Management, err
+}
+
 // managementAddresses returns the addresses at which other nodes reach this one.
 func (c *Config) managementAddresses() (all []netip.Addr, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)

@@ -42,6 +42,8 @@ func Tools(config Config) []version.Tool {
 	case config.NFS == nil:
 	case config.NFS.Server == NFSGanesha:
 		tools = append(tools, version.Ganesha(ganesha.DefaultConfig().Binary))
+	case config.ShareServers != nil: // Share servers use Ganesha even beside the kernel's server.
+		tools = append(tools, version.NFSUtils(), version.Ganesha(ganesha.DefaultConfig().Binary))
 	default:
 		tools = append(tools, version.NFSUtils())
 	}
