@@ -103,7 +103,7 @@ func defaultLimits() (limits []*cairnv1.Limit) {
 		cairn.QuotaShares: 50, cairn.QuotaLogicalSize: size, cairn.QuotaSnapshots: 50, cairn.QuotaSnapshotSize: size,
 		cairn.QuotaGroups: 50, cairn.QuotaGroupSnapshots: 50, cairn.QuotaReplicas: 100, cairn.QuotaReplicaSize: size,
 		cairn.QuotaVolumes: 50, cairn.QuotaVolumeTotalSize: size, cairn.QuotaVolumeSnapshots: 50, cairn.QuotaVolumeGroups: 10,
-		cairn.QuotaDocuments + "manila.share-network": 10, cairn.QuotaDocuments + "cinder.backup": 10, cairn.QuotaDocumentSize + "cinder.backup": size,
+		cairn.QuotaShareNetworks: 10, cairn.QuotaDocuments + "cinder.backup": 10, cairn.QuotaDocumentSize + "cinder.backup": size,
 	} {
 		limits = append(limits, &cairnv1.Limit{Resource: string(resource), Limit: limit})
 	}

@@ -257,7 +257,7 @@ func deleteGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
 // resetGroupStatus accepts the statuses that groups and group snapshots share, and the extra ones.
 func resetGroupStatus(r *rest.Request, id string, status resource.Display, extra ...string) (rest.Response, error) {
 	allowed := append(extra, "available", "creating", "deleted", "deleting", "error", "error_deleting", "updating")
-	return rest.Empty(http.StatusAccepted, resource.ResetGroupStatus(r, id, status, allowed...))
+	return rest.Empty(http.StatusAccepted, resource.ResetStatus(r, id, status, allowed...))
 }
 
 func rejectGroupReplication(_ *rest.Request, g *pb.Group) (rest.Response, error) {

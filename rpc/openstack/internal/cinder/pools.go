@@ -37,12 +37,13 @@ func listPools(r *rest.Request) (rest.Response, error) {
 		}
 		specs = resource.ExtraSpecs(t)
 	}
-	pools, err := resource.ListSchedulablePools(r, cairn.FormatBlock)
+	backends, err := resource.ListSchedulableBackends(r, cairn.FormatBlock)
 	if err != nil {
 		return rest.Response{}, err
 	}
 	var views []rest.Object
-	for _, p := range pools {
+	for _, b := range backends {
+		p := b.Pool
 		name, capabilities := resource.Host(p.GetNode(), resource.PoolName(p)), resource.PoolCapabilities(p, cairn.FormatBlock)
 		if !resource.MatchesSpecs(capabilities, specs) || r.Version >= 28 && !poolMatchesQuery(r, name, capabilities) {
 			continue

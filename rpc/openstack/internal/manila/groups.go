@@ -21,6 +21,8 @@ const (
 	// groupUnsupportedKey marks a group whose type asked for another value. Manila's scheduler
 	// finds no back end for such a group, and its status is "error".
 	groupUnsupportedKey = "openstack/unsupported-spec"
+	// groupNetworkKey holds the ID of the share network that new members of a group get.
+	groupNetworkKey = "openstack/share-network"
 )
 
 func groupRoutes() []rest.Route {
@@ -73,7 +75,7 @@ func newGroupView(r *rest.Request, g *pb.Group) groupView {
 		ID: g.GetId(), Name: rest.Nullable(resource.DisplayName(g.GetName(), g.DisplayName)), Description: rest.Nullable(g.GetDescription()),
 		Status: groupStatus(g).Value(g.GetAnnotations()), CreatedAt: rest.TimeOf(g.GetCreatedAt()), Project: g.GetProject(), User: g.GetCreator(),
 		Type: rest.Nullable(g.GetTypeId()), ShareTypes: groups.MemberTypes(g), SourceSnapshot: rest.Nullable(g.GetAnnotations()[resource.SourceGroupSnapshotKey]),
-		Zone: resource.GroupZone(g), Consistency: "host", Links: r.Links("share-groups", g.GetId()),
+		Zone: resource.GroupZone(g), Consistency: "host", Links: r.Links("share-groups", g.GetId()), Network: rest.Nullable(g.GetAnnotations()[groupNetworkKey]),
 	}
 	if pool := g.GetPool(); pool != nil {
 		v.Host = rest.Nullable(resource.Host(pool.GetNode(), pool.GetPool()))
@@ -81,8 +83,36 @@ func newGroupView(r *rest.Request, g *pb.Group) groupView {
 	return v
 }
 
+// newGroupViews converts groups of a project. A group's share server is that of its first member.
+func newGroupViews(r *rest.Request, project string, all ...*pb.Group) (views []groupView, _ error) {
+	servers := map[string]string{} // by the ID of a share
+	if r.Caller.Admin && slices.ContainsFunc(all, func(g *pb.Group) bool { return g.GetAnnotations()[groupNetworkKey] != "" }) {
+		found, err := findServers(r, &pb.ListShareServersRequest{Project: project})
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range found {
+			for _, share := range s.GetShares() {
+				servers[share.GetId()] = s.GetId()
+			}
+		}
+	}
+	for _, g := range all {
+		v := newGroupView(r, g)
+		for _, m := range g.GetMembers() {
+			v.Server = cmp.Or(v.Server, rest.Nullable(servers[m.GetShare()]))
+		}
+		views = append(views, v)
+	}
+	return views, nil
+}
+
 func showGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
-	return rest.OK("share_group", newGroupView(r, g))
+	views, err := newGroupViews(r, g.GetProject(), g)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	return rest.OK("share_group", views[0])
 }
 
 func listGroups(summary ...string) rest.Handler {
@@ -91,9 +121,9 @@ func listGroups(summary ...string) rest.Handler {
 		if err != nil {
 			return rest.Response{}, err
 		}
-		var views []groupView
-		for _, g := range all {
-			views = append(views, newGroupView(r, g))
+		views, err := newGroupViews(r, resource.VisibleProjects(r), all...)
+		if err != nil {
+			return rest.Response{}, err
 		}
 		keys := []string{
 			"id", "name", "description", "status", "created_at", "project_id", "user_id", "host", "share_group_type_id", "group_type_id",
@@ -143,7 +173,7 @@ func createGroup(r *rest.Request) (rest.Response, error) {
 	}
 	var response *pb.CreateGroupResponse
 	if err = body.resolve(r, request); err == nil {
-		err = body.checkZone(r)
+		err = body.checkTypes(r)
 	}
 	if err == nil {
 		response, err = resource.CreateGroup(r, body.Name, request)
@@ -159,32 +189,36 @@ func createGroup(r *rest.Request) (rest.Response, error) {
 	return rest.Reply(http.StatusAccepted, "share_group", newGroupView(r, response.GetGroup()))
 }
 
-// checkZone returns an error unless all of the group's share types allow its zone.
-func (body *groupCreation) checkZone(r *rest.Request) error {
-	if body.Zone == "" || r.Version < 48 {
-		return nil
-	}
+// checkTypes returns an error unless all of the group's share types match its zone and network.
+func (body *groupCreation) checkTypes(r *rest.Request) error {
 	for _, id := range body.ShareTypes {
 		t, err := resource.GetType(r, cairn.FormatFiles, id)
-		if err == nil {
+		if err == nil && r.Version >= 48 {
 			err = checkShareZone(t, body.Zone)
 		}
-		if err != nil {
+		if err = cmp.Or(err, checkTypeMatches(t, "share_network_id", body.Network)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// resolve sets the source and the types of the request.
+// resolve sets the source, the network and the types of the request.
 func (body *groupCreation) resolve(r *rest.Request, request *pb.CreateGroupRequest) (err error) {
 	switch {
-	case body.Network != "":
-		return rest.BadRequest("share_network_id: must be empty, because no back end handles share servers")
 	case slices.ContainsFunc(body.ShareTypes, func(id string) bool { return !resource.IsID(id) }):
 		return rest.BadRequest("share_types: want a list of IDs")
-	case body.SourceSnapshot != "" && (len(body.ShareTypes) > 0 || body.Zone != ""):
-		return rest.BadRequest("share_group: inherits share_types and availability_zone from its source snapshot; omit them")
+	case body.SourceSnapshot != "" && (len(body.ShareTypes) > 0 || body.Zone != "" || body.Network != ""):
+		return rest.BadRequest("share_group: inherits share_types, availability_zone and share_network_id from its source snapshot; omit them")
+	case body.Network != "":
+		n, err := findShareNetwork(r, body.Network)
+		if err == nil && n.GetProject() != r.Caller.Project {
+			err = rest.BadRequest("share network %s: belongs to another project", n.GetId())
+		}
+		if err = cmp.Or(err, checkNetworkNotReset(n), checkNetworkServes(n, rest.Nullable(body.Zone))); err != nil {
+			return err
+		}
+		request.Annotations[groupNetworkKey] = n.GetId()
 	case body.SourceSnapshot != "":
 		source, err := groups.GetSnapshot(r, body.SourceSnapshot)
 		if err != nil {
@@ -194,6 +228,9 @@ func (body *groupCreation) resolve(r *rest.Request, request *pb.CreateGroupReque
 			return err
 		}
 		request.SourceSnapshot, request.Annotations[resource.SourceGroupSnapshotKey] = source.GetId(), source.GetId()
+		if network := source.Of.GetAnnotations()[groupNetworkKey]; network != "" {
+			request.Annotations[groupNetworkKey] = network
+		}
 		if body.Type == "" {
 			return nil
 		}
@@ -249,18 +286,31 @@ func deleteGroup(r *rest.Request, g *pb.Group) (rest.Response, error) {
 }
 
 func resetGroupStatus(r *rest.Request, id string, status resource.Display) (rest.Response, error) {
-	return rest.Empty(http.StatusAccepted, resource.ResetGroupStatus(r, id, status, "creating", "available", "deleting", "error", "error_deleting"))
+	return rest.Empty(http.StatusAccepted, resource.ResetStatus(r, id, status, "creating", "available", "deleting", "error", "error_deleting"))
 }
 
 // checkGroupAcceptsShare returns an error unless a new share can join the group with this ID. zone
-// is the availability zone that the request names, if any.
-func checkGroupAcceptsShare(r *rest.Request, id, zone string) error {
+// and network are those that the request names, if any. It returns the share's network.
+func checkGroupAcceptsShare(r *rest.Request, id, zone, network string) (string, error) {
 	g, err := groups.Get(r, id)
-	switch {
+	switch own := g.GetAnnotations()[groupNetworkKey]; {
 	case err != nil:
-		return err
+		return "", err
 	case zone != "" && g.GetTypeId() != "" && zone != resource.GroupZone(g):
-		return rest.BadRequest("availability zone %.60q: differs from %s, which the share group has", zone, resource.GroupZone(g))
+		return "", rest.BadRequest("availability zone %.60q: differs from %s, which the share group has", zone, resource.GroupZone(g))
+	case own != "" && network != "" && network != own:
+		return "", rest.BadRequest("share_network_id %.60q: differs from that of the share group", network)
+	default:
+		return cmp.Or(network, own), resource.CheckGroupStatus("share group", groupStatus(g).Value(g.GetAnnotations()), "available")
 	}
-	return resource.CheckGroupStatus("share group", groupStatus(g).Value(g.GetAnnotations()), "available")
+}
+
+func checkNetworkHasNoGroups(r *rest.Request, n *pb.ShareNetwork) error {
+	all, err := groups.ListIn(r, n.GetProject())
+	for _, g := range all {
+		if g.GetAnnotations()[groupNetworkKey] == n.GetId() {
+			return rest.Conflict("share network %s: has share group %s; delete it first", n.GetId(), g.GetId())
+		}
+	}
+	return err
 }

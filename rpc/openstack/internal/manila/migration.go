@@ -33,12 +33,13 @@ func migrationRoutes() []rest.Route {
 	}
 }
 
-// migrationKey holds the ID of the newest move that this API started, followed by hostAssisted if
-// the client asked for that kind. Cairn's own moves, as in a drain, must not lock users out with
-// the status "migrating".
+// migrationKey holds the ID of the newest move that this API started. For a share, hostAssisted or
+// withServer follows if the client asked for that kind. Cairn's own moves, as in a drain, must not
+// lock users out with the status "migrating".
 const (
 	migrationKey = "openstack/migration"
 	hostAssisted = " host-assisted"
+	withServer   = " with-server"
 )
 
 func isMoving(s *pb.Share) bool { return s.GetMove().GetState() == string(cairn.TaskRunning) }
@@ -47,29 +48,44 @@ func isMigrating(s *pb.Share) bool {
 	return isMoving(s) && strings.HasPrefix(s.GetAnnotations()[migrationKey], s.GetMove().GetId())
 }
 
-func shareTaskStateDisplay(s *pb.Share) resource.Display {
-	move := s.GetMove()
+// migrationStatus returns the status of a migrating share, given the one that it would have.
+func migrationStatus(s *pb.Share, otherwise string) string {
+	switch {
+	case !strings.HasSuffix(s.GetAnnotations()[migrationKey], withServer):
+		return "migrating"
+	case s.GetReplicas()[0].GetId() == s.GetMove().GetReplica() && otherwise == "available":
+		return otherwise // The server's move ends before the share has removed its old replica.
+	}
+	return "server_migrating"
+}
+
+// migrationTaskState converts the state and step of a move. Both are empty if there is none.
+func migrationTaskState(state, step string, isHostAssisted bool) string {
 	copying, copied := "migration_driver_in_progress", "migration_driver_phase1_done"
-	if s.GetAnnotations()[migrationKey] == move.GetId()+hostAssisted {
+	if isHostAssisted {
 		copying, copied = "data_copying_in_progress", "data_copying_completed"
 	}
-	d := resource.Display{Field: "task_state", Basis: move.GetId()}
-	switch state := cairn.TaskState(move.GetState()); {
-	case move == nil:
+	switch state := cairn.TaskState(state); {
+	case state == "":
+		return ""
 	case state == cairn.TaskSucceeded:
-		d.Real = "migration_success"
+		return "migration_success"
 	case state == cairn.TaskFailed:
-		d.Real = "migration_error"
+		return "migration_error"
 	case state == cairn.TaskCancelled:
-		d.Real = "migration_cancelled"
-	case move.GetStep() == "copying":
-		d.Real = copying
-	case move.GetStep() == "in sync":
-		d.Real = copied
-	default:
-		d.Real = "migration_completing"
+		return "migration_cancelled"
+	case step == "copying":
+		return copying
+	case step == "in sync":
+		return copied
 	}
-	return d
+	return "migration_completing"
+}
+
+func shareTaskStateDisplay(s *pb.Share) resource.Display {
+	move := s.GetMove()
+	state := migrationTaskState(move.GetState(), move.GetStep(), s.GetAnnotations()[migrationKey] == move.GetId()+hostAssisted)
+	return resource.Display{Field: "task_state", Real: state, Basis: move.GetId()}
 }
 
 func shareTaskState(s *pb.Share) string { return shareTaskStateDisplay(s).Value(s.GetAnnotations()) }
@@ -122,16 +138,32 @@ func (m *migration) checkShare(r *rest.Request, s *pb.Share) error {
 // findType returns the type that the share has after the migration.
 func (m *migration) findType(r *rest.Request, s *pb.Share, target resource.Service) (*pb.ShareType, error) {
 	t, err := resource.GetType(r, cairn.FormatFiles, cmp.Or(m.Type, s.GetTypeId()))
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
-	case needsShareServer(t) != (m.Network != ""):
-		return nil, noShareServersError()
+	}
+	if err := m.resolveNetwork(r, s, t); err != nil {
+		return nil, err
 	}
 	if err := checkShareZone(t, resource.AvailabilityZone(target.Node.GetZone())); err != nil {
 		return nil, err
 	}
 	return t, resource.CheckTypeSize(t, s.GetSize())
+}
+
+// resolveNetwork sets Network to the network that the share is to have with the type.
+func (m *migration) resolveNetwork(r *rest.Request, s *pb.Share, t *pb.ShareType) error {
+	if m.Network != "" {
+		if _, err := findReferencedNetwork(r, m.Network); err != nil {
+			return err
+		}
+	} else if needsShareServer(t) || t.GetId() == s.GetTypeId() {
+		m.Network = s.GetNetworkId()
+	}
+	// Cairn's API gives a network to shares of any type.
+	if t.GetId() == s.GetTypeId() && m.Network == s.GetNetworkId() {
+		return nil
+	}
+	return checkTypeMatches(t, "new_share_network_id", m.Network)
 }
 
 // findShareBackend returns the service of a host such as "n1@data#data".
@@ -167,7 +199,7 @@ func startMigration(r *rest.Request, s *pb.Share) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	node, pool := target.Node.GetName(), resource.PoolName(target.Pool)
-	if resource.Host(node, pool) == shareHost(s) && m.Network == "" {
+	if resource.Host(node, pool) == shareHost(s) && m.Network == s.GetNetworkId() {
 		return retypeShareInPlace(r, s, t)
 	}
 	moving, err := m.start(r, s, t, node+"/"+pool)
@@ -201,8 +233,8 @@ func retypeShareInPlace(r *rest.Request, s *pb.Share, t *pb.ShareType) (rest.Res
 // start starts a move that waits for migration_complete.
 func (m *migration) start(r *rest.Request, s *pb.Share, t *pb.ShareType, pool string) (*pb.Share, error) {
 	switch {
-	case m.Network != "":
-		return nil, fmt.Errorf("no back end has share servers: %w", cairn.ErrNotSupported)
+	case m.Network != s.GetNetworkId():
+		return nil, fmt.Errorf("a share cannot change its share network: %w", cairn.ErrNotSupported)
 	case bool(*m.Nondisruptive) && !cairn.Protocol(s.GetProtocol()).Traits().Relayed && s.GetServiceAddress() == "":
 		return nil, fmt.Errorf("nondisruptive: the export location would change: %w", cairn.ErrNotSupported)
 	case t.GetId() == s.GetTypeId():
@@ -259,20 +291,30 @@ func cancelMigration(r *rest.Request, s *pb.Share) (rest.Response, error) {
 	return rest.Empty(http.StatusAccepted, err)
 }
 
-func resetShareTaskState(r *rest.Request, s *pb.Share) (rest.Response, error) {
+// decodeTaskState parses the action reset_task_state. others are the states that only this kind of
+// resource has.
+func decodeTaskState(r *rest.Request, others ...string) (string, error) {
 	var body struct {
 		State rest.Optional[string] `json:"task_state"`
 	}
 	if err := r.DecodeKey(r.Action, &body); err != nil {
-		return rest.Response{}, err
+		return "", err
 	}
-	allowed := []string{
+	allowed := append([]string{
 		"migration_starting", "migration_in_progress", "migration_completing", "migration_success", "migration_error", "migration_cancelled",
-		"migration_driver_in_progress", "migration_driver_phase1_done", "data_copying_starting", "data_copying_in_progress",
-		"data_copying_completing", "data_copying_completed", "data_copying_cancelled", "data_copying_error",
-	}
+		"migration_driver_in_progress", "migration_driver_phase1_done",
+	}, others...)
 	if !body.State.Null && !slices.Contains(allowed, body.State.Value) {
-		return rest.Response{}, rest.BadRequest("task_state %.40q: want null or one of %s", body.State.Value, strings.Join(allowed, ", "))
+		return "", rest.BadRequest("task_state %.40q: want null or one of %s", body.State.Value, strings.Join(allowed, ", "))
 	}
-	return rest.Empty(http.StatusAccepted, shareTaskStateDisplay(s).ResetShare(r, s, body.State.Value))
+	return body.State.Value, nil
+}
+
+func resetShareTaskState(r *rest.Request, s *pb.Share) (rest.Response, error) {
+	state, err := decodeTaskState(r,
+		"data_copying_starting", "data_copying_in_progress", "data_copying_completing", "data_copying_completed", "data_copying_cancelled", "data_copying_error")
+	if err == nil {
+		err = shareTaskStateDisplay(s).ResetShare(r, s, state)
+	}
+	return rest.Empty(http.StatusAccepted, err)
 }

@@ -3,39 +3,20 @@ package manila
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"slices"
 	"time"
 	"unicode/utf8"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// networks stores share networks. They are only records: no back end has share servers, so no share
-// can use one.
-const networks resource.Documents[network] = resource.ShareNetworkKind
-
-// network holds the subnets and associations too, so that each request changes one document.
-type network struct {
-	networkFields
-	Status   string   `json:"status"`
-	Subnets  []subnet `json:"subnets"`
-	Services []string `json:"security_services"` // IDs; a concurrent deletion can leave an unknown one
-	// UpdatedAt differs from that of the document: subnets and associations do not count.
-	UpdatedAt rest.Time `json:"updated_at"`
-}
-
-// networkFields are the fields that clients set.
-type networkFields struct {
-	Name        *string `json:"name"`
-	Description *string `json:"description"`
-	// CreatedAt replaces the time of the request, as in Manila.
-	CreatedAt string `json:"created_at,omitempty"`
-}
-
-const networkActive = "active"
+// networkCreatedKey holds the creation time that a client chose, as Manila allows.
+const networkCreatedKey = "openstack/created-at"
 
 func networkRoutes() []rest.Route {
 	const action = "POST /share-networks/{network}/action"
@@ -43,31 +24,74 @@ func networkRoutes() []rest.Route {
 		{Pattern: "POST /share-networks", Handle: createNetwork},
 		{Pattern: "GET /share-networks", Handle: listNetworks([]string{"id", "name"})},
 		{Pattern: "GET /share-networks/detail", Handle: listNetworks(nil)},
-		{Pattern: "GET /share-networks/{network}", Handle: showNetwork},
-		{Pattern: "PUT /share-networks/{network}", Handle: updateNetwork},
-		{Pattern: "DELETE /share-networks/{network}", Handle: deleteNetwork},
-		{Pattern: action, Action: "reset_status", Since: 63, Admin: true, Handle: resetNetworkStatus},
-		{Pattern: action, Action: "add_security_service", Handle: associateSecurityService},
-		{Pattern: action, Action: "update_security_service", Since: 63, Handle: associateSecurityService},
-		{Pattern: action, Action: "remove_security_service", Handle: dissociateSecurityService},
-		{Pattern: action, Action: "add_security_service_check", Since: 63, Handle: checkSecurityServiceAssociation},
-		{Pattern: action, Action: "update_security_service_check", Since: 63, Handle: checkSecurityServiceAssociation},
-		{Pattern: action, Action: "share_network_subnet_create_check", Since: 70, Handle: checkNewSubnet},
+		{Pattern: "GET /share-networks/{network}", Handle: withNetwork(showNetwork)},
+		{Pattern: "PUT /share-networks/{network}", Handle: withNetwork(updateNetwork)},
+		{Pattern: "DELETE /share-networks/{network}", Handle: withNetwork(deleteNetwork)},
+		{Pattern: action, Action: "reset_status", Since: 63, Admin: true, Handle: withNetwork(resetNetworkStatus)},
+		{Pattern: action, Action: "add_security_service", Handle: withNetwork(associateSecurityService)},
+		{Pattern: action, Action: "update_security_service", Since: 63, Handle: withNetwork(associateSecurityService)},
+		{Pattern: action, Action: "remove_security_service", Handle: withNetwork(dissociateSecurityService)},
+		{Pattern: action, Action: "add_security_service_check", Since: 63, Handle: withNetwork(checkSecurityServiceAssociation)},
+		{Pattern: action, Action: "update_security_service_check", Since: 63, Handle: withNetwork(checkSecurityServiceAssociation)},
+		{Pattern: action, Action: "share_network_subnet_create_check", Since: 70, Handle: withNetwork(checkNewSubnet)},
 
-		{Pattern: "POST /share-networks/{network}/subnets", Since: 51, Handle: createSubnet},
-		{Pattern: "GET /share-networks/{network}/subnets", Since: 51, Handle: listSubnets},
-		{Pattern: "GET /share-networks/{network}/subnets/{subnet}", Since: 51, Handle: showSubnet},
-		{Pattern: "DELETE /share-networks/{network}/subnets/{subnet}", Since: 51, Handle: deleteSubnet},
+		{Pattern: "POST /share-networks/{network}/subnets", Since: 51, Handle: withNetwork(createSubnet)},
+		{Pattern: "GET /share-networks/{network}/subnets", Since: 51, Handle: withNetwork(listSubnets)},
+		{Pattern: "GET /share-networks/{network}/subnets/{subnet}", Since: 51, Handle: withNetwork(showSubnet)},
+		{Pattern: "DELETE /share-networks/{network}/subnets/{subnet}", Since: 51, Handle: withNetwork(deleteSubnet)},
 	}
 }
 
+// findShareNetwork returns a share network that the caller can see.
+func findShareNetwork(r *rest.Request, id string) (*pb.ShareNetwork, error) {
+	if !resource.IsID(id) {
+		return nil, rest.NotFound("share network %.60q: %w", id, cairn.ErrNotFound)
+	}
+	response, err := r.Networks.GetShareNetwork(r.Context(), &pb.GetShareNetworkRequest{Network: id})
+	return response.GetNetwork(), err
+}
+
+// findReferencedNetwork is like findShareNetwork, for the routes that report an unknown network in
+// their body with the status 400.
+func findReferencedNetwork(r *rest.Request, id string) (*pb.ShareNetwork, error) {
+	n, err := findShareNetwork(r, id)
+	return n, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
+}
+
+func withNetwork(handle func(*rest.Request, *pb.ShareNetwork) (rest.Response, error)) rest.Handler {
+	return rest.With("network", findShareNetwork, handle)
+}
+
+func findShareNetworks(r *rest.Request, project string) ([]*pb.ShareNetwork, error) {
+	return rest.AllPages(func(token string) (*pb.ListShareNetworksResponse, error) {
+		return r.Networks.ListShareNetworks(r.Context(), &pb.ListShareNetworksRequest{Project: project, PageToken: token})
+	}, (*pb.ListShareNetworksResponse).GetNetworks)
+}
+
+func networkStatus(n *pb.ShareNetwork) resource.Display {
+	if status := n.GetStatus(); status == "active" || status == "error" {
+		return resource.Display{Field: "status", Real: status}
+	}
+	return resource.Display{Field: "status", Real: "network_change"}
+}
+
+// checkNetworkNotReset rejects the use of a network that an administrator has taken out of service.
+// A real error does not count, because users repair it by changing the network.
+func checkNetworkNotReset(n *pb.ShareNetwork) error {
+	display := networkStatus(n)
+	if status := display.Value(n.GetAnnotations()); status != "active" && status != display.Real {
+		return rest.BadRequest("share network %s: has the status %.40q, not active", n.GetId(), status)
+	}
+	return nil
+}
+
 type networkView struct {
-	ID          string    `json:"id"`
-	Name        *string   `json:"name"`
-	Description *string   `json:"description"`
-	Project     string    `json:"project_id"`
-	CreatedAt   rest.Time `json:"created_at"`
-	UpdatedAt   rest.Time `json:"updated_at"`
+	ID          string        `json:"id"`
+	Name        rest.Nullable `json:"name"`
+	Description rest.Nullable `json:"description"`
+	Project     string        `json:"project_id"`
+	CreatedAt   rest.Time     `json:"created_at"`
+	UpdatedAt   rest.Time     `json:"updated_at"`
 
 	// Before subnets existed, a network had the fields of its default subnet.
 	NovaNet       *string   `json:"nova_net_id" before:"26"`
@@ -82,35 +106,33 @@ type networkView struct {
 
 	Subnets []subnet `json:"share_network_subnets" since:"51"`
 	Status  string   `json:"status" since:"63"`
-	// These are true unless a share server of the network lacks the feature.
+	// A share server applies other security services, but never gets another subnet.
 	CanUpdateServices    bool `json:"security_service_update_support" since:"63"`
 	CanUpdateAllocations bool `json:"network_allocation_update_support" since:"70"`
 }
 
-func newNetworkView(d resource.Document[network]) networkView {
-	n := d.Value
+func networkName(n *pb.ShareNetwork) rest.Nullable {
+	return rest.Nullable(resource.DisplayName(n.GetName(), n.DisplayName))
+}
+
+func newNetworkView(n *pb.ShareNetwork) networkView {
 	view := networkView{
-		ID: d.GetId(), Name: n.Name, Description: n.Description, Project: d.GetProject(), Subnets: n.Subnets, Status: n.Status,
-		CreatedAt: cmp.Or(rest.Time(n.CreatedAt), rest.TimeOf(d.GetCreatedAt())), UpdatedAt: n.UpdatedAt,
-		CanUpdateServices: true, CanUpdateAllocations: true,
+		ID: n.GetId(), Name: networkName(n), Description: rest.Nullable(n.GetDescription()), Project: n.GetProject(), Subnets: subnetsOf(n),
+		CreatedAt: cmp.Or(rest.TimeOf(n.GetAnnotations()[networkCreatedKey]), rest.TimeOf(n.GetCreatedAt())), UpdatedAt: rest.TimeOf(n.GetUpdatedAt()),
+		Status: networkStatus(n).Value(n.GetAnnotations()), CanUpdateServices: true, CanUpdateAllocations: len(n.GetServerIds()) == 0,
 	}
-	for _, s := range n.subnetsIn("") {
+	for _, s := range slices.Backward(subnetsIn(n, "")) {
 		view.NeutronNet, view.NeutronSubnet, view.NetworkType, view.Segmentation = s.NeutronNet, s.NeutronSubnet, s.NetworkType, s.Segmentation
 		view.CIDR, view.IPVersion, view.Gateway, view.MTU = s.CIDR, s.IPVersion, s.Gateway, s.MTU
 	}
 	return view
 }
 
-func replyWithNetwork(status int, d resource.Document[network], err error) (rest.Response, error) {
+func replyWithNetwork(status int, n *pb.ShareNetwork, err error) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
-	return rest.Reply(status, "share_network", newNetworkView(d))
-}
-
-// findShareNetwork returns a share network that the caller can see.
-func findShareNetwork(r *rest.Request, id string) (resource.Document[network], error) {
-	return networks.Get(r, id)
+	return rest.Reply(status, "share_network", newNetworkView(n))
 }
 
 // decodeEntity decodes the object under a key into each target. Fields that the object lacks retain
@@ -142,40 +164,58 @@ func checkColumnLengths(texts ...*string) error {
 	return nil
 }
 
-// validate checks the fields, and converts CreatedAt to the form of a response.
-func (f *networkFields) validate() error {
-	if err := checkColumnLengths(f.Name, f.Description); err != nil || f.CreatedAt == "" {
-		return err
-	}
+// labels are the name and description in a request for a network or security service.
+type labels struct {
+	Name        rest.Optional[string] `json:"name"`
+	Description rest.Optional[string] `json:"description"`
+}
+
+func (l labels) validate() error { return checkColumnLengths(&l.Name.Value, &l.Description.Value) }
+
+func parseCreationTime(text string) (time.Time, error) {
 	for _, layout := range []string{time.DateOnly, time.DateTime, "2006-01-02T15:04:05", time.RFC3339} {
-		if at, err := time.Parse(layout, f.CreatedAt); err == nil {
-			f.CreatedAt = string(rest.NewTime(at))
-			return nil
+		if at, err := time.Parse(layout, text); err == nil {
+			return at, nil
 		}
 	}
-	return rest.BadRequest("created_at %.40q: want a date or a time, such as 2024-01-31T12:00:00", f.CreatedAt)
+	return time.Time{}, rest.BadRequest("created_at %.40q: want a date or a time, such as 2024-01-31T12:00:00", text)
 }
 
 func createNetwork(r *rest.Request) (rest.Response, error) {
-	n, request := network{Status: networkActive}, subnetRequest{}
-	if err := decodeEntity(r, "share_network", &n.networkFields, &request); err != nil {
+	var body struct {
+		labels
+		subnetRecord
+		CreatedAt string `json:"created_at"`
+	}
+	if err := decodeEntity(r, "share_network", &body); err != nil {
 		return rest.Response{}, err
+	}
+	if err := body.labels.validate(); err != nil {
+		return rest.Response{}, err
+	}
+	request := &pb.CreateShareNetworkRequest{
+		Project: r.Caller.Project, Name: resource.NewName(cairn.KindShareNetwork, body.Name.Value), DisplayName: &body.Name.Value, Description: body.Description.Value,
+	}
+	if body.CreatedAt != "" {
+		at, err := parseCreationTime(body.CreatedAt)
+		if err != nil {
+			return rest.Response{}, err
+		}
+		request.Annotations = map[string]string{networkCreatedKey: at.Format(time.RFC3339Nano)}
 	}
 	if r.Version < 51 {
-		request.Zone = ""
+		body.Zone = ""
 	}
-	first, err := newSubnet(r, request)
-	if err = cmp.Or(err, n.validate()); err != nil {
-		return rest.Response{}, err
-	}
-	n.Subnets = []subnet{first}
-	d, err := networks.Put(r, &pb.Document{Project: r.Caller.Project}, n)
-	return replyWithNetwork(http.StatusOK, d, err)
+	n, err := body.store(r, "", func(s *pb.Subnet) (*pb.ShareNetwork, error) {
+		request.Subnets = []*pb.Subnet{s}
+		response, err := r.Networks.CreateShareNetwork(r.Context(), request)
+		return response.GetNetwork(), err
+	})
+	return replyWithNetwork(http.StatusOK, n, err)
 }
 
-func showNetwork(r *rest.Request) (rest.Response, error) {
-	d, err := findShareNetwork(r, r.Param("network"))
-	return replyWithNetwork(http.StatusOK, d, err)
+func showNetwork(_ *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	return replyWithNetwork(http.StatusOK, n, nil)
 }
 
 func listNetworks(summary []string) rest.Handler {
@@ -189,15 +229,15 @@ func listNetworks(summary []string) rest.Handler {
 		if err = cmp.Or(err, sinceErr, beforeErr); err != nil {
 			return rest.Response{}, err
 		}
-		all, err := networks.List(r, project)
+		all, err := findShareNetworks(r, project)
 		if err != nil {
 			return rest.Response{}, err
 		}
 		var views []networkView
-		for _, d := range all {
-			view, service := newNetworkView(d), r.Query.Get("security_service_id")
+		for _, n := range all {
+			view, service := newNetworkView(n), r.Query.Get("security_service_id")
 			if view.CreatedAt >= since && (before == "" || view.CreatedAt <= before) &&
-				(service == "" || slices.Contains(d.Value.Services, service)) && subnetsMatch(r, view.Subnets) {
+				(service == "" || hasSecurityService(n, service)) && subnetsMatch(r, view.Subnets) {
 				views = append(views, view)
 			}
 		}
@@ -221,60 +261,73 @@ func queryDate(r *rest.Request, name string) (rest.Time, error) {
 	return rest.NewTime(day), nil
 }
 
-func updateNetwork(r *rest.Request) (rest.Response, error) {
-	d, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		d.Value.UpdatedAt = rest.NewTime(time.Now())
-		var requested subnetFields
-		if err := decodeEntity(r, "share_network", &d.Value.networkFields, &requested); err != nil {
-			return err
-		}
-		if err := d.Value.validate(); err != nil || requested.NeutronNet == nil && requested.NeutronSubnet == nil {
-			return err
-		}
-		defaults := d.Value.subnetsIn("")
-		if len(defaults) != 1 {
-			return rest.BadRequest("share network %s: has %d subnets without an availability zone; changing the Neutron IDs needs exactly one", d.GetId(), len(defaults))
-		}
-		defaults[0].UpdatedAt = d.Value.UpdatedAt
-		if err := r.DecodeKey("share_network", &defaults[0].subnetFields); err != nil {
-			return err
-		}
-		return defaults[0].validate()
-	})
-	return replyWithNetwork(http.StatusOK, d, err)
+func changeNetwork(r *rest.Request, n *pb.ShareNetwork, request *pb.UpdateShareNetworkRequest) (*pb.ShareNetwork, error) {
+	request.Network = n.GetId()
+	response, err := r.Networks.UpdateShareNetwork(r.Context(), request)
+	return response.GetNetwork(), err
 }
 
-func deleteNetwork(r *rest.Request) (rest.Response, error) {
-	// A document that cannot be decoded has no subnets to protect, and must be deletable.
-	d, err := findShareNetwork(r, r.Param("network"))
-	switch {
-	case d.Document == nil:
-		return rest.Response{}, err
-	case len(d.Value.Subnets) > 1:
-		return rest.Response{}, rest.Conflict("share network %s: has %d subnets; delete all but one first", d.GetId(), len(d.Value.Subnets))
-	}
-	return rest.Empty(http.StatusAccepted, networks.Delete(r, d.GetId()))
-}
-
-func resetNetworkStatus(r *rest.Request) (rest.Response, error) {
+func updateNetwork(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
 	var body struct {
-		Status string `json:"status"`
+		labels
+		Net    rest.Optional[*string] `json:"neutron_net_id"`
+		Subnet rest.Optional[*string] `json:"neutron_subnet_id"`
 	}
-	if err := r.DecodeKey(r.Action, &body); err != nil {
+	if err := decodeEntity(r, "share_network", &body); err != nil {
 		return rest.Response{}, err
 	}
-	if !slices.Contains([]string{networkActive, "error", "network_change"}, body.Status) {
-		return rest.Response{}, rest.BadRequest("status %.40q: want active, error or network_change", body.Status)
+	request, defaults := &pb.UpdateShareNetworkRequest{DisplayName: body.Name.Pointer(), Description: body.Description.Pointer()}, subnetsIn(n, "")
+	hasNeutronIDs := slices.ContainsFunc(defaults, func(s subnet) bool { return s.NeutronNet != nil })
+	switch err := body.validate(); {
+	case err != nil:
+		return rest.Response{}, err
+	case body.Net.Value == nil && body.Subnet.Value == nil && !(hasNeutronIDs && (body.Net.Null || body.Subnet.Null)):
+		n, err = changeNetwork(r, n, request)
+		return replyWithNetwork(http.StatusOK, n, err)
+	case len(n.GetServerIds()) > 0:
+		return rest.Response{}, rest.Forbidden("share network %s: has share servers, so only its name and description can change", n.GetId())
+	case len(defaults) != 1:
+		return rest.Response{}, rest.BadRequest("share network %s: has %d subnets without an availability zone; changing the Neutron IDs needs exactly one", n.GetId(), len(defaults))
 	}
-	_, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		d.Value.Status, d.Value.UpdatedAt = body.Status, rest.NewTime(time.Now())
-		return nil
+	// Cairn cannot change a subnet, so replace it by one with the same ID.
+	id, record := defaults[0].ID, subnetRecord{}
+	if hasNeutronIDs {
+		record.subnetFields = defaults[0].subnetFields
+	}
+	record.NeutronNet, record.NeutronSubnet = *cmp.Or(body.Net.Pointer(), &record.NeutronNet), *cmp.Or(body.Subnet.Pointer(), &record.NeutronSubnet)
+	n, err := record.store(r, id, func(s *pb.Subnet) (*pb.ShareNetwork, error) {
+		request.RemoveSubnets, request.AddSubnets = []string{id}, []*pb.Subnet{s}
+		return changeNetwork(r, n, request)
 	})
-	return rest.Empty(http.StatusAccepted, err)
+	return replyWithNetwork(http.StatusOK, n, err)
 }
 
-// networkCheckView is the result of asking the hosts of a network's share servers about a change.
-// There are none, so every valid change is compatible.
+func deleteNetwork(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	if len(n.GetSubnets()) > 1 {
+		return rest.Response{}, rest.Conflict("share network %s: has %d subnets; delete all but one first", n.GetId(), len(n.GetSubnets()))
+	}
+	if err := checkNetworkHasNoGroups(r, n); err != nil {
+		return rest.Response{}, err
+	}
+	if _, err := findDeletableServers(r, n, ""); err != nil {
+		return rest.Response{}, err
+	}
+	if err := eraseDeletedShares(r, n.GetId(), func(*pb.Share) bool { return true }); err != nil {
+		return rest.Response{}, fmt.Errorf("share network %s: %w", n.GetId(), err)
+	}
+	if _, err := r.Networks.DeleteShareNetwork(r.Context(), &pb.DeleteShareNetworkRequest{Network: n.GetId()}); err != nil {
+		return rest.Response{}, rest.Remap(err, http.StatusBadRequest, http.StatusConflict)
+	}
+	// Clients delete the security services next. The deletion is accepted even if it takes longer.
+	_ = awaitDeletion("share network "+n.GetId(), func() error { _, err := findShareNetwork(r, n.GetId()); return err })
+	return rest.Empty(http.StatusAccepted, nil)
+}
+
+func resetNetworkStatus(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	return rest.Empty(http.StatusAccepted, resource.ResetStatus(r, n.GetId(), networkStatus(n), "active", "error", "network_change"))
+}
+
+// networkCheckView is the result of a check of a change. The state machine decides, not the hosts.
 type networkCheckView struct {
 	Compatible bool        `json:"compatible"`
 	Hosts      rest.Object `json:"hosts_check_result" admin:"true"`

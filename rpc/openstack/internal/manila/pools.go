@@ -35,13 +35,15 @@ func listPools(detail bool) rest.Handler {
 			}
 			specs = resource.ExtraSpecs(t)
 		}
-		pools, err := resource.ListSchedulablePools(r, cairn.FormatFiles)
+		backends, err := resource.ListSchedulableBackends(r, cairn.FormatFiles)
 		if err != nil {
 			return rest.Response{}, err
 		}
 		var views []poolView
-		for _, p := range pools {
+		for _, b := range backends {
+			p := b.Pool
 			name, capabilities := resource.PoolName(p), resource.PoolCapabilities(p, cairn.FormatFiles)
+			capabilities[resource.ShareServersSpec] = len(b.Node.GetPhysicalNetworks()) > 0
 			v := poolView{Name: resource.Host(p.GetNode(), name), Host: p.GetNode(), Backend: name, Pool: name}
 			if detail {
 				v.Capabilities = capabilities

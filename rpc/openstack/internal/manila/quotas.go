@@ -47,7 +47,7 @@ func quotaKeys(version rest.Version, user, typeID string) (keys []resource.Quota
 		{"gigabytes", cairn.QuotaLogicalSize, cairn.QuotaSize, 0, true},
 		{"snapshots", cairn.QuotaSnapshots, "", 0, true},
 		{"snapshot_gigabytes", cairn.QuotaSnapshotSize, "", 0, true},
-		{"share_networks", cairn.QuotaDocuments + resource.ShareNetworkKind, "", 0, false},
+		{"share_networks", cairn.QuotaShareNetworks, "", 0, false},
 		{"share_groups", cairn.QuotaGroups, "", 40, false},
 		{"share_group_snapshots", cairn.QuotaGroupSnapshots, "", 40, false},
 		{"share_replicas", cairn.QuotaReplicas, "", 53, true},

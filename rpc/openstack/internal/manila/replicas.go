@@ -124,6 +124,7 @@ func newReplicaView(share *pb.Share, replica *pb.Replica) replicaView {
 		ID: replica.GetId(), ShareID: share.GetId(), Status: replicaStatus(share, replica), State: replicaState(share, replica),
 		AvailabilityZone: resource.AvailabilityZone(replica.GetZone()), CreatedAt: rest.TimeOf(replica.GetCreatedAt()),
 		Host: resource.Host(replica.GetNode(), replica.GetPool()), RulesAreReadOnly: len(replica.GetLocations()) > 0,
+		ShareNetworkID: rest.Nullable(share.GetNetworkId()), ShareServerID: shareInstance{replica, share}.server(),
 	}
 }
 
@@ -194,6 +195,17 @@ func (b replicaBody) pool(r *rest.Request) (string, error) {
 	return node + "/" + pool, nil
 }
 
+func (b replicaBody) checkNetwork(r *rest.Request, share *pb.Share) error {
+	switch id := share.GetNetworkId(); {
+	case b.ShareNetworkID != "" && b.ShareNetworkID != id:
+		return rest.BadRequest("share_network_id %.60q: all replicas are in the share network of their share", b.ShareNetworkID)
+	case id == "":
+		return nil
+	}
+	n, err := findShareNetwork(r, share.GetNetworkId())
+	return cmp.Or(err, checkNetworkNotReset(n), checkNetworkServes(n, rest.Nullable(b.AvailabilityZone)))
+}
+
 func createReplica(r *rest.Request) (rest.Response, error) {
 	var body replicaBody
 	switch err := r.DecodeKey("share_replica", &body); {
@@ -201,15 +213,13 @@ func createReplica(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, rest.Remap(err, http.StatusBadRequest, http.StatusUnprocessableEntity)
 	case body.ShareID == "":
 		return rest.Response{}, rest.BadRequest("share_replica.share_id: is missing")
-	case body.ShareNetworkID != "":
-		return rest.Response{}, noShareServersError()
 	}
 	share, err := findShare(r, body.ShareID)
 	if err != nil {
 		return rest.Response{}, err
 	}
 	t, err := typeOfShare(r, share)
-	if err := cmp.Or(err, checkShareStatus(share, http.StatusBadRequest, "available"), checkShareZone(t, body.AvailabilityZone)); err != nil {
+	if err := cmp.Or(err, checkShareStatus(share, http.StatusBadRequest, "available"), checkShareZone(t, body.AvailabilityZone), body.checkNetwork(r, share)); err != nil {
 		return rest.Response{}, err
 	}
 	request := &pb.AddReplicaRequest{Share: share.GetId()}

@@ -59,13 +59,35 @@ type ruleView struct {
 
 func newRuleView(r *rest.Request, rule *pb.AccessRule) ruleView {
 	return ruleView{
-		ID: rule.GetId(), Type: rule.GetKind(), To: ruleClient(rule), Level: rule.GetLevel(), State: ruleState(r, cairn.RuleState(rule.GetState())),
+		ID: rule.GetId(), Type: ruleType(rule), To: ruleClient(rule), Level: rule.GetLevel(), State: ruleState(r, cairn.RuleState(rule.GetState())),
 		CreatedAt: rest.TimeOf(rule.GetCreatedAt()), Metadata: rule.GetMetadata(),
 	}
 }
 
 func newSnapshotRuleView(r *rest.Request, rule *pb.AccessRule) snapshotRuleView {
-	return snapshotRuleView{ID: rule.GetId(), Type: rule.GetKind(), To: ruleClient(rule), State: ruleState(r, cairn.RuleState(rule.GetState()))}
+	return snapshotRuleView{ID: rule.GetId(), Type: ruleType(rule), To: ruleClient(rule), State: ruleState(r, cairn.RuleState(rule.GetState()))}
+}
+
+// ruleType returns a rule's access_type. Manila has one type for local users and those of a domain.
+func ruleType(rule *pb.AccessRule) string {
+	if rule.GetKind() == string(cairn.AccessDomain) {
+		return string(cairn.AccessUser)
+	}
+	return rule.GetKind()
+}
+
+// userRuleKind returns the kind of a share's user rules. They name accounts of the domain if the
+// share is served over SMB in a network with Active Directory.
+func userRuleKind(r *rest.Request, id string) (string, error) {
+	s, err := resource.GetShare(r, cairn.FormatFiles, &pb.GetShareRequest{Share: id})
+	if err != nil || s.GetNetworkId() == "" || s.GetProtocol() != string(cairn.ProtocolSMB) {
+		return string(cairn.AccessUser), err
+	}
+	n, err := findShareNetwork(r, s.GetNetworkId())
+	if slices.ContainsFunc(n.GetSecurityServices(), func(s *pb.AttachedService) bool { return s.GetKind() == string(cairn.SecurityActiveDirectory) }) {
+		return string(cairn.AccessDomain), err
+	}
+	return string(cairn.AccessUser), err
 }
 
 // ruleClient returns a rule's access_to. It uses the annotation only if that means the same client,
@@ -113,6 +135,11 @@ func createRule(r *rest.Request, target *pb.AccessTarget, body ruleBody) (*pb.Al
 		return nil, rest.BadRequest("access_to %.60q: want an IPv4 address; IPv6 needs microversion 2.38", body.To)
 	case body.Type == string(cairn.AccessUser) && len(body.To) < 4:
 		return nil, rest.BadRequest("access_to %q: want a user name of at least 4 characters", body.To)
+	case body.Type == string(cairn.AccessUser):
+		var err error
+		if request.Kind, err = userRuleKind(r, target.GetShare()); err != nil {
+			return nil, err
+		}
 	}
 	response, err := r.Access.AllowAccess(r.Context(), request)
 	if errors.Is(err, cairn.ErrExists) {

@@ -6,34 +6,46 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// securityServices stores security services, with the password as the document's secret. Like share
-// networks, they are only records: Cairn never contacts their servers.
-const securityServices resource.Documents[securityService] = "manila.security-service"
+const (
+	// passwordMask replaces a password, which Cairn's API never returns.
+	passwordMask = "******"
+	// liveServiceChanges is the microversion from which the security services of a network can
+	// change while it has share servers.
+	liveServiceChanges = 63
+)
 
-type securityService struct {
-	Type        string  `json:"type"`
-	Name        *string `json:"name"`
-	Description *string `json:"description"`
-	DNS         *string `json:"dns_ip"`
-	Server      *string `json:"server"`
-	Domain      *string `json:"domain"`
-	User        *string `json:"user"`
-	OU          *string `json:"ou" since:"44"`
+func securityServiceRoutes() []rest.Route {
+	return []rest.Route{
+		{Pattern: "POST /security-services", Handle: createSecurityService},
+		{Pattern: "GET /security-services", Handle: listSecurityServices([]string{"id", "name", "type", "status"})},
+		{Pattern: "GET /security-services/detail", Handle: listSecurityServices(nil)},
+		{Pattern: "GET /security-services/{service}", Handle: rest.With("service", findSecurityService, showSecurityService)},
+		{Pattern: "PUT /security-services/{service}", Handle: rest.With("service", findSecurityService, updateSecurityService)},
+		{Pattern: "DELETE /security-services/{service}", Handle: rest.With("service", findSecurityService, deleteSecurityService)},
+	}
 }
 
 type securityServiceView struct {
-	securityService
-	ID        string        `json:"id"`
-	Status    string        `json:"status"`
-	Password  rest.Nullable `json:"password"`
-	Project   string        `json:"project_id"`
-	CreatedAt rest.Time     `json:"created_at"`
-	UpdatedAt rest.Time     `json:"updated_at"`
+	ID          string        `json:"id"`
+	Name        rest.Nullable `json:"name"`
+	Description rest.Nullable `json:"description"`
+	Type        string        `json:"type"`
+	Status      string        `json:"status"`
+	DNS         rest.Nullable `json:"dns_ip"`
+	Server      rest.Nullable `json:"server"`
+	Domain      rest.Nullable `json:"domain"`
+	User        rest.Nullable `json:"user"`
+	Password    rest.Nullable `json:"password"`
+	OU          rest.Nullable `json:"ou" since:"44"`
+	Project     string        `json:"project_id"`
+	CreatedAt   rest.Time     `json:"created_at"`
+	UpdatedAt   rest.Time     `json:"updated_at"`
 }
 
 type listedSecurityService struct {
@@ -41,89 +53,132 @@ type listedSecurityService struct {
 	Networks []string `json:"share_networks"`
 }
 
-func securityServiceRoutes() []rest.Route {
-	return []rest.Route{
-		{Pattern: "POST /security-services", Handle: createSecurityService},
-		{Pattern: "GET /security-services", Handle: listSecurityServices([]string{"id", "name", "type", "status"})},
-		{Pattern: "GET /security-services/detail", Handle: listSecurityServices(nil)},
-		{Pattern: "GET /security-services/{service}", Handle: showSecurityService},
-		{Pattern: "PUT /security-services/{service}", Handle: updateSecurityService},
-		{Pattern: "DELETE /security-services/{service}", Handle: deleteSecurityService},
+func newSecurityServiceView(s *pb.SecurityService) securityServiceView {
+	d := s.GetDirectory()
+	v := securityServiceView{
+		ID: s.GetId(), Name: rest.Nullable(resource.DisplayName(s.GetName(), s.DisplayName)), Description: rest.Nullable(s.GetDescription()),
+		Type: s.GetKind(), Status: "new", DNS: rest.Nullable(strings.Join(d.GetDns(), ",")), Server: rest.Nullable(strings.Join(d.GetServers(), ",")),
+		Domain: rest.Nullable(d.GetDomain()), User: rest.Nullable(d.GetUser()), OU: rest.Nullable(d.GetOu()),
+		Project: s.GetProject(), CreatedAt: rest.TimeOf(s.GetCreatedAt()), UpdatedAt: rest.TimeOf(s.GetUpdatedAt()),
 	}
+	if s.GetHasPassword() {
+		v.Password = passwordMask
+	}
+	return v
 }
 
-func newSecurityServiceView(d resource.Document[securityService]) securityServiceView {
-	return securityServiceView{d.Value, d.GetId(), "new", rest.Nullable(d.GetSecret()), d.GetProject(), rest.TimeOf(d.GetCreatedAt()), rest.TimeOf(d.GetUpdatedAt())}
-}
-
-func replyWithSecurityService(d resource.Document[securityService], err error) (rest.Response, error) {
+// replyWithSecurityService repeats the password of the request, if it has one.
+func replyWithSecurityService(s *pb.SecurityService, password string, err error) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
-	return rest.OK("security_service", newSecurityServiceView(d))
+	v := newSecurityServiceView(s)
+	v.Password = cmp.Or(rest.Nullable(password), v.Password)
+	return rest.OK("security_service", v)
 }
 
-// decodeSecurityService applies the fields of the request to a new or stored service.
-func decodeSecurityService(r *rest.Request, d *resource.Document[securityService]) error {
-	var secret struct {
-		Password rest.Optional[string] `json:"password"`
+func findSecurityService(r *rest.Request, id string) (*pb.SecurityService, error) {
+	if !resource.IsID(id) {
+		return nil, rest.NotFound("security service %.60q: %w", id, cairn.ErrNotFound)
 	}
-	s := &d.Value
-	if err := decodeEntity(r, "security_service", s, &secret); err != nil {
-		return err
-	}
-	if secret.Password.Set {
-		d.Secret = secret.Password.Value
-	}
-	if !slices.Contains([]string{"active_directory", "kerberos", "ldap"}, s.Type) {
-		return rest.BadRequest("type %.40q: want active_directory, kerberos or ldap", s.Type)
-	}
-	return checkColumnLengths(s.Name, s.Description, s.DNS, s.Server, s.Domain, s.User, s.OU)
+	response, err := r.SecurityServices.GetSecurityService(r.Context(), &pb.GetSecurityServiceRequest{Service: id})
+	return response.GetService(), err
 }
 
-func createSecurityService(r *rest.Request) (rest.Response, error) {
-	d := resource.Document[securityService]{Document: &pb.Document{Project: r.Caller.Project}}
-	if err := decodeSecurityService(r, &d); err != nil {
-		return rest.Response{}, err
+type securityServiceBody struct {
+	labels
+	Type     rest.Optional[string] `json:"type"`
+	DNS      rest.Optional[string] `json:"dns_ip"`
+	Server   rest.Optional[string] `json:"server"`
+	Domain   rest.Optional[string] `json:"domain"`
+	User     rest.Optional[string] `json:"user"`
+	Password rest.Optional[string] `json:"password"`
+	OU       rest.Optional[string] `json:"ou"`
+}
+
+func decodeSecurityService(r *rest.Request) (b securityServiceBody, _ error) {
+	if err := decodeEntity(r, "security_service", &b); err != nil {
+		return b, err
 	}
-	return replyWithSecurityService(securityServices.Put(r, d.Document, d.Value))
+	return b, cmp.Or(b.validate(), checkColumnLengths(&b.DNS.Value, &b.Server.Value, &b.Domain.Value, &b.User.Value, &b.OU.Value))
 }
 
-func showSecurityService(r *rest.Request) (rest.Response, error) {
-	return replyWithSecurityService(securityServices.Get(r, r.Param("service")))
-}
-
-func updateSecurityService(r *rest.Request) (rest.Response, error) {
-	return replyWithSecurityService(securityServices.Update(r, r.Param("service"), func(d *resource.Document[securityService]) error {
-		return decodeSecurityService(r, d)
-	}))
-}
-
-// networksByService returns the IDs of the share networks that use each security service.
-func networksByService(r *rest.Request, project string) (map[string][]string, error) {
-	all, err := networks.List(r, project)
-	users := map[string][]string{}
-	for _, n := range all {
-		for _, id := range n.Value.Services {
-			users[id] = append(users[id], n.GetId())
+// directory returns the settings in the body and their names in Cairn's API, or nil if it has none.
+func (b securityServiceBody) directory() (_ *pb.Directory, fields []string) {
+	for name, field := range map[string]rest.Optional[string]{"dns": b.DNS, "servers": b.Server, "domain": b.Domain, "user": b.User, "ou": b.OU} {
+		if field.Set {
+			fields = append(fields, name)
 		}
 	}
-	return users, err
+	if fields == nil {
+		return nil, nil
+	}
+	return &pb.Directory{Dns: splitHosts(b.DNS.Value), Servers: splitHosts(b.Server.Value), Domain: b.Domain.Value, User: b.User.Value, Ou: b.OU.Value}, fields
 }
 
-func deleteSecurityService(r *rest.Request) (rest.Response, error) {
-	d, err := securityServices.Get(r, r.Param("service"))
-	if d.Document == nil { // A document that cannot be decoded must be deletable.
-		return rest.Response{}, err
-	}
-	users, err := networksByService(r, d.GetProject())
+// splitHosts parses a list with commas or spaces.
+func splitHosts(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }
+
+func createSecurityService(r *rest.Request) (rest.Response, error) {
+	b, err := decodeSecurityService(r)
 	if err != nil {
 		return rest.Response{}, err
 	}
-	if ids := users[d.GetId()]; len(ids) > 0 {
-		return rest.Response{}, rest.Forbidden("security service %s: is used by share network %s; remove it there first", d.GetId(), ids[0])
+	request := &pb.CreateSecurityServiceRequest{
+		Project: r.Caller.Project, Name: resource.NewName(cairn.KindSecurityService, b.Name.Value), DisplayName: &b.Name.Value,
+		Description: b.Description.Value, Kind: b.Type.Value, Password: b.Password.Value,
 	}
-	return rest.Empty(http.StatusAccepted, securityServices.Delete(r, d.GetId()))
+	request.Directory, _ = b.directory()
+	response, err := r.SecurityServices.CreateSecurityService(r.Context(), request)
+	return replyWithSecurityService(response.GetService(), b.Password.Value, err)
+}
+
+func showSecurityService(_ *rest.Request, s *pb.SecurityService) (rest.Response, error) {
+	return replyWithSecurityService(s, "", nil)
+}
+
+func updateSecurityService(r *rest.Request, s *pb.SecurityService) (rest.Response, error) {
+	b, err := decodeSecurityService(r)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	request := &pb.UpdateSecurityServiceRequest{Service: s.GetId(), DisplayName: b.Name.Pointer(), Description: b.Description.Pointer(), Kind: b.Type.Pointer()}
+	// A client that sends back what it has read must not overwrite the password.
+	if b.Password.Value != passwordMask {
+		request.Password = b.Password.Pointer()
+	}
+	if request.Directory, request.DirectoryFields = b.directory(); request.Directory != nil || request.Password != nil {
+		for _, id := range s.GetNetworkIds() {
+			n, err := findShareNetwork(r, id)
+			if err = cmp.Or(err, checkServicesCanChange(r, n)); err != nil {
+				return rest.Response{}, err
+			}
+		}
+	}
+	response, err := r.SecurityServices.UpdateSecurityService(r.Context(), request)
+	return replyWithSecurityService(response.GetService(), b.Password.Value, err)
+}
+
+func checkServicesCanChange(r *rest.Request, n *pb.ShareNetwork) error {
+	if r.Version < liveServiceChanges && len(n.GetServerIds()) > 0 {
+		return rest.Forbidden("share network %s: has share servers; changing its security services needs microversion 2.63", n.GetId())
+	}
+	return nil
+}
+
+func deleteSecurityService(r *rest.Request, s *pb.SecurityService) (rest.Response, error) {
+	_, err := r.SecurityServices.DeleteSecurityService(r.Context(), &pb.DeleteSecurityServiceRequest{Service: s.GetId()})
+	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusBadRequest, http.StatusForbidden))
+}
+
+// hasUnknownFilter reports whether the query has a parameter that is neither known nor for paging.
+func hasUnknownFilter(r *rest.Request, known ...string) bool {
+	for key := range r.Query {
+		if !slices.Contains(known, key) && !slices.Contains([]string{"all_tenants", "limit", "offset", "marker"}, key) {
+			return true
+		}
+	}
+	return false
 }
 
 func listSecurityServices(summary []string) rest.Handler {
@@ -133,7 +188,7 @@ func listSecurityServices(summary []string) rest.Handler {
 			list.Filters = append(list.Filters, "description", "project_id")
 		}
 		project, err := r.ListProject()
-		var only resource.Document[network]
+		var only *pb.ShareNetwork
 		if err == nil && r.Query.Has("share_network_id") {
 			only, err = findShareNetwork(r, r.Query.Get("share_network_id"))
 			project = only.GetProject()
@@ -141,25 +196,28 @@ func listSecurityServices(summary []string) rest.Handler {
 		if err != nil {
 			return rest.Response{}, err
 		}
-		all, err := securityServices.List(r, project)
-		users, usersErr := networksByService(r, project)
-		if err = cmp.Or(err, usersErr); err != nil {
+		all, err := rest.AllPages(func(token string) (*pb.ListSecurityServicesResponse, error) {
+			return r.SecurityServices.ListSecurityServices(r.Context(), &pb.ListSecurityServicesRequest{Project: project, PageToken: token})
+		}, (*pb.ListSecurityServicesResponse).GetServices)
+		if err != nil {
 			return rest.Response{}, err
 		}
 		// Manila ignores unknown filters of other users. Those of an administrator match nothing.
-		for key := range r.Query {
-			if r.Caller.Admin && !slices.Contains(slices.Concat(list.Filters, []string{"all_tenants", "share_network_id", "status", "limit", "offset", "marker"}), key) {
-				all = nil
-			}
+		if r.Caller.Admin && hasUnknownFilter(r, append([]string{"share_network_id", "status"}, list.Filters...)...) {
+			all = nil
 		}
 		var views []listedSecurityService
-		for _, d := range all {
-			if only.Document == nil || slices.Contains(only.Value.Services, d.GetId()) {
-				views = append(views, listedSecurityService{newSecurityServiceView(d), users[d.GetId()]})
+		for _, s := range all {
+			if only == nil || hasSecurityService(only, s.GetId()) {
+				views = append(views, listedSecurityService{newSecurityServiceView(s), s.GetNetworkIds()})
 			}
 		}
 		return rest.Respond(r, list, views)
 	}
+}
+
+func hasSecurityService(n *pb.ShareNetwork, id string) bool {
+	return slices.ContainsFunc(n.GetSecurityServices(), func(s *pb.AttachedService) bool { return s.GetId() == id })
 }
 
 // serviceAssociation is the body of the actions that add, replace or remove a security service.
@@ -188,73 +246,57 @@ func decodeServiceAssociation(r *rest.Request) (id string, replaced *string, _ e
 }
 
 // addServiceToNetwork adds the security service that the request names, or replaces one with it.
-func addServiceToNetwork(r *rest.Request, n *resource.Document[network]) error {
+func addServiceToNetwork(r *rest.Request, n *pb.ShareNetwork, mutation *pb.Mutation) (*pb.ShareNetwork, error) {
 	id, replaced, err := decodeServiceAssociation(r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	all, err := securityServices.List(r, n.GetProject())
-	if err != nil {
-		return err
+	added, err := findSecurityService(r, id)
+	old, request := added, &pb.UpdateShareNetworkRequest{Mutation: mutation, Attach: []string{id}}
+	if err == nil && replaced != nil {
+		old, err = findSecurityService(r, *replaced)
+		request.Detach = []string{*replaced}
 	}
-	types := map[string]string{}
-	for _, d := range all {
-		types[d.GetId()] = d.Value.Type
+	if r.Action != "add_security_service" {
+		err = rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
 	}
-	for _, named := range []string{id, *cmp.Or(replaced, &id)} {
-		if _, ok := types[named]; !ok {
-			status := http.StatusBadRequest
-			if r.Action == "add_security_service" {
-				status = http.StatusNotFound
-			}
-			return rest.Errorf(status, "security service %.60q: is not in the project of the share network", named)
-		}
+	switch err = cmp.Or(err, checkServicesCanChange(r, n), checkNetworkNotReset(n)); {
+	case err != nil:
+		return nil, err
+	case replaced != nil && !hasSecurityService(n, *replaced):
+		return nil, rest.Conflict("share network %s: does not use security service %s", n.GetId(), *replaced)
+	case old.GetKind() != added.GetKind():
+		return nil, rest.Conflict("security service %s: can be replaced only by one of type %s", old.GetId(), old.GetKind())
 	}
-	ids := n.Value.Services
-	switch {
-	case n.Value.Status != networkActive:
-		return rest.BadRequest("share network %s: has the status %.40q, not active", n.GetId(), n.Value.Status)
-	case replaced == nil && slices.ContainsFunc(ids, func(other string) bool { return types[other] == types[id] }):
-		return rest.Conflict("share network %s: has a security service of type %.40q", n.GetId(), types[id])
-	case replaced != nil && !slices.Contains(ids, *replaced):
-		return rest.Conflict("share network %s: does not use security service %s", n.GetId(), *replaced)
-	case replaced != nil && types[*replaced] != types[id]:
-		return rest.Conflict("security service %s: can be replaced only by one of type %.40q", *replaced, types[*replaced])
-	}
-	n.Value.Services = append(slices.DeleteFunc(ids, func(other string) bool { return other == id || replaced != nil && other == *replaced }), id)
-	return nil
+	return changeNetwork(r, n, request)
 }
 
-func associateSecurityService(r *rest.Request) (rest.Response, error) {
-	d, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error { return addServiceToNetwork(r, d) })
+func associateSecurityService(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	n, err := addServiceToNetwork(r, n, nil)
 	if r.Action == "update_security_service" {
-		return replyWithNetwork(http.StatusAccepted, d, err)
+		return replyWithNetwork(http.StatusAccepted, n, err)
 	}
-	return replyWithNetwork(http.StatusOK, d, err)
+	return replyWithNetwork(http.StatusOK, n, err)
 }
 
-func checkSecurityServiceAssociation(r *rest.Request) (rest.Response, error) {
-	d, err := findShareNetwork(r, r.Param("network"))
-	id, replaced, bodyErr := decodeServiceAssociation(r)
-	if err = cmp.Or(err, bodyErr); err != nil {
-		return rest.Response{}, err
+func checkSecurityServiceAssociation(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	id, replaced, err := decodeServiceAssociation(r)
+	if err == nil {
+		_, err = addServiceToNetwork(r, n, &pb.Mutation{DryRun: true})
 	}
 	operation := rest.Object{"operation": strings.TrimSuffix(r.Action, "_check"), "current_security_service": replaced, "new_security_service": id}
-	return rest.Response{Status: http.StatusAccepted, Body: networkCheckView{Compatible: true, Operation: operation}}, addServiceToNetwork(r, &d)
+	return rest.Response{Status: http.StatusAccepted, Body: networkCheckView{Compatible: true, Operation: operation}}, err
 }
 
-func dissociateSecurityService(r *rest.Request) (rest.Response, error) {
-	d, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		id, _, err := decodeServiceAssociation(r)
-		if err != nil {
-			return err
-		}
-		if i := slices.Index(d.Value.Services, id); i >= 0 {
-			d.Value.Services = slices.Delete(d.Value.Services, i, i+1)
-			return nil
-		}
-		_, err = securityServices.Get(r, id)
-		return cmp.Or(err, rest.BadRequest("share network %s: does not use security service %s", d.GetId(), id))
-	})
-	return replyWithNetwork(http.StatusOK, d, err)
+func dissociateSecurityService(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	id, _, err := decodeServiceAssociation(r)
+	if err = cmp.Or(err, checkServicesCanChange(r, n)); err != nil {
+		return rest.Response{}, err
+	}
+	if !hasSecurityService(n, id) {
+		_, err = findSecurityService(r, id)
+		return rest.Response{}, cmp.Or(err, rest.BadRequest("share network %s: does not use security service %s", n.GetId(), id))
+	}
+	n, err = changeNetwork(r, n, &pb.UpdateShareNetworkRequest{Detach: []string{id}})
+	return replyWithNetwork(http.StatusOK, n, err)
 }

@@ -2,6 +2,7 @@ package manila
 
 import (
 	"cmp"
+	"errors"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -61,12 +62,33 @@ func createShare(r *rest.Request) (rest.Response, error) {
 	if err := c.setPlacement(r, t, request); err != nil {
 		return rest.Response{}, err
 	}
-	s, err := resource.CreateShare(r, t, request)
+	s, err := c.create(r, t, request)
 	if err != nil {
 		return rest.Response{}, err
 	}
 	updateAffinityPeers(r, s, true)
 	return rest.OK("share", newShareView(r, s, t))
+}
+
+// create creates the share in its network, if it has one.
+func (c *shareCreation) create(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) (*pb.Share, error) {
+	request.Network = c.Network
+	if c.Network == "" {
+		return resource.CreateShare(r, t, request)
+	}
+	n, err := findShareNetwork(r, c.Network)
+	switch err = cmp.Or(err, checkNetworkNotReset(n), checkNetworkServes(n, rest.Nullable(c.Zone))); {
+	case err == nil:
+		return resource.CreateShare(r, t, request)
+	case !errors.Is(err, errSeveralSubnets):
+		return nil, err
+	}
+	// In Manila, this request is valid, and no back end fits it.
+	s, recordErr := resource.RecordUnplaced(r, t, request, err)
+	if recordErr != nil {
+		return nil, recordErr
+	}
+	return s, resource.ReportNotice(r, s, err.Error())
 }
 
 func (c *shareCreation) setContent(r *rest.Request, request *pb.CreateShareRequest) (err error) {
@@ -85,7 +107,8 @@ func (c *shareCreation) setContent(r *rest.Request, request *pb.CreateShareReque
 	return checkShareMetadata(request.GetMetadata())
 }
 
-// findType returns the type of the new share, and sets the source snapshot that it may depend on.
+// findType returns the type of the new share, and sets the source snapshot that it may depend on,
+// and the network of that source.
 func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest) (*pb.ShareType, error) {
 	if c.Type != "" && c.VolumeType != "" {
 		return nil, rest.BadRequest("share_type: cannot be combined with volume_type")
@@ -109,6 +132,10 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 	if err == nil && t.GetId() != parent.GetTypeId() {
 		return nil, rest.BadRequest("share_type %.60q: must be the type of the snapshot's share", name)
 	}
+	if c.Network != "" && c.Network != parent.GetNetworkId() {
+		return nil, rest.BadRequest("share_network_id %.60q: must be the network of the snapshot's share", c.Network)
+	}
+	c.Network = parent.GetNetworkId()
 	request.SourceSnapshot, request.Size = snapshot.GetId(), cmp.Or(request.GetSize(), snapshot.GetSize())
 	return t, err
 }
@@ -131,14 +158,6 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 	if err := resource.CheckTypeSize(t, request.GetSize()); err != nil {
 		return err
 	}
-	if c.Network != "" {
-		if _, err := findShareNetwork(r, c.Network); err != nil {
-			return err
-		}
-	}
-	if c.Network != "" || needsShareServer(t) {
-		return noShareServersError()
-	}
 	if request.Zone, err = resource.FindZone(r, c.Zone); err != nil {
 		return err
 	}
@@ -152,10 +171,13 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 		return err
 	}
 	if r.Version >= 31 && c.Group != "" {
-		if err := checkGroupAcceptsShare(r, c.Group, c.Zone); err != nil {
+		if c.Network, err = checkGroupAcceptsShare(r, c.Group, c.Zone, c.Network); err != nil {
 			return err
 		}
 		request.Group = c.Group
+	}
+	if err := c.checkNetwork(r, t); err != nil {
+		return err
 	}
 	if r.Version < 65 {
 		return nil
@@ -175,13 +197,34 @@ func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *
 	return err
 }
 
+// checkNetwork returns an error unless the network matches the type. A clone is like its source.
+func (c *shareCreation) checkNetwork(r *rest.Request, t *pb.ShareType) error {
+	mismatch := checkTypeMatches(t, "share_network_id", c.Network)
+	switch {
+	case mismatch == nil || c.Snapshot != "":
+		return nil
+	case c.Network == "":
+		return mismatch
+	}
+	_, err := findShareNetwork(r, c.Network) // Manila reports an unknown network first.
+	return cmp.Or(err, mismatch)
+}
+
 func needsShareServer(t *pb.ShareType) bool {
 	needs, _ := resource.ParseBoolSpec(resource.ExtraSpecs(t)[resource.ShareServersSpec])
 	return needs
 }
 
-func noShareServersError() error {
-	return rest.BadRequest("share: no back end has share servers; use no share network, and a type with driver_handles_share_servers=False")
+// checkTypeMatches returns an error unless a field that names a share network or server is set
+// exactly if the type needs share servers.
+func checkTypeMatches(t *pb.ShareType, field, value string) error {
+	switch needs := needsShareServer(t); {
+	case needs && value == "":
+		return rest.BadRequest("%s: is missing; type %q has %s=True", field, resource.TypeName(t), resource.ShareServersSpec)
+	case !needs && value != "":
+		return rest.BadRequest("%s: must be empty; type %q has %s=False", field, resource.TypeName(t), resource.ShareServersSpec)
+	}
+	return nil
 }
 
 func checkShareZone(t *pb.ShareType, zone string) error {

@@ -52,6 +52,14 @@ func (i shareInstance) isMoveTarget() bool {
 	return isMoving(i.share) && i.share.GetMove().GetReplica() == i.GetId() && !i.isActive()
 }
 
+// server returns the instance's share server. A standby has none.
+func (i shareInstance) server() rest.Nullable {
+	if i.isActive() {
+		return rest.Nullable(i.share.GetServerId())
+	}
+	return ""
+}
+
 func (i shareInstance) locations() []*pb.ExportLocation {
 	if i.isActive() {
 		return i.share.GetLocations()
@@ -83,6 +91,7 @@ func (i shareInstance) view(r *rest.Request, t *pb.ShareType) shareInstanceView 
 		ID: i.GetId(), Share: i.share.GetId(), Zone: resource.AvailabilityZone(i.GetZone()), Host: resource.Host(i.GetNode(), i.GetPool()),
 		CreatedAt: rest.TimeOf(i.GetCreatedAt()), UpdatedAt: rest.TimeOf(i.GetCreatedAt()), Status: replicaStatus(i.share, i.Replica),
 		AccessStatus: shareAccessStatus(r, i.share), Type: i.share.GetTypeId(), Progress: shareProgress(i.GetStatus()),
+		Network: rest.Nullable(i.share.GetNetworkId()), Server: i.server(),
 	}
 	if i.isMoveTarget() && i.GetFault() == nil {
 		v.Status = "migrating_to"

@@ -67,8 +67,11 @@ func manageShare(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
-	if needsShareServer(t) || a.Server != "" && r.Version >= 49 {
-		return rest.Response{}, noShareServersError()
+	if r.Version < 49 {
+		a.Server = ""
+	}
+	if err := cmp.Or(checkTypeMatches(t, "share_server_id", a.Server), a.checkServer(r, backend)); err != nil {
+		return rest.Response{}, err
 	}
 	switch _, err := resource.GetShare(r, cairn.FormatFiles, &pb.GetShareRequest{Share: name}); {
 	case err == nil:
@@ -84,6 +87,20 @@ func manageShare(r *rest.Request) (rest.Response, error) {
 		s, err = resource.RecordFailedAdoption(r, t, request, err)
 	}
 	return respondWithShare(r, s, err)
+}
+
+func (a *shareAdoption) checkServer(r *rest.Request, backend resource.Service) error {
+	if a.Server == "" {
+		return nil
+	}
+	switch s, err := findServer(r, a.Server); {
+	case err != nil:
+		return rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
+	case s.GetNode() != backend.Node.GetName() || s.GetProject() != r.Caller.Project:
+		return rest.BadRequest("share server %s: serves only project %s on node %s", s.GetId(), s.GetProject(), s.GetNode())
+	default:
+		return checkServerStatus(s, http.StatusBadRequest, "active")
+	}
 }
 
 func (a *shareAdoption) adopt(r *rest.Request, backend resource.Service, t *pb.ShareType, request *pb.CreateShareRequest) (*pb.Share, error) {
@@ -104,7 +121,7 @@ func (a *shareAdoption) adopt(r *rest.Request, backend resource.Service, t *pb.S
 	}
 	response, err := r.Shares.ManageShare(r.Context(), &pb.ManageShareRequest{
 		Project: request.GetProject(), Name: request.GetName(), DisplayName: request.DisplayName, Description: request.GetDescription(),
-		Public: request.GetPublic(), Node: node, Pool: pool, Object: object.GetName(), Size: size, Type: t.GetName(), Protocol: protocol,
+		Public: request.GetPublic(), Node: node, Pool: pool, Object: object.GetName(), Size: size, Type: t.GetName(), Protocol: protocol, Server: a.Server,
 	})
 	return response.GetShare(), err
 }
@@ -138,6 +155,8 @@ func unmanageShare(r *rest.Request) (rest.Response, error) {
 	}
 	switch {
 	case err != nil:
+	case s.GetServerId() != "" && r.Version < 49:
+		err = rest.Forbidden("share %s: has a share server; unmanaging it needs microversion 2.49", s.GetId())
 	case resource.IsUnplaced(s):
 		err = resource.DeleteShare(r, s, nil)
 	case s.GetManilaStatus() == "manage_error":

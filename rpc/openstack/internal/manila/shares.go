@@ -188,6 +188,12 @@ func removeShare(r *rest.Request, s *pb.Share) error {
 			return err
 		}
 	}
+	if s.GetNetworkId() != "" && !resource.IsUnplaced(s) {
+		// The mark has no effect until the share is deleted.
+		if err := resource.AnnotateShare(r, s, map[string]string{deletedKey: "true"}); err != nil {
+			return err
+		}
+	}
 	if err := resource.DeleteShare(r, s, &pb.DeleteShareRequest{Now: isSoftDeleted(s), LeaveGroup: s.GetGroupId() != ""}); err != nil {
 		return rest.Remap(err, http.StatusBadRequest, http.StatusForbidden)
 	}

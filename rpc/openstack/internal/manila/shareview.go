@@ -64,6 +64,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		Reverts: specs["revert_to_snapshot_support"] == "true", MountsSnapshots: specs["mount_snapshot_support"] == "true",
 		TaskState: rest.Nullable(shareTaskState(s)), AccessStatus: shareAccessStatus(r, s), Replication: rest.Nullable(specs["replication_type"]),
 		HasReplicas: shareHasReplicas(s), User: rest.Nullable(s.GetCreator()), Group: rest.Nullable(s.GetGroupId()), Progress: shareProgress(s.GetStatus()),
+		Network: rest.Nullable(s.GetNetworkId()), Server: rest.Nullable(s.GetServerId()),
 	}
 	if s.GetAnnotations()[resource.SourceGroupSnapshotKey] != "" {
 		v.GroupSnapshot, v.Snapshot = v.Snapshot, ""
@@ -113,7 +114,7 @@ func shareStatusDisplay(s *pb.Share) resource.Display {
 	case isSoftDeleted(s):
 		status = "available"
 	case isMigrating(s) && (status == "available" || status == "replication_change"):
-		status = "migrating"
+		status = migrationStatus(s, status)
 	case status == string(cairn.StatusRestoring) || status == "creating_from_snapshot":
 		status = "creating"
 	}

@@ -64,6 +64,15 @@ func newSnapshotView(r *rest.Request, s *pb.Snapshot) snapshotView {
 	}
 }
 
+// during returns the view with the status that it has while the given shares migrate with their
+// servers.
+func (v snapshotView) during(migrating map[string]bool) snapshotView {
+	if migrating[v.ShareID] && v.Status == "available" {
+		v.Status = "server_migrating"
+	}
+	return v
+}
+
 // snapshotProviderLocation returns the name by which a snapshot can be managed again after it was
 // unmanaged.
 func snapshotProviderLocation(s *pb.Snapshot) string { return cmp.Or(s.GetOrigin(), s.GetName()) }
@@ -124,10 +133,14 @@ func listSnapshots(summary ...string) rest.Handler {
 		if err != nil {
 			return rest.Response{}, err
 		}
+		migrating, err := findSharesOfMigratingServers(r, project)
+		if err != nil {
+			return rest.Response{}, err
+		}
 		var views []snapshotView
 		for _, s := range snaps {
 			if containsEntries(s.GetMetadata(), metadata) {
-				views = append(views, newSnapshotView(r, s))
+				views = append(views, newSnapshotView(r, s).during(migrating))
 			}
 		}
 		return rest.Respond(r, list, views)
@@ -135,7 +148,11 @@ func listSnapshots(summary ...string) rest.Handler {
 }
 
 func showSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {
-	return rest.OK("snapshot", newSnapshotView(r, s))
+	migrating, err := findSharesOfMigratingServers(r, s.GetProject())
+	if err != nil {
+		return rest.Response{}, err
+	}
+	return rest.OK("snapshot", newSnapshotView(r, s).during(migrating))
 }
 
 // snapshotBody describes a snapshot to create or manage.

@@ -1,29 +1,47 @@
 package manila
 
 import (
+	"cmp"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-const maxSubnets = 32
+// Annotations of a subnet.
+const (
+	// subnetZoneKey marks a subnet for the zone of the nodes that have none, which Cairn cannot
+	// tell from a default subnet.
+	subnetZoneKey = "openstack/availability-zone"
+	// A subnet without a segment has the fields of its request as JSON, and the reason.
+	subnetFieldsKey = "openstack/fields"
+	subnetReasonKey = "openstack/reason"
+)
 
-// subnet is a subnet of a share network, as it is stored and as the network's view shows it.
+// subnet is a subnet as the view of its network shows it.
 type subnet struct {
-	ID        string        `json:"id"`
-	Zone      rest.Nullable `json:"availability_zone"` // empty for a default subnet
-	CreatedAt rest.Time     `json:"created_at"`
-	UpdatedAt rest.Time     `json:"updated_at"`
+	ID        string    `json:"id"`
+	CreatedAt rest.Time `json:"created_at"`
+	UpdatedAt rest.Time `json:"updated_at"`
+	subnetRecord
+	unusable string // why the subnet has no segment; empty if it has one
+}
+
+// subnetRecord is what a request specifies about a subnet.
+type subnetRecord struct {
+	Zone rest.Nullable `json:"availability_zone"` // empty for a default subnet
 	subnetFields
 }
 
-// subnetFields are the fields that clients set. Cairn does not contact Neutron to verify them.
+// subnetFields describe a subnet. Those of a request are retained only if it gets no segment.
 type subnetFields struct {
 	NeutronNet    *string   `json:"neutron_net_id"`
 	NeutronSubnet *string   `json:"neutron_subnet_id"`
@@ -35,32 +53,82 @@ type subnetFields struct {
 	MTU           *rest.Int `json:"mtu"`
 }
 
-type subnetRequest struct {
-	Zone string `json:"availability_zone"`
-	subnetFields
-}
-
 type subnetView struct {
 	subnet
-	Network     string  `json:"share_network_id"`
-	NetworkName *string `json:"share_network_name"`
+	Network     string        `json:"share_network_id"`
+	NetworkName rest.Nullable `json:"share_network_name"`
 }
 
-func (f subnetFields) validate() error {
-	if (f.NeutronNet == nil) != (f.NeutronSubnet == nil) {
-		return rest.BadRequest("subnet: needs both neutron_net_id and neutron_subnet_id, or neither")
+func newSubnet(s *pb.Subnet) subnet {
+	annotations := s.GetAnnotations()
+	v := subnet{ID: s.GetId(), CreatedAt: rest.TimeOf(s.GetCreatedAt())}
+	if v.Zone = rest.Nullable(s.GetZone()); v.Zone == "" && annotations[subnetZoneKey] != "" {
+		v.Zone = resource.DefaultZone
 	}
-	return checkColumnLengths(f.NeutronNet, f.NeutronSubnet, f.NetworkType, f.CIDR, f.Gateway)
+	if s.GetRecordOnly() {
+		// A subnet that Cairn's API created has no such fields.
+		_ = json.Unmarshal([]byte(annotations[subnetFieldsKey]), &v.subnetFields)
+		v.unusable = cmp.Or(annotations[subnetReasonKey], "it has no segment")
+		return v
+	}
+	// Manila's subnets have one IP version.
+	addresses, version := s.GetIpv4(), rest.Int(4)
+	if addresses.GetCidr() == "" {
+		addresses, version = s.GetIpv6(), 6
+	}
+	v.NetworkType, v.Segmentation, v.MTU = nilIfZero(s.GetSegment().GetKind()), nilIfZero(rest.Int(s.GetSegment().GetTag())), nilIfZero(rest.Int(s.GetMtu()))
+	v.CIDR, v.Gateway, v.IPVersion = nilIfZero(addresses.GetCidr()), nilIfZero(addresses.GetGateway()), &version
+	return v
+}
+
+func nilIfZero[T comparable](value T) *T {
+	if value == *new(T) {
+		return nil
+	}
+	return &value
+}
+
+func subnetsOf(n *pb.ShareNetwork) (all []subnet) {
+	for _, s := range n.GetSubnets() {
+		all = append(all, newSubnet(s))
+	}
+	return all
 }
 
 // subnetsIn returns the subnets of an availability zone, or the default subnets for "".
-func (n network) subnetsIn(zone rest.Nullable) (found []*subnet) {
-	for i := range n.Subnets {
-		if n.Subnets[i].Zone == zone {
-			found = append(found, &n.Subnets[i])
-		}
+func subnetsIn(n *pb.ShareNetwork, zone rest.Nullable) []subnet {
+	return slices.DeleteFunc(subnetsOf(n), func(s subnet) bool { return s.Zone != zone })
+}
+
+// subnetsFor returns the subnets that a share server in an availability zone would be in.
+func subnetsFor(n *pb.ShareNetwork, zone rest.Nullable) []subnet {
+	if own := subnetsIn(n, zone); len(own) > 0 {
+		return own
 	}
-	return found
+	return subnetsIn(n, "")
+}
+
+// errSeveralSubnets is what Manila reports as a lack of share_server_multiple_subnet_support.
+var errSeveralSubnets = errors.New("has several subnets for the availability zone, but a share server can be in only one; delete the others")
+
+// checkNetworkServes returns an error unless the network can have a share server in an
+// availability zone, or in any if zone is "".
+func checkNetworkServes(n *pb.ShareNetwork, zone rest.Nullable) error {
+	if zone == "" && slices.ContainsFunc(subnetsOf(n), func(s subnet) bool { return s.unusable == "" && len(subnetsIn(n, s.Zone)) == 1 }) {
+		return nil
+	}
+	if zone == "" && len(n.GetSubnets()) > 0 {
+		zone = subnetsOf(n)[0].Zone
+	}
+	switch found := subnetsFor(n, zone); {
+	case len(found) == 0:
+		return rest.BadRequest("share network %s: has no subnet for the availability zone", n.GetId())
+	case len(found) > 1:
+		return rest.BadRequest("share network %s: %w", n.GetId(), errSeveralSubnets)
+	case found[0].unusable != "":
+		return rest.BadRequest("share network %s: subnet %s is only a record, because %.300s; replace that subnet", n.GetId(), found[0].ID, found[0].unusable)
+	}
+	return nil
 }
 
 // subnetsMatch reports whether each filter on a field of subnets matches one of them.
@@ -85,89 +153,116 @@ func subnetsMatch(r *rest.Request, subnets []subnet) bool {
 
 func printsAs[T any](value *T, text string) bool { return value != nil && fmt.Sprint(*value) == text }
 
-func newSubnet(r *rest.Request, request subnetRequest) (subnet, error) {
-	if _, err := resource.FindZone(r, request.Zone); err != nil {
-		return subnet{}, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
+// store passes the subnet to add, which writes it. If the subnet can get no segment, store passes
+// one that is only a record. An empty id generates one.
+func (record subnetRecord) store(r *rest.Request, id string, add func(*pb.Subnet) (*pb.ShareNetwork, error)) (*pb.ShareNetwork, error) {
+	if (record.NeutronNet == nil) != (record.NeutronSubnet == nil) {
+		return nil, rest.BadRequest("subnet: needs both neutron_net_id and neutron_subnet_id, or neither")
 	}
-	return subnet{ID: uuid.NewString(), Zone: rest.Nullable(request.Zone), CreatedAt: rest.NewTime(time.Now()), subnetFields: request.subnetFields}, request.validate()
+	zone, err := resource.FindZone(r, string(record.Zone))
+	if err = cmp.Or(err, checkColumnLengths(record.NeutronNet, record.NeutronSubnet, record.NetworkType, record.CIDR, record.Gateway)); err != nil {
+		return nil, rest.Remap(err, http.StatusNotFound, http.StatusBadRequest)
+	}
+	s := &pb.Subnet{Id: id, Zone: zone, Annotations: map[string]string{}}
+	if zone != string(record.Zone) {
+		s.Annotations[subnetZoneKey] = string(record.Zone)
+	}
+	reason := "it names a Neutron network, and Neutron is not supported"
+	if record.NeutronNet == nil || *record.NeutronNet == "" {
+		switch n, err := add(s); {
+		case errors.Is(err, cairn.ErrExists):
+			reason = "another subnet already served its nodes"
+		case errors.Is(err, cairn.ErrPrecondition), errors.Is(err, cairn.ErrCapacity), errors.Is(err, cairn.ErrInvalid):
+			reason = "no segment range with default addresses had an unused segment"
+		default:
+			return n, err
+		}
+	}
+	fields, err := json.Marshal(record.subnetFields)
+	if err != nil {
+		return nil, fmt.Errorf("subnet: %w", err)
+	}
+	s.RecordOnly, s.Annotations[subnetFieldsKey], s.Annotations[subnetReasonKey] = true, string(fields), reason
+	return add(s)
 }
 
-// addSubnet appends the subnet that the body has under a key.
-func (n *network) addSubnet(r *rest.Request, key string) error {
-	var request subnetRequest
-	if err := r.DecodeKey(key, &request); err != nil {
-		return err
+// addSubnet adds the subnet that the body has under a key, and returns the changed network.
+func addSubnet(r *rest.Request, n *pb.ShareNetwork, key, id string, mutation *pb.Mutation) (*pb.ShareNetwork, error) {
+	var record subnetRecord
+	if err := cmp.Or(r.DecodeKey(key, &record), checkNetworkNotReset(n)); err != nil {
+		return nil, err
 	}
-	added, err := newSubnet(r, request)
-	switch {
-	case err != nil:
-		return err
-	case r.Version < 70 && len(n.subnetsIn(added.Zone)) > 0:
-		return rest.Conflict("share network: has a subnet for this availability zone; a second one needs microversion 2.70")
-	case len(n.Subnets) >= maxSubnets:
-		return rest.BadRequest("share network: has %d subnets, which is the limit", len(n.Subnets))
+	for _, other := range subnetsIn(n, record.Zone) {
+		if r.Version < 70 {
+			return nil, rest.Conflict("share network: has a subnet for this availability zone; a second one needs microversion 2.70")
+		}
+		switch servers, err := findServersIn(r, n, other.ID); {
+		case err != nil:
+			return nil, err
+		case len(servers) > 0:
+			return nil, rest.BadRequest("subnet %s: has share servers, which cannot be in a second subnet of their availability zone", other.ID)
+		}
 	}
-	n.Subnets = append(n.Subnets, added)
-	return nil
-}
-
-func createSubnet(r *rest.Request) (rest.Response, error) {
-	d, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		return d.Value.addSubnet(r, "share-network-subnet")
+	return record.store(r, id, func(s *pb.Subnet) (*pb.ShareNetwork, error) {
+		return changeNetwork(r, n, &pb.UpdateShareNetworkRequest{Mutation: mutation, AddSubnets: []*pb.Subnet{s}})
 	})
-	if err != nil {
-		return rest.Response{}, err
-	}
-	return rest.OK("share_network_subnet", subnetView{d.Value.Subnets[len(d.Value.Subnets)-1], d.GetId(), d.Value.Name})
 }
 
-func checkNewSubnet(r *rest.Request) (rest.Response, error) {
-	d, err := findShareNetwork(r, r.Param("network"))
+func createSubnet(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	id := uuid.NewString()
+	n, err := addSubnet(r, n, "share-network-subnet", id, nil)
 	if err != nil {
 		return rest.Response{}, err
 	}
-	return rest.Response{Status: http.StatusAccepted, Body: networkCheckView{Compatible: true}}, d.Value.addSubnet(r, r.Action)
+	return replyWithSubnet(n, id)
 }
 
-func listSubnets(r *rest.Request) (rest.Response, error) {
-	d, err := findShareNetwork(r, r.Param("network"))
-	if err != nil {
-		return rest.Response{}, err
-	}
+func checkNewSubnet(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	_, err := addSubnet(r, n, r.Action, "", &pb.Mutation{DryRun: true})
+	return rest.Response{Status: http.StatusAccepted, Body: networkCheckView{Compatible: true}}, err
+}
+
+func listSubnets(_ *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
 	var views []subnetView
-	for _, s := range d.Value.Subnets {
-		views = append(views, subnetView{s, d.GetId(), d.Value.Name})
+	for _, s := range subnetsOf(n) {
+		views = append(views, subnetView{s, n.GetId(), networkName(n)})
 	}
 	return rest.OK("share_network_subnets", views)
 }
 
-func (n network) subnetIndex(id string) (int, error) {
-	i := slices.IndexFunc(n.Subnets, func(s subnet) bool { return s.ID == id })
-	if i < 0 {
-		return 0, rest.NotFound("subnet %.60q: is not in this share network", id)
-	}
-	return i, nil
-}
-
-func showSubnet(r *rest.Request) (rest.Response, error) {
-	d, err := findShareNetwork(r, r.Param("network"))
-	if err != nil {
-		return rest.Response{}, err
-	}
-	i, err := d.Value.subnetIndex(r.Param("subnet"))
-	if err != nil {
-		return rest.Response{}, err
-	}
-	return rest.OK("share_network_subnet", subnetView{d.Value.Subnets[i], d.GetId(), d.Value.Name})
-}
-
-func deleteSubnet(r *rest.Request) (rest.Response, error) {
-	_, err := networks.Update(r, r.Param("network"), func(d *resource.Document[network]) error {
-		i, err := d.Value.subnetIndex(r.Param("subnet"))
-		if err == nil {
-			d.Value.Subnets = slices.Delete(d.Value.Subnets, i, i+1)
+func findSubnet(n *pb.ShareNetwork, id string) (subnet, error) {
+	for _, s := range subnetsOf(n) {
+		if s.ID == id {
+			return s, nil
 		}
-		return err
-	})
-	return rest.Empty(http.StatusAccepted, err)
+	}
+	return subnet{}, rest.NotFound("subnet %.60q: is not in this share network", id)
+}
+
+func replyWithSubnet(n *pb.ShareNetwork, id string) (rest.Response, error) {
+	s, err := findSubnet(n, id)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	return rest.OK("share_network_subnet", subnetView{s, n.GetId(), networkName(n)})
+}
+
+func showSubnet(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	return replyWithSubnet(n, r.Param("subnet"))
+}
+
+// deleteSubnet first deletes the subnet's share servers, as Manila does.
+func deleteSubnet(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
+	s, err := findSubnet(n, r.Param("subnet"))
+	if err != nil {
+		return rest.Response{}, err
+	}
+	servers, err := findDeletableServers(r, n, s.ID)
+	if err == nil {
+		err = deleteServersAndWait(r, servers)
+	}
+	if err == nil {
+		_, err = changeNetwork(r, n, &pb.UpdateShareNetworkRequest{RemoveSubnets: []string{s.ID}})
+	}
+	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusBadRequest, http.StatusConflict))
 }

@@ -194,7 +194,7 @@ func createType(r *rest.Request) (rest.Response, error) {
 	case err != nil:
 		return rest.Response{}, err
 	case specs[resource.ShareServersSpec] == "":
-		return rest.Response{}, rest.BadRequest("extra spec %s: is missing; set it to False", resource.ShareServersSpec)
+		return rest.Response{}, rest.BadRequest("extra spec %s: is missing; set it to True or False", resource.ShareServersSpec)
 	case body.Description != nil && *body.Description != "" && r.Version < 41:
 		return rest.Response{}, rest.BadRequest("description: needs microversion 2.41")
 	case r.Version < typeOptionalSnapshots:

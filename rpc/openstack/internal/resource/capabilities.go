@@ -69,7 +69,12 @@ func capabilitiesOf(format cairn.Format) map[string]capability {
 	// All replicas of a share are on pools with one driver.
 	all["replication_domain"] = all["driver"]
 	all["sg_consistent_snapshot_support"] = driverCapability(cairn.CapGroupSnapshot, "host", nil)
-	all["driver_handles_share_servers"] = constantCapability(false)
+	// The value depends on the pool's node. Placement needs no condition for it, because a share's
+	// network already selects the nodes that reach it.
+	all[ShareServersSpec] = constantCapability(true)
+	all["security_service_update_support"] = constantCapability(true)
+	all["network_allocation_update_support"] = constantCapability(false)
+	all["share_server_multiple_subnet_support"] = constantCapability(false)
 	all["qos"] = constantCapability(false)
 	all["ipv4_support"] = constantCapability(true)
 	all["ipv6_support"] = constantCapability(true)

@@ -66,6 +66,11 @@ func (format Groups) List(r *rest.Request) ([]*pb.Group, error) {
 	if err != nil {
 		return nil, err
 	}
+	return format.ListIn(r, project)
+}
+
+// ListIn returns the groups of a project.
+func (format Groups) ListIn(r *rest.Request, project string) ([]*pb.Group, error) {
 	groups, err := rest.AllPages(func(token string) (*pb.ListGroupsResponse, error) {
 		return r.Groups.ListGroups(r.Context(), &pb.ListGroupsRequest{Project: project, PageToken: token})
 	}, (*pb.ListGroupsResponse).GetGroups)
@@ -155,18 +160,4 @@ func CheckGroupStatus(what, status string, allowed ...string) error {
 		return rest.BadRequest("%s: has the status %.40q; want %s", what, status, strings.Join(allowed, " or "))
 	}
 	return nil
-}
-
-// ResetGroupStatus serves the action reset_status of the group or group snapshot with this ID.
-func ResetGroupStatus(r *rest.Request, id string, status Display, allowed ...string) error {
-	var body struct {
-		Status string `json:"status"`
-	}
-	if err := r.DecodeKey(r.Action, &body); err != nil {
-		return err
-	}
-	if !slices.Contains(allowed, strings.ToLower(body.Status)) {
-		return rest.BadRequest("status %.40q: want one of %s", body.Status, strings.Join(allowed, ", "))
-	}
-	return status.Reset(r, id, strings.ToLower(body.Status))
 }

@@ -11,11 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// The kinds of documents that have a quota.
-const (
-	ShareNetworkKind = "manila.share-network"
-	BackupKind       = "cinder.backup"
-)
+// BackupKind is the kind of document that has a quota.
+const BackupKind = "cinder.backup"
 
 // QuotaKey is a key of an OpenStack quota set.
 type QuotaKey struct {
@@ -53,7 +50,7 @@ func GetQuotas(r *rest.Request, project, user string) (Quotas, error) {
 	if project == "" {
 		return Quotas{}, rest.BadRequest("quota: the token has no project")
 	}
-	response, err := r.Quotas.ListLimits(r.Context(), &pb.ListLimitsRequest{Project: project, User: user, DocumentKinds: []string{ShareNetworkKind, BackupKind}})
+	response, err := r.Quotas.ListLimits(r.Context(), &pb.ListLimitsRequest{Project: project, User: user, DocumentKinds: []string{BackupKind}})
 	return newQuotas(project, response.GetLimits()), err
 }
 

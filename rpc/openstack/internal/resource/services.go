@@ -117,16 +117,11 @@ func (s Service) SetDisabled(r *rest.Request, disabled bool) error {
 	return err
 }
 
-// ListSchedulablePools returns the pools of the back ends that are up and enabled. OpenStack's
-// scheduler statistics omit the others.
-func ListSchedulablePools(r *rest.Request, format cairn.Format) (pools []*pb.Pool, _ error) {
+// ListSchedulableBackends returns the back ends that are up and enabled. OpenStack's scheduler
+// statistics omit the others.
+func ListSchedulableBackends(r *rest.Request, format cairn.Format) ([]Service, error) {
 	services, err := ListServices(r, format)
-	for _, s := range services {
-		if s.Pool != nil && s.IsUp() && !s.IsDisabled() {
-			pools = append(pools, s.Pool)
-		}
-	}
-	return pools, err
+	return slices.DeleteFunc(services, func(s Service) bool { return s.Pool == nil || !s.IsUp() || s.IsDisabled() }), err
 }
 
 // ListZones returns the availability zones by OpenStack's names. The nodes without a zone are in

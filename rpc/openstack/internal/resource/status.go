@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -54,4 +55,18 @@ func ManilaStatus(s *pb.Share) string {
 		return s.GetStatus()
 	}
 	return cairn.ManilaStatus(healthy, &cairn.Task{Kind: cairn.TaskKind(s.GetTask().GetKind()), State: cairn.TaskState(s.GetTask().GetState())})
+}
+
+// ResetStatus serves the action reset_status of the resource with this ID.
+func ResetStatus(r *rest.Request, id string, status Display, allowed ...string) error {
+	var body struct {
+		Status string `json:"status"`
+	}
+	if err := r.DecodeKey(r.Action, &body); err != nil {
+		return err
+	}
+	if !slices.Contains(allowed, strings.ToLower(body.Status)) {
+		return rest.BadRequest("status %.40q: want one of %s", body.Status, strings.Join(allowed, ", "))
+	}
+	return status.Reset(r, id, strings.ToLower(body.Status))
 }

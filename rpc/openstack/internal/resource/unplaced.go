@@ -25,6 +25,7 @@ type unplaced struct {
 	Snapshot    string            `json:"snapshot"`
 	Source      string            `json:"source"`
 	Group       string            `json:"group"`
+	Network     string            `json:"network"`
 	Public      bool              `json:"public"`
 	Bootable    bool              `json:"bootable"`
 	Metadata    map[string]string `json:"metadata"`
@@ -55,7 +56,7 @@ func unplacedShare(format cairn.Format, d Document[unplaced]) *pb.Share {
 		Id: d.GetId(), Project: d.GetProject(), Creator: d.GetCreator(), CreatedAt: d.GetCreatedAt(), Format: string(format),
 		Status: statusUnplaced, ManilaStatus: status, Fault: &pb.Fault{Code: string(cairn.FaultNoSpace), Message: u.Reason, At: d.GetCreatedAt()},
 		DisplayName: &u.DisplayName, Description: u.Description, Protocol: u.Protocol, Type: u.Type, TypeId: u.TypeID, Size: u.Size, Zone: u.Zone,
-		SourceSnapshot: u.Snapshot, SourceShare: u.Source, GroupId: u.Group, Public: u.Public, Bootable: u.Bootable, Metadata: u.Metadata, Annotations: u.Annotations,
+		SourceSnapshot: u.Snapshot, SourceShare: u.Source, GroupId: u.Group, NetworkId: u.Network, Public: u.Public, Bootable: u.Bootable, Metadata: u.Metadata, Annotations: u.Annotations,
 	}
 }
 
@@ -66,10 +67,15 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	if !rest.IsPlacementError(err) {
 		return response.GetShare(), err
 	}
+	return RecordUnplaced(r, t, request, err)
+}
+
+// RecordUnplaced returns a new unplaced share in the status "error", unless it exceeds a quota.
+func RecordUnplaced(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest, cause error) (*pb.Share, error) {
 	if err := CheckQuota(r, &pb.Share{Project: request.GetProject(), Creator: r.Caller.User, TypeId: t.GetId(), Format: t.GetFormat()}, request.GetSize()); err != nil {
 		return nil, err
 	}
-	return putUnplaced(r, t, request, err, false)
+	return putUnplaced(r, t, request, cause, false)
 }
 
 // CheckQuota returns an error if growing a share to a size exceeds a quota. A new share has the
@@ -101,7 +107,7 @@ func putUnplaced(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	d, err := unplacedOf(format).Put(r, &pb.Document{Project: request.GetProject()}, unplaced{
 		DisplayName: request.GetDisplayName(), Description: request.GetDescription(), Protocol: request.GetProtocol(),
 		Type: t.GetName(), TypeID: t.GetId(), Size: request.GetSize(), Zone: request.GetZone(), Snapshot: request.GetSourceSnapshot(),
-		Source: request.GetSourceShare(), Group: request.GetGroup(), Public: request.GetPublic(), Metadata: request.GetMetadata(),
+		Source: request.GetSourceShare(), Group: request.GetGroup(), Network: request.GetNetwork(), Public: request.GetPublic(), Metadata: request.GetMetadata(),
 		Annotations: patched(request.GetAnnotations(), map[string]string{requestIDKey: r.ID}, nil), Adoption: adoption, Reason: cause.Error(),
 	})
 	if err != nil {

@@ -36,6 +36,10 @@ type API struct {
 	Types       pb.TypeServiceClient
 	Volumes     pb.VolumeServiceClient
 
+	Networks         pb.NetworkServiceClient
+	SecurityServices pb.SecurityServiceServiceClient
+	Servers          pb.ShareServerServiceClient
+
 	Accounts pb.AccountServiceClient
 	Projects pb.ProjectServiceClient
 	Tokens   pb.TokenServiceClient
@@ -49,6 +53,7 @@ func newAPI(conn grpc.ClientConnInterface) API {
 		pb.NewEventServiceClient(c), pb.NewGroupServiceClient(c), pb.NewGroupTypeServiceClient(c), pb.NewNodeServiceClient(c), pb.NewPoolServiceClient(c),
 		pb.NewQuotaServiceClient(c), pb.NewReplicaServiceClient(c), pb.NewShareServiceClient(c), pb.NewSnapshotServiceClient(c),
 		pb.NewTaskServiceClient(c), pb.NewTypeServiceClient(c), pb.NewVolumeServiceClient(c),
+		pb.NewNetworkServiceClient(c), pb.NewSecurityServiceServiceClient(c), pb.NewShareServerServiceClient(c),
 		pb.NewAccountServiceClient(c), pb.NewProjectServiceClient(c), pb.NewTokenServiceClient(c), pb.NewUserServiceClient(c),
 	}
 }
