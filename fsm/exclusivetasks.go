@@ -272,6 +272,12 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	putRow(tx, tx.shares, &row)
 	tx.startTask(&row, &cairn.Task{ID: c.Task, Kind: cairn.TaskUnmanage})
 	tx.requestUnmanageOfReplicas(c.ID, c.Release)
+	if server := tx.serverOf(share); server != nil {
+		// The server must not expire, so that the share can be managed again at its address.
+		retained := *server
+		retained.Managed = true
+		putRow(tx, tx.servers, &retained)
+	}
 	tx.emitEvent("share.unmanaging", row.Project, row.Ref(), row.Name, c.Release)
 	return string(c.Task), nil
 }

@@ -67,21 +67,44 @@ func TestOpenStackPage(t *testing.T) {
 // TestOpenStackTempest runs the API tests that Manila and Cinder use on themselves.
 func TestOpenStackTempest(t *testing.T) {
 	withOpenStackClients(t, time.Hour, func(t *testing.T) {
-		dir := startTempestCloud(t)
+		dir, password := startTempestCloud(t, "", "", "")
+		startGlance(t, dir, password)
 		for _, suite := range []struct{ name, all, sample string }{
-			{"manila", `^manila_tempest_tests\.tests\.api\.`, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
+			{"manila", manilaTests, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
 			{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos|test_volumes_actions)\.`},
 		} {
-			filter := os.Getenv(openStackDepth)
-			switch filter {
-			case "all":
-				filter = ""
-			case "sample":
-				filter = suite.sample
-			}
-			t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, "(?="+suite.all+").*(?:"+filter+")") })
+			t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, suite.all, suite.sample) })
 		}
 	})
+}
+
+// TestOpenStackShareServers runs Manila's API tests with a share network for every share.
+func TestOpenStackShareServers(t *testing.T) {
+	withOpenStackClients(t, time.Hour, func(t *testing.T) {
+		// The tests put a share into one zone, and up to two more replicas into the other.
+		dir, _ := startTempestCloud(t, tenantNode("east"), tenantNode("east"), tenantNode("west"), tenantNode("west"))
+		runShell(t, dir, `export CAIRN_CONFIG=$PWD/admin.conf; . ./openrc
+cairn segment-range create tenants --network tenants --vxlan 1-1000 --cidr 10.0.0.0/24 --range 10.0.0.10-10.0.0.99
+manila type-key default set driver_handles_share_servers=True
+sed -i 's/^multitenancy_enabled = false/multitenancy_enabled = true/' tempest.conf`)
+		runTempest(t, dir, manilaTests, `\.(test_manage_share_server_2_False|test_share_server_migration_cancel|test_delete_contains_shares)\[`, "excluded-share-servers.txt")
+	})
+}
+
+const manilaTests = `^manila_tempest_tests\.tests\.api\.`
+
+// tenantNode returns the settings of a node that runs share servers, with the verbs of tempestNode.
+// The nodes have one network namespace, in which a VXLAN tag can exist only once for each port.
+func tenantNode(zone string) string {
+	return `zone = "` + zone + `"
+[share_servers]
+allow_shared_file_systems = true
+[[share_servers.networks]]
+name = "tenants"
+device = "lo"
+vxlan_peers = ["127.0.0.1"]
+vxlan_port = 74%[1]d5
+`
 }
 
 const tempestNode = `name = "n%[1]d"
@@ -89,6 +112,7 @@ data_dir = "%[2]s/n%[1]d/data"
 listen = "127.0.0.1:74%[1]d0"
 gossip = "127.0.0.1:74%[1]d1"
 http = "127.0.0.1:74%[1]d2"
+@MORE@
 [openstack.glance]
 url = "http://127.0.0.1:9292"
 dir = "%[2]s"
@@ -110,9 +134,9 @@ password_file = "%[2]s/password"
 members = true
 `
 
-// startTempestCloud starts Glance, and three nodes with btrfs pools, Ganesha and tgt. It returns a
-// directory that has tempest.conf.
-func startTempestCloud(t *testing.T) (dir string) {
+// startTempestCloud starts nodes with btrfs pools, Ganesha and tgt, one for each text with more
+// settings. It returns a directory that has tempest.conf, and the administrator's password.
+func startTempestCloud(t *testing.T, nodes ...string) (dir, password string) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -126,16 +150,16 @@ func startTempestCloud(t *testing.T) (dir string) {
 	must(execCommand("cp", "-r", "../backup/testdata/repository", dir+"/backups"))
 	must(os.WriteFile(dir+"/password", []byte("secret"), 0o600))
 	var pools []string
-	for i := range 3 {
+	for i, more := range nodes {
 		node := filepath.Join(dir, fmt.Sprint("n", i+1))
 		pools = append(pools, node+"/pool")
 		must(os.MkdirAll(node+"/pool", 0o700))
 		mountBtrfsOfSize(t, node+"/pool", 300<<30)
-		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, tempestNode, i+1, dir), 0o600))
+		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, strings.Replace(tempestNode, "@MORE@", more, 1), i+1, dir), 0o600))
 	}
 	exposeSubvolumesToGanesha(t, pools)
 
-	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--data-dir", dir)
+	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--nodes", strconv.Itoa(len(nodes)), "--data-dir", dir)
 	dev.Stderr, dev.WaitDelay, dev.SysProcAttr = t.Output(), time.Minute, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	dev.Cancel = func() error { return dev.Process.Signal(syscall.SIGTERM) }
 	stdout, err := dev.StdoutPipe()
@@ -150,10 +174,9 @@ func startTempestCloud(t *testing.T) (dir string) {
 	must(err)
 	config, err := os.ReadFile("testdata/tempest/tempest.conf")
 	must(err)
-	password := regexp.MustCompile(`password: (\S+)`).FindSubmatch(clouds)[1]
-	must(os.WriteFile(dir+"/tempest.conf", []byte(strings.NewReplacer("@DIR@", dir, "@PASSWORD@", string(password)).Replace(string(config))), 0o600))
-	startGlance(t, dir, string(password))
-	return dir
+	password = string(regexp.MustCompile(`password: (\S+)`).FindSubmatch(clouds)[1])
+	must(os.WriteFile(dir+"/tempest.conf", []byte(strings.NewReplacer("@DIR@", dir, "@PASSWORD@", password).Replace(string(config))), 0o600))
+	return dir, password
 }
 
 // startGlance starts Debian's Glance, which validates tokens with Cairn's Identity API. It stores
@@ -181,11 +204,28 @@ qemu-io -c 'write -P 7 1M 1M' image
 openstack image create --public --id 11111111-1111-4111-8111-111111111111 --disk-format qcow2 --file image disk`)
 }
 
-// runTempest runs the tests that match a regular expression, except those in excluded.txt.
-func runTempest(t *testing.T, dir, filter string) {
+// runTempest runs the tests of a suite that openStackDepth selects, except those in excluded.txt
+// and in other such files. suite and sample are regular expressions.
+func runTempest(t *testing.T, dir, suite, sample string, exclusions ...string) {
 	t.Helper()
-	excluded, err := filepath.Abs("testdata/tempest/excluded.txt")
-	if err != nil {
+	filter := os.Getenv(openStackDepth)
+	switch filter {
+	case "all":
+		filter = ""
+	case "sample":
+		filter = sample
+	}
+	filter = "(?=" + suite + ").*(?:" + filter + ")"
+	var patterns []byte
+	for _, name := range append(exclusions, "excluded.txt") {
+		text, err := os.ReadFile("testdata/tempest/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		patterns = append(patterns, text...)
+	}
+	excluded := filepath.Join(t.TempDir(), "excluded.txt")
+	if err := os.WriteFile(excluded, patterns, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)

@@ -39,16 +39,16 @@ func TestEditedDefaultTypeBlocksNoAdministrator(t *testing.T) {
 func TestListWarnsOfUnreadableDocuments(t *testing.T) {
 	c := startCloud(t)
 	ann := c.member("ann")
-	const path = "/share/v2/share-networks"
-	ann.expect(200, "POST "+path, `{"share_network": {"name": "good"}}`)
+	const path = "/share/v2/shares"
+	ann.expect(200, "POST "+path, `{"share": {"size": 100000, "share_proto": "WEBDAV"}}`)
 	for name, d := range map[string]*pb.Document{
 		"not JSON":                   {Data: "{"},
 		"could come with a transfer": {Data: "{}", Owner: ann.createVolume("gift")},
 	} {
-		d.Kind, d.Project = resource.ShareNetworkKind, "ann"
+		d.Kind, d.Project = "openstack.unplaced-share", "ann"
 		id := c.putDocument(d)
 		list := c.admin.expect(200, "GET "+path+"?all_tenants=1", "")
-		if warning := list.header.Get("Warning"); list.get("share_networks.#") != "1" || !strings.Contains(warning, id) {
+		if warning := list.header.Get("Warning"); list.get("shares.#") != "1" || !strings.Contains(warning, id) {
 			t.Errorf("%s: got %s with the warning %q", name, list.body, warning)
 		}
 		ann.expect(409, "GET "+path+"/"+id, "")

@@ -37,7 +37,11 @@ func TestShareNetworksAndSecurityServices(t *testing.T) {
 		{"network of another project", bob, "", "GET " + network, "", 404, "", ""},
 		{"service of another project", bob, "", "GET " + service, "", 404, "", ""},
 		{"not even an administrator mixes projects", c.admin, "", action, add("add_security_service", foreign), 404, "", ""},
-		{"an update keeps the password", ann, "", "PUT " + service, `{"security_service": {"name": "x"}}`, 200, "security_service.password", "hunter2"},
+		{"an update keeps the password", ann, "", "PUT " + service, `{"security_service": {"name": "x"}}`, 200, "security_service.password", "******"},
+		{"a list of name servers", ann, "", "PUT " + service, `{"security_service": {"dns_ip": "10.0.0.1, 10.0.0.2"}}`, 200, "", ""},
+		{"an update keeps other settings", ann, "", "PUT " + service, `{"security_service": {"domain": "example.test"}}`, 200, "security_service.dns_ip", "10.0.0.1,10.0.0.2"},
+		{"null removes the password", ann, "", "PUT " + service, `{"security_service": {"password": null}}`, 200, "security_service.password", "null"},
+		{"the mask is no password", ann, "", "PUT " + service, `{"security_service": {"password": "******"}}`, 200, "security_service.password", "null"},
 		{"a check adds nothing", ann, "", action, add("add_security_service_check", ldap), 202, "compatible", "true"},
 		{"add", ann, "", action, add("add_security_service", ldap), 200, "", ""},
 		{"check of a second one of the type", ann, "", action, add("add_security_service_check", ldap2), 409, "", ""},
@@ -50,7 +54,6 @@ func TestShareNetworksAndSecurityServices(t *testing.T) {
 		{"second default subnet, too early", ann, "2.69", subnets, `{"share-network-subnet": {}}`, 409, "", ""},
 		{"second default subnet", ann, "2.70", subnets, `{"share-network-subnet": {}}`, 200, "share_network_subnet.share_network_id", networkID},
 		{"ambiguous Neutron IDs", ann, "", "PUT " + network, `{"share_network": {"neutron_net_id": "m"}}`, 400, "", ""},
-		{"no share can use it", ann, "", "POST /share/v2/shares", `{"share": {"size": 1, "share_proto": "WEBDAV", "share_network_id": "` + networkID + `"}}`, 400, "", ""},
 	} {
 		if step.version == "" {
 			step.version = "latest"
@@ -60,15 +63,53 @@ func TestShareNetworksAndSecurityServices(t *testing.T) {
 			t.Errorf("%s: got %d %s, want %d with %s = %s", step.name, got.status, got.body, step.status, step.field, step.want)
 		}
 	}
+}
 
-	stored, err := c.api.Annotations().GetDocument(t.Context(), &pb.GetDocumentRequest{Kind: "manila.security-service", Id: ldap})
+func TestSubnetsGetSegments(t *testing.T) {
+	c := startCloud(t)
+	ann := c.member("ann")
+	_, err := c.api.Networks().CreateSegmentRange(t.Context(), &pb.CreateSegmentRangeRequest{Range: &pb.SegmentRange{
+		Name: "tenants", PhysicalNetwork: "tenants", Kind: "vxlan", FirstTag: 7, LastTag: 8, Ipv4: &pb.Addressing{Cidr: "10.0.0.0/24", First: "10.0.0.2", Last: "10.0.0.9"},
+	}})
 	c.must(err)
-	if d := stored.GetDocument(); d.GetSecret() != "hunter2" || strings.Contains(d.GetData(), "hunter2") {
-		t.Errorf("the password is not only in the secret: %v", d)
+	c.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "served", "extra_specs": {"driver_handles_share_servers": "True"}}}`)
+	newNetwork := func(fields, wantTag string) string {
+		t.Helper()
+		got := ann.expect(200, "POST /share/v2/share-networks", `{"share_network": {`+fields+`}}`)
+		if tag := got.get("share_network.share_network_subnets.0.segmentation_id"); tag != wantTag {
+			t.Errorf("network with %q: got the tag %s, want %s", fields, tag, wantTag)
+		}
+		return got.get("share_network.id")
 	}
-	stored.Document.Data = "not JSON"
-	_, err = c.api.Annotations().PutDocument(t.Context(), &pb.PutDocumentRequest{Document: stored.GetDocument()})
-	c.must(err)
-	ann.expect(409, "GET "+service, "")
-	ann.expect(202, "DELETE "+service, "")
+	neutron := newNetwork(`"neutron_net_id": "n", "neutron_subnet_id": "s"`, "null")
+	usable, twice := newNetwork(`"segmentation_id": 8`, "7"), newNetwork("", "8")
+	exhausted := newNetwork("", "null")
+	ann.expect(200, "POST /share/v2/share-networks/"+twice+"/subnets", `{"share-network-subnet": {}}`)
+	for _, step := range []struct {
+		name, shareType, network string
+		status                   int
+		want                     string
+	}{
+		{"type needs a network", "served", "", 400, "share_network_id: is missing"},
+		{"type rejects a network", "default", usable, 400, "share_network_id: must be empty"},
+		{"unknown network", "served", unusedID, 404, unusedID},
+		{"Neutron", "served", neutron, 400, "Neutron is not supported"},
+		{"no segment", "served", exhausted, 400, "no segment range"},
+		{"two subnets", "served", twice, 200, `"status":"error"`},
+		{"no node reaches the segment", "served", usable, 200, `"share_network_id":"` + usable},
+	} {
+		got := ann.do("POST /share/v2/shares", fmt.Sprintf(`{"share": {"size": 1, "share_proto": "NFS", "share_type": %q, "share_network_id": %q}}`, step.shareType, step.network))
+		if got.status != step.status || !strings.Contains(got.body, step.want) {
+			t.Errorf("%s: got %d %s, want %d with %s", step.name, got.status, got.body, step.status, step.want)
+		}
+	}
+	if got := ann.expect(200, "GET /share/v2/messages", ""); !strings.Contains(got.body, "several subnets") {
+		t.Errorf("no message explains the share in the network with two subnets: %s", got.body)
+	}
+
+	ann.expect(202, "DELETE /share/v2/share-networks/"+usable, "")
+	got := ann.expect(200, "PUT /share/v2/share-networks/"+neutron, `{"share_network": {"neutron_net_id": null, "neutron_subnet_id": null}}`)
+	if got.get("share_network.share_network_subnets.0.segmentation_id") != "7" {
+		t.Errorf("a subnet that no longer names Neutron did not get the free segment: %s", got.body)
+	}
 }

@@ -2589,7 +2589,7 @@ type ShareServer struct {
 	Conditions []*Condition `protobuf:"bytes,15,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// The failover policy of its shares: manual or auto.
 	Failover string `protobuf:"bytes,16,opt,name=failover,proto3" json:"failover,omitempty"`
-	// True if ManageShareServer created it.
+	// True if ManageShareServer created it, or one of its shares was unmanaged. It never expires.
 	Managed bool `protobuf:"varint,17,opt,name=managed,proto3" json:"managed,omitempty"`
 	// Its shares, including those in the recycle bin.
 	Shares []*ServedShare `protobuf:"bytes,18,rep,name=shares,proto3" json:"shares,omitempty"`
