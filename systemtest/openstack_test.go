@@ -83,10 +83,10 @@ func TestOpenStackShareServers(t *testing.T) {
 	withOpenStackClients(t, time.Hour, func(t *testing.T) {
 		// The tests put a share into one zone, and up to two more replicas into the other.
 		dir, _ := startTempestCloud(t, tenantNode("east"), tenantNode("east"), tenantNode("west"), tenantNode("west"))
-		runShell(t, dir, `export CAIRN_CONFIG=$PWD/admin.conf; . ./openrc
-cairn segment-range create tenants --network tenants --vxlan 1-1000 --cidr 10.0.0.0/24 --range 10.0.0.10-10.0.0.99
+		runShell(t, dir, `. ./openrc
+cairn segment-range create tenants tenants:vxlan:1-1000 --cidr 10.0.0.0/24 --allocation 10.0.0.10-10.0.0.99
 manila type-key default set driver_handles_share_servers=True
-sed -i 's/^multitenancy_enabled = false/multitenancy_enabled = true/' tempest.conf`)
+sed -i 's/^multitenancy_enabled = false/multitenancy_enabled = true/' tempest.conf`, "CAIRN_CONFIG="+dir+"/admin.toml")
 		runTempest(t, dir, manilaTests, `\.(test_manage_share_server_2_False|test_share_server_migration_cancel|test_delete_contains_shares)\[`, "excluded-share-servers.txt")
 	})
 }

@@ -51,6 +51,7 @@ func TestShareNetworksAndSecurityServices(t *testing.T) {
 		{"the old one is not", ann, "", action, add("remove_security_service", ldap), 400, "", ""},
 		{"reset", c.admin, "", action, `{"reset_status": {"status": "error"}}`, 202, "", ""},
 		{"add in that status", ann, "", action, add("add_security_service", kerberos), 400, "", ""},
+		{"reset again", c.admin, "", action, `{"reset_status": {"status": "active"}}`, 202, "", ""},
 		{"second default subnet, too early", ann, "2.69", subnets, `{"share-network-subnet": {}}`, 409, "", ""},
 		{"second default subnet", ann, "2.70", subnets, `{"share-network-subnet": {}}`, 200, "share_network_subnet.share_network_id", networkID},
 		{"ambiguous Neutron IDs", ann, "", "PUT " + network, `{"share_network": {"neutron_net_id": "m"}}`, 400, "", ""},

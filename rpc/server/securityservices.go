@@ -248,7 +248,8 @@ func (s *securityService) planServiceUpdate(who *caller, row cairn.SecurityServi
 		if row.SealedPassword, err = s.sealServicePassword(row.ID, req.GetPassword()); err != nil {
 			return nil, err
 		}
-		cmd.SealedPassword = &row.SealedPassword
+		// The log would encode a pointer to a nil slice as no change.
+		cmd.SealedPassword = new(append([]byte{}, row.SealedPassword...))
 	}
 	// An incomplete service from OpenStack can still be renamed.
 	if cmd.Kind == nil && cmd.Directory == nil && cmd.SealedPassword == nil {

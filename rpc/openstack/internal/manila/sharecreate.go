@@ -80,15 +80,10 @@ func (c *shareCreation) create(r *rest.Request, t *pb.ShareType, request *pb.Cre
 	switch err = cmp.Or(err, checkNetworkNotReset(n), checkNetworkServes(n, rest.Nullable(c.Zone))); {
 	case err == nil:
 		return resource.CreateShare(r, t, request)
-	case !errors.Is(err, errSeveralSubnets):
-		return nil, err
+	case errors.Is(err, errSeveralSubnets): // In Manila, this request is valid, and no back end fits.
+		return resource.RecordUnplaced(r, t, request, err)
 	}
-	// In Manila, this request is valid, and no back end fits it.
-	s, recordErr := resource.RecordUnplaced(r, t, request, err)
-	if recordErr != nil {
-		return nil, recordErr
-	}
-	return s, resource.ReportNotice(r, s, err.Error())
+	return nil, err
 }
 
 func (c *shareCreation) setContent(r *rest.Request, request *pb.CreateShareRequest) (err error) {

@@ -64,7 +64,7 @@ func (m Message) Text(r *rest.Request) string {
 	case code == cairn.FaultTimeout && (kind == cairn.TaskImport || kind == cairn.TaskExport):
 		return "the copy was interrupted: a node has stopped, or the request's token has expired or was revoked"
 	case IsUnplaced(m.Share):
-		return rest.NoPoolFits
+		return cmp.Or(m.Share.GetAnnotations()[publicReasonKey], rest.NoPoolFits)
 	}
 	return cmp.Or(map[cairn.FaultCode]string{
 		cairn.FaultDataLoss:  "the operation would lose data",

@@ -37,6 +37,8 @@ type unplaced struct {
 const (
 	statusUnplaced = "unplaced"
 	requestIDKey   = "openstack/request-id"
+	// publicReasonKey has the reason of an unplaced share if members may read it.
+	publicReasonKey = "openstack/reason"
 )
 
 func unplacedOf(format cairn.Format) Documents[unplaced] {
@@ -67,11 +69,16 @@ func CreateShare(r *rest.Request, t *pb.ShareType, request *pb.CreateShareReques
 	if !rest.IsPlacementError(err) {
 		return response.GetShare(), err
 	}
-	return RecordUnplaced(r, t, request, err)
+	return recordUnplaced(r, t, request, err)
 }
 
-// RecordUnplaced returns a new unplaced share in the status "error", unless it exceeds a quota.
+// RecordUnplaced returns a new unplaced share, for a cause that the project's members may read.
 func RecordUnplaced(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest, cause error) (*pb.Share, error) {
+	request.Annotations = patched(request.GetAnnotations(), map[string]string{publicReasonKey: cause.Error()}, nil)
+	return recordUnplaced(r, t, request, cause)
+}
+
+func recordUnplaced(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest, cause error) (*pb.Share, error) {
 	if err := CheckQuota(r, &pb.Share{Project: request.GetProject(), Creator: r.Caller.User, TypeId: t.GetId(), Format: t.GetFormat()}, request.GetSize()); err != nil {
 		return nil, err
 	}
