@@ -86,6 +86,7 @@ var layers = map[string][]string{
 	"rpc/client":                       {"", "rpc"},
 	"rpc/server":                       {"", "audit", "fsm", "cluster/placement", "internal/seal", "rpc", "schedule"},
 	"internal/shareserver":             {"", "fsm", "actors", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},
+	"internal/networktest":             {"", "fsm"},
 	"internal/seal":                    {""},
 	"deploy/lab/labdisk":               {},
 	"deploy/lab/oldcloud":              {"rpc"},

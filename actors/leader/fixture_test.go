@@ -157,6 +157,8 @@ func describeCommand(c fsm.Command) string {
 		return "promote " + string(c.Replica)
 	case *fsm.MoveShare:
 		return fmt.Sprintf("move %s to %s", c.From, c.To.Pool)
+	case *fsm.MoveShareServer:
+		return fmt.Sprintf("move server to %s with %d copies", c.Target, len(c.Copies))
 	case *fsm.StopTask:
 		return "cancel " + string(c.Share)
 	case *fsm.ExpireTask:

@@ -142,15 +142,16 @@ func (a *Actor) run(ctx context.Context, view *fsm.View, row *cairn.ShareServer,
 	setup, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	identity, err := box.Configure(setup, config)
-	wasReady := false
+	// A server that has its keys serves clients even while its domain controller is unreachable.
+	canServe, wasReady := err == nil || errors.As(err, new(*directory.DegradedError)), false
 	a.update(func() {
 		// A call that failed may have returned no identity, although the account still exists.
 		if (err == nil || len(identity) > 0) && !bytes.Equal(identity, config.Identity) {
 			in.unreported = &identity
 		}
-		wasReady, in.isReady = in.isReady, in.sandbox == box && (in.isReady || err == nil)
+		wasReady, in.isReady = in.isReady, in.sandbox == box && (in.isReady || canServe)
 	})
-	if err == nil && (!wasReady || row.Status() != cairn.ServerActive) {
+	if canServe && !wasReady || err == nil && row.Status() != cairn.ServerActive {
 		a.refreshExports(ctx, in, box)
 		a.wakeReplicas(a.cfg.Cluster.View(), row)
 	}
