@@ -264,3 +264,18 @@ func TestPlanExportSpecs(t *testing.T) {
 		t.Errorf("export of the snapshot %+v: want it read-only, without staging, with its own rules", mounted)
 	}
 }
+
+// TestShareWithNetworkIsExportedOnlyByItsServer checks that the node's own server, which other
+// networks reach, gets neither such a share nor its snapshots.
+func TestShareWithNetworkIsExportedOnlyByItsServer(t *testing.T) {
+	s := newPlanInput()
+	s.Share.Network = "net"
+	s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
+	if exports := wantedExports(s.Want, s.observation); len(exports) > 0 {
+		t.Errorf("without a server on this node: %+v", exports)
+	}
+	s.server = "server"
+	if exports := wantedExports(s.Want, s.observation); len(exports) != 2 || exports[0].spec.Server != "server" || exports[1].spec.Server != "server" {
+		t.Errorf("with a server: %+v", exports)
+	}
+}

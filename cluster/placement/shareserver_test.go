@@ -1,0 +1,67 @@
+package placement
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/networktest"
+)
+
+// newNetworkCluster returns five nodes, of which the last does not reach the share network.
+func newNetworkCluster(t *testing.T) (*testCluster, *Planner) {
+	f := newTestCluster(t, 5)
+	for _, c := range networktest.Setup(f.machine.View()) {
+		f.mustApply(t, c)
+	}
+	f.mustApply(t, &fsm.DeclareServerSupport{Node: "n5"})
+	f.mustApply(t, &fsm.CreateType{Type: cairn.ShareType{Name: "auto", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto}})
+	return f, &Planner{Free: func(cairn.PoolID) int64 { return -1 }}
+}
+
+func (f *testCluster) createInNetwork(t *testing.T, p *Planner, name string) *cairn.Share {
+	t.Helper()
+	c, err := p.Create(f.machine.View(), &Creation{Replicas: 2, Share: cairn.Share{
+		ID: cairn.ShareID(name), Project: cairn.DefaultProject, Name: name, Type: "auto", Size: 1 << 30, Protocol: cairn.ProtocolSMB, Network: networktest.Network,
+	}}, struct{ Resolver }{}) // The request has no names to resolve.
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.mustApply(t, c)
+	return f.machine.View().Share(cairn.ShareID(name))
+}
+
+// TestSharesWithFailoverReuseServers checks that standbys follow those of an existing server. Each
+// other choice would cost another server and address.
+func TestSharesWithFailoverReuseServers(t *testing.T) {
+	f, p := newNetworkCluster(t)
+	for i := range 24 {
+		if share := f.createInNetwork(t, p, fmt.Sprint("s", i)); slices.Contains(NodesOf(f.machine.View(), share), "n5") {
+			t.Errorf("share %s has a replica on the node that does not reach its network", share.Name)
+		}
+	}
+	if servers := slices.Collect(f.machine.View().ShareServers("")); len(servers) != 4 {
+		t.Errorf("%d servers, want one on each of 4 nodes", len(servers))
+	}
+}
+
+func TestMoveServerChoosesTarget(t *testing.T) {
+	f, p := newNetworkCluster(t)
+	share := f.createInNetwork(t, p, "s")
+	v := f.machine.View()
+	server := v.ShareServer(share.Server)
+	c, err := p.MoveServer(v, server, "", "")
+	if err != nil || v.ReplicaOn(share, c.Target) == nil || len(c.Copies) > 0 {
+		t.Errorf("MoveServer() = %+v, %v; want the node of the standby", c, err)
+	}
+	if c, err = p.MoveServer(v, server, "n4", ""); err != nil || len(c.Copies) != 1 || c.Copies[0].To.Pool != "n4/data" {
+		t.Errorf("MoveServer(n4) = %+v, %v; want one copy there", c, err)
+	}
+	if _, err = p.MoveServer(v, server, "n5", ""); !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "does not reach the subnet") {
+		t.Errorf("MoveServer(n5): %v", err)
+	}
+}
