@@ -315,11 +315,19 @@ func deleteNetwork(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
 	if err := eraseDeletedShares(r, n.GetId(), func(*pb.Share) bool { return true }); err != nil {
 		return rest.Response{}, fmt.Errorf("share network %s: %w", n.GetId(), err)
 	}
-	if _, err := r.Networks.DeleteShareNetwork(r.Context(), &pb.DeleteShareNetworkRequest{Network: n.GetId()}); err != nil {
+	err := retryWhileInUse(func() error {
+		_, err := r.Networks.DeleteShareNetwork(r.Context(), &pb.DeleteShareNetworkRequest{Network: n.GetId()})
+		return err
+	})
+	if err != nil {
 		return rest.Response{}, rest.Remap(err, http.StatusBadRequest, http.StatusConflict)
 	}
-	// Clients delete the security services next. The deletion is accepted even if it takes longer.
-	_ = awaitDeletion("share network "+n.GetId(), func() error { _, err := findShareNetwork(r, n.GetId()); return err })
+	// Clients delete the security services next, so wait until the servers have released the
+	// network. The deletion is accepted even if that takes longer.
+	_ = retryWhileInUse(func() error {
+		_, err := findShareNetwork(r, n.GetId())
+		return cmp.Or(err, cairn.ErrInUse)
+	})
 	return rest.Empty(http.StatusAccepted, nil)
 }
 

@@ -22,22 +22,19 @@ const (
 	deletionTimeout      = 20 * time.Second
 )
 
-// awaitDeletion polls until find reports that a resource does not exist. The deletions of networks
-// and servers have no task to wait for. find fails when the request is cancelled.
-func awaitDeletion(what string, find func() error) error {
-	for start := time.Now(); time.Since(start) < deletionTimeout; time.Sleep(deletionPollInterval) {
-		switch err := find(); {
-		case errors.Is(err, cairn.ErrNotFound):
-			return nil
-		case err != nil:
+// retryWhileInUse repeats a call while something that is being deleted still holds its resource.
+// Cairn's API no longer lists a share that is being purged, so there is nothing else to wait for.
+// The call fails when the request is cancelled.
+func retryWhileInUse(call func() error) error {
+	for start := time.Now(); ; time.Sleep(deletionPollInterval) {
+		if err := call(); !errors.Is(err, cairn.ErrInUse) || time.Since(start) > deletionTimeout {
 			return err
 		}
 	}
-	return rest.Conflict("%s: is still being deleted; repeat the request", what)
 }
 
-// eraseDeletedShares purges the selected shares of a network from the recycle bin. It erases
-// nothing unless all of them were deleted through this API.
+// eraseDeletedShares starts to purge the selected shares of a network from the recycle bin. It
+// erases nothing unless all of them were deleted through this API.
 func eraseDeletedShares(r *rest.Request, network string, selects func(*pb.Share) bool) error {
 	var shares []*pb.Share
 	for _, deleted := range []bool{false, true} {
@@ -63,14 +60,7 @@ func eraseDeletedShares(r *rest.Request, network string, selects func(*pb.Share)
 			return err
 		}
 	}
-	return awaitDeletion("a share", func() error {
-		for _, s := range shares {
-			if _, err := r.Shares.GetShare(r.Context(), &pb.GetShareRequest{Share: s.GetId(), Deleted: true}); !errors.Is(err, cairn.ErrNotFound) {
-				return err
-			}
-		}
-		return cairn.ErrNotFound
-	})
+	return nil
 }
 
 // findDeletableServers is like findServersIn, but fails if an administrator has to delete one.
@@ -98,18 +88,17 @@ func eraseDeletedSharesOf(r *rest.Request, servers ...*pb.ShareServer) error {
 	return nil
 }
 
-func deleteServersAndWait(r *rest.Request, servers []*pb.ShareServer) error {
+func deleteServers(r *rest.Request, servers ...*pb.ShareServer) error {
 	if err := eraseDeletedSharesOf(r, servers...); err != nil {
 		return err
 	}
 	for _, s := range servers {
-		if _, err := r.Servers.DeleteShareServer(r.Context(), &pb.DeleteShareServerRequest{Server: s.GetId()}); err != nil && !errors.Is(err, cairn.ErrNotFound) {
+		err := retryWhileInUse(func() error {
+			_, err := r.Servers.DeleteShareServer(r.Context(), &pb.DeleteShareServerRequest{Server: s.GetId()})
 			return err
-		}
-	}
-	for _, s := range servers {
-		if err := awaitDeletion("share server "+s.GetId(), func() error { _, err := findServer(r, s.GetId()); return err }); err != nil {
-			return err
+		})
+		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
+			return rest.Remap(err, http.StatusBadRequest, http.StatusConflict)
 		}
 	}
 	return nil
@@ -123,10 +112,7 @@ func deleteServer(r *rest.Request) (rest.Response, error) {
 	if err := checkServerStatus(s, http.StatusForbidden, "active", "error"); err != nil {
 		return rest.Response{}, err
 	}
-	if err = eraseDeletedSharesOf(r, s); err == nil {
-		_, err = r.Servers.DeleteShareServer(r.Context(), &pb.DeleteShareServerRequest{Server: s.GetId()})
-	}
-	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusBadRequest, http.StatusConflict))
+	return rest.Empty(http.StatusAccepted, deleteServers(r, s))
 }
 
 func unmanageServer(r *rest.Request) (rest.Response, error) {
@@ -142,7 +128,10 @@ func unmanageServer(r *rest.Request) (rest.Response, error) {
 		err = eraseDeletedSharesOf(r, s)
 	}
 	if err == nil {
-		_, err = r.Servers.UnmanageShareServer(r.Context(), &pb.UnmanageShareServerRequest{Server: s.GetId()})
+		err = retryWhileInUse(func() error {
+			_, err := r.Servers.UnmanageShareServer(r.Context(), &pb.UnmanageShareServerRequest{Server: s.GetId()})
+			return err
+		})
 	}
 	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusConflict, http.StatusBadRequest))
 }

@@ -259,10 +259,18 @@ func deleteSubnet(r *rest.Request, n *pb.ShareNetwork) (rest.Response, error) {
 	}
 	servers, err := findDeletableServers(r, n, s.ID)
 	if err == nil {
-		err = deleteServersAndWait(r, servers)
+		err = deleteServers(r, servers...)
 	}
-	if err == nil {
-		_, err = changeNetwork(r, n, &pb.UpdateShareNetworkRequest{RemoveSubnets: []string{s.ID}})
+	remove := func() error {
+		_, err := changeNetwork(r, n, &pb.UpdateShareNetworkRequest{RemoveSubnets: []string{s.ID}})
+		return err
+	}
+	switch {
+	case err != nil:
+	case len(servers) > 0:
+		err = retryWhileInUse(remove)
+	default:
+		err = remove()
 	}
 	return rest.Empty(http.StatusAccepted, rest.Remap(err, http.StatusBadRequest, http.StatusConflict))
 }
