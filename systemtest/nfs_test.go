@@ -121,7 +121,7 @@ func TestShareOverNFS(t *testing.T) {
 		return err == nil, err
 	})
 	s.awaitFileContent("file", "over NFS")
-	host := s.Server(s.GetReplicas()[0].GetNode())
+	host := s.cluster.Server(s.GetReplicas()[0].GetNode())
 	found, err := filepath.Glob(filepath.Join(host.PoolDir(), s.GetReplicas()[0].GetId(), "*", "file"))
 	s.mustSucceed(err)
 	if len(found) != 1 {
