@@ -86,7 +86,7 @@ export const actions = {
     minRole: 'member', label: 'Allow', call: 'AccessService/AllowAccess',
     title: on => `Allow access to ${on.name}`,
     fields: () => [
-      { name: 'kind', label: 'Kind', options: [['ip', 'address or network'], ['user', 'user with a password'], ['cert', 'certificate']] },
+      { name: 'kind', label: 'Kind', options: [['ip', 'address or network'], ['user', 'user with a password'], ['cert', 'certificate'], ['domain', 'user or group of a domain']] },
       { name: 'who', label: 'Who', required: true, autofocus: true, hint: 'such as 10.1.0.0/16, or a name' },
       { name: 'level', label: 'Access', options: [['rw', 'read and write'], ['ro', 'read']] },
     ],

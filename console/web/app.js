@@ -12,7 +12,7 @@ import * as share from './share.js';
 
 const main = document.getElementById('main');
 const connection = document.getElementById('connection');
-const pages = { cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, tasks: lists.tasks, events: lists.events };
+const pages = { cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, networks: lists.networks, servers: lists.servers, tasks: lists.tasks, events: lists.events };
 const details = { share, volume: share, node };
 
 /** @type {import('./login.js').Session} */

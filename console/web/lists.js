@@ -5,7 +5,7 @@ import { actions } from './actions.js';
 import { renderCommand, allProjectsFlag, hasOneProject } from './command.js';
 import { h, updateChildren } from './dom.js';
 import { formatTime, formatSize } from './format.js';
-import { activeReplica, renderError, eventList, isVolume, shareLink, statusMark, poolName, staleNote, shareStatus } from './parts.js';
+import { activeReplica, renderError, eventList, healthMark, isVolume, shareLink, statusMark, poolName, staleNote, shareStatus } from './parts.js';
 import { createTable } from './table.js';
 
 // createListPage returns a page with one table. The page's first API call provides the rows.
@@ -71,6 +71,42 @@ export const groups = createListPage({
     { name: 'Members', value: row => (row.members ?? []).map(member => member.name).join(', '), cell: row => (row.members ?? []).map((member, i) =>
       [i > 0 && ', ', h('a', { href: `#/${member.name.split('/')[0]}/${member.share}` }, member.name)]) },
     { name: 'Description', value: row => row.description ?? '' },
+  ],
+});
+
+const serverStates = { active: 'good', error: 'bad' };
+const serverStatus = row => statusMark(serverStates[row.status] ?? 'busy', row.status);
+const joinSubnets = (network, values) => (network.subnets ?? []).flatMap(values).filter(Boolean).join(', ');
+
+export const networks = createListPage({
+  name: 'Networks', noun: 'share network', words: ['share-network', 'list'], empty: 'There is no share network yet: cairn share-network create NAME',
+  calls: project => [{ call: 'NetworkService/ListShareNetworks', request: { project, read: { stale: true } } }],
+  columns: session => [
+    { name: 'Name', value: row => row.name },
+    projectColumn(session),
+    { name: 'State', value: row => row.status, cell: serverStatus },
+    { name: 'Addresses', value: row => joinSubnets(row, subnet => [subnet.ipv4?.cidr, subnet.ipv6?.cidr]) },
+    { name: 'Segments', value: row => joinSubnets(row, ({ segment }) => segment && [segment.physicalNetwork, segment.kind, segment.tag].filter(Boolean).join(':')) },
+    { name: 'Security services', value: row => (row.securityServices ?? []).map(service => service.name).join(', ') },
+    { name: 'Servers', value: row => row.serverIds?.length ?? 0, number: true },
+  ],
+});
+
+const servedShares = server => (server.shares ?? []).filter(share => !share.deleted);
+const serverMove = ({ move }) => (move?.state === 'running' ? `moving to ${move.target}: ${move.step}, ${move.percent ?? 0} %` : '');
+
+export const servers = createListPage({
+  name: 'Share servers', noun: 'share server', words: ['share-server', 'list'], empty: 'There is no share server yet. The first share of a share network starts one.',
+  calls: project => [{ call: 'ShareServerService/ListShareServers', request: { project, read: { stale: true } } }],
+  columns: session => [
+    { name: 'Name', value: row => row.name },
+    projectColumn(session),
+    { name: 'Network', value: row => row.network },
+    { name: 'State', value: row => row.status, cell: row => (row.conditions?.length && !row.fault ? healthMark(row.health) : serverStatus(row)) },
+    { name: 'Node', value: row => row.node },
+    { name: 'Addresses', value: row => row.addresses.join(', ') },
+    { name: 'Shares', value: row => servedShares(row).map(share => share.name).join(', '), cell: row => servedShares(row).map((share, i) => [i > 0 && ', ', shareLink(share)]) },
+    { name: 'Note', value: row => row.conditions?.[0]?.message ?? serverMove(row) },
   ],
 });
 

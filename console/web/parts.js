@@ -67,7 +67,7 @@ export function eventList(events) {
     event.user && h('span', { class: 'small' }, ` by ${event.user}`))));
 }
 
-const eventClass = event => (/failed|\.(down|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind) ? 'bad' : null);
+const eventClass = event => (/failed|\.(down|fault|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind) ? 'bad' : null);
 
 export function renderError(answer) {
   return answer.error && h('p', { class: 'fault', role: 'alert' }, answer.error.message);

@@ -43,6 +43,7 @@ export function draw(main, answers, events, session) {
     h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
     renderFacts([
       ['Size', formatSize(share.size)], ['Used', share.usage && renderUsage(share)], ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol],
+      ['Share network', share.network], ['Share server', share.server],
       ['Group', share.group], ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
     ]),
     share.locations?.length > 0 && h('section', {}, renderHeading('Export locations'), h('ul', {}, share.locations.map(location => h('li', {}, h('code', {}, location.url))))),

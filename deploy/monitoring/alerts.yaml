@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} of project {{ $labels.project }} has a fault: {{ $labels.code }}."
           description: "See why: cairn why {{ $labels.resource }} --project {{ $labels.project }}."
+      - alert: CairnShareServerFault
+        expr: cairn_health_condition{reason="share_server_fault", resource=~"share-server/.*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }} of project {{ $labels.project }} has a fault, so its clients may be unable to connect or log in."
+          description: "See why: cairn why {{ $labels.resource }}."
       - alert: CairnAtRisk
         expr: cairn_health_condition{health="at_risk", reason!="pool_full"} == 1
         for: 5m

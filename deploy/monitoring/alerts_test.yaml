@@ -86,6 +86,18 @@ tests:
               description: "See why: cairn why share/docs --project a."
   - interval: 1m
     input_series:
+      - {series: 'cairn_health_condition{project="a", resource="share-server/files", reason="share_server_fault", health="degraded"}', values: 1x20}
+      - {series: 'cairn_health_condition{project="a", resource="share/docs", reason="share_server_fault", health="degraded"}', values: 1x20}
+    alert_rule_test:
+      - alertname: CairnShareServerFault
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, project: a, resource: share-server/files, reason: share_server_fault, health: degraded}
+            exp_annotations:
+              summary: share-server/files of project a has a fault, so its clients may be unable to connect or log in.
+              description: "See why: cairn why share-server/files."
+  - interval: 1m
+    input_series:
       - {series: 'cairn_share_transition_seconds{project="a", resource="share/docs", status="deleting"}', values: 7200x5}
       - {series: 'cairn_share_transition_seconds{project="a", resource="volume/db", status="creating"}', values: 600x5}
     alert_rule_test:

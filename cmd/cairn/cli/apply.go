@@ -29,9 +29,9 @@ func (a *App) newApplyCmd() *cobra.Command {
 	var f manifestFlags
 	cmd := a.newCommand(commandSpec{
 		use: "apply", short: "Create and update resources from a YAML file", features: withProject | withDryRun | withWait | withConfirm,
-		long: `Create and update the types, quotas, shares, volumes, groups, access rules and schedules that a YAML file declares.
-cairn export writes such a file. The command validates the whole file before the first change, and prints each change.
-If it is interrupted, repeat it. Passwords of new users are shown only once.
+		long: `Create and update the types, quotas, networks, shares, volumes, groups, access rules and schedules that a YAML file
+declares. cairn export writes such a file. The command validates the whole file before the first change, and prints each
+change. If it is interrupted, repeat it. Passwords of new users are shown only once.
 
 Nothing is deleted without --prune, which asks first; without a terminal, pass --yes. Pruning applies to the lists that
 the file contains for a project (shares, volumes, groups), and to the rules, schedules, metadata and members of declared

@@ -95,6 +95,13 @@ func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Me
 func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
 	message := proto.Clone(c.Request).ProtoReflect()
 	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
+	if c.PasswordFile != "" {
+		password, err := r.readNewPassword(ctx, c.PasswordFile)
+		if err != nil {
+			return nil, err
+		}
+		message.Set(message.Descriptor().Fields().ByName("password"), protoreflect.ValueOfString(password))
+	}
 	switch in := message.Interface().(type) {
 	case *pb.CreateTypeRequest:
 		return r.CreateType(ctx, in)
@@ -104,6 +111,16 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 		return r.DeleteType(ctx, in)
 	case *pb.SetQuotaRequest:
 		return r.SetQuota(ctx, in)
+	case *pb.CreateSegmentRangeRequest:
+		return r.client.Networks().CreateSegmentRange(ctx, in)
+	case *pb.CreateShareNetworkRequest:
+		return r.client.Networks().CreateShareNetwork(ctx, in)
+	case *pb.UpdateShareNetworkRequest:
+		return r.client.Networks().UpdateShareNetwork(ctx, in)
+	case *pb.CreateSecurityServiceRequest:
+		return r.client.SecurityServices().CreateSecurityService(ctx, in)
+	case *pb.UpdateSecurityServiceRequest:
+		return r.client.SecurityServices().UpdateSecurityService(ctx, in)
 	case *pb.CreateShareRequest:
 		return r.CreateShare(ctx, in)
 	case *pb.RetypeShareRequest:

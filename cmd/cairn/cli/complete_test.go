@@ -20,7 +20,7 @@ func TestShellCompletion(t *testing.T) {
 		{"share list --output |", "table wide json yaml name"},
 		{"share list --project |", "team-a"},
 		{"snapshot show docs |", "before"},
-		{"access allow docs |", "ip user cert"},
+		{"access allow docs |", "ip user cert domain"},
 		{"access allow docs ip 10.0.0.1 |", "rw ro"},
 		{"snapshot create |", "docs media volume/db"},
 		{"volume attach |", "db"},

@@ -17,8 +17,9 @@ import (
 func (a *App) newExportCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
-		long: `Print the types, and a project's quota, shares, volumes, groups, access rules and schedules, as YAML for cairn apply.
---project '*' exports all projects. The file contains neither data nor passwords; cairn volume export copies a volume's data.`,
+		long: `Print the types and segment ranges, and a project's quota, share networks, security services, shares, volumes, groups,
+access rules and schedules, as YAML for cairn apply. --project '*' exports all projects. The file contains neither data nor
+passwords; cairn volume export copies a volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			project, err := r.defaultProject(ctx)
@@ -65,6 +66,10 @@ func (r *runner) fetchResourcesOfProjects(ctx context.Context, projects ...strin
 		return manifest.Listing{}, err
 	}
 	l := manifest.Listing{Types: types.GetTypes()}
+	// A node of an earlier release does not know the calls for share networks.
+	if l.Ranges, err = r.listSegmentRanges(ctx); err != nil && !errors.Is(err, cairn.ErrNotSupported) {
+		return l, err
+	}
 	// The snapshot schedules of share types normally arrive with each project's schedules. If there
 	// is no project, fetch them separately.
 	if len(projects) == 0 {
@@ -97,6 +102,15 @@ func (r *runner) addProjectResourcesToListing(ctx context.Context, project strin
 	if err != nil {
 		return err
 	}
+	networks, err := r.listShareNetworks(ctx, project)
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) {
+		return err
+	}
+	services, err := r.listSecurityServices(ctx, project)
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) {
+		return err
+	}
+	l.Networks, l.SecurityServices = append(l.Networks, networks...), append(l.SecurityServices, services...)
 	backups, err := r.ListBackupPlans(ctx, &pb.ListBackupPlansRequest{Project: project})
 	if errors.Is(err, cairn.ErrDenied) {
 		l.HidesBackups = true

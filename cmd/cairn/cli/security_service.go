@@ -43,15 +43,15 @@ func trimServicePrefixes(names ...string) []string {
 	return mapToStrings(names, func(name string) string { return trimKindPrefix(cairn.KindSecurityService, name) })
 }
 
-func (r *runner) listSecurityServices(ctx context.Context) ([]*pb.SecurityService, error) {
+func (r *runner) listSecurityServices(ctx context.Context, project string) ([]*pb.SecurityService, error) {
 	return listAllPages(func(token string) ([]*pb.SecurityService, string, error) {
-		resp, err := r.client.SecurityServices().ListSecurityServices(ctx, &pb.ListSecurityServicesRequest{Read: r.readOptions(), PageToken: token})
+		resp, err := r.client.SecurityServices().ListSecurityServices(ctx, &pb.ListSecurityServicesRequest{Project: project, Read: r.readOptions(), PageToken: token})
 		return resp.GetServices(), resp.GetNextPageToken(), err
 	})
 }
 
 func completeSecurityServices(ctx context.Context, r *runner, _ []string) ([]string, error) {
-	services, err := r.listSecurityServices(ctx)
+	services, err := r.listSecurityServices(ctx, "")
 	return mapToStrings(services, (*pb.SecurityService).GetName), err
 }
 
@@ -122,7 +122,7 @@ func (a *App) newSecurityServiceListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List security services", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			services, err := r.listSecurityServices(ctx)
+			services, err := r.listSecurityServices(ctx, "")
 			if err != nil {
 				return err
 			}

@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -134,7 +134,7 @@ cairn segment-range create shop trunk:vlan:120 --for-project shop`,
 			if in.Ipv4, in.Ipv6, err = addresses.parse(); err != nil {
 				return err
 			}
-			if err := parseSegmentRange(args[1], in); err != nil {
+			if err := manifest.ParseSegments(args[1], in); err != nil {
 				return err
 			}
 			resp, err := r.client.Networks().CreateSegmentRange(ctx, &pb.CreateSegmentRangeRequest{Mutation: r.newMutationOptions(), Range: in})
@@ -149,26 +149,6 @@ cairn segment-range create shop trunk:vlan:120 --for-project shop`,
 	addresses.register(cmd.Flags())
 	mustRegisterCompletion(cmd, "for-project", a.completeFlag(completeProjects))
 	return cmd
-}
-
-// parseSegmentRange parses PHYSICAL:KIND[:FIRST[-LAST]].
-func parseSegmentRange(text string, into *pb.SegmentRange) error {
-	physical, rest, _ := strings.Cut(text, ":")
-	kind, tags, hasTags := strings.Cut(rest, ":")
-	into.PhysicalNetwork, into.Kind = physical, kind
-	if kind == string(cairn.SegmentFlat) && !hasTags {
-		return nil
-	}
-	first, last, isRange := strings.Cut(tags, "-")
-	if !isRange {
-		last = first
-	}
-	var firstErr, lastErr error
-	into.FirstTag, firstErr = strconv.ParseInt(first, 10, 64)
-	if into.LastTag, lastErr = strconv.ParseInt(last, 10, 64); firstErr != nil || lastErr != nil {
-		return usagef("segments %q: want PHYSICAL:flat, PHYSICAL:vlan:FIRST-LAST or PHYSICAL:vxlan:FIRST-LAST", text)
-	}
-	return nil
 }
 
 func (r *runner) listSegmentRanges(ctx context.Context) ([]*pb.SegmentRange, error) {

@@ -6,12 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -54,24 +54,10 @@ func joinSubnets(n *pb.ShareNetwork, cell func(*pb.Subnet) string) string {
 }
 
 func formatSegment(s *pb.Subnet) string {
-	segment := s.GetSegment()
-	if segment == nil {
+	if s.GetRecordOnly() {
 		return ""
 	}
-	return cairn.Segment{Physical: segment.GetPhysicalNetwork(), Kind: cairn.SegmentKind(segment.GetKind()), Tag: segment.GetTag()}.String()
-}
-
-// parseSegment parses PHYSICAL[:KIND[:TAG]]. The server chooses what is missing.
-func parseSegment(text string) (_ *pb.Segment, err error) {
-	physical, rest, _ := strings.Cut(text, ":")
-	kind, tag, hasTag := strings.Cut(rest, ":")
-	segment := &pb.Segment{PhysicalNetwork: physical, Kind: kind}
-	if hasTag {
-		if segment.Tag, err = strconv.ParseInt(tag, 10, 64); err != nil || segment.Tag <= 0 {
-			return nil, usagef("segment %q: want PHYSICAL[:KIND[:TAG]], such as trunk:vlan:120", text)
-		}
-	}
-	return segment, nil
+	return manifest.FormatSegment(s.GetSegment())
 }
 
 // subnetFlags describe one subnet.
@@ -97,7 +83,7 @@ func (f *subnetFlags) parse() (_ []*pb.Subnet, err error) {
 	if s.Ipv4, s.Ipv6, err = f.addressFlags.parse(); err != nil {
 		return nil, err
 	}
-	s.Segment, err = parseSegment(f.segment)
+	s.Segment, err = manifest.ParseSegment(f.segment)
 	return []*pb.Subnet{s}, err
 }
 
@@ -131,15 +117,15 @@ func (r *runner) getShareNetwork(ctx context.Context, name string) (*pb.ShareNet
 	return resp.GetNetwork(), err
 }
 
-func (r *runner) listShareNetworks(ctx context.Context) ([]*pb.ShareNetwork, error) {
+func (r *runner) listShareNetworks(ctx context.Context, project string) ([]*pb.ShareNetwork, error) {
 	return listAllPages(func(token string) ([]*pb.ShareNetwork, string, error) {
-		resp, err := r.client.Networks().ListShareNetworks(ctx, &pb.ListShareNetworksRequest{Read: r.readOptions(), PageToken: token})
+		resp, err := r.client.Networks().ListShareNetworks(ctx, &pb.ListShareNetworksRequest{Project: project, Read: r.readOptions(), PageToken: token})
 		return resp.GetNetworks(), resp.GetNextPageToken(), err
 	})
 }
 
 func completeShareNetworks(ctx context.Context, r *runner, _ []string) ([]string, error) {
-	networks, err := r.listShareNetworks(ctx)
+	networks, err := r.listShareNetworks(ctx, "")
 	return mapToStrings(networks, (*pb.ShareNetwork).GetName), err
 }
 
@@ -176,7 +162,7 @@ func (a *App) newShareNetworkListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List share networks", features: withOutput | withProject | withStale,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			networks, err := r.listShareNetworks(ctx)
+			networks, err := r.listShareNetworks(ctx, "")
 			if err != nil {
 				return err
 			}

@@ -194,10 +194,15 @@ func (r *runner) listUnhealthyResources(ctx context.Context) (all []unhealthyRes
 }
 
 // isShareHealthy reports whether a share is available, all its replicas are up and in sync, and its
-// last task and move have no fault.
+// share server, last task and move have no fault.
 func isShareHealthy(s *pb.Share, down map[string]bool) bool {
 	for _, r := range s.GetReplicas() {
 		if down[r.GetNode()] || r.GetFault() != nil || !r.GetSettled() || r.GetState() == string(cairn.ReplicaOutOfSync) {
+			return false
+		}
+	}
+	for _, c := range s.GetConditions() {
+		if c.GetReason() == string(cairn.ReasonServerFault) {
 			return false
 		}
 	}

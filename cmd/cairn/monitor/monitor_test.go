@@ -135,6 +135,27 @@ health_condition degraded  webhook_failing node/n1: 1
 	expectMetrics(t, NewConditions(follower), "")
 }
 
+func TestShareServerMetrics(t *testing.T) {
+	s := newTestState(t)
+	s.mustApply(
+		&fsm.DeclareServerSupport{Node: "id-1", Support: cairn.ShareServerSupport{Networks: []cairn.PhysicalNetwork{{Name: "lan", Kinds: []cairn.SegmentKind{cairn.SegmentFlat}}}}},
+		&fsm.CreateSegmentRange{Range: cairn.SegmentRange{
+			Name: "lan", Physical: "lan", Kind: cairn.SegmentFlat, Project: "web", IPv4: cairn.Addressing{CIDR: "10.0.0.0/24", First: "10.0.0.2", Last: "10.0.0.9"},
+		}},
+		&fsm.CreateShareNetwork{Network: cairn.ShareNetwork{ID: "net", Project: "web", Details: cairn.Details{Name: "office"}}, Subnets: []fsm.NewSubnet{{Subnet: cairn.Subnet{ID: "subnet"}}}},
+		&fsm.ManageShareServer{ID: "server-1", Name: "one", Network: "net", Node: "id-1"},
+		&fsm.ManageShareServer{ID: "server-2", Name: "two", Network: "net", Node: "id-1"},
+		&fsm.ReportShareServer{Node: "id-1", ID: "server-2", Generation: 1, Fault: cairn.Fault{Code: cairn.FaultExport, Message: "wrong password"}})
+	expectMetrics(t, NewShareServers(s.newFakeMetricsSource()), `
+share_servers active: 0
+share_servers deleting: 0
+share_servers error: 1
+share_servers starting: 1
+share_servers updating: 0
+`)
+	expectMetrics(t, NewConditions(s.newFakeMetricsSource()), "health_condition degraded web share_server_fault share-server/two: 1\n")
+}
+
 func TestPoolMetrics(t *testing.T) {
 	s := newTestState(t)
 	s.createShare("docs")

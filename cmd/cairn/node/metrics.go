@@ -87,6 +87,7 @@ func newRegistry(n *Node, files *webdav.Exporter) *prometheus.Registry {
 			newCallbackMetric(counter, "gateway_lost_total", "Requests whose connection to another node broke before the response.", func() float64 { return float64(gw.Counters().Lost) }),
 		},
 		monitor.NewPools(n.storageMetricsSources()),
+		monitor.NewShareServers(n.storageMetricsSources()),
 		loops.NewCollector(&n.loops),
 	)
 	return registry

@@ -18,13 +18,16 @@ const failoverNewest = "newest"
 
 // Listing holds the API's list responses for one or more projects.
 type Listing struct {
-	Types     []*pb.ShareType
-	Quotas    []*pb.Quota
-	Shares    []*pb.Share
-	Rules     map[string][]*pb.AccessRule // access rules by share ID
-	Groups    []*pb.Group
-	Schedules []*pb.Schedule
-	Backups   []*pb.BackupPlan
+	Types            []*pb.ShareType
+	Quotas           []*pb.Quota
+	Shares           []*pb.Share
+	Rules            map[string][]*pb.AccessRule // access rules by share ID
+	Groups           []*pb.Group
+	Schedules        []*pb.Schedule
+	Backups          []*pb.BackupPlan
+	Ranges           []*pb.SegmentRange
+	Networks         []*pb.ShareNetwork
+	SecurityServices []*pb.SecurityService
 	// HidesBackups is set if the caller may not list backup schedules.
 	HidesBackups bool
 }
@@ -69,6 +72,7 @@ func FromListing(l Listing) *Manifest {
 		p := m.getOrAddProject(live.GetProject())
 		g.snapshots, p.groups = snapshots[[2]string{p.name, g.ref()}], append(p.groups, g)
 	}
+	m.addNetworksFromListing(l)
 	for _, p := range m.projects {
 		p.hidesBackups = l.HidesBackups
 	}
@@ -86,7 +90,7 @@ func addDefaultKindPrefix(name string) string {
 
 func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 	s := &share{
-		live: live, kind: cairn.KindShare, name: live.GetName(), typeName: live.GetType(), protocol: live.GetProtocol(), size: live.GetSize(),
+		live: live, kind: cairn.KindShare, name: live.GetName(), typeName: live.GetType(), protocol: live.GetProtocol(), size: live.GetSize(), network: live.GetNetwork(),
 		replicas: len(live.GetReplicas()), labels: labels{new(live.GetDescription()), live.GetMetadata()},
 		address: new(live.GetServiceAddress()), protected: new(live.GetProtected()), bootable: new(live.GetBootable()),
 	}

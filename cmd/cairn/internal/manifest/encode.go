@@ -18,14 +18,15 @@ const (
 	exportFooter = "# End of cairn export"
 )
 
-// Encode converts a manifest from FromListing to YAML: one document for the types, and one for each
-// project.
+// Encode converts a manifest from FromListing to YAML: one document for the types and segment
+// ranges, and one for each project.
 func (m *Manifest) Encode() ([]byte, error) {
 	out := bytes.NewBufferString(exportHeader + "\n")
 	encoder := yaml.NewEncoder(out)
 	encoder.SetIndent(2)
 	types := newMapping()
 	types.add("types", sequenceNode(m.types, (*shareType).toYAML))
+	addList(types, "segment_ranges", m.ranges, (*segmentRange).toYAML)
 	documents := []mapping{types}
 	for _, p := range m.projects {
 		documents = append(documents, p.toYAML())
@@ -71,6 +72,8 @@ func (p *project) toYAML() mapping {
 	if len(quota.Content) > 0 {
 		m.add("quota", quota.Node)
 	}
+	addList(m, "security_services", p.services, (*securityService).toYAML)
+	addList(m, "share_networks", p.networks, (*shareNetwork).toYAML)
 	for _, kind := range []cairn.Kind{cairn.KindShare, cairn.KindVolume} {
 		shares := slices.DeleteFunc(slices.Clone(p.shares), func(s *share) bool { return s.kind != kind })
 		m.add(string(kind)+"s", sequenceNode(shares, (*share).toYAML))
@@ -85,6 +88,7 @@ func (s *share) toYAML() *yaml.Node {
 	m.addUnquoted("size", formatExactSize(s.size))
 	m.addString("type", s.typeName)
 	m.addString("protocol", s.protocol)
+	m.addString("network", s.network)
 	if s.replicas > 1 {
 		m.addUnquoted("replicas", fmt.Sprint(s.replicas))
 	}

@@ -18,6 +18,7 @@ const AllProjects = "*"
 type Manifest struct {
 	types    []*shareType
 	typesAt  Position // position of the types list; zero if it is omitted
+	ranges   []*segmentRange
 	projects []*project
 }
 
@@ -67,10 +68,12 @@ type shareType struct {
 }
 
 type project struct {
-	name   string
-	quota  quota
-	shares []*share // file shares and volumes
-	groups []*group
+	name     string
+	quota    quota
+	shares   []*share // file shares and volumes
+	groups   []*group
+	networks []*shareNetwork
+	services []*securityService
 	// lists holds the file position of each list (shares, volumes, groups) in the project's
 	// declaration. Pruning deletes undeclared objects of a kind only if that kind has a list.
 	lists map[cairn.Kind]Position
@@ -87,6 +90,7 @@ type share struct {
 	source
 	kind                           cairn.Kind // share or volume
 	name, typeName, protocol, zone string
+	network                        string
 	size                           int64
 	replicas                       int
 	labels

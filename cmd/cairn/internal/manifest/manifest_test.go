@@ -29,6 +29,8 @@ func testListing() Listing {
 	no.Protected, no.Description, db.Bootable = true, "two\nlines", true
 	moving, creating, deleting := newLiveShare("moving", "smb", "default", 1<<30), newLiveShare("new", "webdav", "plain", 1<<30), newLiveShare("gone", "webdav", "default", 1<<30)
 	moving.Move, moving.Replicas, creating.Status, deleting.Status = &pb.Task{State: "running"}, []*pb.Replica{{}, {}}, "creating", "deleting"
+	moving.Network = "office"
+	v4, v6 := &pb.Addressing{Cidr: "10.0.0.0/24", First: "10.0.0.200", Last: "10.0.0.250", Gateway: "10.0.0.1"}, &pb.Addressing{Cidr: "fd00::/64", First: "fd00::10", Last: "fd00::20"}
 	return Listing{
 		Types: []*pb.ShareType{
 			{Name: "default", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}},
@@ -52,6 +54,18 @@ func testListing() Listing {
 			{Target: "group/shop", Project: "web", When: "30 2 * * *", Keep: "14x1d"},
 		},
 		Backups: []*pb.BackupPlan{{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"}},
+		Ranges: []*pb.SegmentRange{
+			{Name: "lan", PhysicalNetwork: "lan", Kind: "flat", Project: "web", Used: new(int64(1))},
+			{Name: "tenants", PhysicalNetwork: "overlay", Kind: "vxlan", FirstTag: 100, LastTag: 199, Ipv4: v4, Mtu: 1400},
+		},
+		SecurityServices: []*pb.SecurityService{{
+			Id: "id-corp", Project: "web", Name: "corp", Kind: "active_directory", HasPassword: true,
+			Directory: &pb.Directory{Domain: "corp.example", Dns: []string{"10.0.0.2"}, User: "joiner"},
+		}},
+		Networks: []*pb.ShareNetwork{{Id: "id-office", Project: "web", Name: "office", SecurityServices: []*pb.AttachedService{{Name: "corp"}}, Subnets: []*pb.Subnet{
+			{Segment: &pb.Segment{PhysicalNetwork: "overlay", Kind: "vxlan", Tag: 100}, Ipv4: v4, Mtu: 1400},
+			{Zone: "b", Segment: &pb.Segment{PhysicalNetwork: "lan", Kind: "flat"}, Ipv6: v6}, {RecordOnly: true},
+		}}},
 	}
 }
 
@@ -85,6 +99,9 @@ func TestExportAndPlanMatchGoldenFiles(t *testing.T) {
 				mark := ""
 				if c.MayBeResolvedByEarlierChange(cairn.ErrNotFound) {
 					mark = " ?"
+				}
+				if c.PasswordFile != "" {
+					mark += " < " + c.PasswordFile
 				}
 				fmt.Fprintf(&out, "stage %d, line %d: %s%s\n", c.Stage, c.Line, c, mark)
 			}

@@ -73,6 +73,13 @@ func (p *parser) parseDocument(root *yaml.Node) {
 			p.manifest.typesAt = p.positionOf(n)
 			p.decodeList(n, p.parseShareType)
 		},
+		"segment_ranges": func(n *yaml.Node) { p.decodeList(n, p.parseSegmentRange) },
+		"security_services": func(n *yaml.Node) {
+			p.decodeList(n, func(n *yaml.Node) { part.services = append(part.services, p.parseSecurityService(n)) })
+		},
+		"share_networks": func(n *yaml.Node) {
+			p.decodeList(n, func(n *yaml.Node) { part.networks = append(part.networks, p.parseShareNetwork(n)) })
+		},
 		"project": p.resourceNameDecoder("project", &part.name),
 		"quota":   func(n *yaml.Node) { part.quota = p.parseQuota(n) },
 		"shares":  shares(cairn.KindShare),
@@ -81,6 +88,7 @@ func (p *parser) parseDocument(root *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.groups = append(part.groups, p.parseGroup(n)) })
 		},
 	})
+	delete(doc.keys, "segment_ranges")
 	if delete(doc.keys, "types"); len(doc.keys) > 0 {
 		p.mergeProject(doc, &part)
 	}
@@ -114,6 +122,13 @@ func (p *parser) mergeProject(doc source, part *project) {
 			p.recordUniqueDeclaration(m.Position, name, "group member "+m.ref)
 		}
 	}
+	for _, s := range part.services {
+		p.recordUniqueDeclaration(s.Position, name, "security-service/"+s.name)
+	}
+	for _, n := range part.networks {
+		p.recordUniqueDeclaration(n.Position, name, "share-network/"+n.name)
+	}
+	into.services, into.networks = append(into.services, part.services...), append(into.networks, part.networks...)
 	into.shares, into.groups = append(into.shares, part.shares...), append(into.groups, part.groups...)
 }
 
@@ -214,6 +229,7 @@ func (p *parser) parseShare(n *yaml.Node, kind cairn.Kind) *share {
 		fields["bootable"] = p.boolDecoder(&s.bootable)
 	} else {
 		fields["rules"] = func(n *yaml.Node) { s.rules = p.parseRules(n) }
+		fields["network"] = p.resourceNameDecoder("share network", &s.network)
 	}
 	s.source = p.decodeObject(n, string(kind), fields, "name")
 	return s
@@ -260,7 +276,7 @@ func (p *parser) parseRules(n *yaml.Node) (rules []rule) {
 	p.decodeList(n, func(n *yaml.Node) {
 		var r rule
 		found := p.decodeObject(n, "rule", map[string]field{
-			"kind":  p.enumDecoder(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert)),
+			"kind":  p.enumDecoder(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert), string(cairn.AccessDomain)),
 			"who":   p.nonEmptyTextDecoder(&r.who),
 			"level": p.enumDecoder(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
 		}, "kind", "who", "level")

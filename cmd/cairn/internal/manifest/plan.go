@@ -22,7 +22,7 @@ type Stage int
 // These are the stages of a plan, in order. Deletions come late, so that a failed apply leaves
 // extra objects rather than missing ones.
 const (
-	stagePrepare  Stage = iota // create share types and raise quota limits
+	stagePrepare  Stage = iota // create share types and networks, and raise quota limits
 	stageCreate                // create shares, change their types, and remove members from groups
 	stageResize                // resize shares; separate from type changes, because both lock the share
 	stageSettings              // changes that need an available share
@@ -50,6 +50,8 @@ type Change struct {
 	Ref     string
 	What    string
 	Request proto.Message
+	// PasswordFile, if set, has the password that the sender must add to the request.
+	PasswordFile string
 	// dependsOn lists the dry-run errors that earlier changes of the plan may resolve.
 	dependsOn []error
 }
@@ -97,9 +99,10 @@ type planner struct {
 	Options
 	types map[string]*shareType // share types as they will be after the plan
 	// pendingTypes holds the names of the types that this plan creates.
-	pendingTypes map[string]bool
-	typesAt      Position
-	err          error
+	pendingTypes     map[string]bool
+	hasPendingRanges bool // the plan creates a segment range
+	typesAt          Position
+	err              error
 }
 
 // Compare plans the changes that turn the current state (have) into the declared state (want). It
@@ -107,6 +110,7 @@ type planner struct {
 func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	p := &planner{Options: o, pendingTypes: map[string]bool{}, typesAt: want.typesAt}
 	p.planTypes(want, have)
+	p.planSegmentRanges(want, have)
 	current := indexBy(have.projects, func(one *project) string { return one.name })
 	for _, one := range want.projects {
 		p.planProject(one, cmp.Or(current[one.name], &project{}))

@@ -18,14 +18,17 @@ type projectPlanner struct {
 	needsQuota bool
 	// shares holds the shares that exist after the plan, by kind/name reference.
 	shares map[string]*share
+	// networks holds the share networks that exist after the plan, by name.
+	networks map[string]*shareNetwork
 	// pending holds the references of shares that the plan creates, retypes or removes from a
-	// group.
+	// group, and of the networks and security services that it prepares.
 	pending map[string]bool
 }
 
 func (p *planner) planProject(want, have *project) {
 	pp := &projectPlanner{planner: p, want: want, have: have, shares: indexBy(have.shares, (*share).ref), pending: map[string]bool{}}
 	pp.needsQuota = p.planQuota(want.name, want.quota, have.quota)
+	pp.planNetworks()
 	for _, s := range want.shares {
 		pp.planShare(s, pp.shares[s.ref()])
 	}
@@ -107,7 +110,7 @@ func isShareBusy(live *pb.Share, typeName string) bool {
 // planShareCreation plans the creation of a share and returns the share as it will be created.
 func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share {
 	have := &share{
-		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size,
+		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size, network: want.network,
 		replicas: max(1, want.replicas), labels: labels{cmp.Or(want.description, new("")), want.metadata},
 		address: cmp.Or(want.address, new("")), protected: new(false), bootable: new(false),
 	}
@@ -117,10 +120,10 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 	if want.size == 0 {
 		p.recordError(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
 	}
-	s.isPending = p.pendingTypes[have.typeName]
+	s.isPending = p.pendingTypes[have.typeName] || p.pending["share-network/"+want.network]
 	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
 		Project: s.project, Name: have.name, Format: string(storageFormatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
-		Replicas: int32(have.replicas), Zone: want.zone, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
+		Replicas: int32(have.replicas), Zone: want.zone, Network: want.network, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
 	}, "create (%s, type %s)", formatExactSize(have.size), have.typeName)
 	s.isPending = true
 	return have
@@ -142,6 +145,10 @@ func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *
 		p.recordError(want.keyPosition("type").preconditionf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, storageFormatForKind(want.kind)))
 	case want.protocol != "" && want.protocol != have.protocol:
 		p.recordError(want.keyPosition("protocol").preconditionf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
+	case want.network != "" && want.network != have.network:
+		p.recordError(want.keyPosition("network").preconditionf("%s: is not in share network %s, and cannot change its network; declare a share with another name, and copy the data", s.ref, want.network))
+	case want.network != "" && have.live == nil && p.networks[want.network] == nil:
+		p.recordError(want.keyPosition("network").preconditionf("%s: share network %s is not declared; declare it under share_networks", s.ref, want.network))
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
 		p.recordError(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
 			s.ref, formatExactSize(have.size), cairn.ErrDataLoss)))
