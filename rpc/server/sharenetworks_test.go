@@ -21,7 +21,7 @@ func newNetworkCluster(t *testing.T) *testCluster {
 	for node := range c.machine.View().Nodes() {
 		pool := *c.machine.View().Pool(cairn.MakePoolID(node.ID, "data"))
 		pool.Protocols = []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}
-		pool.Capabilities = append(slices.Clone(pool.Capabilities), cairn.CapLiveSnapshot, cairn.CapTenantNFS)
+		pool.Capabilities = slices.Sorted(slices.Values(append(slices.Clone(pool.Capabilities), cairn.CapLiveSnapshot, cairn.CapTenantNFS)))
 		c.mustApply(&fsm.RegisterPools{Node: node.ID, Pools: []cairn.Pool{pool}})
 		if node.Name != "n3" {
 			c.mustApply(&fsm.DeclareServerSupport{Node: node.ID, Support: cairn.ShareServerSupport{

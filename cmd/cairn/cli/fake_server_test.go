@@ -70,6 +70,7 @@ type fakeServer struct {
 	repeatsEvent   bool      // if set, event streams first resend the last event that the client has seen
 	fault          *pb.Fault // if set, tasks fail with this fault
 	fakeState
+	networks fakeNetworks
 }
 
 // fakeState holds the resources of a fakeServer.
@@ -124,6 +125,7 @@ func registerServices(server *grpc.Server, srv *fakeServer) {
 	pb.RegisterClusterServiceServer(server, srv)
 	pb.RegisterNodeServiceServer(server, srv)
 	pb.RegisterPoolServiceServer(server, srv)
+	srv.networks.register(server)
 }
 
 func (srv *fakeServer) newClientConfig(t *testing.T, ca *x509.Certificate, caKey *ecdsa.PrivateKey) client.Config {

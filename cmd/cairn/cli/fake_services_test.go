@@ -112,6 +112,9 @@ func (srv *fakeServer) CreateShare(_ context.Context, in *pb.CreateShareRequest)
 		}
 		share.Id, share.Name, share.Size, share.Description = mediaID+"9", in.GetName(), in.GetSize(), in.GetDescription()
 		share.Status, share.ManilaStatus, share.Metadata, share.CreatedAt = "creating", "creating", in.GetMetadata(), timestampAgo(0)
+		if in.GetNetwork() != "" {
+			share.Server, share.ServerId = "files", "id-files"
+		}
 		if in.GetMutation().GetDryRun() {
 			return &pb.CreateShareResponse{Share: share}, nil
 		}

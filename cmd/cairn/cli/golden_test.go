@@ -18,7 +18,7 @@ import (
 // TestCommandsMatchGoldenFiles compares the output, requests and exit code of commands with golden
 // files. Each command runs against a new fakeServer:
 //
-//	cairn [tty=(stdin,stdout,stderr)] [stdin=y] [fail=Method:sentinel] [held=docs] [nightly] [stuck] [iscsi=NAME]
+//	cairn [tty=(stdin,stdout,stderr)] [stdin=y] [fail=Method:sentinel] [held=docs] [nightly] [stuck] [iscsi=NAME] [server=(copying,moved)]
 //	share list
 //	----
 //	stdout
@@ -58,6 +58,8 @@ func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriv
 		if len(arg.Vals) > 0 {
 			r.env = map[string]string{"INITIATOR": arg.Vals[0]}
 		}
+	case "server": // This option lists the states that the share server goes through.
+		srv.networks.states = arg.Vals
 	case "held":
 		srv.sharesOnNode = arg.Vals
 	case "fail":
