@@ -24,7 +24,7 @@ type ShareServer struct {
 	Fault                Fault // why the server does not work as its row specifies
 	// SealedIdentity holds the server's machine secrets, encrypted with the cluster's key.
 	SealedIdentity []byte
-	// Managed means that an operator created the server or unmanaged a share of it. It never expires.
+	// Managed means that an operator created the server or unmanaged its share. It never expires.
 	Managed bool
 	// UnusedSince is when the last share left the server, or 0 if it has shares.
 	UnusedSince int64
