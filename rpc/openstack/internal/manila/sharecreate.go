@@ -77,6 +77,9 @@ func (c *shareCreation) create(r *rest.Request, t *pb.ShareType, request *pb.Cre
 		return resource.CreateShare(r, t, request)
 	}
 	n, err := findShareNetwork(r, c.Network)
+	// Manila lets an administrator use any project's network. In Cairn, a network has only the
+	// shares of its project.
+	request.Project = n.GetProject()
 	switch err = cmp.Or(err, checkNetworkNotReset(n), checkNetworkServes(n, rest.Nullable(c.Zone))); {
 	case err == nil:
 		return resource.CreateShare(r, t, request)

@@ -145,18 +145,23 @@ func findShareObject(r *rest.Request, pool, name string) (*pb.PoolObject, error)
 	return nil, fmt.Errorf("pool %s: has no unmanaged object %.255q: %w", pool, name, cairn.ErrNotFound)
 }
 
+func checkUnmanageVersion(r *rest.Request, s *pb.Share) error {
+	if s.GetServerId() != "" && r.Version < 49 {
+		return rest.Forbidden("share %s: has a share server, so unmanage needs microversion 2.49", s.GetId())
+	}
+	return nil
+}
+
 func unmanageShare(r *rest.Request) (rest.Response, error) {
 	s, err := findShare(r, r.Param("share"))
 	if err == nil {
-		err = checkShareHasNoReplicas(s)
+		err = cmp.Or(checkUnmanageVersion(r, s), checkShareHasNoReplicas(s))
 	}
 	if err == nil {
 		err = checkShareStatus(s, http.StatusForbidden, "available", "error", "manage_error", "extending_error", "shrinking_error", "reverting_error")
 	}
 	switch {
 	case err != nil:
-	case s.GetServerId() != "" && r.Version < 49:
-		err = rest.Forbidden("share %s: has a share server; unmanaging it needs microversion 2.49", s.GetId())
 	case resource.IsUnplaced(s):
 		err = resource.DeleteShare(r, s, nil)
 	case s.GetManilaStatus() == "manage_error":

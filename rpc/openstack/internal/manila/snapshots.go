@@ -286,13 +286,14 @@ func findUnreplicatedShare(r *rest.Request, id string) (*pb.Share, error) {
 }
 
 func unmanageSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {
-	if _, err := findUnreplicatedShare(r, s.GetShare()); err != nil {
+	share, err := findUnreplicatedShare(r, s.GetShare())
+	if err = cmp.Or(err, checkUnmanageVersion(r, share)); err != nil {
 		return rest.Response{}, err
 	}
 	if status := snapshotStatus(s); status != "available" && !strings.Contains(status, "error") {
 		return rest.Response{}, rest.Forbidden("snapshot %s: is %s; wait until that has ended", s.GetId(), status)
 	}
-	_, err := r.Snapshots.UnmanageSnapshot(r.Context(), &pb.UnmanageSnapshotRequest{Snapshot: s.GetId()})
+	_, err = r.Snapshots.UnmanageSnapshot(r.Context(), &pb.UnmanageSnapshotRequest{Snapshot: s.GetId()})
 	return rest.Empty(http.StatusAccepted, err)
 }
 
