@@ -87,7 +87,7 @@ func TestOpenStackShareServers(t *testing.T) {
 cairn segment-range create tenants tenants:vxlan:1-1000 --cidr 10.0.0.0/24 --allocation 10.0.0.10-10.0.0.99
 manila type-key default set driver_handles_share_servers=True
 sed -i 's/^multitenancy_enabled = false/multitenancy_enabled = true/' tempest.conf`, "CAIRN_CONFIG="+dir+"/admin.toml")
-		runTempest(t, dir, manilaTests, `\.(test_manage_share_server_2_False|test_share_server_migration_cancel|test_delete_contains_shares)\[`, "excluded-share-servers.txt")
+		runTempest(t, dir, manilaTests, `\.(test_manage_share_server_2_False|ShareServerMigrationBasicNFS\.test_share_server_migration_cancel)\[`, "excluded-share-servers.txt")
 	})
 }
 

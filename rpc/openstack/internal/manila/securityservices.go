@@ -156,7 +156,7 @@ func updateSecurityService(r *rest.Request, s *pb.SecurityService) (rest.Respons
 		}
 	}
 	response, err := r.SecurityServices.UpdateSecurityService(r.Context(), request)
-	return replyWithSecurityService(response.GetService(), b.Password.Value, err)
+	return replyWithSecurityService(response.GetService(), request.GetPassword(), err)
 }
 
 func checkServicesCanChange(r *rest.Request, n *pb.ShareNetwork) error {
