@@ -47,7 +47,7 @@ func TestTenantNetworks(t *testing.T) {
 		for _, c := range all {
 			if c.getServer().GetNode() != target.Name {
 				old := c.findProcess()
-				c.run(nil, "share-server", "move", c.server, "--to", target.Name)
+				c.mustRun(nil, "share-server", "move", c.server, "--to", target.Name)
 				c.awaitExit(old)
 			}
 			if node := c.getServer().GetNode(); node != target.Name {
@@ -106,6 +106,9 @@ vxlan_peers = [%q, %q, %q, %q]
 				segment = fmt.Sprint("overlay:vxlan:", i+1)
 			}
 			c.createShares(segment)
+			if kind == "flat" {
+				c.login = all[len(all)-1].login // A user's password is shown once for each project.
+			}
 			all = append(all, c)
 		}
 	}
@@ -148,9 +151,9 @@ func (c *tenant) createShares(segment string) {
 	c.t.Helper()
 	c.mustRun(nil, "segment-range", "create", c.name, segment, "--for-project", c.project)
 	c.run(nil, "share-network", "create", c.name, "--segment", segment, "--cidr", tenantCIDR, "--allocation", tenantServer+"-192.168.0.20")
-	create := func(protocol string) (*replicatedShare, string) {
+	create := func(protocol string, args ...string) (*replicatedShare, string) {
 		var created cairnv1.Share
-		c.run(&created, "share", "create", c.name+"-"+protocol, "--size", "16MiB", "--proto", protocol, "--type", "safe", "--replicas", "2", "--network", c.name)
+		c.run(&created, append([]string{"share", "create", c.name + "-" + protocol, "--size", "16MiB", "--proto", protocol, "--type", "safe", "--replicas", "2", "--network", c.name}, args...)...)
 		if at := created.GetLocations(); len(at) == 0 || !strings.Contains(at[0].GetUrl(), tenantServer) {
 			c.t.Fatalf("%s: locations %v; want one at %s", created.GetName(), at, tenantServer)
 		}
@@ -162,7 +165,7 @@ func (c *tenant) createShares(segment string) {
 	c.run(nil, "access", "allow", c.nfsID, "ip", tenantCIDR, "rw")
 	c.retry("nfs-ls", c.nfsURL(c.nfsID, ""))
 	c.t.Logf("%s: from share create to the first listing: %s", c.name, time.Since(startedAt).Round(time.Millisecond))
-	c.smb, c.smbID = create("smb")
+	c.smb, c.smbID = create("smb", "--near", c.nfsID)
 	var allowed cairnv1.AllowAccessResponse
 	c.run(&allowed, "access", "allow", c.smbID, "user", "alice", "rw")
 	c.login = allowed.GetPassword().GetWho() + "%" + allowed.GetPassword().GetPassword()
@@ -206,7 +209,10 @@ func (c *tenant) awaitExit(process string) {
 	c.t.Helper()
 	c.waitUntil(time.Minute, "the exit of the previous share server of "+c.name, func(context.Context) (bool, error) {
 		_, err := os.Stat(process + "/ns/net")
-		return errors.Is(err, fs.ErrNotExist), err
+		if errors.Is(err, fs.ErrNotExist) {
+			return true, nil
+		}
+		return false, err
 	})
 }
 
@@ -301,8 +307,10 @@ func (all tenants) testFailover(what string, disable, restore func(*local.Server
 	sent := make(map[*tenant]string)
 	for c, process := range processes {
 		c.waitUntil(time.Minute, "the failover of "+c.name, func(context.Context) (bool, error) {
-			server := c.getServer(others...)
-			return server.GetNode() != old.Name && server.GetStatus() == "active", fmt.Errorf("%v", server)
+			if server := c.getServer(others...); server.GetNode() == old.Name || server.GetStatus() != "active" {
+				return false, fmt.Errorf("%v", server)
+			}
+			return true, nil
 		})
 		if what == "SIGSTOP" {
 			sent[c] = c.countSentFrames(process)
