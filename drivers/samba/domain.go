@@ -11,7 +11,7 @@ import (
 )
 
 // Domain is the membership of a server in an Active Directory domain. The caller joins the domain
-// and runs winbindd, which must map Authenticated Users to cairn.LoginGID.
+// and runs winbindd, which must map the group Everyone to cairn.LoginGID.
 type Domain struct {
 	Workgroup, Realm string // the domain's short name and its DNS name
 	// Settings holds the lines of smb.conf that smbd shares with winbindd, including the server's
@@ -113,8 +113,8 @@ func (e *Exporter) Resume(ctx context.Context, domain *Domain) error {
 	return e.server.waitUntilReady(ctx)
 }
 
-// setLocalSID gives a member's own users the same SIDs as on a standalone server. MACHINE.SID cannot
-// do that, because Samba would also store it as the SID of the domain.
+// setLocalSID gives a member's own users the same SIDs as on a standalone server. MACHINE.SID
+// cannot do that, because Samba would also store it as the SID of the domain.
 func (s *server) setLocalSID(ctx context.Context, config string) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

@@ -197,7 +197,8 @@ func (s *Service) checkAccount() error {
 		return s.requireLogin()
 	case s.Kind == cairn.SecurityKerberos && s.User != "" && !principalPattern.MatchString(s.User):
 		return failf(cairn.ErrInvalid, "user %.80q: want a principal such as cairn/admin", s.User)
-	case s.Kind == cairn.SecurityActiveDirectory && strings.Contains(s.User, "%"): // Samba reads the rest as the password.
+	case s.Kind == cairn.SecurityActiveDirectory && strings.Contains(s.User, "%"):
+		// Samba reads the rest as the password.
 		return failf(cairn.ErrInvalid, "user: must not contain %%")
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -18,12 +17,11 @@ const (
 )
 
 // The ID of a domain's user or group is firstDomainID plus its relative ID, on every node. Changing
-// these numbers would change the owners of existing files. Samba allocates IDs below firstDomainID
-// to built-in groups, and Cairn's own logins start at cairn.LoginGID.
+// these numbers would change the owners of existing files. Samba allocates the IDs from
+// firstBuiltinID to built-in groups, which own no files. Cairn's own logins follow cairn.LoginGID.
 const (
-	firstBuiltinID = 900_000
 	firstDomainID  = 1_000_000
-	lastDomainID   = cairn.LoginGID - 1
+	firstBuiltinID = cairn.LoginGID - 100_000
 )
 
 // renderSambaSettings returns the lines of smb.conf that all of Samba's programs share. Trusted
@@ -50,7 +48,7 @@ func (m *Member) renderSambaSettings(s *Service, workgroup string) string {
 	idmap config * : range = %d-%d
 	idmap config %[3]s : backend = rid
 	idmap config %[3]s : range = %[7]d-%d
-`, m.host.Name, s.realm(), workgroup, servers, firstBuiltinID, firstDomainID-1, firstDomainID, lastDomainID)
+`, m.host.Name, s.realm(), workgroup, servers, firstBuiltinID, cairn.LoginGID, firstDomainID, firstBuiltinID-1)
 }
 
 // createSambaDir replaces a directory with one that has smb.conf, the account's secrets, and no
@@ -80,8 +78,8 @@ func (m *Member) createSambaDir(dir string, s *Service, a account) error {
 }
 
 // ensureWinbind runs winbindd. If the domain is known to work, it also checks that winbindd reaches
-// it, and restarts one that still remembers an outage. During an outage it must not restart, because
-// its cache then keeps known users working.
+// it, and restarts one that still remembers an outage. During an outage it must not restart,
+// because its cache then keeps known users working.
 func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool) error {
 	a := m.identity.Domain
 	config := m.renderSambaSettings(s, a.Workgroup) + string(a.Secrets)
@@ -101,18 +99,29 @@ func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool
 	if err := joinErrors(m.createSambaDir(winbindDir, s, a), os.MkdirAll(filepath.Dir(winbindSocket), 0o755), writeOrRemove(winbindSocket, nil)); err != nil {
 		return err
 	}
-	// Only the group of all SMB users may enter shares. Every user who has logged in has this SID.
 	option := "--configfile=" + winbindDir + "/smb.conf"
-	_, err := command{action: "map the group of SMB users", args: []string{
-		"net", option, "groupmap", "add", "sid=S-1-5-11", "type=builtin", "ntgroup=Authenticated Users", "unixgroup=" + strconv.Itoa(cairn.LoginGID),
-	}}.run(ctx)
-	if err != nil {
+	if err := os.WriteFile(winbindDir+"/groups", renderFixedGroups(), 0o600); err != nil {
+		return err
+	}
+	if _, err := (command{action: "map the group of SMB users", args: []string{"net", option, "idmap", "restore", winbindDir + "/groups"}}).run(ctx); err != nil {
 		return err
 	}
 	if err := m.winbind.start(ctx, m.host.Logger, config, winbindSocket, "winbindd", "--foreground", "--no-process-group", "--debug-stdout", option); err != nil {
 		return err
 	}
 	return ping()
+}
+
+// renderFixedGroups returns the IDs of the well-known groups in users' tokens. The first,
+// Everyone, is the group of all SMB users, which may enter shares. Samba 4.17 cannot allocate an ID
+// to some of the others, and then maps none of a token's groups.
+func renderFixedGroups() (text []byte) {
+	for i, sid := range []string{
+		"1-0", "5-2", "5-11", "5-15", "5-64-10", "18-1", "18-2", "18-3", "18-4", "18-5", "18-6", "5-21-0-0-0-496", "5-21-0-0-0-497",
+	} {
+		text = fmt.Appendf(text, "GID %d S-1-%s\n", cairn.LoginGID-i, sid)
+	}
+	return text
 }
 
 func (m *Member) stopWinbind() error {

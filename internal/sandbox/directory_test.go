@@ -2,13 +2,16 @@ package sandbox
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -127,6 +130,14 @@ func (m *member) expectNoAuthSys(at cairn.ExportLocation) {
 	}
 }
 
+// lookUp returns the server's addresses in the domain's DNS.
+func (m *member) lookUp() ([]string, error) {
+	resolver := net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return m.tenant.dial(directorytest.Address+":53", patience)
+	}}
+	return resolver.LookupHost(m.Context(), memberName+"."+directorytest.Domain+".")
+}
+
 func with(s directory.Service, change func(*directory.Service)) directory.Service {
 	change(&s)
 	return s
@@ -159,13 +170,16 @@ func TestNativeDomainLogins(t *testing.T) {
 		return err
 	}
 	must(t, asLocal("put client.conf before"))
+	must(t, dc.SMB(guestURL, "", "nobody-at-all", "put client.conf guest"))
 
 	must(t, m.configure(service))
 	account, identity := dc.Account(memberName), m.identity
 	if account == "" {
 		t.Fatal("the OU has no machine account")
 	}
-	dc.MustRun("net", "-s", "client.conf", "ads", "dns", "gethostbyname", directorytest.Address, memberName+"."+directorytest.Domain)
+	if addresses, err := m.lookUp(); !slices.Contains(addresses, serverIP) || !slices.Contains(addresses, serverIP6) {
+		t.Errorf("DNS has %v, %v; want the server's addresses", addresses, err)
+	}
 	at := m.export(m.box, cairn.ProtocolSMB, share)[0]
 	must(t, dc.SMB(at.URL, memberName, "alice", "put client.conf kerberos"))
 	must(t, dc.SMB(at.URL, "", "alice", "put client.conf ntlm"))
@@ -218,8 +232,8 @@ func TestNativeDomainLogins(t *testing.T) {
 	for range 2 {
 		must(t, m.leave(service))
 	}
-	if account := dc.Account(memberName); account != "" {
-		t.Errorf("after leaving: %s", account)
+	if addresses, _ := m.lookUp(); dc.Account(memberName) != "" || len(addresses) > 0 {
+		t.Errorf("after leaving: account %q, addresses %v", dc.Account(memberName), addresses)
 	}
 }
 

@@ -46,7 +46,8 @@ func StartController(t testing.TB, network string) Controller {
 	s.writeFile("krb5.conf", kerberosConfig(Realm))
 	s.writeFile("client.conf", "[global]\nworkgroup = CORP\nrealm = "+Realm+"\n")
 	s.ports = []string{"53", "88", "135", "389", "445"}
-	s.script = `exec samba -i -M single -s etc/smb.conf --option='server services=rpc ldap cldap kdc dns winbindd s3fs' \
+	// faketime reaches the modules of Samba's database only without RTLD_DEEPBIND.
+	s.script = `LDB_MODULES_DISABLE_DEEPBIND=1 exec samba -i -M single -s etc/smb.conf --option='server services=rpc ldap cldap kdc dns winbindd s3fs' \
 		--option='tls enabled=no' --option='dns forwarder=' --option='ldap server require strong auth=no'`
 	s.Start(0)
 	return Controller{s}

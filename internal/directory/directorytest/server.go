@@ -51,8 +51,8 @@ func newServer(t testing.TB, network, packages string, programs ...string) *Serv
 
 // isolate returns the arguments of nsenter that run a command without the machine's own state.
 func (s *Server) isolate(command ...string) []string {
-	const setUp = `for dir in /run /var/log /var/lib/samba /var/cache/samba; do [ ! -d $dir ] || mount -t tmpfs tmpfs $dir || exit; done
-mkdir /run/samba ` + dataDir + ` && mount --bind "$0" ` + dataDir + ` && cd ` + dataDir + ` || exit
+	const setUp = `for dir in /run /dev/shm /var/log /var/lib/samba /var/cache/samba; do [ ! -d $dir ] || mount -t tmpfs tmpfs $dir || exit; done
+ip link set lo up && mkdir /var/log/samba /run/samba ` + dataDir + ` && mount --bind "$0" ` + dataDir + ` && cd ` + dataDir + ` || exit
 : > /run/empty; [ ! -f /etc/resolv.conf ] || mount --bind /run/empty /etc/resolv.conf
 export KRB5_CONFIG=$PWD/krb5.conf KRB5_KDC_PROFILE=$PWD/kdc.conf
 exec "$@"`
