@@ -97,7 +97,7 @@ vxlan_peers = [%q, %q, %q, %q]
 	}
 	n.prepareServersOnBtrfs(3, config)
 	n.mustSucceed(n.Start(n.t.Context(), 3))
-	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=1s")
+	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=500ms")
 	for i, project := range projects {
 		for _, kind := range []string{"vxlan", "flat"} {
 			c := &tenant{cluster: n.cluster, name: project + "-" + kind, project: project}
