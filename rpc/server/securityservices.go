@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	// maxAttachedServices is the number of kinds, because a network has one service of each at most.
+	// maxAttachedServices is the number of kinds, because a network has one service of each at
+	// most.
 	maxAttachedServices = 3
-	// maxDirectoryBytes keeps oversized commands out of the Raft log. Package fsm limits each field.
+	// maxDirectoryBytes keeps oversized commands out of the Raft log. Package fsm limits each
+	// field.
 	maxDirectoryBytes = 16 << 10
 )
 

@@ -157,13 +157,18 @@ func TestNewSharesGetTheirNetwork(t *testing.T) {
 	}})
 	c.expectError(err, nil, "")
 	c.reconcileReplicas()
+	_, err = admin.Backups().RestoreBackup(ctx, &pb.RestoreBackupRequest{
+		Name: "restored", Repository: "offsite", Id: "b1", NoWait: true, Attributes: &pb.CreateShareRequest{Network: "office"},
+		Backup: &pb.Backup{Id: "b1", Share: "docs", Protocol: "smb", Size: gib},
+	})
+	c.expectError(err, nil, "")
 	listed, err := admin.Shares().ListShares(ctx, &pb.ListSharesRequest{Network: "office"})
 	c.expectError(err, nil, "")
 	var names []string
 	for _, s := range listed.GetShares() {
 		names = append(names, s.GetName())
 	}
-	if want := []string{"clone", "docs", "empty"}; !slices.Equal(names, want) {
+	if want := []string{"clone", "docs", "empty", "restored"}; !slices.Equal(names, want) {
 		t.Errorf("shares in the network: %v, want %v", names, want)
 	}
 	_, err = admin.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "web", Size: gib, Network: "office", Protocol: "webdav"})

@@ -66,6 +66,26 @@ func TestShareServerFaultIsReportedUntilCorrected(t *testing.T) {
 	}
 }
 
+func TestWhyExplainsStrandedShare(t *testing.T) {
+	c := newNetworkCluster(t)
+	admin := c.adminClient()
+	c.createNetwork(admin, "office")
+	id := c.createShareIn(admin, "office", "docs").GetId()
+	other, err := admin.ShareServers().ManageShareServer(t.Context(), &pb.ManageShareServerRequest{Network: "office", Node: "n2", Name: "files"})
+	c.expectError(err, nil, "")
+	q := &explainer{view: c.machine.View()}
+	for server, want := range map[string]string{
+		"":                        "has no share server: node n1 reaches no subnet",
+		other.GetServer().GetId(): "is active on node n1, but its share server files is on node n2",
+	} {
+		row := *q.view.Share(cairn.ShareID(id))
+		row.Server = cairn.ShareServerID(server)
+		if got := q.explainShare(&row).GetSummary(); !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestManageAndUnmanageShareServer(t *testing.T) {
 	c, ctx := newNetworkCluster(t), t.Context()
 	admin := c.adminClient()

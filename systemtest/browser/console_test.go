@@ -66,6 +66,8 @@ func (s *consoleFixture) createSampleData() {
 		"snapshot create docs monday",
 		"access allow docs ip 10.1.2.0/24 ro",
 		"group create shop --member share/media --member volume/db",
+		"segment-range create tenants overlay:vxlan:100-199",
+		"share-network create office --cidr 192.168.0.0/24 --allocation 192.168.0.10-192.168.0.19",
 	} {
 		s.runCLI(strings.Fields(line)...)
 	}
@@ -122,6 +124,8 @@ func TestConsoleInBrowser(t *testing.T) {
 		"volumes":           {"db", "1 volume"},
 		"snapshots":         {"monday", "docs"},
 		"groups":            {"shop", "share/media", "volume/db"},
+		"networks":          {"office", "192.168.0.0/24", "overlay:vxlan:100"},
+		"servers":           {"There is no share server yet"},
 		"tasks":             {"extend", "succeeded", "media"},
 		"events":            {"docs", "by admin"},
 		"node/n2":           {"Can it be stopped?", "cairn node ok-to-stop n2", "Used · n2/data", "cairn history node/n2"},
