@@ -74,8 +74,8 @@ func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 		"cluster/pools/row.go", // The fault of a missing pool gives operators the next step.
 		// Health condition messages give operators the next steps.
 		"rpc/server/conditions.go",
-		// explain.go implements the "cairn why" command.
-		"rpc/server/explain.go",
+		// These files implement the "cairn why" command.
+		"rpc/server/explain.go", "rpc/server/explainnetwork.go",
 		// moves.go implements part of the "cairn why" command.
 		"rpc/server/moves.go",
 	}

@@ -34,7 +34,7 @@ func TestShellCompletion(t *testing.T) {
 		{"user delete a|", "admin ann"},
 		{"user create x --role |", "admin operator member reader"},
 		{"why share/|", "share/docs share/media"},
-		{"why |", "share/docs share/media volume/db snapshot/docs/before node/n1 node/n2 pool/n1/data pool/n2/data"},
+		{"why |", "share/docs share/media volume/db snapshot/docs/before share-server/files node/n1 node/n2 pool/n1/data pool/n2/data"},
 		{"completion |", "bash zsh fish"},
 		{"share create |", ""},
 	} {
