@@ -68,8 +68,10 @@ func TestDomainUserThroughFailover(t *testing.T) {
 		others := slices.DeleteFunc(slices.Clone(n.Servers()), func(s *local.Server) bool { return s == old })
 		n.mustSucceed(old.Kill())
 		n.waitUntil(time.Minute, "the failover", func(context.Context) (bool, error) {
-			now := c.getServer(others...)
-			return now.GetNode() != old.Name && now.GetStatus() == "active", fmt.Errorf("%v", now)
+			if now := c.getServer(others...); now.GetNode() == old.Name || now.GetStatus() != "active" {
+				return false, fmt.Errorf("%v", now)
+			}
+			return true, nil
 		})
 		expectOnlyAlice("put client.conf after; get before /dev/null")
 		if now := dc.Account(server.GetName()); now != account {
