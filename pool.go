@@ -85,8 +85,8 @@ const (
 	CapLinkedClone Capability = "linked_clone"
 	// CapThick means that volumes are thick-provisioned: their full size is allocated at creation.
 	CapThick Capability = "thick"
-	// CapTenantNFS means that share servers may export the pool over NFS: no client can forge a file
-	// handle that leads to another share, or the operator accepts that risk.
+	// CapTenantNFS means that share servers may export the pool over NFS: no client can forge a
+	// file handle that leads to another share, or the operator accepts that risk.
 	CapTenantNFS Capability = "tenant_nfs"
 )
 

@@ -56,7 +56,8 @@ type Share struct {
 	Creator string `json:",omitempty" since:"8"`
 	// Public lets users of every project read this record. It grants no access to the data.
 	Public bool `json:",omitempty" since:"8"`
-	// Network is the share network in which the share is served, or "" for the nodes' own addresses.
+	// Network is the share network in which the share is served, or "" for the nodes' own
+	// addresses.
 	Network ShareNetworkID `json:",omitempty" since:"8"`
 	// Server is the share server of a share with a network. It is "" only while no server can be
 	// created on the node of the active replica.

@@ -37,7 +37,8 @@ type Telemetry struct {
 }
 
 // planPlacement plans at most one purge, relocation, reunion, drain or rebuild step, for the leader
-// to propose. The command for a move or relocation has no target yet, because the leader chooses it.
+// to propose. The command for a move or relocation has no target yet, because the leader chooses
+// it.
 func (p *planner) planPlacement() {
 	switch {
 	case isRecycled(p.share) && p.Telemetry.NeedsSpace:

@@ -287,7 +287,8 @@ func (a *Actor) addUnreportedIdentity(c *fsm.ReportShareServer, in *instance) er
 		return nil
 	}
 	sealed, err := a.cfg.Key.Seal(seal.ServerIdentity, string(c.ID), *identity)
-	c.SealedIdentity = &sealed
+	// The log would encode a pointer to a nil slice as no change.
+	c.SealedIdentity = new(append([]byte{}, sealed...))
 	return err
 }
 
@@ -406,6 +407,10 @@ func (a *Actor) propose(ctx context.Context, c fsm.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	result, err := a.cfg.Cluster.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(a.cfg.Node)}, c)
+	// The view was behind, and the change that it lacks wakes the actor again.
+	if errors.Is(result.Err, cairn.ErrStale) || errors.Is(result.Err, cairn.ErrNotFound) {
+		return err
+	}
 	return cmp.Or(err, result.Err)
 }
 
