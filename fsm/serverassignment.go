@@ -206,7 +206,10 @@ func (tx *Tx) changedServersAndShares() (map[cairn.ShareServerID]bool, map[cairn
 		switch change.Table {
 		case TableShares:
 			if s := tx.shares.get(change.Key); s != nil && s.Network != "" {
-				shares[s.ID], servers[s.Server] = true, servers[s.Server]
+				shares[s.ID] = true
+				if !servers[s.Server] {
+					servers[s.Server] = false
+				}
 			}
 		case TableShareServers:
 			servers[cairn.ShareServerID(change.Key)] = true
