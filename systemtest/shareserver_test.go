@@ -33,11 +33,7 @@ const (
 // node, while that node is killed, and while another is suspended.
 func TestTenantNetworks(t *testing.T) {
 	t.Parallel()
-	for _, program := range []string{"mkfs.btrfs", "btrfs", "ganesha.nfsd", "nfs-cat", "nfs-cp", "smbd", "smbclient"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("needs %s: apt-get install btrfs-progs nfs-ganesha nfs-ganesha-vfs libnfs-utils samba samba-vfs-modules libnss-wrapper smbclient", program)
-		}
-	}
+	skipWithoutTenantPrograms(t)
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		all := startTenants(n)
 		all.useShares()
@@ -76,10 +72,19 @@ type tenant struct {
 
 type tenants []*tenant
 
-func startTenants(n *networkCluster) (all tenants) {
+func skipWithoutTenantPrograms(t *testing.T, more ...string) {
+	t.Helper()
+	for _, program := range append(more, "mkfs.btrfs", "btrfs", "ganesha.nfsd", "nfs-cat", "nfs-cp", "smbd", "smbclient") {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("needs %s; .ci/run lists the packages", program)
+		}
+	}
+}
+
+// startTenantCluster starts three nodes that reach the clients of the projects.
+func startTenantCluster(n *networkCluster, projects []string, extraConfig string) {
 	n.t.Helper()
-	projects := []string{"shop", "web"}
-	config := fmt.Sprintf(`[nfs]
+	config := extraConfig + fmt.Sprintf(`[nfs]
 server = "ganesha"
 grace = "3s"
 subvolumes = true
@@ -97,6 +102,12 @@ vxlan_peers = [%q, %q, %q, %q]
 	}
 	n.prepareServersOnBtrfs(3, config)
 	n.mustSucceed(n.Start(n.t.Context(), 3))
+}
+
+func startTenants(n *networkCluster) (all tenants) {
+	n.t.Helper()
+	projects := []string{"shop", "web"}
+	startTenantCluster(n, projects, "")
 	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=500ms")
 	for i, project := range projects {
 		for _, kind := range []string{"vxlan", "flat"} {
