@@ -83,6 +83,7 @@ const (
 	LoopWebhook     Loop = "webhook"     // Delivers events to a webhook.
 	LoopHistory     Loop = "history"     // Records the last day's metrics for graphs.
 	LoopTraces      Loop = "traces"      // Exports traces.
+	LoopDomain      Loop = "domain"      // Keeps the node's own Samba in its Active Directory domain.
 )
 
 // Reason returns the condition reason to report when the loop fails.
